@@ -21,7 +21,7 @@ from meteora.client.login import Login
 from meteora.client.tls import target_of
 from meteora.errors import ChangeRefused
 from tests.etcd.conftest import Store
-from tests.etcd.test_same_as_etcd import running_etcd
+from tests.etcd.real_etcd import running_etcd
 from tests.server.served import CHANNEL_OPTIONS, served_cluster, wait_until
 
 LEASES = (7, -7, 1 << 40)
