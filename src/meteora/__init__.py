@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from meteora.client import AsyncClient, Client
 
-__version__ = "0.3.0"
+__version__ = "0.4.0"
 
 __all__ = ["AsyncClient", "Client", "__version__"]
 

@@ -9,6 +9,7 @@ heard from every member, so that all replicas are at the new level from the same
 | 0     | 0.1.0 | puts and deletes |
 | 1     | 0.2.0 | the command that raises the level; users, roles and tokens |
 | 2     | 0.3.0 | revisions, transactions, history, watches and leases |
+| 3     | 0.4.0 | a compaction also removes the values that the compacted revision replaced |
 
 Rules for whoever adds to what nodes write for one another, be it in the log, the state, a snapshot or a message:
 
@@ -37,10 +38,13 @@ LEVEL_OF_USERS: Final = 1
 LEVEL_OF_REVISIONS: Final = 2
 """Revisions, transactions, history, watches and leases."""
 
-SUPPORTED_LEVEL: Final = 2
+LEVEL_OF_FULL_COMPACTION: Final = 3
+"""A compaction also removes the values that the compacted revision replaced."""
+
+SUPPORTED_LEVEL: Final = 3
 """The highest level that this release knows: what it stores, every later release reads."""
 
-_SINCE: Final = {0: "0.1.0", 1: "0.2.0", 2: "0.3.0"}
+_SINCE: Final = {0: "0.1.0", 1: "0.2.0", 2: "0.3.0", 3: "0.4.0"}
 """The first release that supports a level."""
 
 

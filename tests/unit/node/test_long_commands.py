@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from meteora.errors import NotRead
-from meteora.features import LEVEL_OF_REVISIONS, OWN_RELEASE
+from meteora.features import OWN_RELEASE, SUPPORTED_LEVEL
 from meteora.node import loop, reads, upkeep
 from meteora.state.keyspace.events import Selection
 from meteora.state.keyspace.reads import Query, read_range
@@ -23,7 +23,7 @@ COUNT = Query(*MANY, count_only=True)
 @asynccontextmanager
 async def with_many_keys(folder, keys=KEYS):
     async with running(folder, Network(), release=OWN_RELEASE) as one:
-        await until(lambda: one.node.feature_level.current == LEVEL_OF_REVISIONS)
+        await until(lambda: one.node.feature_level.current == SUPPORTED_LEVEL)
         for start in range(0, keys, 10_000):
             puts = tuple(Put(b"many%d" % number, b"value") for number in range(start, start + 10_000))
             await one.node.keyspace.transact(Transaction((), puts, ()), soon())
