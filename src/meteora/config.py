@@ -176,7 +176,7 @@ class NodeConfig:
         300.0,
         "--auth-token-ttl-seconds",
         kind=Seconds(),
-        meaning="Time that a login is valid, with auth enabled.",
+        meaning="Time that a login is valid; by etcd's API, after its last use.",
     )
     watch_progress_seconds: float = setting(
         600.0,

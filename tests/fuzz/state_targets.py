@@ -110,8 +110,7 @@ def _look_at_users(found: Users) -> None:
     for token in found.tokens.values():
         assert token.expires_at_ms < 1 or token.expires_at_ms > 0
         if token.user in found.users:
-            caller = caller_of(found, token.user, token.expires_at_ms)
-            assert isinstance(caller.expires_at_ms <= 1.0, bool)
+            caller = caller_of(found, token.user)
             for key in KEYS:
                 assert isinstance(caller.may(Access.READ, key), bool)
     assert isinstance(found.is_enabled, bool)

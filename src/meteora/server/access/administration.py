@@ -9,6 +9,7 @@ Each change is decided anew until none came in between (see `meteora.state.users
 """
 
 import asyncio
+import heapq
 import secrets
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
@@ -24,6 +25,7 @@ from meteora.server.access.passwords import Logins, Passwords
 from meteora.server.access.refusals import Obstacle, UsersChangeRefused
 from meteora.server.requests.call import Asked, OwnCall
 from meteora.server.requests.gate import digest_of
+from meteora.server.requests.token_renewals import SLACK, renewable
 from meteora.state.users import FROM_KEY, ROOT, SECRET_BYTES, Change, Permission, Role, Token, User, Users
 
 MAX_NAME_CHARACTERS: Final = 128
@@ -35,6 +37,9 @@ MAX_PERMISSIONS: Final = 1_000
 
 MAX_TOKENS: Final = 20_000
 """That are valid at the same time. Beyond, the one that expires first ends."""
+
+EXPIRED_KEPT_MS: Final = 600_000
+"""Milliseconds that an expired token stays stored: a node that was cut off may have yet to write its renewal."""
 
 TOKEN_BYTES: Final = 32
 
@@ -62,8 +67,12 @@ class Administration:
 
     # Logins
 
-    async def log_in(self, name: str, password: str, address: str, deadline: float) -> Login:
+    async def log_in(
+        self, name: str, password: str, address: str, deadline: float, *, is_renewable: bool = False
+    ) -> Login:
         """A token for a name and a password, asked for from `address`. `deadline` is in the loop's time.
+
+        `is_renewable`: the token lives while it is used.
 
         Raises `Unauthenticated`; `ChangeRefused` if users are not enabled; `Overloaded`; else as `_change`.
         """
@@ -79,8 +88,10 @@ class Administration:
             _log.warning("a login failed", user=name, address=address)
             raise Unauthenticated("wrong user name or password")
         self.logins.note_success(name, address)
-        token = secrets.token_urlsafe(TOKEN_BYTES)
-        record = Token(name, int((time() + self._token_ttl_seconds) * 1000))
+        token, life_seconds = secrets.token_urlsafe(TOKEN_BYTES), self._token_ttl_seconds
+        if is_renewable:
+            token, life_seconds = renewable(token, life_seconds), life_seconds * (1 + SLACK)
+        record = Token(name, int((time() + life_seconds) * 1000))
 
         def issue(users: Users) -> Change:
             _ensure_enabled(users)
@@ -296,14 +307,11 @@ def _root_is_needed() -> UsersChangeRefused:
 
 
 def _surplus(users: Users) -> dict[bytes, Token | None]:
-    """The tokens that are to go when another one comes: all that are expired, or else too many."""
+    """The tokens that are to go when another one comes: all that expired long ago, or else too many."""
     now_ms = time() * 1000
-    expired: dict[bytes, Token | None] = {
-        digest: None for digest, token in users.tokens.items() if token.expires_at_ms < now_ms
-    }
-    if len(users.tokens) - len(expired) >= MAX_TOKENS:
-        expired[min(users.tokens, key=lambda digest: users.tokens[digest].expires_at_ms)] = None
-    return expired
+    expired = sum(token.expires_at_ms < now_ms - EXPIRED_KEPT_MS for token in users.tokens.values())
+    count = max(expired, len(users.tokens) + 1 - MAX_TOKENS)
+    return dict.fromkeys(heapq.nsmallest(count, users.tokens, key=lambda digest: users.tokens[digest].expires_at_ms))
 
 
 def _check_name(name: str) -> None:

@@ -9,7 +9,7 @@ Rules:
 
 import asyncio
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from socket import gethostname
 from typing import Any, Final, Protocol
 
@@ -166,6 +166,10 @@ class Call:
     def next_deadline(self) -> float:
         """Return when to give up the next request of a lasting stream, in the loop's time."""
         return self._policy.deadline(None)
+
+    def using_token(self) -> AbstractContextManager[None]:
+        """Keep the caller's token alive while a block runs, if it is one of etcd's API."""
+        return self._policy.gate.using(self._authorization)
 
     def standing(self) -> Standing:
         """Return what the caller may do from now on, for a stream that outlasts its token."""

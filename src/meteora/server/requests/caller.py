@@ -57,8 +57,6 @@ class Caller(NamedTuple):
     kind: Kind
     may_everything: bool = False
     user: str = ""
-    expires_at_ms: float = 0
-    """The end of its token, since the epoch."""
     roles: frozenset[str] = frozenset()
     readable: Ranges = _NO_KEYS
     writable: Ranges = _NO_KEYS
@@ -80,7 +78,7 @@ NOBODY: Final = Caller(Kind.NOBODY)
 MEMBER: Final = Caller(Kind.MEMBER, may_everything=True)
 
 
-def caller_of(users: Users, name: str, expires_at_ms: int) -> Caller:
+def caller_of(users: Users, name: str) -> Caller:
     """Return a user as a caller, with what its roles permit in `users`."""
     roles = users.users[name].roles
     permissions = [each for role in roles if role in users.roles for each in users.roles[role].permissions]
@@ -88,7 +86,6 @@ def caller_of(users: Users, name: str, expires_at_ms: int) -> Caller:
         Kind.USER,
         ROOT in roles,
         name,
-        expires_at_ms,
         frozenset(roles),
         Ranges(each for each in permissions if each.access & Access.READ),
         Ranges(each for each in permissions if each.access & Access.WRITE),

@@ -5,22 +5,25 @@ Rules:
 - While auth is disabled, every caller is anonymous and may do everything, and no token is looked up.
 - A token is looked up by its digest, so the time that this takes tells nothing about the tokens that exist. The result
   is remembered for as long as the revision of users and roles is the same.
-- Another member may know a token that this node does not know yet. So the node refuses a token only after it has caught
-  up with all that was acknowledged before the call.
+- Another member may know a token, or its renewal, that this node does not know yet. So the node refuses a token only
+  after it has caught up with all that was acknowledged before the call.
 - A member proves itself by a secret that only members know, because they have applied the same log. The proof counts on
   the Raft port alone: a former member knows the secret too, and may no longer have a way to that port.
 """
 
+import asyncio
 import hmac
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from hashlib import sha256
 from time import time
-from typing import Final
+from typing import Final, NamedTuple
 
 from meteora.errors import PermissionDenied, Unauthenticated
 from meteora.node.node import Node
 from meteora.observability.logs import OnceLog, get_logger
 from meteora.server.requests.caller import ANONYMOUS, MEMBER, NOBODY, Caller, Kind, caller_of
+from meteora.server.requests.token_renewals import SLACK, TokenRenewals, ttl_ms_of
 from meteora.state.users import ROOT, Access, Users
 
 AUTHORIZATION_KEY: Final = "authorization"
@@ -35,6 +38,9 @@ TOLD_AGAIN_SECONDS: Final = 60.0
 MAX_REMEMBERED: Final = 10_000
 """Tokens whose rights are remembered. With more, all are forgotten and looked up again."""
 
+MIN_USE_PAUSE_SECONDS: Final = 0.25
+"""Seconds between two uses of an open stream's token, whatever TTL the token claims."""
+
 _log = get_logger("users")
 
 _BEARER: Final = "bearer "
@@ -45,15 +51,24 @@ _NOT_VALID: Final = "the token is not valid, or not any more: log in again"
 _VERBS: Final = {Access.READ: "read", Access.WRITE: "write", Access.READWRITE: "read and write"}
 
 
+class _Known(NamedTuple):
+    """A token that was issued. It may have expired."""
+
+    caller: Caller
+    digest: bytes
+    ttl_ms: int
+    """Milliseconds that it lives after each use; 0 if its expiry is fixed."""
+
+
 class Gate:
     """The callers of one node."""
 
     def __init__(self, node: Node, clock: Callable[[], float] = time) -> None:
         """`clock`: seconds since the epoch, by which tokens expire."""
         self._node = node
-        self._clock = clock
+        self._renewals = TokenRenewals(node, clock)
         self.users = node.users
-        self._known: dict[bytes, Caller] = {}
+        self._known: dict[bytes, _Known] = {}
         self._known_at_revision = 0
         self.unauthenticated = 0
         """Requests, and operations of batches, that were refused because their caller was not logged in."""
@@ -71,8 +86,8 @@ class Gate:
             return NOBODY
         if takes_members and self._is_of_member(authorization):
             return MEMBER
-        caller = self._look_up(authorization)
-        return NOBODY if caller is None or caller.expires_at_ms <= self._clock() * 1000 else caller
+        known = self._look_up(authorization)
+        return known.caller if known is not None and self._renewals.use(known.digest, known.ttl_ms) else NOBODY
 
     async def admit(
         self,
@@ -86,7 +101,7 @@ class Gate:
 
         Raises `Unauthenticated` or `PermissionDenied`; as `Node.catch_up` if this node can't catch up.
         """
-        if is_root_needed or (authorization and self.users.is_enabled and self._look_up(authorization) is None):
+        if is_root_needed or (authorization and self.users.is_enabled and self._may_be_newer(authorization)):
             # A new token must not be refused, and a right that has ended must not count.
             await self._node.catch_up(deadline)
         caller = self.identify(authorization, takes_members=takes_members)
@@ -141,26 +156,55 @@ class Gate:
 
     # Tokens
 
-    def _look_up(self, authorization: str) -> Caller | None:
+    @contextmanager
+    def using(self, authorization: str | None) -> Iterator[None]:
+        """Count a renewable token as used for as long as a block runs."""
+        # The token's own word is enough for the pause: this node may not know the token yet.
+        ttl_ms = ttl_ms_of(authorization or "")
+        if not ttl_ms:
+            yield
+            return
+        loop, pause_seconds = asyncio.get_running_loop(), max(ttl_ms / 1000 * SLACK, MIN_USE_PAUSE_SECONDS)
+        timer: asyncio.TimerHandle
+
+        def use() -> None:
+            nonlocal timer
+            self.identify(authorization)
+            timer = loop.call_later(pause_seconds, use)
+
+        timer = loop.call_later(pause_seconds, use)
+        try:
+            yield
+        finally:
+            timer.cancel()
+            self.identify(authorization)
+
+    def _may_be_newer(self, authorization: str) -> bool:
+        """Return whether a token is invalid here, and another node may have issued or renewed it."""
+        known = self._look_up(authorization)
+        return known is None or (known.ttl_ms > 0 and not self._renewals.use(known.digest, known.ttl_ms))
+
+    def _look_up(self, authorization: str) -> _Known | None:
         if self._known_at_revision != self.users.revision or len(self._known) > MAX_REMEMBERED:
             self._known.clear()
             self._known_at_revision = self.users.revision
         digest = sha256(authorization.encode()).digest()
-        caller = self._known.get(digest)
-        if caller is None:
-            caller = self._find(authorization)
-            if caller is not None:
-                self._known[digest] = caller
-        return caller
+        known = self._known.get(digest)
+        if known is None:
+            known = self._find(authorization)
+            if known is not None:
+                self._known[digest] = known
+        return known
 
-    def _find(self, authorization: str) -> Caller | None:
+    def _find(self, authorization: str) -> _Known | None:
         # Clients of etcd leave the word out.
         has_word = authorization[: len(_BEARER)].lower() == _BEARER
         secret = authorization[len(_BEARER) :] if has_word else authorization
-        token = self.users.tokens.get(digest_of(secret))
+        digest = digest_of(secret)
+        token = self.users.tokens.get(digest)
         if token is None or token.user not in self.users.users:
             return None
-        return caller_of(self.users, token.user, token.expires_at_ms)
+        return _Known(caller_of(self.users, token.user), digest, ttl_ms_of(secret))
 
 
 def digest_of(token: str) -> bytes:

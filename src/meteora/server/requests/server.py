@@ -9,7 +9,7 @@ Rules:
 
 import inspect
 from collections.abc import Callable, Collection, Iterable, Mapping
-from contextlib import aclosing
+from contextlib import aclosing, nullcontext
 from typing import Any, Final
 
 import grpc
@@ -89,10 +89,11 @@ class PolicyServer:
         async def stream(request: Any, context: Any) -> Any:
             try:
                 call = await admitted(context)
-                async with aclosing(behaviour(request, call)) as responses:
-                    async for response in responses:
-                        ensure_asked(call)
-                        yield response
+                with nullcontext() if takes_context else call.using_token():
+                    async with aclosing(behaviour(request, call)) as responses:
+                        async for response in responses:
+                            ensure_asked(call)
+                            yield response
             except Exception as error:
                 await service.explain(context, error)
                 raise

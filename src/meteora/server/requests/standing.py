@@ -36,6 +36,6 @@ class Standing:
             return
         if self._password_hash is None or self._current_password_hash() != self._password_hash:
             raise Unauthenticated("the user that began this stream is gone, or has another password: log in again")
-        caller = caller_of(users, self._name, 0)
+        caller = caller_of(users, self._name)
         if not caller.may(access, key, range_end):
             raise self._gate.refusal(caller, self._authorization, "may no longer read these keys: no role permits it")

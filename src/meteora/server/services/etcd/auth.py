@@ -87,7 +87,9 @@ class AuthService:
         address = call.context.peer().rpartition(":")[0]
         with _explained():
             try:
-                login = await self._administration.log_in(request.name, request.password, address, call.deadline)
+                login = await self._administration.log_in(
+                    request.name, request.password, address, call.deadline, is_renewable=True
+                )
             except Unauthenticated:
                 raise EtcdError(Reason.LOGIN_FAILED) from None
         return self._answer(rpc_pb2.AuthenticateResponse(token=login.token))

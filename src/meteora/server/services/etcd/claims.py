@@ -102,7 +102,8 @@ class Claims:
         try:
             effect = await self.change(if_made_in(claim, Put(key, value, lease)), call)
             claim = Claim(key, effect.revision if effect.branches[0] else await self._known(key, value, call))
-            yield claim, await self._wait(name, claim, call)
+            with call.using_token():
+                yield claim, await self._wait(name, claim, call)
         except BaseException as error:
             self._own(self._withdraw(claim, call))
             if isinstance(error, NotApplied | Overloaded) and claim.revision:
