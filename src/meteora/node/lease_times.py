@@ -3,6 +3,9 @@
 Pure: the caller says what time it is, in seconds. A sign of the owner moves one number. Each lease waits in a slot of
 time, for whatever is due first: its end, or the record of its remaining time. When the slot comes up, a lease that is
 not due goes on to a later one. A lease that has gone stays in its slot until then, which is a minute at most.
+
+After a short term, the next one may also end before the usual time of a record. So its leader records silent leases at
+once, and then at intervals that double.
 """
 
 import math
@@ -36,7 +39,9 @@ class Due(NamedTuple):
 class LeaseTimes:
     """The ends of all leases that a leader has taken over."""
 
-    def __init__(self, now: float) -> None:
+    def __init__(self, now: float, last_term_seconds: float = math.inf) -> None:
+        self._began_at = now
+        self._last_term_seconds = last_term_seconds
         self._ends: dict[int, float] = {}
         self._recorded: set[int] = set()
         """Leases of which less than the whole time is on record, or is about to be."""
@@ -52,11 +57,20 @@ class LeaseTimes:
         return lease in self._ends
 
     def begin(self, lease: int, times: Lease, now: float) -> None:
-        """Begin with a lease that was granted, or taken over with what is on record of its time."""
+        """Begin with a lease that was granted, with what is on record of its time."""
+        self._add(lease, times, now, now + _recorded_after(times.ttl_seconds))
+
+    def take_over(self, lease: int, times: Lease, recorded_end: float = math.inf) -> None:
+        """Begin with a lease of an earlier term. `recorded_end` is its end, if this node has applied a record of it."""
+        now = self._began_at
+        is_urgent = self._is_unsteady(times.ttl_seconds) and recorded_end == math.inf
+        self._add(lease, times, now, now if is_urgent else self._next_record(times.ttl_seconds, now), recorded_end)
+
+    def _add(self, lease: int, times: Lease, now: float, record_at: float, latest_end: float = math.inf) -> None:
         if times.remaining_seconds:
             self._recorded.add(lease)
-        self._ends[lease] = now + (times.remaining_seconds or times.ttl_seconds)
-        self._wait(lease, now + _recorded_after(times.ttl_seconds))
+        self._ends[lease] = min(now + (times.remaining_seconds or times.ttl_seconds), latest_end)
+        self._wait(lease, record_at)
 
     def remove(self, lease: int) -> None:
         """Forget a lease that has ended."""
@@ -101,17 +115,26 @@ class LeaseTimes:
                     over.append(lease)
                     continue
                 ttl_seconds = leases[lease].ttl_seconds
-                silent_since = end - ttl_seconds
                 if end == end_before:
-                    silent_since = now
-                    remaining_seconds = math.ceil(end - now)
-                    if remaining_seconds < ttl_seconds:
-                        self._recorded.add(lease)
-                        to_record.append((lease, remaining_seconds))
-                self._wait(lease, silent_since + _recorded_after(ttl_seconds))
+                    self._recorded.add(lease)
+                    to_record.append((lease, math.ceil(end - now)))
+                    self._wait(lease, self._next_record(ttl_seconds, now))
+                else:
+                    self._wait(lease, end - ttl_seconds + _recorded_after(ttl_seconds))
             self._slots.pop(self._slot, None)
             self._slot += 1
         return Due(over, to_record, has_more=False)
+
+    def _is_unsteady(self, ttl_seconds: int) -> bool:
+        """Return whether the last term may have been too short for a record of such a lease."""
+        return self._last_term_seconds < 2 * _recorded_after(ttl_seconds)
+
+    def _next_record(self, ttl_seconds: int, now: float) -> float:
+        """Return when to record a lease that stays silent."""
+        seconds = _recorded_after(ttl_seconds)
+        if self._is_unsteady(ttl_seconds):
+            seconds = min(seconds, max(now - self._began_at, MIN_RECORDED_AFTER_SECONDS))
+        return now + seconds
 
     def _wait(self, lease: int, record_at: float) -> None:
         """Let a lease wait for what is due first."""

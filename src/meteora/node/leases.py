@@ -9,13 +9,16 @@ Rules:
 - A lease whose time is over is never revived. Its owner learns what has come of it: `UNDECIDED` means "ask again".
 - A new leader begins once an entry of its own term is applied, since all that its predecessors decided is applied then.
   Each lease has its recorded remaining time, or its whole time.
-- Time stands still while this node does: the signs that came in meanwhile are still unread.
+- Every node counts a recorded time down from when it applies the record, so a change of the leader does not extend it.
+  That is safe, because no leader answers a renewal while the record stands.
+- Time stands still while this node does, or knows no leader: owners can't renew then.
 
 All work is done in parts, since there may be many thousands of leases.
 """
 
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from itertools import islice
+from math import inf
 from typing import Final
 
 from meteora.errors import NotApplied
@@ -70,7 +73,12 @@ class Leases:
         self._term = 0
         """The term that this node has taken the leases over in."""
         self._times = LeaseTimes(0.0)
-        self._taken_over_at = 0.0
+        self._applied_term = state_machine.applied_term
+        self._term_began_at = 0.0
+        self._last_term_seconds = 0.0
+        """Seconds that this node has seen of the term before the applied one."""
+        self._counted: tuple[Mapping[int, Lease], dict[int, float]] = (state_machine.leases, {})
+        """The leases of one state, and their `_recorded_ends`."""
         self._to_take_over: Iterator[int] = iter(())
         self._has_more = False
         """Whether some leases are due, or are to be taken over, and were not looked at."""
@@ -88,7 +96,8 @@ class Leases:
 
     def check(self) -> None:
         """Find the leases that are due. Called at each tick."""
-        self._time = self._now()
+        if self._raw.leader_id:
+            self._time = self._now()
         self._ticked_at = self._clock()
         if not self._raw.leads and self._term:
             self._begin_term(0)
@@ -100,8 +109,7 @@ class Leases:
         leases, taken_over = self._state_machine.leases, 0
         for lease in islice(self._to_take_over, LEASES_IN_PART):
             taken_over += 1
-            if lease in leases and lease not in self._times:
-                self._times.begin(lease, leases[lease], self._taken_over_at)
+            self._find(lease)
         over, to_record, has_more = self._times.come_up(leases, self._time, LEASES_IN_PART)
         self._to_record.update(each for each in to_record if each[0] not in self._taken_back)
         for lease in over:
@@ -116,6 +124,9 @@ class Leases:
 
     def _leads(self) -> bool:
         """Return whether this node may answer for leases, and take them over if it has just begun to."""
+        if self._applied_term != self._state_machine.applied_term:
+            self._applied_term = self._state_machine.applied_term
+            self._last_term_seconds, self._term_began_at = self._time - self._term_began_at, self._time
         if not self._raw.leads or self._state_machine.applied_term != self._raw.term:
             return False
         if self._term != self._raw.term:
@@ -125,13 +136,19 @@ class Leases:
 
     def _begin_term(self, term: int) -> None:
         self._term = term
-        self._taken_over_at = self._now()
-        self._times = LeaseTimes(self._taken_over_at)
+        self._times = LeaseTimes(self._now(), self._last_term_seconds)
         self._to_take_over = iter(())
         self._over.clear()
         self._ending.clear()
         self._to_record.clear()
         self._taken_back.clear()
+
+    def _recorded_ends(self) -> dict[int, float]:
+        """Return the ends of the leases whose records this node has applied."""
+        if self._counted[0] is not self._state_machine.leases:
+            # A snapshot has replaced the state, and may have skipped renewals.
+            self._counted = (self._state_machine.leases, {})
+        return self._counted[1]
 
     # Commands
 
@@ -168,6 +185,11 @@ class Leases:
 
     def _changed(self, lease: int, times: Lease | None) -> None:
         """Take note of a lease that a command has changed."""
+        if times is not None and times.remaining_seconds:
+            # Later records are rounded up again.
+            self._recorded_ends().setdefault(lease, self._now() + times.remaining_seconds)
+        else:
+            self._recorded_ends().pop(lease, None)
         if not self._term:
             return
         if times is None:
@@ -213,7 +235,7 @@ class Leases:
         """Return a lease. Its time runs from then on when this node took over."""
         found = self._state_machine.leases.get(lease)
         if found is not None and lease not in self._times:
-            self._times.begin(lease, found, self._taken_over_at)
+            self._times.take_over(lease, found, self._recorded_ends().get(lease, inf))
         return found
 
     def _renew(self, lease: int) -> int:

@@ -22,12 +22,16 @@ class Cluster:
         self.now = 0.0
         self.term = self.applied_term = 1
         self.leads = True
+        self.leader_id = 1
         self.takes_proposals = True
         self.leases = {}
         self.log = []
         """Entries that are not applied yet: kinds with decisions."""
         self.rounds = 0
         self.during_round = lambda: None
+        self.start()
+
+    def start(self):
         self.node = Leases(self, self, self, self.catch_up, clock=lambda: self.now, election_seconds=1.0)
 
     # As the core, and as the life of a node
@@ -202,20 +206,56 @@ def test_taking_time_back_does_not_revive_a_lease_that_is_over_meanwhile(cluster
     assert cluster.renew(1) == [0]
 
 
-def test_successor_begins_with_the_recorded_time_or_the_whole(cluster):
+@pytest.mark.parametrize(("leader_id", "left"), [(2, 1), (0, 3)])
+def test_follower_counts_a_record_down_under_a_leader(cluster, leader_id, left):
+    cluster.leads, cluster.leader_id = False, leader_id
     cluster.set(1, Lease(10, 3))
     cluster.set(2, Lease(10))
-    cluster.pass_time(1)
+    cluster.pass_time(1.5)
     cluster.elect()
-    assert cluster.remaining(1, 2) == [3, 10]
+    assert cluster.remaining(1, 2) == [left, 10]
 
 
-def test_lease_ends_although_leaders_keep_changing(cluster):
+@pytest.mark.parametrize("by_snapshot", [False, True])
+def test_follower_counts_again_after_a_renewal(cluster, by_snapshot):
+    cluster.leads = False
+    cluster.set(1, Lease(10, 6))
+    cluster.pass_time(20)
+    if by_snapshot:
+        cluster.leases = dict(cluster.leases)
+    else:
+        cluster.set(1, Lease(10))
+        cluster.set(1, Lease(10, 6))
+    cluster.elect()
+    cluster.pass_time(5.5)
+    assert list(cluster.leases) == [1]
+
+
+@pytest.mark.parametrize("term_seconds", [0.3, 1, 2, 4, 5, 50])
+@pytest.mark.parametrize("ttl", [10, 600])
+def test_lease_ends_although_leaders_keep_changing(cluster, ttl, term_seconds):
+    cluster.set(1, Lease(ttl))
+    while cluster.leases:
+        assert cluster.now < ttl + term_seconds + 2
+        cluster.pass_time(term_seconds)
+        cluster.elect()
+    assert cluster.now >= ttl
+
+
+def test_lease_ends_although_its_node_keeps_restarting(cluster):
     cluster.set(1, Lease(10))
-    for _ in range(10):
-        cluster.pass_time(5)
+    for _ in range(12):
+        cluster.pass_time(2)
+        cluster.start()
         cluster.elect()
     assert cluster.leases == {}
+
+
+def test_change_of_a_steady_leader_records_nothing(cluster):
+    cluster.pass_time(10)
+    cluster.set(1, Lease(10))
+    cluster.elect()
+    assert cluster.pass_time(3.5) == []
 
 
 def test_deposed_leader_ends_nothing(cluster):
