@@ -54,10 +54,11 @@ class ClientConnection(Connection):
 
     def request_encoded(self, block: bytes) -> ClientStream:
         """Begin a request whose headers are encoded. Raises `StreamEnded` if the connection takes none."""
-        if not self.has_room or self._next_id > MAX_STREAM_ID:
+        if not self.has_room:
             raise StreamEnded("the connection takes no more requests", ErrorCode.REFUSED_STREAM)
         stream = ClientStream(self, self._next_id, self._peer_stream_window)
         self._next_id += 2
+        self._is_refusing = self._next_id > MAX_STREAM_ID
         self.streams[stream.id] = stream
         stream.send_headers(block)
         return stream

@@ -15,6 +15,7 @@ import uvloop
 from meteora.client import AsyncClient, Client, blocking_connection
 from meteora.client.connection import RememberingDecoder
 from meteora.errors import NotApplied, OutcomeUnknown
+from meteora.http2.frames import MAX_STREAM_ID
 from meteora.pb import common_pb2, kv_pb2, maintenance_pb2
 from tests.unit.client.remote import Cable, Remote, hangs, remotes
 from tests.unit.client.test_async_client import run
@@ -42,6 +43,26 @@ def test_asyncio_client_gets_a_long_value(node: Remote) -> None:
         assert await client.get("key") == LONG
 
     node.store[b"key"] = LONG
+    run(node.endpoint, scenario)
+
+
+def test_blocking_client_outlives_its_stream_ids(node: Remote) -> None:
+    with Client(node.endpoint, timeout_seconds=PATIENCE_SECONDS) as client:
+        client.get("key")
+        (used,) = client._calls.wire._links.get().open[node.endpoint]
+        used._http2._next_id = MAX_STREAM_ID
+        assert [client.get("key") for _ in range(3)] == [None] * 3
+        assert used._socket.fileno() == -1
+
+
+def test_asyncio_client_outlives_its_stream_ids(node: Remote) -> None:
+    async def scenario(client: AsyncClient) -> None:
+        await client.get("key")
+        (used,) = client._calls.wire._links().open[node.endpoint]
+        used._next_id = MAX_STREAM_ID
+        assert [await client.get("key") for _ in range(3)] == [None] * 3
+        assert used.is_closing
+
     run(node.endpoint, scenario)
 
 
