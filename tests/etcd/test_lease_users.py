@@ -1,5 +1,7 @@
 """Leases while auth is enabled, on a node that asks another one about them."""
 
+import queue
+
 import grpc
 import pytest
 
@@ -48,12 +50,18 @@ class Caller:
         self._stubs[0].LeaseRevoke(pb.LeaseRevokeRequest(ID=lease), **self._options)
 
     def keep_alive(self, lease):
-        (answer,) = self._stubs[0].LeaseKeepAlive(iter([pb.LeaseKeepAliveRequest(ID=lease)]), **self._options)
+        (answer,) = self.stream([lease])
         return answer.TTL
 
-    def keys(self, lease):
-        request = pb.LeaseTimeToLiveRequest(ID=lease, keys=True)
+    def keys(self, lease, *, keys=True):
+        request = pb.LeaseTimeToLiveRequest(ID=lease, keys=keys)
         return list(self._stubs[0].LeaseTimeToLive(request, **self._options).keys)
+
+    def leases(self):
+        return {each.ID for each in self._stubs[0].LeaseLeases(pb.LeaseLeasesRequest(), **self._options).leases}
+
+    def stream(self, leases):
+        return self._stubs[0].LeaseKeepAlive((pb.LeaseKeepAliveRequest(ID=each) for each in leases), **self._options)
 
     def put(self, key, lease):
         self._stubs[1].Put(pb.PutRequest(key=key, lease=lease), **self._options)
@@ -95,6 +103,7 @@ def test_user_decides_only_about_leases_whose_keys_it_may_write(follower):
     assert refusal(alice.put, b"a", lease) == DENIED
     assert refusal(alice.put_in_transaction, b"a", lease) == DENIED
     assert refusal(alice.keys, lease) == DENIED
+    assert refusal(alice.keep_alive, lease) == DENIED
     assert refusal(alice.revoke, lease) == DENIED
     root.revoke(lease)
 
@@ -103,3 +112,44 @@ def test_raft_port_answers_no_user_about_leases_without_a_login(follower):
     with pytest.raises(grpc.RpcError) as error:
         follower.peer.Leases(LeasesReq(), timeout=CALL_SECONDS)
     assert error.value.code() is grpc.StatusCode.UNAUTHENTICATED
+
+
+def test_raft_port_renews_no_lease_for_a_user(follower):
+    metadata = (("authorization", token_of(follower, "alice")),)
+    assert refusal(follower.peer.Leases, LeasesReq(), timeout=CALL_SECONDS, metadata=metadata)[0] == DENIED[0]
+
+
+def test_user_sees_no_lease_with_a_foreign_key(follower):
+    alice, root = Caller(follower, "alice"), Caller(follower, "root")
+    hers, mixed = root.grant(), root.grant()
+    for key, lease in ((b"a1", hers), (b"a2", mixed), (b"secret", mixed)):
+        root.put(key, lease)
+    assert alice.leases() & {hers, mixed} == {hers}
+    assert root.leases() >= {hers, mixed}
+    assert refusal(alice.keys, mixed, keys=False) == DENIED
+
+
+def test_keepalives_before_a_denied_one_are_answered(follower):
+    alice, root = Caller(follower, "alice"), Caller(follower, "root")
+    hers, foreign = alice.grant(), root.grant()
+    root.put(b"secret", foreign)
+    stream = alice.stream([hers, 1, *[foreign] * 50])
+    assert [next(stream).TTL for _ in range(2)] == [60, 0]
+    assert refusal(next, stream) == DENIED
+
+
+def test_open_stream_renews_nothing_once_the_role_is_gone(follower):
+    with Client(follower.config.kv_address, username="root", password="root's") as root:
+        root.add_user("bob", "bob's")
+        root.grant_role("bob", "root")
+        bob, leases = Caller(follower, "bob"), queue.SimpleQueue()
+        lease = bob.grant()
+        bob.put(b"his", lease)
+        stream = bob.stream(iter(leases.get, None))
+        leases.put(lease)
+        assert next(stream).TTL == 60
+        root.revoke_role("bob", "root")
+    wait_until(lambda: not follower.node.users.users["bob"].roles, "the follower knows")
+    leases.put(lease)
+    leases.put(None)
+    assert refusal(next, stream) == DENIED

@@ -1,6 +1,8 @@
 """Common properties of all etcd services. X: transport."""
 
+import queue
 import socket
+from contextlib import ExitStack
 
 import grpc
 import pytest
@@ -8,8 +10,10 @@ from grpc_health.v1.health_pb2 import HealthCheckRequest, HealthCheckResponse
 from grpc_health.v1.health_pb2_grpc import HealthStub
 
 from meteora.pb.etcd import rpc_pb2 as pb
-from meteora.pb.etcd.rpc_pb2_grpc import KVStub, MaintenanceStub
-from tests.etcd.conftest import Watcher
+from meteora.pb.etcd.election_pb2 import LeaderRequest
+from meteora.pb.etcd.election_pb2_grpc import ElectionStub
+from meteora.pb.etcd.rpc_pb2_grpc import KVStub, LeaseStub, MaintenanceStub
+from tests.etcd.conftest import STREAM_SECONDS, Store, Watcher
 from tests.etcd.test_kv import refusal
 from tests.server.served import CALL_SECONDS, served_cluster, wait_until
 
@@ -86,6 +90,22 @@ def test_x5_node_without_a_leader_refuses_calls_that_ask_for_one(tmp_path, free_
         assert (error.value.code().name, error.value.details()) == NO_LEADER
         status = MaintenanceStub(node.channel).Status(pb.StatusRequest(), timeout=CALL_SECONDS)
         assert (status.leader, list(status.errors)) == (0, [NO_LEADER[1]])
+
+
+def test_x5_idle_streams_that_need_a_leader_end_without_one(tmp_path, free_port):
+    with served_cluster(tmp_path, free_port, 2, "http2") as cluster, ExitStack() as parts:
+        node, other = cluster.nodes
+        Store(node.channel).put(b"office/1")
+        requests = queue.SimpleQueue()
+        requests.put(pb.LeaseKeepAliveRequest(ID=1))
+        parts.callback(requests.put, None)
+        options = {"metadata": NEEDS_LEADER, "timeout": STREAM_SECONDS}
+        keepalives = LeaseStub(node.channel).LeaseKeepAlive(iter(requests.get, None), **options)
+        leaders = ElectionStub(node.channel).Observe(LeaderRequest(name=b"office"), **options)
+        next(keepalives)
+        next(leaders)
+        other.end()
+        assert refusal(next, keepalives) == refusal(next, leaders) == NO_LEADER
 
 
 def test_x4_long_transactions_are_refused_as_long_puts_are(tmp_path, free_port):

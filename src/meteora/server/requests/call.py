@@ -16,7 +16,7 @@ from typing import Any, Final, Protocol
 import grpc
 
 from meteora.addresses import Address, is_wildcard
-from meteora.errors import NotApplied, Overloaded, RequestError
+from meteora.errors import NotApplied, OutcomeUnknown, Overloaded, PermissionDenied, RequestError, Unauthenticated
 from meteora.rpc import called_host
 from meteora.server.requests.caller import Caller, Kind
 from meteora.server.requests.gate import AUTHORIZATION_KEY, TOKEN_KEY
@@ -75,6 +75,7 @@ class Call:
         self.is_identified = False
         """Whether the service has asked who calls."""
         self._authorization = authorization_of(context, has_token_key=service.is_of_etcd)
+        self._users_revision = policy.node.users.revision
         self._policy = policy
         self._service = service
         self._needs = needs
@@ -137,6 +138,14 @@ class Call:
         policy.limits.check_key(key)
         if range_end:
             policy.limits.check_key(range_end)
+
+    def ensure_may_see_result(self, check: Callable[[], None]) -> None:
+        """Repeat the check of a write that is applied, if users have changed since it came. Raises `OutcomeUnknown`."""
+        if self._policy.node.users.revision != self._users_revision:
+            try:
+                check()
+            except (Unauthenticated, PermissionDenied):
+                raise withheld() from None
 
     def reachable(self, address: str) -> str:
         """Return where the caller reaches a member that advertises `address`.
@@ -224,6 +233,11 @@ class Call:
     def unserved(self, cause: NotApplied | Overloaded, *, may_be_applied: bool) -> RequestError:
         """Return the error of a write for which `identify` or `is_served_here` raised `cause`."""
         return self._policy.unserved(cause, may_be_applied=may_be_applied)
+
+
+def withheld() -> OutcomeUnknown:
+    """Return the error in place of an applied write's response. After a refusal, clients would apply it again."""
+    return OutcomeUnknown("the write may be applied, but its caller lost the right to the response while it waited")
 
 
 def authorization_of(context: "grpc.aio.ServicerContext[Any, Any]", *, has_token_key: bool = False) -> str | None:

@@ -1,7 +1,7 @@
 """Callers, and the keys that they may read or write."""
 
 from bisect import bisect_right
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from enum import Enum
 from typing import Final, NamedTuple
 
@@ -31,6 +31,18 @@ class Ranges:
         if end is None or not range_end:
             return end is None or key < end
         return key < end and range_end != FROM_KEY and range_end <= end
+
+    def hold_all(self, first_from: Callable[[bytes], bytes | None]) -> bool:
+        """Return whether a set of keys is in here. `first_from` returns its first key from a place on, or None.
+
+        It asks for one key in each range at most, and one more, however many keys the set has.
+        """
+        place: bytes | None = b""
+        while place is not None and (key := first_from(place)) is not None:
+            if not self.hold(key):
+                return False
+            place = self._ends[bisect_right(self._starts, key) - 1]
+        return True
 
 
 def _bounds(key: bytes, range_end: bytes) -> tuple[bytes, bytes | None]:

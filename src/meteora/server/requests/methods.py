@@ -95,8 +95,8 @@ SERVICES: Final[Mapping[str, Service]] = {
             "SendSnapshot": Needs.NOTHING,
             "Join": Needs.NOTHING,
             "Meet": Needs.NOTHING,
-            # The other members prove themselves.
-            "Leases": Needs.LOGIN,
+            # The other members prove themselves. A user could pass by the check of a lease's keys here.
+            "Leases": Needs.ROOT,
         },
         with_context=frozenset({"Exchange", "SendSnapshot"}),
     ),

@@ -4,6 +4,7 @@ from meteora.state.keyspace.reads import View
 from meteora.state.keyspace.records import (
     LEASES,
     Lease,
+    attached_key,
     attached_range,
     decode_attached,
     decode_lease,
@@ -21,6 +22,12 @@ def read_lease(view: View, lease: int) -> Lease | None:
 def read_attached(view: View, lease: int) -> list[bytes]:
     """Return the keys that hang on a lease, in order."""
     return [decode_attached(place) for place, _ in view.scan(*attached_range(lease))]
+
+
+def first_attached(view: View, lease: int, start: bytes) -> bytes | None:
+    """Return the first key from `start` on that hangs on a lease; None if there is none."""
+    found = view.page(attached_key(lease, start), attached_range(lease)[1], 1)
+    return decode_attached(found[0][0]) if found else None
 
 
 def read_leases(view: View) -> list[int]:

@@ -109,7 +109,7 @@ class SteppedView:
         """As `View`."""
         found = self._view.page(lower, upper, count)
         size_bytes = sum([len(record) for _, record in found])
-        for _ in range(max(len(found) // READ_IN_STEP, size_bytes // BYTES_IN_STEP)):
+        for _ in range(max(1, len(found) // READ_IN_STEP, size_bytes // BYTES_IN_STEP)):
             self._step()
         return found
 

@@ -1,3 +1,4 @@
+import random
 from itertools import product
 
 from hypothesis import given
@@ -42,3 +43,19 @@ def test_reading_and_writing_need_both_rights() -> None:
 
 def test_only_users_depend_on_permissions() -> None:
     assert [each.may(Access.WRITE, b"a", FROM_KEY) for each in (ANONYMOUS, MEMBER, NOBODY)] == [True, True, False]
+
+
+def test_set_of_keys_is_judged_by_one_key_a_range() -> None:
+    chance, all_keys = random.Random(1), [bytes([number]) for number in range(1, 40)]
+    for _ in range(500):
+        bounds = [sorted(chance.sample(all_keys, 2)) for _ in range(chance.randrange(4))]
+        ranges = Ranges(Permission(Access.READ, key, chance.choice([end, end, b"", FROM_KEY])) for key, end in bounds)
+        keys = [key for key in all_keys if chance.random() < (0.8 if ranges.hold(key) else 0.03)]
+        asked: list[bytes] = []
+
+        def first_from(start: bytes, keys: list[bytes] = keys, asked: list[bytes] = asked) -> bytes | None:
+            asked.append(start)
+            return next((key for key in keys if key >= start), None)
+
+        assert ranges.hold_all(first_from) == all(map(ranges.hold, keys))
+        assert len(asked) <= len(bounds) + 1

@@ -44,7 +44,6 @@ LOGIN = {
     *(f"/{service}/{name}" for service in AUTH for name in ("UserGet", "RoleGet")),
     "/meteora.raft.RaftService/Status",
     "/meteora.raft.RaftService/NodeStatus",
-    "/meteora.peer.PeerService/Leases",
     *(f"/etcdserverpb.Lease/{name}" for name in ("LeaseGrant", "LeaseKeepAlive", "LeaseLeases")),
     "/etcdserverpb.Cluster/MemberList",
     *(f"/etcdserverpb.Maintenance/{name}" for name in ("Alarm", "Status")),

@@ -62,3 +62,14 @@ def test_anonymous_stream_has_no_right_once_auth_is_enabled(tmp_path):
             standing.ensure_may(Access.READ, b"a")
 
     with_gate(tmp_path, story)
+
+
+def test_stream_keeps_a_login_that_its_node_learns_of_later(tmp_path):
+    async def story(gate, node):
+        tokens = dict(node.users.tokens)
+        await change(node, enabled=False)
+        standing = Standing(gate, ALICE)
+        await change(node, enabled=True, tokens=tokens)
+        standing.ensure_may(Access.READ, b"a")
+
+    with_gate(tmp_path, story)

@@ -16,6 +16,7 @@ from meteora.errors import NotApplied, OutcomeUnknown, Overloaded, RequestError
 from meteora.node.node import Node
 from meteora.node.watch_stream import Ending, WatchStream
 from meteora.server.requests.call import Call
+from meteora.server.requests.standing import Standing
 from meteora.server.services.etcd.errors import REASONS, EtcdError, Reason, effect_of
 from meteora.server.services.etcd.lease_access import ensure_may_write_keys_of
 from meteora.state.keyspace.effects import Effect, Refusal
@@ -97,13 +98,14 @@ class Claims:
         key = name.start + b"%x" % lease
         call.ensure_may(Access.READ, *name)
         call.ensure_may(Access.READWRITE, key)
+        standing = call.standing()
         await ensure_may_write_keys_of(self._node, call, (lease,))
         claim = Claim(key, 0)
         try:
             effect = await self.change(if_made_in(claim, Put(key, value, lease)), call)
             claim = Claim(key, effect.revision if effect.branches[0] else await self._known(key, value, call))
             with call.using_token():
-                yield claim, await self._wait(name, claim, call)
+                yield claim, await self._wait(name, claim, call, standing)
         except BaseException as error:
             self._own(self._withdraw(claim, call))
             if isinstance(error, NotApplied | Overloaded) and claim.revision:
@@ -126,9 +128,8 @@ class Claims:
             await self.change(if_made_in(Claim(key, version.create_revision), put), call)
         return version.create_revision
 
-    async def _wait(self, name: Name, claim: Claim, call: Call) -> int:
+    async def _wait(self, name: Name, claim: Claim, call: Call, standing: Standing) -> int:
         """Wait until no older claim is there. Return the revision of the state that says so."""
-        standing = call.standing()
         before = Query(
             *name,
             limit=1,
@@ -156,9 +157,9 @@ class Claims:
                 await next_item(stream)
 
     @asynccontextmanager
-    async def watching(self) -> AsyncIterator[WatchStream]:
+    async def watching(self, *, needs_leader: bool = False) -> AsyncIterator[WatchStream]:
         """Open a stream of watches."""
-        stream = self._node.watches.open(needs_leader=False)
+        stream = self._node.watches.open(needs_leader=needs_leader)
         try:
             yield stream
         finally:
@@ -181,8 +182,8 @@ def _nothing(_: Event) -> bytes:
 
 
 async def next_item(stream: WatchStream) -> Any:
-    """Return the next item of a stream. Raises `EtcdError` if the node stops."""
+    """Return the next item of a stream. Raises `EtcdError` if the node stops, or lacks a needed leader."""
     item = await stream.next()
     if isinstance(item, Ending):
-        raise EtcdError(Reason.STOPPED)
+        raise EtcdError(Reason.NO_LEADER if item is Ending.NO_LEADER else Reason.STOPPED)
     return item

@@ -72,6 +72,7 @@ class KvService:
         effect = await self._applied(transaction, call, request_id, REASONS_OF_PUT)
         if not request.prev_kv:
             return self._headed(rpc_pb2.PutResponse(), effect.revision)
+        call.ensure_may_see_result(partial(call.ensure_may, Access.READ, request.key))
         answer = partial(answers.put_response, request=request, revision=effect.revision, change=0)
         return await self._reported(answer, effect, call)
 
@@ -85,6 +86,7 @@ class KvService:
         effect = await self._applied(transaction, call, request_id)
         if not request.prev_kv:
             return self._headed(rpc_pb2.DeleteRangeResponse(deleted=effect.changes), effect.revision)
+        call.ensure_may_see_result(partial(self._ensure_may, call, Access.READ, request))
         answer = partial(
             answers.delete_answer, request=request, revision=effect.revision, changes=range(effect.changes)
         )
@@ -107,6 +109,7 @@ class KvService:
         self._ensure_may_all(call, request)
         await ensure_may_write_keys_of(self._node, call, set(leases_of(transaction)))
         effect = await self._applied(transaction, call, request_id)
+        call.ensure_may_see_result(partial(self._ensure_may_all, call, request))
         if request.ByteSize() <= MAX_CHANGE_BYTES and not answers.shows_keys(request, effect):
             return self._headed(answers.response_without_keys(request, effect), effect.revision)
         return await self._reported(partial(answers.transaction_response, request=request, effect=effect), effect, call)

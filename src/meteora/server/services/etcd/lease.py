@@ -5,30 +5,37 @@ This is translation alone: `meteora.node.leases` knows when a lease ends, and `m
 
 import asyncio
 import secrets
-from collections.abc import AsyncIterator, Callable
-from typing import Final, NamedTuple, TypeVar
+from collections.abc import AsyncIterator
+from typing import Any, Final, NamedTuple
 
 from meteora.features import LEVEL_OF_REVISIONS
 from meteora.node.leases import GONE
 from meteora.node.node import Node
 from meteora.pb.etcd import rpc_pb2
 from meteora.server.leases import LeaseRequests
-from meteora.server.requests.call import Call
+from meteora.server.requests.call import NEEDS_LEADER, Call
+from meteora.server.requests.caller import Caller
+from meteora.server.requests.standing import Standing
 from meteora.server.services.etcd.errors import REASONS, EtcdError, Reason
 from meteora.server.services.etcd.headers import Headers
-from meteora.server.services.etcd.lease_access import ensure_may_all, ensure_may_write_keys_of
+from meteora.server.services.etcd.lease_access import (
+    ensure_may_decide,
+    ensure_may_write_keys_of,
+    may_read,
+    may_see,
+    read_as,
+)
 from meteora.state.keyspace.effects import Refusal
 from meteora.state.keyspace.lease_commands import MAX_TTL_SECONDS, Grant
 from meteora.state.keyspace.lease_reads import read_attached, read_lease, read_leases
 from meteora.state.keyspace.reads import View
 from meteora.state.keyspace.records import Lease
-from meteora.state.keyspace.store import Revisions
-from meteora.state.users import Access
 
 MAX_AHEAD: Final = 1_000
 """Keepalives of one stream that may wait for their answers."""
 
-_T = TypeVar("_T")
+LEADER_CHECK_SECONDS: Final = 0.1
+"""The shortest pause between two checks of a stream that needs a leader."""
 
 
 class _Renewal(NamedTuple):
@@ -92,7 +99,9 @@ class LeaseService:
         self._node.feature_level.ensure(LEVEL_OF_REVISIONS)
         renewals, room = _Renewals(), asyncio.Semaphore(MAX_AHEAD)
         self._streams[renewals] = None
-        receiving = asyncio.create_task(self._renew_all(requests, call, renewals, room))
+        work: list[asyncio.Future[Any]] = [asyncio.create_task(self._renew_all(requests, call, renewals, room))]
+        if call.has_metadata(*NEEDS_LEADER):
+            work.append(asyncio.create_task(self._end_without_leader(renewals)))
         try:
             while (renewal := await renewals.get()) is not None:
                 if isinstance(renewal, Exception):
@@ -103,8 +112,19 @@ class LeaseService:
                 yield self._headed(response, renewal.revision)
         finally:
             del self._streams[renewals]
-            receiving.cancel()
-            await asyncio.wait([receiving])
+            while not renewals.empty():
+                if isinstance(renewal := renewals.get_nowait(), _Renewal):
+                    work.append(renewal.ttl_seconds)
+            for each in work:
+                each.cancel()
+            await asyncio.gather(*work, return_exceptions=True)
+
+    async def _end_without_leader(self, renewals: _Renewals) -> None:
+        """End a stream when watches that need a leader end, so that its client turns to another node."""
+        node, now = self._node, asyncio.get_running_loop().time
+        while (left_seconds := node.watches.leaderless_at - now()) > 0 or node.leader_id:  # noqa: ASYNC110  a timer
+            await asyncio.sleep(max(left_seconds, LEADER_CHECK_SECONDS))
+        renewals.put_nowait(EtcdError(Reason.NO_LEADER))
 
     async def _renew_all(
         self,
@@ -113,28 +133,44 @@ class LeaseService:
         renewals: _Renewals,
         room: asyncio.Semaphore,
     ) -> None:
+        standing = call.standing()
         try:
             async for request in requests:
                 await room.acquire()
-                ttl_seconds = self._leases.renew(request.ID, call.next_deadline())
+                # A node that is behind may take a user for root who is none. Its check catches up.
+                is_unsure = self._node.users.is_enabled and self._node.staleness.is_behind
+                if standing.caller().may_everything and not is_unsure:
+                    ttl_seconds = self._leases.renew(request.ID, call.next_deadline())
+                else:
+                    ttl_seconds = asyncio.create_task(self._renew_checked(request.ID, standing, call.next_deadline()))
                 renewals.put_nowait(_Renewal(request.ID, self._node.revision, ttl_seconds))
         except Exception as error:  # noqa: BLE001  whatever it is, the stream ends with it
             renewals.put_nowait(error)
         else:
             renewals.put_nowait(None)
 
+    async def _renew_checked(self, lease: int, standing: Standing, deadline: float) -> int:
+        await ensure_may_decide(self._node, standing, (lease,), deadline)
+        return await self._leases.renew(lease, deadline)
+
     async def LeaseTimeToLive(  # noqa: N802
         self, request: rpc_pb2.LeaseTimeToLiveRequest, call: Call
     ) -> rpc_pb2.LeaseTimeToLiveResponse:
         """Tell how long a lease has left, and which keys hang on it."""
         await call.is_served_here()
+        self._node.feature_level.ensure(LEVEL_OF_REVISIONS)
+        standing = call.standing()
         remaining_seconds = await self._leases.remaining(request.ID, call.deadline)
 
-        def read(view: View) -> tuple[Lease | None, list[bytes]]:
+        def read(view: View, caller: Caller) -> tuple[Lease | None, list[bytes]] | None:
+            if not (may_read if request.keys else may_see)(view, caller, request.ID):
+                return None
             return read_lease(view, request.ID), read_attached(view, request.ID) if request.keys else []
 
-        (lease, keys), revision = await self._read(read, call)
-        await ensure_may_all(call, Access.READ, keys)
+        found, revision = await read_as(self._node, standing, read, call.deadline)
+        if found is None:
+            raise standing.refusal("may not see this lease: no role of it permits reading all its keys")
+        lease, keys = found
         if remaining_seconds == GONE or lease is None:
             return self._headed(rpc_pb2.LeaseTimeToLiveResponse(ID=request.ID, TTL=GONE), revision)
         response = rpc_pb2.LeaseTimeToLiveResponse(
@@ -147,17 +183,13 @@ class LeaseService:
         request: rpc_pb2.LeaseLeasesRequest,  # noqa: ARG002  it is empty
         call: Call,
     ) -> rpc_pb2.LeaseLeasesResponse:
-        """List all leases."""
+        """List the leases that the caller may see."""
         await call.is_served_here()
-        leases, revision = await self._read(read_leases, call)
-        response = rpc_pb2.LeaseLeasesResponse(leases=[rpc_pb2.LeaseStatus(ID=lease) for lease in leases])
-        return self._headed(response, revision)
-
-    async def _read(self, query: Callable[[View], _T], call: Call) -> tuple[_T, int]:
-        """Return the result of a query, and the revision of the state that it read."""
         self._node.feature_level.ensure(LEVEL_OF_REVISIONS)
 
-        def read(view: View, revisions: Revisions) -> tuple[_T, int]:
-            return query(view), revisions.latest
+        def read(view: View, caller: Caller) -> list[int]:
+            return [lease for lease in read_leases(view) if may_see(view, caller, lease)]
 
-        return await self._node.read_keyspace(read, call.deadline)
+        leases, revision = await read_as(self._node, call.standing(), read, call.deadline)
+        response = rpc_pb2.LeaseLeasesResponse(leases=[rpc_pb2.LeaseStatus(ID=lease) for lease in leases])
+        return self._headed(response, revision)

@@ -1,42 +1,72 @@
 """The keys of a lease as a matter of access: a caller that may not delete them may not decide about the lease.
 
-A key that hangs on a lease can be deleted with it. So a caller who revokes a lease, or attaches a key to it, must be
-allowed to write every key that hangs on it.
+A key that hangs on a lease lives and ends with it. So a caller who renews or revokes a lease, or attaches a key to it,
+must be allowed to write every key that hangs on it. A caller sees a lease if it may read all its keys, or write all.
+
+Rule: a check reads one key for each of the caller's permissions at most, and none for root.
 """
 
-import asyncio
-from collections.abc import Collection, Iterator, Sequence
-from typing import Final
+from collections.abc import Callable, Collection, Iterator
+from functools import partial
+from typing import TypeVar
 
 from meteora.node.node import Node
 from meteora.server.requests.call import Call
-from meteora.state.keyspace.lease_reads import read_attached
+from meteora.server.requests.caller import Caller
+from meteora.server.requests.standing import Standing
+from meteora.state.keyspace.lease_reads import first_attached
 from meteora.state.keyspace.reads import View
 from meteora.state.keyspace.store import Revisions
 from meteora.state.keyspace.transaction import Put, Transaction
-from meteora.state.users import Access
 
-KEYS_AT_ONCE: Final = 1_000
-"""Keys that are checked in one turn of the event loop."""
+_T = TypeVar("_T")
+
+
+def may_read(view: View, caller: Caller, lease: int) -> bool:
+    """Return whether a caller may read every key of a lease."""
+    return caller.may_everything or caller.readable.hold_all(partial(first_attached, view, lease))
+
+
+def may_write(view: View, caller: Caller, lease: int) -> bool:
+    """Return whether a caller may write every key of a lease."""
+    return caller.may_everything or caller.writable.hold_all(partial(first_attached, view, lease))
+
+
+def may_see(view: View, caller: Caller, lease: int) -> bool:
+    """Return whether a caller may know the id and the time of a lease."""
+    return may_read(view, caller, lease) or may_write(view, caller, lease)
+
+
+async def read_as(
+    node: Node, standing: Standing, query: Callable[[View, Caller], _T], deadline: float
+) -> tuple[_T, int]:
+    """Return the result of a query for the caller as the state that answers has it, and that state's revision."""
+
+    def read(caller: Caller, view: View, revisions: Revisions) -> tuple[_T, int]:
+        return query(view, caller), revisions.latest
+
+    while True:
+        caller = standing.caller()
+        result = await node.read_keyspace(partial(read, caller), deadline)
+        if standing.caller() is caller:
+            return result
+
+
+async def ensure_may_decide(node: Node, standing: Standing, leases: Collection[int], deadline: float) -> None:
+    """Raise `Unauthenticated` or `PermissionDenied` unless the caller may write every key of these leases."""
+
+    def read(view: View, caller: Caller) -> bool:
+        return all(may_write(view, caller, lease) for lease in leases)
+
+    is_allowed, _ = await read_as(node, standing, read, deadline)
+    if not is_allowed:
+        raise standing.refusal("may not use this lease: no role of it permits writing all its keys")
 
 
 async def ensure_may_write_keys_of(node: Node, call: Call, leases: Collection[int]) -> None:
-    """Raise `PermissionDenied` unless the caller may write every key that hangs on one of these leases."""
-    if not leases or not node.users.is_enabled:
-        return
-
-    def read(view: View, _: Revisions) -> list[bytes]:
-        return [key for lease in leases for key in read_attached(view, lease)]
-
-    await ensure_may_all(call, Access.WRITE, await node.read_keyspace(read, call.deadline))
-
-
-async def ensure_may_all(call: Call, access: Access, keys: Sequence[bytes]) -> None:
-    """Raise `PermissionDenied` unless the caller may access every key. A lease can have so many that it takes long."""
-    for start in range(0, len(keys), KEYS_AT_ONCE):
-        for key in keys[start : start + KEYS_AT_ONCE]:
-            call.ensure_may(access, key)
-        await asyncio.sleep(0)
+    """The same for a write that this node has taken."""
+    if leases and not call.caller.may_everything:
+        await ensure_may_decide(node, call.standing(), leases, call.deadline)
 
 
 def leases_of(transaction: Transaction) -> Iterator[int]:

@@ -15,6 +15,7 @@ from meteora.node.keyspace_changes import kind_of, seen
 from meteora.node.node import Node
 from meteora.pb.etcd import rpc_pb2
 from meteora.rpc import Begun, Parts, frame
+from meteora.server.requests.call import withheld
 from meteora.server.requests.short_way import ShortChange, ShortRead, ShortWay, ShortWrite, enabled_meanwhile
 from meteora.server.services.etcd.answers import (
     Answer,
@@ -143,12 +144,14 @@ class ShortWays:
 
     def _respond_short(self, short: ShortTransaction, message: bytes, deadline: float, effect: Effect) -> bytes | Begun:
         revision, (succeeds,), puts, _ = effect
-        if None in (short.success if succeeds else short.failure):
+        if None in (short.success if succeeds else short.failure) or self._node.users.is_enabled:
             return self._respond(rpc_pb2.TxnRequest.FromString(message), deadline, effect)
         return frame(puts_response(self._headers.alone(revision), revision, succeeds, puts))
 
     def _respond(self, request: rpc_pb2.TxnRequest, deadline: float, effect: Effect) -> bytes | Begun:
         """Read the keys for the response, if the branch that was taken shows any."""
+        if self._node.users.is_enabled:
+            raise withheld()  # The caller is anonymous. Even the branch tells of keys.
         if not shows_keys(request, effect):
             return self._framed(response_without_keys(request, effect), effect.revision)
         response = self._node.report(partial(transaction_response, request=request, effect=effect), deadline)

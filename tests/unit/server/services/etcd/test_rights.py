@@ -1,10 +1,11 @@
-"""Transactions that only read, while this node has yet to apply that auth was enabled."""
+"""Requests that show keys, while this node has yet to apply that auth was enabled."""
 
 import asyncio
+from functools import partial
 
 import pytest
 
-from meteora.errors import Unauthenticated
+from meteora.errors import OutcomeUnknown, Unauthenticated
 from meteora.features import OWN_RELEASE, SUPPORTED_LEVEL
 from meteora.pb.etcd import rpc_pb2
 from meteora.rpc import Encoded
@@ -21,20 +22,23 @@ from tests.unit.server.strangers import Stranger, policy_of
 SERVICE = SERVICES["etcdserverpb.KV"]
 READ = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=b"a"))
 REQUEST = rpc_pb2.TxnRequest(success=[READ])
+PUT = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"a"))
 
 
-async def read_shortly(node, **metadata):
+async def read_shortly(node, request=REQUEST, **metadata):
     way = direct_way(policy_of(node), ShortWays(node, 1, 1_024).methods["Txn"], SERVICE)
-    begun = way.begin(Encoded(REQUEST.SerializeToString(), None), None, metadata.get("authorization"))
+    begun = way.begin(Encoded(request.SerializeToString(), None), None, metadata.get("authorization"))
     if begun is None:
-        return await read(node, **metadata)
+        return await read(node, request, **metadata)
     result, finish = begun
     return finish(await result)
 
 
-async def read(node, **metadata):
+async def read(node, request=REQUEST, **metadata):
     call = Call(policy_of(node), SERVICE, Needs.KEYS, Stranger(**metadata), takes_members=False)
-    return (await KvService(node, 1, 1_024).Txn(REQUEST, call)).SerializeToString()
+    method = getattr(KvService(node, 1, 1_024), type(request).__name__.removesuffix("Request"))
+    response = await method(request, call)
+    return response if isinstance(response, bytes) else response.SerializeToString()
 
 
 def read_while_auth_is_enabled(folder, way, **metadata):
@@ -43,8 +47,9 @@ def read_while_auth_is_enabled(folder, way, **metadata):
             node, database = one.node, one.state_machine.database
             await until(lambda: node.feature_level.current == SUPPORTED_LEVEL)
             await one.put(b"a", b"secret")
+            await until(lambda: not node.staleness.is_behind)
             is_write_stalled, database.is_write_stalled = database.is_write_stalled, lambda: True
-            role, tokens = Role((Permission(Access.READ, b"a"),)), {digest_of("alice"): Token("alice", 1 << 50)}
+            role, tokens = Role((Permission(Access.READWRITE, b"a"),)), {digest_of("alice"): Token("alice", 1 << 50)}
             users = {"alice": User("hash", ("hers",))}
             enabling = node.change_users(Change(0, users, {"hers": role}, tokens, True, b"secret"), soon())
             await until(lambda: node.status().commit_index > node.status().applied_index)
@@ -65,4 +70,24 @@ def test_transaction_that_reads_needs_a_login_by_then(tmp_path, way):
 
 @pytest.mark.parametrize("way", [read_shortly, read])
 def test_transaction_of_a_user_shows_what_may_read(tmp_path, way):
+    assert b"secret" in read_while_auth_is_enabled(tmp_path, way, authorization="Bearer alice")
+
+
+WRITES = [
+    partial(read_shortly, request=rpc_pb2.TxnRequest(success=[READ, PUT])),
+    partial(read, request=rpc_pb2.TxnRequest(success=[READ, PUT])),
+    partial(read, request=rpc_pb2.PutRequest(key=b"a", prev_kv=True)),
+    partial(read, request=rpc_pb2.DeleteRangeRequest(key=b"a", prev_kv=True)),
+]
+COMPARE = partial(read_shortly, request=rpc_pb2.TxnRequest(compare=[rpc_pb2.Compare(key=b"a")], success=[PUT]))
+
+
+@pytest.mark.parametrize("way", [*WRITES, COMPARE])
+def test_waiting_write_shows_nothing_without_a_login(tmp_path, way):
+    with pytest.raises(OutcomeUnknown, match="lost the right"):
+        read_while_auth_is_enabled(tmp_path, way)
+
+
+@pytest.mark.parametrize("way", WRITES)
+def test_waiting_write_shows_keys_to_their_user(tmp_path, way):
     assert b"secret" in read_while_auth_is_enabled(tmp_path, way, authorization="Bearer alice")
