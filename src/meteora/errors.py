@@ -17,11 +17,13 @@
     ├── BackupDamaged           a backup file can't be used; nothing was restored
     └── RequestError            one request failed; the message has its outcome
         ├── InvalidRequest      a limit is exceeded: nothing was done
+        │   └── TooCostly       the request needs more work or memory than one request may take
         ├── Overloaded          a bounded queue is full: nothing was done
         ├── NoRoom              a member lacks disk space: nothing was done, free some
         ├── NotApplied          no leader accepted it in time: certainly nothing was done
         │   └── NotRead         this node's disk did not answer a read in time
         ├── OutcomeUnknown      a forwarded write got no answer: it may or may not be applied
+        │   └── NotReported     the write was applied, but its response exceeds a limit
         ├── Unauthenticated     no valid login: nothing was done, log in
         ├── PermissionDenied    no role of the user permits it: nothing was done
         ├── ChangeRefused       a change, such as of members or the leader, is impossible now, with the reason
@@ -100,6 +102,10 @@ class InvalidRequest(RequestError):
     """The request exceeds a limit; the message names it."""
 
 
+class TooCostly(InvalidRequest):
+    """The request needs more work or memory than one request may take; the message names the limit."""
+
+
 class Overloaded(RequestError):
     """A queue is full. Nothing was done; try again later."""
 
@@ -123,6 +129,10 @@ class NotRead(NotApplied):
 
 class OutcomeUnknown(RequestError):
     """A forwarded write got no answer in time. It may have been applied, or may still be."""
+
+
+class NotReported(OutcomeUnknown):
+    """A write was applied, but its response exceeds a limit; the message names it."""
 
 
 class Unauthenticated(RequestError):

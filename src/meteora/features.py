@@ -10,6 +10,7 @@ heard from every member, so that all replicas are at the new level from the same
 | 1     | 0.2.0 | the command that raises the level; users, roles and tokens |
 | 2     | 0.3.0 | revisions, transactions, history, watches and leases |
 | 3     | 0.4.0 | a compaction also removes the values that the compacted revision replaced |
+| 3     | 0.4.0 | a transaction that compares or keeps too much is refused |
 
 Rules for whoever adds to what nodes write for one another, be it in the log, the state, a snapshot or a message:
 
@@ -40,6 +41,9 @@ LEVEL_OF_REVISIONS: Final = 2
 
 LEVEL_OF_FULL_COMPACTION: Final = 3
 """A compaction also removes the values that the compacted revision replaced."""
+
+LEVEL_OF_BOUNDED_TRANSACTIONS: Final = 3
+"""A transaction that compares or keeps too much is refused."""
 
 SUPPORTED_LEVEL: Final = 3
 """The highest level that this release knows: what it stores, every later release reads."""

@@ -80,9 +80,18 @@ def test_m3_raised_alarm_refuses_puts_of_both_apis_until_it_is_ended(cluster, no
     assert list(nodes[0].ask("Alarm").alarms) == []
 
 
-def test_m3_alarm_of_an_unknown_member_is_refused(nodes):
-    refused = ("NOT_FOUND", "etcdserver: member not found")
-    assert refusal(nodes[0].ask, "Alarm", action="ACTIVATE", memberID=99, alarm="NOSPACE") == refused
+def test_m3_alarms_take_any_member_id_up_to_a_limit(nodes, monkeypatch):
+    monkeypatch.setattr("meteora.server.services.etcd.maintenance.MAX_ALARMS", 1)
+    nodes[0].ask("Alarm", action="ACTIVATE", memberID=99, alarm="NOSPACE")
+    refused = refusal(nodes[0].ask, "Alarm", action="ACTIVATE", memberID=98, alarm="NOSPACE")
+    ended = nodes[0].ask("Alarm", action="DEACTIVATE", memberID=99, alarm="NOSPACE").alarms
+    assert [each.memberID for each in ended] == [99]
+    assert "at most 1 alarms" in refused[1]
+
+
+@pytest.mark.usefixtures("store")
+def test_m4_hash_of_an_empty_store_is_not_zero(nodes):
+    assert nodes[0].ask("Hash").hash
 
 
 def test_m4_hashes_are_equal_on_all_members(nodes, store, stores):

@@ -9,7 +9,7 @@ import math
 from collections.abc import Callable, Mapping, Sequence
 from typing import TypeVar
 
-from meteora.errors import ChangeRefused, NotApplied, OutcomeUnknown, Overloaded, RequestError
+from meteora.errors import ChangeRefused, NotApplied, NotReported, OutcomeUnknown, Overloaded, RequestError, TooCostly
 from meteora.features import LEVEL_OF_USERS
 from meteora.node.compaction import Compaction
 from meteora.node.counts import Load, NodeCounts
@@ -370,6 +370,8 @@ class Node:
         """Run a query for the response to a write that is applied here. Raises `OutcomeUnknown` if it can't run."""
         try:
             return await self.read_keyspace(query, deadline, serializable=True)
+        except TooCostly as cause:
+            raise NotReported(f"the write was applied, but has no response: {cause}") from None
         except (NotApplied, Overloaded) as cause:
             raise OutcomeUnknown(f"the write was applied, and its response could not be read: {cause}") from None
 

@@ -114,7 +114,10 @@ class WatchStream:
         self._watches.remove(watch)
 
     def ask_progress(self) -> None:
-        """Answer with `Progress` once all watches have got to the latest revision that anybody knows at this moment."""
+        """Answer with `Progress` once all watches have got to the latest revision that anybody knows at this moment.
+
+        There is no answer while a watch begins beyond the next revision.
+        """
         self._watches.ask_progress(self)
 
     def close(self) -> None:
@@ -175,7 +178,10 @@ class WatchStream:
         self._push(events)
 
     def push(self, item: Progress | Compacted) -> None:
-        """Add anything else."""
+        """Add anything else. For a reader that stands still, an answer about progress replaces the one before."""
+        last = self._queue[-1] if len(self._queue) >= MAX_ANSWERS else None
+        if isinstance(last, Progress) and last.watch is item.watch:
+            self._queue.pop()
         self._push(item)
 
     def _push(self, item: bytes | Events | Progress | Compacted) -> None:

@@ -467,7 +467,9 @@ class Watches:
     def _answer_progress(self, stream: WatchStream) -> None:
         if stream.owes_progress and not stream.behind:
             stream.owes_progress = False
-            stream.push(Progress(None, self.revision))
+            # A client resumes after the revision of the answer, and would get events from before a watch's start.
+            if self._waiting.next == inf or all(each.next_revision <= self.revision + 1 for each in stream.watches):
+                stream.push(Progress(None, self.revision))
 
     def _notify_later(self, watch: Watch) -> None:
         seconds = self.progress_seconds * (1 + self._random_below(100) / 1000)

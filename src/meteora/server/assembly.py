@@ -443,8 +443,9 @@ class Server:
 
     def _register_etcd(self, port: PolicyServer, administration: Administration) -> None:
         node, cluster, cluster_id = self.node, self._cluster, self._cluster.cluster_id
-        port.serve(add_KVServicer_to_server, EtcdKvService(node, cluster_id, self._config.max_request_bytes))
-        port.add_short_ways(_ETCD_KV_SERVICE, ShortWays(node, cluster_id, self._config.max_request_bytes).methods)
+        sizes = self._config.max_request_bytes, self._config.max_buffered_bytes
+        port.serve(add_KVServicer_to_server, EtcdKvService(node, cluster_id, *sizes))
+        port.add_short_ways(_ETCD_KV_SERVICE, ShortWays(node, cluster_id, *sizes).methods)
         self._lease_service = LeaseService(node, cluster_id, self._lease_requests())
         port.serve(add_LeaseServicer_to_server, self._lease_service)
         port.serve(add_WatchServicer_to_server, WatchService(node, cluster_id))

@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple, Self, TypeVar
 
 from meteora.errors import Corruption
-from meteora.features import LEVEL_OF_REVISIONS, ensure_supported
+from meteora.features import LEVEL_OF_BOUNDED_TRANSACTIONS, LEVEL_OF_REVISIONS, ensure_supported
 from meteora.raft.entry import Entry, EntryKind
 from meteora.raft.errors import InvariantViolation, ensure
 from meteora.state.alarms import ALARMS_KEY, decode_alarm_change, encode_alarms
@@ -364,6 +364,7 @@ class StateMachine:
         judge, put, plain, applied = self._sessions.judge, keyspace.keyspace.put, CommandKind.PUT, Outcome.APPLIED
         results: list[Applied] = []
         effects_of_entries = []
+        keyspace.keyspace.is_bounded = self.level >= LEVEL_OF_BOUNDED_TRANSACTIONS
         commands = [self._commands(entry) if entry.data else [] for entry in entries]
         keyspace.begin(batch, chain.from_iterable(commands), step)
         for entry, of_entry in zip(entries, commands, strict=True):

@@ -393,6 +393,19 @@ def test_progress_is_not_promised_while_no_leader_confirms_it(run):
     run(test)
 
 
+def test_progress_is_never_below_the_start_of_a_watch(run):
+    async def test(node):
+        stream = node.watches.open()
+        stream.watch(A, 3)
+        stream.ask_progress()
+        await asyncio.sleep(0)
+        node.apply(put(b"a", b""))
+        stream.ask_progress()
+        assert await stream.next() == Progress(None, 2)
+
+    run(test)
+
+
 def test_quiet_watch_is_told_of_its_progress_and_a_busy_one_is_not(run):
     async def test(node):
         stream = node.watches.open()

@@ -9,13 +9,14 @@ Rules:
 - Everything here is a function of the commands in their order. Caches only save reads.
 """
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from itertools import islice
 from typing import Final
 
 from meteora.errors import Corruption
-from meteora.state.keyspace.compares import is_true
+from meteora.state.keyspace.compares import Compares
 from meteora.state.keyspace.copying import CopiedKeys
+from meteora.state.keyspace.covered import Covered
 from meteora.state.keyspace.database import Batch, Records
 from meteora.state.keyspace.effects import Effect, Refusal
 from meteora.state.keyspace.history import History
@@ -40,12 +41,11 @@ from meteora.state.keyspace.records import (
     garbage_key,
     large_key,
     latest_key,
-    latest_range,
     pack_header,
     unpack_header,
 )
 from meteora.state.keyspace.short_transactions import ShortTransaction
-from meteora.state.keyspace.transaction import Delete, Put, Read, Transaction, is_in_range, taken
+from meteora.state.keyspace.transaction import Delete, Put, Read, Transaction, taken
 
 LONG_KEYS: Final = 1_000
 """Keys that a command reads or changes on the event loop at most: some milliseconds. With more, it is a long one."""
@@ -77,6 +77,8 @@ class Keyspace:
         self.versions = LatestVersions(records)
         self.history = History()
         self.leases = Leases(leases or {}, attached or {})
+        self.is_bounded = True
+        """Whether the feature level limits the work of a transaction."""
         self._batch: Batch
         self._number = 0
         """Of the next change in this revision."""
@@ -158,12 +160,18 @@ class Keyspace:
     def transact(self, transaction: Transaction) -> Effect | Refusal:
         """Do what a transaction asks for, all of it or nothing."""
         branches: list[bool] = []
+        compares = Compares(self.versions, is_bounded=self.is_bounded)
 
         def succeeds(each: Transaction) -> bool:
-            branches.append(all(is_true(compare, self.versions) for compare in each.compares))
+            branches.append(all(compares.is_true(compare) for compare in each.compares))
             return branches[-1]
 
         operations = list(taken(transaction, succeeds))
+        for operation in operations:
+            if isinstance(operation, Put) and operation.keeps_value:
+                compares.count_value(self.versions.recent[operation.key])
+        if compares.is_exceeded:
+            return Refusal.TOO_COSTLY
         # Like etcd, which looks at all puts first.
         in_order = sorted(operations, key=lambda each: isinstance(each, Read))
         refusals = [refusal for each in in_order if (refusal := self._refusal(each)) is not None]
@@ -172,7 +180,7 @@ class Keyspace:
         self.revision += 1
         self._number = 0
         changes_before = []
-        deleted: list[Delete] = []
+        deleted = Covered()
         for operation in operations:
             changes_before.append(self._number)
             match operation:
@@ -180,7 +188,6 @@ class Keyspace:
                     self._put(operation)
                 case Delete():
                     self._delete_all(operation, deleted)
-                    deleted.append(operation)
         if not self._number:
             self.revision -= 1
         return Effect(self.revision, tuple(branches), self._number, tuple(changes_before))
@@ -267,17 +274,20 @@ class Keyspace:
         self._batch.put(place, value)
         self.versions.unwritten_values[place] = value
 
-    def _delete_all(self, operation: Delete, deleted: Sequence[Delete]) -> None:
-        """Delete the keys of a range that are still there after `deleted`."""
+    def _delete_all(self, operation: Delete, deleted: Covered) -> None:
+        """Delete the keys of a range that are still there after the ranges in `deleted`."""
         key, end = operation
-        is_at_once = self._is_long and bool(end)
-        if is_at_once:
-            self._batch.delete_range(*latest_range(key, end))
         recent = self.versions.recent
-        for each, found in self.versions.scan(key, end) if end else ((key, recent[key]),):
-            record = recent.get(each, found)
-            if record is not None and not (deleted and any(is_in_range(each, *before) for before in deleted)):
-                self._delete(each, record, is_removed=is_at_once)
+        if not end:
+            if (record := recent[key]) is not None:
+                self._delete(key, record)
+            return
+        for lower, upper in deleted.add(key, end):
+            if self._is_long:
+                self._batch.delete_range(lower, upper)
+            for each, found in self.versions.scan(lower, upper):
+                if (record := recent.get(each, found)) is not None:
+                    self._delete(each, record, is_removed=self._is_long)
 
     def _delete_attached(self, lease: int, count: int) -> None:
         marks = attached_range(lease)

@@ -21,4 +21,5 @@ def checksum_at(view: View, revision: int) -> int:
         mod_revision, create_revision, count, _, lease, _ = version
         head = _PAIR.pack(len(key), len(value), mod_revision, create_revision, count, lease)
         checksum = zlib.crc32(value, zlib.crc32(key, zlib.crc32(head, checksum)))
-    return checksum
+    # etcd's tools take 0 for a missing hash.
+    return checksum or 1

@@ -1,22 +1,54 @@
-"""Decides whether the compares of a transaction are true."""
+"""Decides whether the compares of a transaction are true, within limits on the work.
 
-from typing import assert_never
+All replicas must agree, so other limits need another feature level.
+"""
+
+from typing import Final, assert_never
 
 from meteora.state.keyspace.latest import LatestVersions
-from meteora.state.keyspace.records import decode_version
+from meteora.state.keyspace.records import decode_version, latest_range
 from meteora.state.keyspace.transaction import Compare, Relation, Target
 
+MAX_KEYS: Final = 1_000_000
+"""Compared keys after which a transaction begins no further range: some seconds. One range may have any number."""
 
-def is_true(compare: Compare, versions: LatestVersions) -> bool:
-    """Return whether a compare holds for its key, or for every key of its range; `recent` has its single key."""
-    if not compare.end:
-        return _holds(compare, compare.key, versions.recent[compare.key], versions)
-    is_there = False
-    for key, record in versions.scan(compare.key, compare.end):
-        is_there = True
-        if not _holds(compare, key, record, versions):
+MAX_VALUES_BYTES: Final = 64 << 20
+"""Bytes of long values that a transaction compares or keeps: enough to do both with the longest value."""
+
+
+class Compares:
+    """The compares of one transaction. Their results mean nothing once `is_exceeded`."""
+
+    def __init__(self, versions: LatestVersions, *, is_bounded: bool) -> None:
+        self._versions = versions
+        self._is_bounded = is_bounded
+        self._keys = self._values_bytes = 0
+        self.is_exceeded = False
+
+    def is_true(self, compare: Compare) -> bool:
+        """Return whether a compare holds for its key, or for every key of its range; `recent` has its single key."""
+        if not compare.end:
+            return self._holds(compare, compare.key, self._versions.recent[compare.key])
+        if self._is_bounded and self._keys > MAX_KEYS:
+            self.is_exceeded = True
             return False
-    return is_there or _holds(compare, compare.key, None, versions)
+        before = self._keys
+        for key, record in self._versions.scan(*latest_range(compare.key, compare.end)):
+            self._keys += 1
+            if not self._holds(compare, key, record):
+                return False
+        return self._keys > before or self._holds(compare, compare.key, None)
+
+    def count_value(self, record: bytes | None) -> None:
+        """Count the value of a version before the transaction reads it."""
+        if self._is_bounded and record is not None:
+            self._values_bytes += decode_version(record).apart_bytes
+            self.is_exceeded |= self._values_bytes > MAX_VALUES_BYTES
+
+    def _holds(self, compare: Compare, key: bytes, record: bytes | None) -> bool:
+        if compare.target is Target.VALUE:
+            self.count_value(record)
+        return not self.is_exceeded and _holds(compare, key, record, self._versions)
 
 
 def _holds(compare: Compare, key: bytes, record: bytes | None, versions: LatestVersions) -> bool:

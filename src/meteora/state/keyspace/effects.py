@@ -23,6 +23,8 @@ class Refusal(IntEnum):
     """Both `NO_KEY` and `NO_LEASE`, for the same put."""
     OTHER_REVISION = 8
     """The copied data of another store do not continue at this keyspace's revision."""
+    TOO_COSTLY = 9
+    """A transaction exceeds a limit of `meteora.state.keyspace.compares`."""
 
 
 class Effect(NamedTuple):

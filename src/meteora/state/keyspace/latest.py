@@ -17,7 +17,7 @@ from typing import Final
 
 from meteora.errors import Corruption
 from meteora.state.keyspace.database import Records
-from meteora.state.keyspace.records import LATEST, decode_version, large_key, latest_range
+from meteora.state.keyspace.records import LATEST, decode_version, large_key
 
 REMEMBERED_KEYS: Final = 16_384
 """Keys of one generation."""
@@ -130,10 +130,10 @@ class LatestVersions:
         elif not self._is_long:
             self._remember(key, record)
 
-    def scan(self, key: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """The keys of a range with their versions, as of the last write."""
+    def scan(self, lower: bytes, upper: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """The keys between two places with their versions, as of the last write."""
         step = self.step
-        for record_key, record in self.records.scan(*latest_range(key, end)):
+        for record_key, record in self.records.scan(lower, upper):
             yield record_key[1:], record
             step()
 

@@ -14,9 +14,10 @@ from collections.abc import Callable, Container, Iterator
 from enum import IntEnum
 from heapq import merge
 from itertools import islice
+from operator import itemgetter
 from typing import Final, NamedTuple, Protocol
 
-from meteora.errors import Corruption
+from meteora.errors import Corruption, TooCostly
 from meteora.state.keyspace.records import (
     CHANGES,
     DELETED,
@@ -54,6 +55,12 @@ READ_IN_STEP: Final = 2
 
 BYTES_IN_STEP: Final = 768
 """Bytes that are read and encoded in the same time."""
+
+MAX_SORTED_BYTES: Final = 256 << 20
+"""Memory for the keys of a range that is sorted or filtered."""
+
+KEY_BYTES: Final = 256
+"""Memory that a decoded key takes beside its own bytes."""
 
 
 class Values(Protocol):
@@ -172,6 +179,9 @@ class Range(NamedTuple):
 Found = tuple[bytes, bytes]
 """A key and the record of its version."""
 
+_Ranked = tuple[int | bytes, Found, int]
+"""The attribute that a key is sorted by, the key, and its bytes in memory."""
+
 
 class Reading:
     """Reads a range as it was at `query.revision`, which the view has and keeps.
@@ -239,15 +249,33 @@ class Reading:
             lower = records[-1][0] + b"\x00"
 
     def _selected(self) -> Iterator[Found]:
+        """Return the keys that pass the filters, sorted; equal ones in the order of their keys. Raises `TooCostly`."""
         query = self._query
-        kept = []
+        kept: list[_Ranked] = []
+        size_bytes = 0
         for found in self._versions(query.key):
             self.count += 1
-            if _passes(found[1], query):
-                kept.append(found)
-        chosen = _sorted(self._view, kept, query)[: query.limit or None]
-        self.has_more = len(kept) > len(chosen)
-        return iter(chosen)
+            if not _passes(found[1], query):
+                continue
+            rank = _rank(self._view, found, query.order)
+            own_bytes = KEY_BYTES + len(found[0]) + len(found[1]) + (len(rank) if isinstance(rank, bytes) else 0)
+            kept.append((rank, found, own_bytes))
+            size_bytes += own_bytes
+            if len(kept) == 2 * query.limit:
+                size_bytes -= self._cut(kept)
+            if size_bytes > MAX_SORTED_BYTES:
+                raise TooCostly(f"a range sorts or filters at most {MAX_SORTED_BYTES} bytes: set a lower limit")
+        self._cut(kept)
+        return (found for _, found, _ in kept)
+
+    def _cut(self, kept: list[_Ranked]) -> int:
+        """Sort keys, drop those beyond the limit, and return the bytes that this frees."""
+        kept.sort(key=itemgetter(0), reverse=self._query.is_descending)
+        freed_bytes = 0
+        while 0 < self._query.limit < len(kept):
+            freed_bytes += kept.pop()[2]
+            self.has_more = True
+        return freed_bytes
 
     def _versions(self, key: bytes) -> Iterator[Found]:
         return versions(self._view, key, self._query.end, self._query.revision, self._changed_later)
@@ -468,21 +496,16 @@ def value_of(view: Values, key: bytes, record: bytes, version: Version) -> bytes
     return value
 
 
-def _sorted(view: View, found: list[Found], query: Query) -> list[Found]:
-    """By what the query asks for; equal ones in the order of their keys."""
-
-    def rank(each: Found) -> int | bytes:
-        key, record = each
-        version = decode_version(record)
-        match query.order:
-            case Order.KEY:
-                return key
-            case Order.VERSION:
-                return version.version
-            case Order.CREATE_REVISION:
-                return version.create_revision
-            case Order.MOD_REVISION:
-                return version.mod_revision
-        return value_of(view, key, record, version)
-
-    return sorted(found, key=rank, reverse=query.is_descending)
+def _rank(view: View, found: Found, order: Order) -> int | bytes:
+    key, record = found
+    version = decode_version(record)
+    match order:
+        case Order.KEY:
+            return key
+        case Order.VERSION:
+            return version.version
+        case Order.CREATE_REVISION:
+            return version.create_revision
+        case Order.MOD_REVISION:
+            return version.mod_revision
+    return value_of(view, key, record, version)

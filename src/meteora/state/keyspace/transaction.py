@@ -8,8 +8,10 @@ The node that took the request knows the rest.
 """
 
 import struct
+from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator
 from enum import IntEnum
+from itertools import accumulate, pairwise
 from typing import Final, NamedTuple, assert_never
 
 from meteora.errors import Corruption
@@ -153,7 +155,7 @@ def may_change_twice(transaction: Transaction) -> bool:
         for branch in (transaction.success, transaction.failure):
             # A put or a delete alone changes no key twice.
             if len(branch) > 1 or (branch and isinstance(branch[0], Transaction)):
-                _Keys().add(branch)
+                _changes_of(branch)
     except _ChangedTwiceError:
         return True
     return False
@@ -163,39 +165,37 @@ class _ChangedTwiceError(Exception):
     """An operation changes a key that another one changes."""
 
 
-class _Keys:
-    """The keys that operations change. Raises `_ChangedTwiceError`."""
+def _changes_of(operations: "Iterable[Operation]") -> tuple[set[bytes], list[Delete]]:
+    """Return the keys that the operations of one branch may put, and their deletes. Raises `_ChangedTwiceError`."""
+    puts: dict[bytes, int] = {}
+    deletes: list[tuple[Delete, int]] = []
+    for place, operation in enumerate(operations):
+        if isinstance(operation, Put):
+            if puts.setdefault(operation.key, place) != place:
+                raise _ChangedTwiceError
+        elif isinstance(operation, Delete):
+            deletes.append((operation, place))
+        elif isinstance(operation, Transaction):
+            # Only one of its branches takes place, so they may change the same keys.
+            for keys, ranges in map(_changes_of, (operation.success, operation.failure)):
+                if any(puts.setdefault(key, place) != place for key in keys):
+                    raise _ChangedTwiceError
+                deletes += [(each, place) for each in ranges]
+    if puts and deletes:
+        _ensure_apart(puts, deletes)
+    return set(puts), [each for each, _ in deletes]
 
-    def __init__(self) -> None:
-        self._puts: set[bytes] = set()
-        self._deletes: list[Delete] = []
 
-    def add(self, operations: "Iterable[Operation]") -> "_Keys":
-        """Add those of operations that all take place."""
-        for operation in operations:
-            match operation:
-                case Put():
-                    self._merge({operation.key}, [])
-                case Delete():
-                    self._merge(set(), [operation])
-                case Transaction(_, success, failure):
-                    # Only one of its branches takes place, so they may change the same keys.
-                    branches = _Keys().add(success), _Keys().add(failure)
-                    self._merge(
-                        branches[0]._puts | branches[1]._puts,  # noqa: SLF001  of its own class
-                        branches[0]._deletes + branches[1]._deletes,  # noqa: SLF001
-                    )
-        return self
-
-    def _merge(self, puts: set[bytes], deletes: list[Delete]) -> None:
-        if (
-            puts & self._puts
-            or any(is_in_range(key, *each) for key in puts for each in self._deletes)
-            or any(is_in_range(key, *each) for key in self._puts for each in deletes)
-        ):
+def _ensure_apart(puts: dict[bytes, int], deletes: list[tuple[Delete, int]]) -> None:
+    """Raise `_ChangedTwiceError` if a delete has a key that the operation at another place puts."""
+    keys = sorted(puts)
+    # Neighbouring keys of one operation are a run, so the ends of a range show whether it has keys of several.
+    runs = list(accumulate((puts[one] != puts[other] for one, other in pairwise(keys)), initial=0))
+    for (key, end), place in deletes:
+        first = bisect_left(keys, key)
+        last = (len(keys) if end == FROM_KEY else bisect_left(keys, end or key + b"\x00")) - 1
+        if first <= last and (puts[keys[first]] != place or runs[first] != runs[last]):
             raise _ChangedTwiceError
-        self._puts |= puts
-        self._deletes += deletes
 
 
 def keys_of(transaction: Transaction) -> Iterator[bytes]:

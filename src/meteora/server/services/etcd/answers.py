@@ -6,27 +6,36 @@ revision left them, but those that it changed later as they were before: a key c
 The history may have been compacted since. An answer that needs it raises `OutcomeUnknown` then.
 """
 
+from bisect import bisect_right
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from functools import cached_property
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
-from meteora.errors import OutcomeUnknown
+from meteora.errors import OutcomeUnknown, TooCostly
 from meteora.pb.etcd import kv_pb2, rpc_pb2
+from meteora.server.services.etcd.budget import Budget
 from meteora.server.services.etcd.errors import REASONS, EtcdError, Reason
 from meteora.server.services.etcd.requests import query_of, transaction_of
+from meteora.state.keyspace.covered import Covered
 from meteora.state.keyspace.dry_run import would_do
 from meteora.state.keyspace.effects import Effect, Refusal
-from meteora.state.keyspace.reads import KeyValue, Query, View, read_range, read_replaced
+from meteora.state.keyspace.reads import KeyValue, Query, Reading, SteppedView, View, read_replaced
+from meteora.state.keyspace.records import latest_key
 from meteora.state.keyspace.store import Revisions
-from meteora.state.keyspace.transaction import Delete, Put, Read, Transaction, is_in_range, taken
+from meteora.state.keyspace.transaction import Delete, Read, Transaction, taken
 
 PART_PAIRS: Final = 1_000
 """Pairs that are encoded at once: some 0.3 ms in which no other thread runs."""
 
 PART_BYTES: Final = 1 << 20
-"""Bytes of their values, and the value that exceeds them."""
+"""Bytes of their keys and values, and the pair that exceeds them."""
 
-_KeyRange = tuple[bytes, bytes]
+MAX_RECORDS: Final = 1_000_000
+"""Records, as `SteppedView` counts them, after which a transaction begins no further range: some seconds."""
+
+_Changed = tuple[bytes, bytes, int]
+"""Lower and upper bound of some keys, and the place of the first operation that can change them."""
+
 _Response = TypeVar("_Response", rpc_pb2.RangeResponse, rpc_pb2.DeleteRangeResponse)
 
 
@@ -37,7 +46,7 @@ class Answer(NamedTuple, Generic[_Response]):
     rest: _Response
 
 
-def _in_parts(new: Callable[[], _Response], field: str, pairs: Iterable[KeyValue]) -> Answer[_Response]:
+def _in_parts(new: Callable[[], _Response], field: str, pairs: Iterable[KeyValue], budget: Budget) -> Answer[_Response]:
     """Make responses of some pairs each, and encode all but the last: a long one would hold up all threads."""
     parts: list[bytes] = []
     remaining = iter(pairs)
@@ -46,6 +55,7 @@ def _in_parts(new: Callable[[], _Response], field: str, pairs: Iterable[KeyValue
         if not _is_filled(getattr(response, field), remaining):
             return Answer(parts, response)
         parts.append(response.SerializeToString())
+        budget.spend(len(parts[-1]))
 
 
 def _is_filled(field: Any, pairs: Iterator[KeyValue]) -> bool:
@@ -53,7 +63,7 @@ def _is_filled(field: Any, pairs: Iterator[KeyValue]) -> bool:
     add, size_bytes = field.add, 0
     for count, pair in enumerate(pairs, start=1):
         fill(add(), pair)
-        size_bytes += len(pair.value)
+        size_bytes += len(pair.key) + len(pair.value)
         if count == PART_PAIRS or size_bytes >= PART_BYTES:
             return True
     return False
@@ -67,13 +77,11 @@ def ensure_kept(revision: int, revisions: Revisions) -> None:
         raise EtcdError(Reason.COMPACTED)
 
 
-def range_response(view: View, query: Query, changed_later: Container[bytes] = frozenset()) -> rpc_pb2.RangeResponse:
-    """The response to a range request, without a header."""
-    pairs, count, has_more = read_range(view, query, changed_later)
-    response = rpc_pb2.RangeResponse(more=has_more, count=count)
-    for pair in pairs:
+def fill_range(response: rpc_pb2.RangeResponse, reading: Reading, budget: Budget) -> None:
+    """Give a response the keys of a range."""
+    for pair in budget.counted(reading):
         fill(response.kvs.add(), pair)
-    return response
+    response.more, response.count = reading.has_more, reading.count
 
 
 def _ensure_history(revisions: Revisions, revision: int) -> None:
@@ -87,60 +95,47 @@ def _replaced(view: View, revisions: Revisions, revision: int, changes: range) -
     return read_replaced(view, revision, changes)
 
 
-def put_response(
-    view: View, revisions: Revisions, request: rpc_pb2.PutRequest, revision: int, change: int
-) -> rpc_pb2.PutResponse:
-    """The response to a put that made this change of a revision, without a header."""
+def put_response(view: View, revisions: Revisions, revision: int) -> rpc_pb2.PutResponse:
+    """Return the response to the put that made a revision, with the previous version and without a header."""
     response = rpc_pb2.PutResponse()
-    if request.prev_kv:
-        for previous in _replaced(view, revisions, revision, range(change, change + 1)):
-            fill(response.prev_kv, previous)
+    for previous in _replaced(view, revisions, revision, range(1)):
+        fill(response.prev_kv, previous)
     return response
 
 
 def delete_answer(
-    view: View, revisions: Revisions, request: rpc_pb2.DeleteRangeRequest, revision: int, changes: range
+    view: View, revisions: Revisions, effect: Effect, buffered_bytes: int
 ) -> Answer[rpc_pb2.DeleteRangeResponse]:
-    """The answer to a delete that made these changes of a revision."""
-    previous = _replaced(view, revisions, revision, changes) if request.prev_kv and changes else ()
-    answer = _in_parts(rpc_pb2.DeleteRangeResponse, "prev_kvs", previous)
-    answer.rest.deleted = len(changes)
+    """Return the answer to a delete, with the previous versions."""
+    previous = _replaced(view, revisions, effect.revision, range(effect.changes)) if effect.changes else ()
+    answer = _in_parts(rpc_pb2.DeleteRangeResponse, "prev_kvs", previous, Budget(buffered_bytes))
+    answer.rest.deleted = effect.changes
     return answer
 
 
-def delete_response(
-    view: View, revisions: Revisions, request: rpc_pb2.DeleteRangeRequest, revision: int, changes: range
-) -> rpc_pb2.DeleteRangeResponse:
-    """The same as a part of a transaction's response."""
-    response = rpc_pb2.DeleteRangeResponse(deleted=len(changes))
-    for previous in _replaced(view, revisions, revision, changes) if request.prev_kv and changes else ():
-        fill(response.prev_kvs.add(), previous)
-    return response
-
-
 def transaction_response(
-    view: View, revisions: Revisions, request: rpc_pb2.TxnRequest, effect: Effect
+    view: View, revisions: Revisions, request: rpc_pb2.TxnRequest, effect: Effect, buffered_bytes: int
 ) -> rpc_pb2.TxnResponse:
     """The response to a transaction, without a header."""
     response = rpc_pb2.TxnResponse()
-    _Transaction(view, revisions, request, effect).fill(response, request)
+    _Transaction(view, revisions, request, effect, Budget(buffered_bytes, is_whole=True)).fill(response, request)
     return response
 
 
 def read_transaction(
-    request: rpc_pb2.TxnRequest, transaction: Transaction, view: View, revisions: Revisions
+    request: rpc_pb2.TxnRequest, transaction: Transaction, buffered_bytes: int, view: View, revisions: Revisions
 ) -> rpc_pb2.TxnResponse:
     """The response to a transaction that only reads, without a header. Raises `EtcdError`."""
     effect = would_do(transaction, view, *revisions)
     if isinstance(effect, Refusal):
         raise EtcdError(REASONS[effect])
-    return transaction_response(view, revisions, request, effect)
+    return transaction_response(view, revisions, request, effect, buffered_bytes)
 
 
 def response_without_keys(request: rpc_pb2.TxnRequest, effect: Effect) -> rpc_pb2.TxnResponse:
     """The same of a transaction that shows no keys, without the state."""
     nothing: Any = None
-    return transaction_response(nothing, nothing, request, effect)
+    return transaction_response(nothing, nothing, request, effect, 0)
 
 
 def may_show_keys(request: rpc_pb2.TxnRequest) -> bool:
@@ -167,31 +162,28 @@ def _may_show_keys(operation: rpc_pb2.RequestOp) -> bool:
 class _ChangedLater(Container[bytes]):
     """The keys that a transaction has changed after one of its operations."""
 
-    def __init__(self, before: Sequence[_KeyRange], after: Sequence[_KeyRange]) -> None:
-        """Of the other operations, given the ranges that they change. The first that can change a key does."""
-        self._before = before
-        self._after = after
+    def __init__(self, changed: Sequence[_Changed], place: int) -> None:
+        self._changed = changed
+        self._place = place
 
     def __contains__(self, key: object) -> bool:
         assert isinstance(key, bytes)
-        is_before = any(is_in_range(key, *each) for each in self._before)
-        return not is_before and any(is_in_range(key, *each) for each in self._after)
-
-
-def _changed_by(operation: Put | Delete | Read) -> _KeyRange | None:
-    match operation:
-        case Put():
-            return operation.key, b""
-        case Delete():
-            return operation
-    return None
+        found = bisect_right(self._changed, latest_key(key), key=lambda each: each[0])
+        if not found:
+            return False
+        _, upper, place = self._changed[found - 1]
+        return latest_key(key) < upper and place > self._place
 
 
 class _Transaction:
     """Goes through a request and what it came to, side by side."""
 
-    def __init__(self, view: View, revisions: Revisions, request: rpc_pb2.TxnRequest, effect: Effect) -> None:
+    def __init__(
+        self, view: View, revisions: Revisions, request: rpc_pb2.TxnRequest, effect: Effect, budget: Budget
+    ) -> None:
         self._view = view
+        self._budget = budget
+        self._records = 0
         self._revisions = revisions
         self._effect = effect
         self._request = request
@@ -200,10 +192,15 @@ class _Transaction:
         """The next operation that took place."""
 
     @cached_property
-    def _changed(self) -> list[_KeyRange | None]:
-        """The range that each operation may change."""
-        branches = iter(self._effect.branches)
-        return [_changed_by(each) for each in taken(transaction_of(self._request), lambda _: next(branches))]
+    def _changed(self) -> list[_Changed]:
+        """The keys that the operations may change, ascending. The first operation that can change a key does."""
+        branches, covered = iter(self._effect.branches), Covered()
+        return sorted(
+            (lower, upper, place)
+            for place, each in enumerate(taken(transaction_of(self._request), lambda _: next(branches)))
+            if not isinstance(each, Read)
+            for lower, upper in covered.add(each.key, each.end if isinstance(each, Delete) else b"")
+        )
 
     def fill(self, response: rpc_pb2.TxnResponse, request: rpc_pb2.TxnRequest) -> None:
         response.succeeded = next(self._branches)
@@ -226,24 +223,32 @@ class _Transaction:
         if kind == "request_put":
             response.response_put.header.revision = found_revision
             if request.request_put.prev_kv:
-                put = put_response(self._view, self._revisions, request.request_put, revision, before)
-                response.response_put.MergeFrom(put)
-            return
-        if kind == "request_delete_range":
-            response.response_delete_range.header.revision = found_revision
-            changed = range(before, after)
-            delete = delete_response(self._view, self._revisions, request.request_delete_range, revision, changed)
-            response.response_delete_range.MergeFrom(delete)
-            return
-        query = query_of(request.request_range)
-        changed_later: Container[bytes] = frozenset()
-        if after < changes and not query.revision:
-            ranges = [*filter(None, self._changed[:place])], [*filter(None, self._changed[place:])]
-            changed_later = _ChangedLater(*ranges)
-        query = query._replace(revision=query.revision or revision)
+                for previous in self._previous(before, after):
+                    fill(response.response_put.prev_kv, previous)
+        elif kind == "request_delete_range":
+            delete = response.response_delete_range
+            delete.header.revision, delete.deleted = found_revision, after - before
+            if request.request_delete_range.prev_kv and after > before:
+                for previous in self._previous(before, after):
+                    fill(delete.prev_kvs.add(), previous)
+        else:
+            response.response_range.header.revision = found_revision
+            query = query_of(request.request_range)
+            is_changed = after < changes and not query.revision
+            self._read(response.response_range, query, _ChangedLater(self._changed, place) if is_changed else ())
+
+    def _previous(self, first: int, end: int) -> Iterator[KeyValue]:
+        return self._budget.counted(_replaced(self._view, self._revisions, self._effect.revision, range(first, end)))
+
+    def _read(self, response: rpc_pb2.RangeResponse, query: Query, changed_later: Container[bytes]) -> None:
+        if self._records > MAX_RECORDS:
+            raise TooCostly(f"a transaction reads no further range after {MAX_RECORDS} records: split it")
+        query = query._replace(revision=query.revision or self._effect.revision)
         _ensure_history(self._revisions, query.revision)
-        response.response_range.header.revision = found_revision
-        response.response_range.MergeFrom(range_response(self._view, query, changed_later))
+        fill_range(response, Reading(SteppedView(self._view, self._step), query, changed_later), self._budget)
+
+    def _step(self) -> None:
+        self._records += 1
 
 
 def fill(target: kv_pb2.KeyValue, pair: KeyValue) -> None:

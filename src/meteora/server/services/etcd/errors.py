@@ -15,11 +15,13 @@ from meteora.errors import (
     Overloaded,
     PermissionDenied,
     RequestError,
+    TooCostly,
     Unauthenticated,
 )
 from meteora.server.requests.errors import OUTCOME_KEY, abort, outcome_of
 from meteora.server.requests.gate import AUTHORIZATION_KEY, TOKEN_KEY
 from meteora.server.requests.request_ids import REQUEST_ID_KEY
+from meteora.state.keyspace.compares import MAX_KEYS, MAX_VALUES_BYTES
 from meteora.state.keyspace.effects import Effect, Refusal
 from meteora.state.result import WriteResult
 
@@ -75,6 +77,13 @@ class Reason(Enum):
     NO_LEADER = (_Code.UNAVAILABLE, "no leader")
     STOPPED = (_Code.UNAVAILABLE, "server stopped")
 
+    # etcd has no such limits.
+    TOO_COSTLY = (
+        _Code.INVALID_ARGUMENT,
+        f"a transaction compares no further range after {MAX_KEYS} keys, and compares or keeps at most "
+        f"{MAX_VALUES_BYTES} bytes of values: split it",
+    )
+
     # Errors of the Lock and Election services have no code in etcd.
     LEASE_NOT_FOUND_BY_CLAIM = (_Code.UNKNOWN, "requested lease not found")
     SESSION_EXPIRED = (_Code.UNKNOWN, "mutex: session is expired", "")
@@ -102,6 +111,7 @@ REASONS: Final = {
     Refusal.COMPACTED: Reason.COMPACTED,
     Refusal.FUTURE: Reason.FUTURE_REVISION,
     Refusal.LEASE_EXISTS: Reason.LEASE_EXISTS,
+    Refusal.TOO_COSTLY: Reason.TOO_COSTLY,
 }
 """For what only the state can tell."""
 
@@ -152,6 +162,8 @@ def status_of(context: "grpc.aio.ServicerContext[Any, Any]", error: RequestError
         return error.reason.code, error.reason.text
     if isinstance(error, Unauthenticated) and not _has_any(context, {AUTHORIZATION_KEY, TOKEN_KEY}):
         return status_of(context, EtcdError(Reason.USER_NAME_EMPTY))
+    if isinstance(error, TooCostly):
+        return _Code.INVALID_ARGUMENT, BEGINNING + str(error)
     code, text = _STATUSES.get(type(error), (_Code.UNAVAILABLE, str(error)))
     return code, BEGINNING + text
 

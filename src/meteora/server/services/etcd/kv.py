@@ -10,11 +10,12 @@ from meteora.rpc import Parts
 from meteora.server.requests.call import Call
 from meteora.server.requests.short_way import MAX_CHANGE_BYTES
 from meteora.server.services.etcd import answers
+from meteora.server.services.etcd.budget import DEFAULT_BUFFERED_BYTES
 from meteora.server.services.etcd.errors import REASONS, REASONS_OF_PUT, EtcdError, Reason, effect_of
 from meteora.server.services.etcd.headers import Headers
 from meteora.server.services.etcd.lease_access import ensure_may_write_keys_of, leases_of
 from meteora.server.services.etcd.page_counts import PageCounts
-from meteora.server.services.etcd.ranges import range_answer
+from meteora.server.services.etcd.ranges import range_answer, range_chunk
 from meteora.server.services.etcd.requests import alone, delete_of, is_serializable, put_of, query_of, transaction_of
 from meteora.state.command import RequestId
 from meteora.state.keyspace.effects import Effect, Refusal
@@ -30,11 +31,14 @@ _T = TypeVar("_T")
 class KvService:
     """Serves the keyspace of one node."""
 
-    def __init__(self, node: Node, cluster_id: int, max_request_bytes: int) -> None:
+    def __init__(
+        self, node: Node, cluster_id: int, max_request_bytes: int, buffered_bytes: int = DEFAULT_BUFFERED_BYTES
+    ) -> None:
         self._node = node
         self._headers = Headers(node, cluster_id)
         self._headed = self._headers.headed
         self._max_request_bytes = max_request_bytes
+        self._buffered_bytes = buffered_bytes
         self._page_counts = PageCounts()
 
     async def Range(  # noqa: N802  this and the others are the names in the proto
@@ -44,7 +48,7 @@ class KvService:
         query = query_of(request)
         await call.is_served_here(needs_leader=not request.serializable)
         self._ensure_may(call, Access.READ, request)
-        answer = partial(range_answer, query, self._page_counts)
+        answer = partial(range_answer, query, self._page_counts, self._buffered_bytes)
         answered, revision = await self._read(answer, call, serializable=request.serializable)
         # The state that answers may have taken the right to these keys.
         self._ensure_may(call, Access.READ, request)
@@ -53,14 +57,27 @@ class KvService:
     async def RangeStream(  # noqa: N802
         self, request: rpc_pb2.RangeRequest, call: Call
     ) -> AsyncIterator[bytes]:
-        """Read keys in parts."""
+        """Read keys in chunks, each when the client has taken the one before. The last key comes with the header."""
         query = query_of(request)
         if query.order is not Order.KEY or query.is_descending or query.has_filters:
             raise EtcdError(Reason.STREAM_OPTIONS)
-        response = await self.Range(request, call)
-        for part in response if isinstance(response, Parts) else (response,):
+        await call.is_served_here(needs_leader=not request.serializable)
+        self._ensure_may(call, Access.READ, request)
+        standing, sent = call.standing(), 0
+        read = partial(range_chunk, query, self._page_counts)
+        chunk, revision = await self._read(read, call, serializable=request.serializable)
+        while True:
+            standing.ensure_may(Access.READ, query.key, query.end)
+            parts, rest = chunk.answer
+            if chunk.following is None:
+                self._headed(rest, revision).count += sent
             # Bytes and a message with the same field number are encoded alike: so `range_response` is not decoded here.
-            yield kv_pb2.KeyValue(key=part).SerializeToString()
+            yield kv_pb2.KeyValue(key=b"".join((*parts, rest.SerializeToString()))).SerializeToString()
+            if chunk.following is None:
+                return
+            sent += chunk.keys
+            read = partial(range_chunk, chunk.following, self._page_counts)
+            chunk = await self._node.read_keyspace(read, call.next_deadline(), serializable=True)
 
     async def Put(self, request: rpc_pb2.PutRequest, call: Call) -> rpc_pb2.PutResponse:  # noqa: N802
         """Give a key a value."""
@@ -73,7 +90,7 @@ class KvService:
         if not request.prev_kv:
             return self._headed(rpc_pb2.PutResponse(), effect.revision)
         call.ensure_may_see_result(partial(call.ensure_may, Access.READ, request.key))
-        answer = partial(answers.put_response, request=request, revision=effect.revision, change=0)
+        answer = partial(answers.put_response, revision=effect.revision)
         return await self._reported(answer, effect, call)
 
     async def DeleteRange(  # noqa: N802
@@ -87,9 +104,7 @@ class KvService:
         if not request.prev_kv:
             return self._headed(rpc_pb2.DeleteRangeResponse(deleted=effect.changes), effect.revision)
         call.ensure_may_see_result(partial(self._ensure_may, call, Access.READ, request))
-        answer = partial(
-            answers.delete_answer, request=request, revision=effect.revision, changes=range(effect.changes)
-        )
+        answer = partial(answers.delete_answer, effect=effect, buffered_bytes=self._buffered_bytes)
         return self._headers.encoded(await self._node.report(answer, call.deadline), effect.revision)
 
     async def Txn(self, request: rpc_pb2.TxnRequest, call: Call) -> rpc_pb2.TxnResponse:  # noqa: N802
@@ -100,7 +115,7 @@ class KvService:
             serializable = is_serializable(request)
             await call.is_served_here(needs_leader=not serializable)
             self._ensure_may_all(call, request)
-            answer = partial(answers.read_transaction, request, transaction)
+            answer = partial(answers.read_transaction, request, transaction, self._buffered_bytes)
             response, revision = await self._read(answer, call, serializable=serializable)
             # As in `Range`: the state that answers counts.
             self._ensure_may_all(call, request)
@@ -112,7 +127,10 @@ class KvService:
         call.ensure_may_see_result(partial(self._ensure_may_all, call, request))
         if request.ByteSize() <= MAX_CHANGE_BYTES and not answers.shows_keys(request, effect):
             return self._headed(answers.response_without_keys(request, effect), effect.revision)
-        return await self._reported(partial(answers.transaction_response, request=request, effect=effect), effect, call)
+        report = partial(
+            answers.transaction_response, request=request, effect=effect, buffered_bytes=self._buffered_bytes
+        )
+        return await self._reported(report, effect, call)
 
     async def Compact(  # noqa: N802
         self, request: rpc_pb2.CompactionRequest, call: Call

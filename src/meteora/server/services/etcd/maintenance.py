@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import aclosing
 from typing import Final
 
-from meteora.errors import ChangeRefused, InvalidRequest
+from meteora.errors import ChangeRefused, InvalidRequest, TooCostly
 from meteora.node.backup import sealed_pieces
 from meteora.node.node import Node
 from meteora.pb.etcd import rpc_pb2
@@ -31,6 +31,9 @@ DIGEST_BYTES: Final = 32
 
 BLOB_BYTES: Final = 1 << 20
 """Bytes of a snapshot in one message."""
+
+MAX_ALARMS: Final = 100
+"""Alarms beyond which a program can raise none: it may name any member id, and each status lists them all."""
 
 _VERSION: Final = re.compile(r"\d+\.\d+(\.\d+)?", re.ASCII)
 
@@ -86,8 +89,8 @@ class MaintenanceService:
         return self._headed(rpc_pb2.AlarmResponse(alarms=alarms), self._node.revision)
 
     async def _set_alarm(self, alarm: rpc_pb2.AlarmMember, call: Call, *, is_raised: bool) -> None:
-        if alarm.memberID and alarm.memberID not in self._node.members.by_id:
-            raise EtcdError(Reason.NO_MEMBER)
+        if is_raised and len(self._node.disk_space.alarms) >= MAX_ALARMS:
+            raise TooCostly(f"a cluster has at most {MAX_ALARMS} alarms: disarm some")
         if alarm.alarm == rpc_pb2.NOSPACE:
             await self._node.raised_alarms.change(AlarmChange(alarm.memberID, is_raised), call.deadline)
         elif is_raised:

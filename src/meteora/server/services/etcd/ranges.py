@@ -4,10 +4,11 @@ Ranges that were read before are in memory (`meteora.state.keyspace.runs`). The 
 """
 
 from collections.abc import Iterator
-from typing import Final
+from typing import Final, NamedTuple
 
 from meteora.pb.etcd import rpc_pb2
 from meteora.server.services.etcd.answers import PART_BYTES, Answer, ensure_kept
+from meteora.server.services.etcd.budget import Budget
 from meteora.server.services.etcd.page_counts import PageCounts, Place
 from meteora.state.keyspace.pairs import encode_inline, encode_pair
 from meteora.state.keyspace.reads import Found, Order, Query, Reading, SteppedView, View, value_of
@@ -24,8 +25,10 @@ MAX_RUN_BYTES: Final = 1 << 20
 all at once, they would fill the memory faster than clients read."""
 
 
-def range_answer(query: Query, counts: PageCounts, view: View, revisions: Revisions) -> Answer[rpc_pb2.RangeResponse]:
-    """Return the answer to a range request. Raises `EtcdError`."""
+def range_answer(
+    query: Query, counts: PageCounts, buffered_bytes: int, view: View, revisions: Revisions
+) -> Answer[rpc_pb2.RangeResponse]:
+    """Return the answer to a range request. Raises `EtcdError` or `TooCostly`."""
     ensure_kept(query.revision, revisions)
     if query.revision == revisions.latest:
         query = query._replace(revision=0)
@@ -33,11 +36,50 @@ def range_answer(query: Query, counts: PageCounts, view: View, revisions: Revisi
         return _remembered(query, view)
     place = Place(query.key, query.end, query.revision or revisions.latest)
     reading = Reading(view, query, known_count=counts.get(place))
-    parts = list(_read(query, reading, view))
+    parts = list(_read(query, reading, view, Budget(buffered_bytes)))
+    return Answer(parts, _rest(query, reading, counts, revisions))
+
+
+class Chunk(NamedTuple):
+    """The first keys of a range, for one message of a stream."""
+
+    answer: Answer[rpc_pb2.RangeResponse]
+    keys: int
+    following: Query | None
+    """The query for the other keys, at the same revision; None if the chunk has the last key."""
+
+
+def range_chunk(query: Query, counts: PageCounts, view: View, revisions: Revisions) -> Chunk:
+    """Return some `PART_BYTES` of a range in the order of its keys. Raises `EtcdError`."""
+    ensure_kept(query.revision, revisions)
+    revision = query.revision or revisions.latest
+    known_count = counts.get(Place(query.key, query.end, revision))
+    now = query._replace(revision=0) if revision == revisions.latest else query
+    reading = Reading(view, now, known_count=known_count)
+    parts: list[bytes] = []
+    keys = size_bytes = 0
+    for page in reading.pages():
+        encoded, first = _encoded(view, page, query.keys_only), keys
+        while keys < first + len(page):
+            if size_bytes >= PART_BYTES:
+                key = page[keys - first][0]
+                if known_count is not None:
+                    counts.add(Place(key, query.end, revision), known_count - keys)
+                following = query._replace(key=key, revision=revision, limit=max(query.limit - keys, 0))
+                return Chunk(Answer(parts, rpc_pb2.RangeResponse()), keys, following)
+            pairs = next(encoded)
+            parts.append(b"".join(pairs))
+            keys += len(pairs)
+            size_bytes += len(parts[-1])
+    return Chunk(Answer(parts, _rest(query, reading, counts, revisions)), keys, None)
+
+
+def _rest(query: Query, reading: Reading, counts: PageCounts, revisions: Revisions) -> rpc_pb2.RangeResponse:
+    """Return the fields beside the keys of a finished reading, and remember the count for the next page."""
     # While another store is copied, keys come without a new revision.
     if reading.has_more and reading.next_key is not None and revisions.latest > revisions.compacted:
-        counts.add(place._replace(key=reading.next_key), reading.count - query.limit)
-    return Answer(parts, rpc_pb2.RangeResponse(more=reading.has_more, count=reading.count))
+        counts.add(Place(reading.next_key, query.end, query.revision or revisions.latest), reading.count - query.limit)
+    return rpc_pb2.RangeResponse(more=reading.has_more, count=reading.count)
 
 
 def _is_plain(query: Query) -> bool:
@@ -65,7 +107,7 @@ def _remembered(query: Query, view: RememberedView) -> Answer[rpc_pb2.RangeRespo
     return Answer(parts, rpc_pb2.RangeResponse(more=len(pairs) < count, count=count))
 
 
-def _read(query: Query, reading: Reading, view: View) -> Iterator[bytes]:
+def _read(query: Query, reading: Reading, view: View, budget: Budget) -> Iterator[bytes]:
     """Encode what a reading finds, in parts, and have the view remember a plain range."""
     is_remembered = _is_plain(query) and not (query.is_descending or query.count_only)
     runs = view.runs if is_remembered and isinstance(view, SteppedView) else None
@@ -77,6 +119,7 @@ def _read(query: Query, reading: Reading, view: View) -> Iterator[bytes]:
             keys += [latest_key(key) for key, _ in page]
         for some in _encoded(view, page, query.keys_only):
             part = b"".join(some)
+            budget.spend(len(part))
             if runs is not None:
                 pairs += some
                 size_bytes += len(part)

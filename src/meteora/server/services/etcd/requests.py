@@ -1,10 +1,13 @@
 """etcd's requests as queries and transactions on the keyspace; all checks that need no state.
 
-Pure. Raises `EtcdError`.
+Pure. Raises `EtcdError` or `TooCostly`.
 """
 
+from collections.abc import Iterator
+from itertools import count
 from typing import Final
 
+from meteora.errors import TooCostly
 from meteora.pb.etcd import rpc_pb2
 from meteora.server.services.etcd.errors import EtcdError, Reason
 from meteora.state.keyspace.reads import Order, Query
@@ -22,6 +25,11 @@ from meteora.state.keyspace.transaction import (
 
 MAX_OPERATIONS: Final = 128
 """In a transaction: the longest of its compares and branches. A transaction within it may have what that leaves."""
+
+MAX_PARTS: Final = 5_000
+"""Compares and operations of a transaction and of all transactions within it: the event loop checks and applies them.
+
+64 transactions of 64 operations fit, the most that etcd takes on two levels."""
 
 _ORDERS: Final = {
     rpc_pb2.RangeRequest.KEY: Order.KEY,
@@ -86,7 +94,7 @@ def delete_of(request: rpc_pb2.DeleteRangeRequest) -> Delete:
 
 def transaction_of(request: rpc_pb2.TxnRequest) -> Transaction:
     """The transaction of a request."""
-    transaction = _transaction(request, MAX_OPERATIONS)
+    transaction = _transaction(request, MAX_OPERATIONS, count(1))
     if may_change_twice(transaction):
         raise EtcdError(Reason.DUPLICATE_KEY)
     return transaction
@@ -97,13 +105,18 @@ def alone(operation: Operation) -> Transaction:
     return Transaction((), (operation,), ())
 
 
-def _transaction(request: rpc_pb2.TxnRequest, max_operations: int) -> Transaction:
+def _transaction(request: rpc_pb2.TxnRequest, max_operations: int, parts: Iterator[int]) -> Transaction:
     longest = max(len(request.compare), len(request.success), len(request.failure))
     if longest > max_operations:
         raise EtcdError(Reason.TOO_MANY_OPERATIONS)
+    for _ in range(len(request.compare) + len(request.success) + len(request.failure)):
+        if next(parts) > MAX_PARTS:
+            raise TooCostly(f"too many operations in txn request: at most {MAX_PARTS} with nested ones and compares")
     compares = tuple(map(_compare, request.compare))
     left = max_operations - longest
-    success, failure = (tuple(_operation(each, left) for each in ops) for ops in (request.success, request.failure))
+    success, failure = (
+        tuple(_operation(each, left, parts) for each in ops) for ops in (request.success, request.failure)
+    )
     return Transaction(compares, success, failure)
 
 
@@ -118,7 +131,7 @@ def _compare(request: rpc_pb2.Compare) -> Compare:
     return Compare(target, relation, request.key, request.range_end, number=given or 0)
 
 
-def _operation(request: rpc_pb2.RequestOp, max_operations: int) -> Operation:
+def _operation(request: rpc_pb2.RequestOp, max_operations: int, parts: Iterator[int]) -> Operation:
     match request.WhichOneof("request"):
         case "request_range":
             return Read(query_of(request.request_range).revision)
@@ -127,7 +140,7 @@ def _operation(request: rpc_pb2.RequestOp, max_operations: int) -> Operation:
         case "request_delete_range":
             return delete_of(request.request_delete_range)
         case "request_txn":
-            return _transaction(request.request_txn, max_operations)
+            return _transaction(request.request_txn, max_operations, parts)
     raise EtcdError(Reason.KEY_NOT_FOUND)
 
 

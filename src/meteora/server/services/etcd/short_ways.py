@@ -25,6 +25,7 @@ from meteora.server.services.etcd.answers import (
     shows_keys,
     transaction_response,
 )
+from meteora.server.services.etcd.budget import DEFAULT_BUFFERED_BYTES
 from meteora.server.services.etcd.errors import effect_of
 from meteora.server.services.etcd.headers import Headers
 from meteora.server.services.etcd.page_counts import PageCounts
@@ -50,11 +51,14 @@ _KEY_ALONE_BYTES = 2
 class ShortWays:
     """Serves one node's keyspace without handlers."""
 
-    def __init__(self, node: Node, cluster_id: int, max_request_bytes: int) -> None:
+    def __init__(
+        self, node: Node, cluster_id: int, max_request_bytes: int, buffered_bytes: int = DEFAULT_BUFFERED_BYTES
+    ) -> None:
         self._node = node
         self._headers = Headers(node, cluster_id)
         self._headed = self._headers.headed
         self._max_request_bytes = max_request_bytes
+        self._buffered_bytes = buffered_bytes
         self._page_counts = PageCounts()
 
     @property
@@ -72,7 +76,7 @@ class ShortWays:
             query = query_of(request)
 
             def read_range(view: View, revisions: Revisions) -> tuple[_Found, int]:
-                return range_answer(query, self._page_counts, view, revisions), revisions.latest
+                return range_answer(query, self._page_counts, self._buffered_bytes, view, revisions), revisions.latest
 
             return self._node.read_keyspace(read_range, deadline)
 
@@ -119,7 +123,7 @@ class ShortWays:
                 return None
 
             def read(view: View, revisions: Revisions) -> tuple[rpc_pb2.TxnResponse, int]:
-                return read_transaction(request, transaction, view, revisions), revisions.latest
+                return read_transaction(request, transaction, self._buffered_bytes, view, revisions), revisions.latest
 
             return self._node.read_keyspace(read, deadline), self._answered
         respond, needs_room = partial(self._respond, request, deadline), has_puts(transaction)
@@ -154,7 +158,8 @@ class ShortWays:
             raise withheld()  # The caller is anonymous. Even the branch tells of keys.
         if not shows_keys(request, effect):
             return self._framed(response_without_keys(request, effect), effect.revision)
-        response = self._node.report(partial(transaction_response, request=request, effect=effect), deadline)
+        report = partial(transaction_response, request=request, effect=effect, buffered_bytes=self._buffered_bytes)
+        response = self._node.report(report, deadline)
         return asyncio.ensure_future(response), partial(self._framed, revision=effect.revision)
 
     def _answered(self, result: tuple[rpc_pb2.TxnResponse, int]) -> bytes:

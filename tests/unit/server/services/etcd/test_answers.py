@@ -8,6 +8,7 @@ import pytest
 
 from meteora.pb.etcd import rpc_pb2
 from meteora.server.services.etcd import answers, ranges
+from meteora.server.services.etcd.budget import Budget
 from meteora.server.services.etcd.page_counts import PageCounts, Place
 from meteora.state.keyspace import reads
 from meteora.state.keyspace.reads import Order, Query
@@ -49,6 +50,12 @@ def some_query(random):
     )
 
 
+def key_by_key(view, query):
+    response = rpc_pb2.RangeResponse()
+    answers.fill_range(response, reads.Reading(view, query), Budget(1 << 20))
+    return response
+
+
 @pytest.fixture
 def rocks(tmp_path):
     rocks = Rocks(tmp_path / "state", KEY_VALUE)
@@ -66,12 +73,33 @@ def test_answer_to_a_range_is_the_response_key_by_key(rocks, monkeypatch, seed):
     for _ in range(100):
         query = some_query(random)
         while query is not None:
-            parts, rest = ranges.range_answer(query, counts, view, REVISIONS)
+            parts, rest = ranges.range_answer(query, counts, 1 << 20, view, REVISIONS)
             answer = rpc_pb2.RangeResponse.FromString(b"".join(parts) + rest.SerializeToString())
-            assert answer == answers.range_response(view, query), query
+            assert answer == key_by_key(view, query), query
             # The count of the next page is remembered.
             is_page = answer.more and query.order is Order.KEY and not query.is_descending
             query = query._replace(key=answer.kvs[-1].key + b"\x00") if is_page else None
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_chunks_of_a_range_add_up_to_its_response(rocks, monkeypatch, seed):
+    monkeypatch.setattr(reads, "PAGE_KEYS", 4)
+    monkeypatch.setattr(ranges, "PART_BYTES", 2000)
+    random, counts = Random(seed), PageCounts()
+    rocks.write(some_keys(random))
+    view = rocks.view()
+    for _ in range(100):
+        query = some_query(random)._replace(order=Order.KEY, is_descending=False, min_mod_revision=0)
+        while query is not None:
+            chunks = [ranges.range_chunk(query, counts, view, REVISIONS)]
+            while chunks[-1].following is not None:
+                chunks.append(ranges.range_chunk(chunks[-1].following, counts, view, REVISIONS))
+                assert chunks[-1].keys
+            whole = chunks[-1].answer.rest
+            whole.count += sum(each.keys for each in chunks[:-1])
+            whole.MergeFromString(b"".join(part for each in chunks for part in each.answer.parts))
+            assert whole == key_by_key(view, query), query
+            query = query._replace(key=whole.kvs[-1].key + b"\x00") if whole.more else None
 
 
 def test_several_threads_remember_counts() -> None:

@@ -1,0 +1,121 @@
+"""The limits on the work and the memory of one request. An applied write never ends as refused."""
+
+import grpc
+import pytest
+
+from meteora.pb.etcd import rpc_pb2 as pb
+from meteora.server.services.etcd import answers
+from meteora.state.keyspace import compares, reads
+from tests.etcd.test_kv import ALL, compare, keys, op_delete, op_put, op_range, op_txn
+from tests.server.served import CALL_SECONDS, served_cluster
+
+BUFFERED_BYTES = 2 << 20
+VALUE = bytes(100_000)
+KEYS = [b"%02d" % number for number in range(40)]
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory, free_port):
+    folder = tmp_path_factory.mktemp("bounds")
+    with served_cluster(folder, free_port, 1, "http2", max_buffered_bytes=BUFFERED_BYTES) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def full(store):
+    """A store with more than one response may have."""
+    for first in range(0, len(KEYS), 4):
+        store.txn(success=[op_put(key, VALUE) for key in KEYS[first : first + 4]])
+    return store
+
+
+def failure(call, *arguments, **fields):
+    with pytest.raises(grpc.RpcError) as error:
+        call(*arguments, **fields)
+    return error.value.code().name, dict(error.value.trailing_metadata())["meteora-outcome"], error.value.details()
+
+
+def refused(call, *arguments, **fields):
+    code, outcome, text = failure(call, *arguments, **fields)
+    assert (code, outcome) == ("INVALID_ARGUMENT", "not-applied")
+    return text
+
+
+@pytest.mark.parametrize("serializable", [False, True])
+def test_long_range_is_refused(full, serializable):
+    assert f"{BUFFERED_BYTES} bytes" in refused(full.range, *ALL, serializable=serializable)
+
+
+@pytest.mark.parametrize("serializable", [False, True])
+def test_ranges_of_a_transaction_share_one_limit(full, serializable):
+    read = op_range(KEYS[0], serializable=serializable)
+    assert len(full.txn(success=[read] * 5).responses) == 5
+    assert f"{BUFFERED_BYTES // 4} bytes" in refused(full.txn, success=[op_txn(success=[read] * 3)] * 2)
+
+
+@pytest.mark.parametrize(
+    "write",
+    [
+        lambda store: store.delete(*ALL, prev_kv=True),
+        lambda store: store.txn(success=[op_delete(*ALL, prev_kv=True)]),
+        lambda store: store.txn(success=[op_put(key, prev_kv=True) for key in KEYS]),
+        lambda store: store.txn(success=[op_put(b"a", VALUE), op_range(*ALL)]),
+    ],
+)
+def test_applied_write_with_a_long_response_is_not_refused(full, write):
+    before = full.revision
+    code, outcome, text = failure(write, full)
+    assert (code, outcome, full.revision) == ("UNAVAILABLE", "unknown", before + 1)
+    assert "was applied" in text
+
+
+def test_nested_operations_share_one_limit(store):
+    assert "at most 5000" in refused(
+        store.txn, success=[op_txn(success=[op_txn(success=[op_delete(b"a")] * 20)] * 20)] * 20
+    )
+
+
+def test_widest_transaction_of_two_levels_is_applied(store):
+    store.txn(success=[op_txn(success=[op_put(b"%d/%d" % (a, b)) for b in range(64)]) for a in range(64)])
+    assert store.range(*ALL, count_only=True).count == 64 * 64
+
+
+def test_transaction_begins_no_range_after_many_records(full, monkeypatch):
+    monkeypatch.setattr(answers, "MAX_RECORDS", 10)
+    counting = op_range(*ALL, count_only=True)
+    assert full.txn(success=[counting]).responses[0].response_range.count == len(KEYS)
+    assert "after 10 records" in refused(full.txn, success=[counting] * 2)
+
+
+@pytest.mark.parametrize(
+    ("compared", "operations"),
+    [
+        ([compare(ALL[0], "VERSION", "GREATER", ALL[1], version=0)] * 2, [op_put(b"a")]),
+        ([compare(KEYS[0], "VALUE", "GREATER", value=b"")] * 3, [op_put(b"a")]),
+        ([compare(ALL[0], "VALUE", "GREATER", ALL[1], value=b"")], []),
+        ([], [op_put(key, ignore_value=True) for key in KEYS[:3]]),
+    ],
+)
+def test_costly_transaction_takes_neither_branch(full, monkeypatch, compared, operations):
+    monkeypatch.setattr(compares, "MAX_KEYS", 10)
+    monkeypatch.setattr(compares, "MAX_VALUES_BYTES", 2 * len(VALUE))
+    before = full.revision
+    assert "compares or keeps at most" in refused(full.txn, compared, operations, operations)
+    assert full.revision == before
+
+
+def test_sorting_keeps_only_the_keys_within_the_limit(full, monkeypatch):
+    monkeypatch.setattr(reads, "MAX_SORTED_BYTES", 5 * len(VALUE))
+    assert keys(full.range(*ALL, sort_target="VALUE", limit=2)) == KEYS[:2]
+    assert "sorts or filters at most" in refused(full.range, *ALL, sort_target="VALUE", keys_only=True)
+
+
+@pytest.mark.parametrize("limit", [0, 22, 25])
+def test_streamed_range_has_its_header_with_the_last_key(full, limit):
+    stream = full.kv.RangeStream(pb.RangeRequest(key=ALL[0], range_end=ALL[1], limit=limit), timeout=CALL_SECONDS)
+    revision, chunks = full.revision, [next(stream).range_response]
+    full.delete(*ALL)
+    chunks += [each.range_response for each in stream]
+    assert [key for each in chunks for key in keys(each)] == KEYS[: limit or None]
+    last = chunks[-1]
+    assert (bool(last.kvs), last.header.revision, last.count, last.more) == (True, revision, len(KEYS), bool(limit))
