@@ -13,6 +13,7 @@
     │   └── Corruption          a checksum does not match, or data are malformed: likewise
     ├── ReleaseTooOld           the cluster uses features of a later release: the node stops, its data stays
     ├── StateDiverged           this node's state differs from the others' at the same index: the node stops
+    ├── ClaimedByOtherCluster   a member lost its data and founded a second cluster: the node stops, its data stays
     ├── SnapshotDamaged         a received snapshot can't be used; nothing was changed, request another
     ├── BackupDamaged           a backup file can't be used; nothing was restored
     └── RequestError            one request failed; the message has its outcome
@@ -80,6 +81,10 @@ class ReleaseTooOld(MeteoraError):
 
 class StateDiverged(MeteoraError):
     """The state of this node differs from the other members', after the same log. The process must stop."""
+
+
+class ClaimedByOtherCluster(MeteoraError):
+    """This node has founded a cluster at the address of another cluster's member. The process must stop."""
 
 
 class SnapshotDamaged(MeteoraError):

@@ -45,6 +45,9 @@ LEVEL_OF_FULL_COMPACTION: Final = 3
 LEVEL_OF_BOUNDED_TRANSACTIONS: Final = 3
 """A transaction that compares or keeps too much is refused."""
 
+LEVEL_OF_NEW_HISTORIES: Final = 3
+"""The command that raises the revision, in a restore or a recovery."""
+
 SUPPORTED_LEVEL: Final = 3
 """The highest level that this release knows: what it stores, every later release reads."""
 

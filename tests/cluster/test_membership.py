@@ -423,8 +423,8 @@ def test_the_id_of_a_member_that_lost_its_data_is_free_once_that_was_removed(mac
 
 @contextmanager
 def other_cluster_at(machine: Machine, member: Node) -> Iterator[Node]:
-    """A node of another cluster, with the id and at the ports of `member`."""
-    stranger = machine.node(member.node_id, name="stranger")
+    """A node of another cluster, at the ports of `member`. With the same id it would stop."""
+    stranger = machine.node(9, name="stranger")
     arguments = stranger.process.arguments
     for option, port in (("-r", member.raft_port), ("-k", member.kv_port)):
         arguments[arguments.index(option) + 1] = str(port)
@@ -450,7 +450,7 @@ def test_a_node_of_another_cluster_is_refused_and_both_go_on(machine: Machine) -
         refused = [line for line in stranger.said.splitlines() if "peer refused" in line]
         assert len(refused) == len(remaining)
         assert all("reason=foreign-cluster" in line for line in refused)
-        assert stranger.members() == {str(gone.node_id): gone.raft_address}
+        assert stranger.members() == {"9": gone.raft_address}
         put(stranger.kv_port, b"key", b"stranger's")
         put(remaining[0].kv_port, b"key", b"ours")
         assert get(stranger.kv_port, b"key")["value"] != get(remaining[1].kv_port, b"key")["value"]

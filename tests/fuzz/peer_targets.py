@@ -119,6 +119,9 @@ class _Inbox:
     def unreachable(self, peer: int) -> None:
         pass
 
+    def called_by_other_cluster(self, cluster_id: int, receiver: int) -> None:
+        pass
+
     def refused(self, peer: int, refusal: Refusal, detail: str) -> None:
         pass
 

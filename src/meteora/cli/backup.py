@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Final
 import click
 
 from meteora.cli.connection import with_client, with_options_of_client
+from meteora.cli.disk import with_bump_revision, write_first_revision
 from meteora.cli.exit_status import SUCCESS
 from meteora.cli.files import replaced
 from meteora.cli.help_text import examples
@@ -79,8 +80,9 @@ def backup(file: Path, is_check: bool, is_quiet: bool, **options: Any) -> int:
 @click.command(epilog=examples("meteora restore monday.backup -d /tmp/meteora/1/data"))
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False, allow_dash=True))
 @with_options_of("node_id", "data_directory", *_PLACE)
+@with_bump_revision
 @_quiet
-def restore(*, file: Path, is_quiet: bool, **settings: Any) -> int:
+def restore(*, file: Path, bump_revision: int | None, is_quiet: bool, **settings: Any) -> int:
     """Make the data directory of a new cluster's first node from the backup in FILE.
 
     This command starts no node: `meteora start` with the same -i and -d does, and other nodes join it with -p. With -,
@@ -99,8 +101,10 @@ def restore(*, file: Path, is_quiet: bool, **settings: Any) -> int:
             kv_address=config.kv_address,
             raft_address=config.raft_address,
             tell=lambda position: show(position, size_bytes),
+            bump_revision=bump_revision,
         )
     _write_read("restored", read)
+    write_first_revision(read.first_revision)
     write_line(f"Start it with: {_start_command(config)}; others join with -p.")
     return SUCCESS
 
@@ -123,7 +127,7 @@ def _verified(file: Path, is_quiet: bool) -> "Read":
 
 
 def _write_read(what: str, read: "Read") -> None:
-    header, summary, members = read
+    header, summary, members, _ = read
     known = ", ".join(f"{each} at {member.raft_address}" for each, member in members.by_id.items())
     write_line(
         f"{what}: {summary.records} records as of entry {summary.index} of term {summary.term}; taken "

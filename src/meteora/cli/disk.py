@@ -1,5 +1,7 @@
 """The commands for the data of a stopped node."""
 
+import math
+import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -26,6 +28,26 @@ _of_data_directory: Final[Callable[[Callable[..., Any]], Callable[..., Any]]] = 
     show_envvar=True,
     help="Directory of the node's data.",
 )
+
+with_bump_revision: Final[Callable[[Callable[..., Any]], Callable[..., Any]]] = click.option(
+    "--bump-revision",
+    metavar="NUMBER",
+    type=click.IntRange(min=1),
+    help="Raise the revision by exactly this much, and not by the clock. It must pass all that clients have seen.",
+)
+
+
+def write_first_revision(revision: int) -> None:
+    """Print where a new history begins, and warn if the clock can't put the next one above it."""
+    from meteora.state.renewal import REVISIONS_PER_SECOND  # noqa: PLC0415  only these commands need the state
+
+    write_line(f"Revisions continue from {revision}.")
+    ahead_seconds = revision / REVISIONS_PER_SECOND - time.time()
+    if ahead_seconds > 0:
+        write_line(
+            f"That is ahead of the clock: another restore or recovery within {math.ceil(ahead_seconds / 60)} minutes "
+            "may need --bump-revision to get above it."
+        )
 
 
 @click.command(epilog=examples("meteora verify -d /tmp/meteora/1/data"))
@@ -54,8 +76,9 @@ def verify(data_directory: Path) -> int:
     help="Required, so that no one makes a new cluster by mistake.",
 )
 @_of_data_directory
+@with_bump_revision
 @click.option("--yes", "is_agreed", is_flag=True, help="Do not ask.")
-def recover(force_new_cluster: bool, data_directory: Path, is_agreed: bool) -> int:  # noqa: ARG001  required only as a confirmation
+def recover(force_new_cluster: bool, data_directory: Path, bump_revision: int | None, is_agreed: bool) -> int:  # noqa: ARG001  required only as a confirmation
     """Make a new cluster of one stopped node, when a majority of its cluster is lost for good.
 
     Entries that only the lost members had are lost. The command first prints the changes and the possible losses, and
@@ -66,13 +89,14 @@ def recover(force_new_cluster: bool, data_directory: Path, is_agreed: bool) -> i
     from meteora.server.file_handles import raise_limit  # noqa: PLC0415  takes long to load
 
     raise_limit()
-    with opened(data_directory) as new_cluster:
+    with opened(data_directory, bump_revision) as new_cluster:
         for line in _warnings(new_cluster.prospect, data_directory):
             write_line(line)
         if not (is_agreed or _agrees()):
             raise click.ClickException("nothing was changed")
         cluster_id = new_cluster.make()
         node_id = new_cluster.prospect.node_id
+    write_first_revision(new_cluster.revision)
     write_line(
         f"Node {node_id} is cluster {cluster_id:016x} by itself: start it as before; others join with -p and an "
         "empty directory."
@@ -128,6 +152,7 @@ def _warnings(prospect: "Prospect", data_directory: Path) -> Iterator[str]:
         "- The new cluster has another id, so the two never exchange data. If a majority of the old one still runs, "
         "there will be two clusters, and clients may use both. Stop the old one for good first."
     )
+    yield "- The revision jumps, and the history of the keys is compacted: watches from before end."
     yield "- Only a copy of the directory can undo this."
 
 

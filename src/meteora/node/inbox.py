@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Sequence
 
+from meteora.errors import ClaimedByOtherCluster
 from meteora.features import FIRST_RELEASE, Release
 from meteora.node.disk_space import SpaceMonitor
 from meteora.node.divergence import DivergenceAlarm
@@ -32,7 +33,9 @@ class PeerInbox:
         snapshots: SnapshotTaking,
         divergence: DivergenceAlarm,
         space: SpaceMonitor,
+        is_founder: bool,
     ) -> None:
+        self._is_founder = is_founder
         self._raw = raw
         self._lifecycle = lifecycle
         self._main_loop = main_loop
@@ -52,6 +55,22 @@ class PeerInbox:
             return removal
         # An unknown sender may have joined by an entry that is not applied here yet.
         return Refusal.RELEASE_TOO_OLD if level < self._feature_level.current else None
+
+    def called_by_other_cluster(self, cluster_id: int, receiver: int) -> None:
+        """Stop a founder that has always been alone, if another cluster calls it by its id.
+
+        The node is a member that has lost its data. Clients of that cluster must not find a second history here.
+        """
+        members = self._membership.members
+        if self._is_founder and members.by_id.keys() == {receiver} and not members.removed:
+            self._lifecycle.fail(
+                ClaimedByOtherCluster(
+                    f"node {receiver} founded a cluster from an empty directory, but cluster {cluster_id:016x} calls "
+                    f"it as its member. If that member has lost its data, run 'meteora leave -i {receiver}' at another "
+                    "one, then start this node with -p and an empty directory. This directory is kept: to use it as a "
+                    "separate cluster, run 'meteora recover --force-new-cluster' on it"
+                )
+            )
 
     def introduced(self, sender: int, instance_id: int, raft_address: str, release: Release = FIRST_RELEASE) -> None:
         """Note a peer that has opened its stream to this node."""

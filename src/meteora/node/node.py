@@ -227,6 +227,7 @@ class Node:
             snapshots=self._snapshot_taking,
             divergence=self.divergence,
             space=self._space,
+            is_founder=settings.is_founder,
         )
         """Takes what the peers send."""
 

@@ -21,6 +21,8 @@ class NodeSettings:
     heartbeat_ticks: int
     snapshot_catchup_entries: int
     """Applied entries that the log keeps for slow followers. A follower that lacks more gets a snapshot."""
+    is_founder: bool = False
+    """Whether this data directory was empty when it founded its cluster: not joined, restored or recovered."""
     lease_reads: bool
     """See `meteora.raft.core.Settings`: it needs good clocks, and the same setting on all members."""
     clock: Callable[[], float]

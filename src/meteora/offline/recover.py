@@ -5,10 +5,9 @@ The steps, and what a crash after each of them leaves:
 1. `mark`, one fsynced write: the identity gets the id of the new cluster, an instance id for the node that it begins
    with, and a mark that this is not done. Before it this is the member of the old cluster that it was. After it no node
    starts here, and whoever does all of this again goes on with the same new cluster.
-2. `seal`, one fsynced write to the log: it commits whatever the log has, and, in a higher term, changes of membership
-   that leave this node alone.
-3. `apply`: the state becomes what that leads to. A start would do the same.
-4. `unmark`, one fsynced write: the node may start.
+2. `renew`, several fsynced writes to the log (`meteora.node.new_history`): it commits the whole log, leaves this node
+   alone, and raises the revision. A repetition raises the revision once more.
+3. `unmark`, one fsynced write: the node may start.
 
 Rule: up to the mark nothing is done but what every start does: what is committed is applied.
 
@@ -17,17 +16,19 @@ Members of the old cluster have its id, and so neither they nor this node take a
 
 import asyncio
 import secrets
+import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
 from meteora.errors import DataDirectoryError
-from meteora.node.members import Member, Members, encode_context
+from meteora.node.members import Member, Members
+from meteora.node.new_history import begin_history, first_revision
 from meteora.node.recovery import members_at_end, replay
-from meteora.raft import Change, ChangeKind, ConfChange, Entry, EntryKind, HardState
 from meteora.state.installation import current_state_path
 from meteora.state.machine import StateMachine
+from meteora.state.renewal import Bump
 from meteora.storage.data_directory import DataDirectory, Identity, read_identity
 from meteora.storage.disk_thread import DiskThread
 from meteora.storage.log_migration import has_log, migrate_log
@@ -57,8 +58,19 @@ class Prospect(NamedTuple):
 class NewCluster:
     """The node that is to be a cluster, with its disk."""
 
-    def __init__(self, directory: DataDirectory, identity: Identity, log: RaftLog, state_machine: StateMachine) -> None:
+    def __init__(
+        self,
+        directory: DataDirectory,
+        identity: Identity,
+        log: RaftLog,
+        state_machine: StateMachine,
+        bump_revision: int | None,
+    ) -> None:
         """Use `opened`."""
+        self._bump_revision = bump_revision
+        # A revision that is too high must fail before the mark.
+        self.revision = first_revision(state_machine, Bump(time.time(), bump_revision))
+        """The first revision of the new cluster; an estimate until that is made."""
         self._directory = directory
         self._identity = identity
         self._log = log
@@ -87,7 +99,7 @@ class NewCluster:
     @property
     def steps(self) -> tuple[Callable[[], None], ...]:
         """To be called in this order, once each."""
-        return (self._mark, self._seal, self._apply, self._unmark)
+        return (self._mark, self._renew, self._unmark)
 
     def make(self) -> int:
         """Do it; blocks. The id of the new cluster. Raises `DataDirectoryError` or `StorageError`."""
@@ -100,17 +112,11 @@ class NewCluster:
             # It may be that the old log removes the node as it was.
             self._identity = self._directory.begin_recovery(secrets.randbits(63) + 1, secrets.randbits(63) + 1)
 
-    def _seal(self) -> None:
-        log = self._log
-        term = log.hard_state.term + 1
-        first_index = log.last_index() + 1
+    def _renew(self) -> None:
+        node_id, bump = self._identity.node_id, Bump(time.time(), self._bump_revision)
         member = self._member._replace(instance_id=self._identity.instance_id, promote=False)
-        entries = entries_to_alone(self._identity.node_id, member, self._end, term, first_index)
-        asyncio.run(log.append(entries, HardState(term=term, vote=0, commit=entries[-1].index)))
-
-    def _apply(self) -> None:
-        replay(self._log, self._state_machine)
-        asyncio.run(self._state_machine.database.flush())
+        self.revision = asyncio.run(begin_history(self._log, self._state_machine, node_id, member, bump))
+        self._directory.note_level(self._state_machine.level)
 
     def _unmark(self) -> None:
         self._identity = self._directory.end_recovery()
@@ -127,15 +133,16 @@ class NewCluster:
                 f"{root} is of a node that has not come far enough to know that it is a member: it has nothing to "
                 "begin a cluster with; try another one's"
             )
-        if now.by_id.keys() == {node_id} and not identity.recovering:
+        if now.by_id.keys() == {node_id} and not (identity.recovering or identity.claimed):
             raise DataDirectoryError(f"node {node_id} is the only member of its cluster: just start it")
         return member
 
 
 @contextmanager
-def opened(root: Path) -> Iterator[NewCluster]:
+def opened(root: Path, bump_revision: int | None = None) -> Iterator[NewCluster]:
     """The node whose data is in `root`; no other process can use it meanwhile. Blocks.
 
+    `bump_revision` is `Bump.distance`; a revision that is too high raises `ConfigurationError`.
     Raises `DataDirectoryError` if it is in use, or can't become a cluster; `StorageError` if it is not whole.
     """
     with ExitStack() as parts:
@@ -151,7 +158,7 @@ def opened(root: Path) -> Iterator[NewCluster]:
         log = RaftLog.open(directory.raft_path, disk, applied_index=state_machine.applied_index)
         parts.callback(log.close)
         replay(log, state_machine)
-        yield NewCluster(directory, identity, log, state_machine)
+        yield NewCluster(directory, identity, log, state_machine, bump_revision)
 
 
 def _usable(root: Path, identity: Identity | None) -> Identity:
@@ -169,21 +176,3 @@ def _removed(root: Path, identity: Identity) -> DataDirectoryError:
     return DataDirectoryError(
         f"{root} is of node {identity.node_id}, which was removed from its cluster: the others went on without it"
     )
-
-
-def entries_to_alone(node_id: int, member: Member, members: Members, term: int, first_index: int) -> list[Entry]:
-    """The entries of `term`, from `first_index` on, that lead from `members` to this one alone."""
-    changes = enumerate(_changes_to(node_id, member, members), first_index)
-    return [Entry(term, index, change.encode(), EntryKind.CONF_CHANGE) for index, change in changes]
-
-
-def _changes_to(node_id: int, member: Member, members: Members) -> list[ConfChange]:
-    """The changes that lead from `members` to this one alone: one after the other, as if all had agreed."""
-    leave = ConfChange()
-    others = sorted(members.configuration.members - {node_id})
-    changes = (
-        Change(ChangeKind.ADD_VOTER, node_id),
-        *(Change(ChangeKind.REMOVE, other) for other in others),
-    )
-    alone = ConfChange(changes, context=encode_context({node_id: member}))
-    return [*([leave] if members.configuration.is_joint else []), alone, *([leave] if alone.enters_joint else [])]

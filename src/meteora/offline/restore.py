@@ -1,7 +1,7 @@
 """Makes the data directory of a new cluster's first node of a backup.
 
 The state of the backup is taken as it is, sessions and former members included, and a log is put after it that begins
-where it ends: in a higher term, changes of membership that leave the new node alone, as `meteora recover` makes them.
+where it ends: its entries leave the new node alone, and raise the revision (`meteora.node.new_history`).
 So index and term go on above those of the backup, and everything that is a function of the log stays true.
 
 All of it is made in `unfinished-restore/` inside the directory, which may be a mount of its own, and moved up once it
@@ -14,15 +14,16 @@ The cluster gets a new id. Members of the one that was backed up can't be mixed 
 
 import asyncio
 import secrets
+import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from datetime import datetime
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
 from meteora.errors import BackupDamaged, Corruption, DataDirectoryError, ReleaseTooOld, SnapshotDamaged
 from meteora.node.members import Member, Members
-from meteora.node.recovery import replay
-from meteora.offline.recover import entries_to_alone
+from meteora.node.new_history import begin_history
 from meteora.raft import HardState
 from meteora.state.backup import BackupReader, Header, Summary
 from meteora.state.machine import StateMachine
@@ -35,7 +36,7 @@ from meteora.state.records import (
     new_database,
     new_table,
 )
-from meteora.state.renewal import far_above
+from meteora.state.renewal import Bump
 from meteora.state.snapshots import build_state
 from meteora.state.users import META_KEY, SECRET_BYTES, with_secret
 from meteora.storage.data_directory import LOCK, UNFINISHED_RESTORE, DataDirectory, contents, held_anew, unusable
@@ -62,6 +63,8 @@ class Read(NamedTuple):
     summary: Summary
     members: Members
     """Of the cluster, when it was made."""
+    first_revision: int = 0
+    """The revision at which the restored cluster begins; 0 if the backup was only verified."""
 
 
 def verify_backup(file: BinaryIO, tell: Tell) -> Read:
@@ -71,17 +74,28 @@ def verify_backup(file: BinaryIO, tell: Tell) -> Read:
     return _read(reader, noticed)
 
 
-def restore_backup(file: BinaryIO, root: Path, *, node_id: int, kv_address: str, raft_address: str, tell: Tell) -> Read:
+def restore_backup(
+    file: BinaryIO,
+    root: Path,
+    *,
+    node_id: int,
+    kv_address: str,
+    raft_address: str,
+    tell: Tell,
+    bump_revision: int | None = None,
+) -> Read:
     """Make the data directory `root` of the backup in `file`, durably; blocks.
 
-    Raises `DataDirectoryError` if there is anything in it, `BackupDamaged`, `DiskFull` or `DiskFailure`; then all is as
-    it was.
+    `bump_revision` is `Bump.distance`. Raises `DataDirectoryError` if there is anything in the directory,
+    `ConfigurationError`, `BackupDamaged`, `DiskFull` or `DiskFailure`; then all is as it was.
     """
     with _workshop(root) as work:
-        read = _make(file, work, node_id, Member(kv_address, raft_address), tell)
+        read = _make_state(file, work, tell)
+        bump = _bump(read.header, bump_revision)
+        revision = _make_member(work, read, node_id, Member(kv_address, raft_address), bump)
         for name in ("raft", _state_name(read.summary.index), "identity"):
             move(work / name, root / name)
-    return read
+    return read._replace(first_revision=revision)
 
 
 @contextmanager
@@ -125,16 +139,12 @@ def _make_as_it_was(root: Path, *, existed: bool) -> None:
                 root.rmdir()
 
 
-def _make(file: BinaryIO, work: Path, node_id: int, member: Member, tell: Tell) -> Read:
-    read = _make_state(file, work, tell)
-    directory = DataDirectory.open(work, node_id)
+def _bump(header: Header, distance: int | None) -> Bump:
+    now = time.time()
     try:
-        instance_id = directory.create_identity(node_id, secrets.randbits(63) + 1).instance_id
-        _make_log(work, read, node_id, member._replace(instance_id=instance_id))
-        directory.set_cluster(secrets.randbits(63) + 1)
-    finally:
-        directory.close()
-    return read
+        return Bump(now, distance, now - datetime.fromisoformat(header.created_at).timestamp())
+    except ValueError:
+        return Bump(now, distance)  # An unreadable date is no reason to reject the data.
 
 
 def _make_state(file: BinaryIO, work: Path, tell: Tell) -> Read:
@@ -155,20 +165,24 @@ def _make_state(file: BinaryIO, work: Path, tell: Tell) -> Read:
     return read
 
 
-def _make_log(work: Path, read: Read, node_id: int, member: Member) -> None:
+def _make_member(work: Path, read: Read, node_id: int, member: Member, bump: Bump) -> int:
+    """Add an identity and a log to the state. Return the first revision."""
     index, term = read.summary.index, read.summary.term
-    entries = entries_to_alone(node_id, member, read.members, term + 1, index + 1)
     with ExitStack() as parts:
+        directory = DataDirectory.open(work, node_id)
+        parts.callback(directory.close)
+        member = member._replace(instance_id=directory.create_identity(node_id, secrets.randbits(63) + 1).instance_id)
         disk = DiskThread("raft log")
         parts.callback(disk.close)
         log = RaftLog.open(work / "raft", disk)
         parts.callback(log.close)
         asyncio.run(log.reset(index, term, HardState(term=term, vote=0, commit=index), _state_name(index)))
-        asyncio.run(log.append(entries, HardState(term=term + 1, vote=0, commit=entries[-1].index)))
         state_machine = StateMachine.open(work / _state_name(index))
         parts.callback(state_machine.close)
-        replay(log, state_machine)
-        asyncio.run(state_machine.database.flush())
+        revision = asyncio.run(begin_history(log, state_machine, node_id, member, bump))
+        directory.note_level(state_machine.level)
+        directory.set_cluster(secrets.randbits(63) + 1)
+    return revision
 
 
 def _followed(reader: BackupReader, tell: Tell) -> Iterator[tuple[bytes, bytes]]:
@@ -179,11 +193,8 @@ def _followed(reader: BackupReader, tell: Tell) -> Iterator[tuple[bytes, bytes]]
 
 
 def _renewed(pairs: Iterator[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
-    """The same, with a secret of their own for the members of the new cluster: there is none in a backup.
-
-    Revisions go on far above those that the old cluster may have reached since.
-    """
-    for key, value in far_above(pairs):
+    """The same, with a secret of their own for the members of the new cluster: there is none in a backup."""
+    for key, value in pairs:
         if key != META_KEY:
             yield key, value
             continue

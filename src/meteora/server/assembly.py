@@ -50,7 +50,7 @@ from meteora.server import file_handles
 from meteora.server.access.administration import Administration
 from meteora.server.access.passwords import Passwords
 from meteora.server.background_errors import monitor_background_errors
-from meteora.server.directory_notes import keep_level_noted, note_divergence, note_removal
+from meteora.server.directory_notes import keep_level_noted, note_failure, note_removal
 from meteora.server.leases import LeaderLine, LeaseRequests
 from meteora.server.membership.cluster import Cluster
 from meteora.server.membership.finding import PeerSearch, asking_by
@@ -254,6 +254,7 @@ class Server:
             election_ticks=config.election_ticks,
             heartbeat_ticks=config.heartbeat_ticks,
             snapshot_catchup_entries=config.snapshot_catchup_entries,
+            is_founder=self._stored_identity.founder,
             lease_reads=config.lease_reads,
             release=OWN_RELEASE,
             clock=seconds_awake_or_not,
@@ -276,7 +277,7 @@ class Server:
             lambda: self._gate.member_authorization,
             has_proven_peers=self._config.peer_trusted_ca_file is not None,
         )
-        self.node.failed.add_done_callback(partial(note_divergence, self._directory))
+        self.node.failed.add_done_callback(partial(note_failure, self._directory))
         self.node.start(transport)
         self._run_beside(keep_level_noted(self.node, self._directory))
         self._run_beside(monitor_background_errors(self.node.database_property))

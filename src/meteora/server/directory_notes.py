@@ -1,13 +1,13 @@
 """Notes of a running node in its data directory, for its next start.
 
 - The feature level of its cluster: an older release must not misread what is there.
-- A state that differs from that of the others: no node may start with it.
+- A state that differs from that of the others, or a claim by another cluster: no node may start with it.
 - The removal of the node from its cluster, with the members that can admit it again.
 """
 
 import asyncio
 
-from meteora.errors import DataDirectoryError, StateDiverged
+from meteora.errors import ClaimedByOtherCluster, DataDirectoryError, StateDiverged
 from meteora.node import Node, Removal
 from meteora.observability.logs import get_logger
 from meteora.storage.data_directory import DataDirectory
@@ -27,14 +27,16 @@ async def keep_level_noted(node: Node, directory: DataDirectory) -> None:
         await node.feature_level.raised.wait()
 
 
-def note_divergence(directory: DataDirectory, failed: "asyncio.Future[None]") -> None:
-    """Note a diverged state as soon as the node has failed for it, however the process ends after that."""
+def note_failure(directory: DataDirectory, failed: "asyncio.Future[None]") -> None:
+    """Note a failure that a restart must not undo. Do it at once, however the process ends after that."""
     failure = None if failed.cancelled() else failed.exception()
-    if isinstance(failure, StateDiverged):
-        try:
+    try:
+        if isinstance(failure, StateDiverged):
             directory.mark_diverged(str(failure))
-        except DataDirectoryError as error:
-            _log.error("it can't be noted that the state differs: don't start this node again", cause=error)
+        elif isinstance(failure, ClaimedByOtherCluster):
+            directory.mark_claimed(str(failure))
+    except DataDirectoryError as error:
+        _log.error("the failure can't be noted: don't start this node again", cause=error)
 
 
 def note_removal(node: Node, directory: DataDirectory) -> Removal | None:

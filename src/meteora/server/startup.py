@@ -49,8 +49,8 @@ def ensure_usable(config: NodeConfig, directory: DataDirectory) -> None:
             f"data directory {path} was being made a new cluster, and that is not done: go on with it by meteora "
             f"recover --force-new-cluster -d {path}"
         )
-    if identity.diverged:
-        raise DataDirectoryError(f"data directory {path}: {identity.diverged}")
+    if failure := identity.diverged or identity.claimed:
+        raise DataDirectoryError(f"data directory {path}: {failure}")
     if identity.removed and not config.peers_to_ask:
         raise removed_error(config, identity)
 
@@ -147,7 +147,7 @@ async def _found(config: NodeConfig, directory: DataDirectory, identity: Identit
         await create_cluster(log, config.node_id, member, SUPPORTED_LEVEL)
     # The identity comes last: until it names a cluster there is none, and the next start repeats all of this.
     cluster_id = secrets.randbits(63) + 1
-    directory.set_cluster(cluster_id)
+    directory.set_cluster(cluster_id, founder=True)
     _log.info("created a cluster", cluster=f"{cluster_id:016x}")
 
 

@@ -46,6 +46,8 @@ class CommandKind(IntEnum):
     """The value is a `meteora.state.keyspace.copying.CopiedKeys`. Since level 2."""
     COPY_REVISIONS = 14
     """The value is a `CopiedRevisions` from the same module. Since level 2."""
+    RAISE_REVISION = 15
+    """The value is the latest revision from now on, if that is higher. No key changes. Since level 3."""
 
 
 class RequestId(NamedTuple):
@@ -94,6 +96,11 @@ _new = tuple.__new__
 def raise_level(level: int) -> Command:
     """The command that raises the cluster's feature level."""
     return Command(CommandKind.RAISE_LEVEL, 0, 0, 0, False, b"", bytes([level]))
+
+
+def raise_revision(revision: int) -> Command:
+    """The command that skips all revisions up to this one."""
+    return Command(CommandKind.RAISE_REVISION, 0, 0, 0, False, b"", revision.to_bytes(8))
 
 
 def compact(revision: int) -> Command:

@@ -132,11 +132,6 @@ def decode_revisions(record: bytes | None) -> Revisions | None:
     return Revisions(*_REVISIONS.unpack_from(record, _POSITION.size))
 
 
-def with_revisions(record: bytes, revisions: Revisions) -> bytes:
-    """The same position with other revisions."""
-    return record[: _POSITION.size] + _REVISIONS.pack(*revisions)
-
-
 @contextmanager
 def viewed(database: Rocks, step: Callable[[], None] | None = None) -> Iterator[tuple[View, Revisions]]:
     """The keyspace of a state as it is now, and what it says of its revisions.

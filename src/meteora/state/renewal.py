@@ -1,34 +1,47 @@
-"""The keyspace of a backup as that of a new cluster.
+"""The first revision of a restored or recovered cluster.
 
-The old cluster went on after the backup, and its watchers and readers know revisions that the backup has not. None of
-them may come again with other changes. So the new cluster begins far above, and compacts all that was before: a watch
-from an old revision ends and says so.
+Earlier histories went on from the same data, and clients remember their revisions and fences. None of those may come
+again. The data say nothing about these histories, so the wall clock orders them: each begins at its microsecond.
+
+Assumptions: a cluster averages fewer than 500,000 revisions a second, and no earlier history is ahead of the clock.
 """
 
-from collections.abc import Iterator
-from typing import Final
+from typing import Final, NamedTuple
 
-from meteora.state.keyspace.compaction import Sweep
-from meteora.state.keyspace.records import CHANGES, DELETED
-from meteora.state.keyspace.store import SWEEP_KEY, Revisions
-from meteora.state.records import APPLIED_KEY, decode_revisions, with_revisions
+from meteora.errors import ConfigurationError
 
-DISTANCE: Final = 1_000_000_000
-"""Revisions that no cluster makes between a backup and its restoration."""
+MIN_DISTANCE: Final = 1_000_000_000
+"""Revisions that a new history skips even if the clock is behind."""
+
+REVISIONS_PER_SECOND: Final = 1_000_000
+"""The clock reaches 2**53 in the year 2255."""
 
 
-def far_above(pairs: Iterator[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
-    """The records of a state, given and returned in the order of their keys."""
-    sweep = b""
-    for key, value in pairs:
-        if sweep and key >= SWEEP_KEY:
-            yield SWEEP_KEY, sweep
-            sweep = b""
-        if key == APPLIED_KEY and (revisions := decode_revisions(value)) is not None:
-            latest = revisions.latest + DISTANCE
-            sweep = Sweep(latest).encode()
-            yield key, with_revisions(value, Revisions(latest, latest))
-        elif key != SWEEP_KEY and not key.startswith((CHANGES, DELETED)):
-            yield key, value
-    if sweep:
-        yield SWEEP_KEY, sweep
+class Bump(NamedTuple):
+    """The facts that decide the first revision of a new history."""
+
+    now_seconds: float
+    """Seconds since 1970 by the wall clock."""
+    distance: int | None = None
+    """Revisions to skip, if the operator overrides the clock."""
+    age_seconds: float = 0.0
+    """Seconds since the data were saved; 0 if unknown."""
+
+    def above(self, latest: int) -> int:
+        """Return the first revision after data that end at `latest`. Raise `ConfigurationError` if it is too high."""
+        revision = self._by_clock(latest) if self.distance is None else latest + self.distance
+        # Doubles are exact below 2**53. A copy of an etcd may be beyond that, and must still be restorable.
+        bits = 53 if latest + MIN_DISTANCE < 2**53 else 63
+        if revision >= 2**bits:
+            raise ConfigurationError(
+                f"the revision would rise from {latest} to {revision}, and must stay below 2^{bits}: check this "
+                "host's clock, or choose a smaller step with --bump-revision"
+            )
+        return revision
+
+    def _by_clock(self, latest: int) -> int:
+        clock = int(self.now_seconds * REVISIONS_PER_SECOND)
+        elapsed = max(clock - latest, int(self.age_seconds * REVISIONS_PER_SECOND), 0)
+        # The minimum rises with time, too, or two restores of one backup could both begin there. It rises at half the
+        # clock's rate, so that the clock overtakes it.
+        return max(clock, latest + MIN_DISTANCE + elapsed // 2)

@@ -76,6 +76,10 @@ class Identity:
     """Of a removed node: the Raft addresses of the members that it knew last, any of which can let it in anew."""
     level: int = 0
     """The feature level that its cluster had at least, so that an older release is told so before it opens anything."""
+    founder: bool = False
+    """The node founded its cluster from an empty directory. Since feature level 3."""
+    claimed: str = ""
+    """The error of a founder that another cluster called as its member: it must not start. Since feature level 3."""
 
 
 class DataDirectory:
@@ -136,11 +140,11 @@ class DataDirectory:
         ensure(instance_id != 0, "instance id 0")
         return self._store(Identity(node_id=node_id, instance_id=instance_id))
 
-    def set_cluster(self, cluster_id: int) -> Identity:
+    def set_cluster(self, cluster_id: int, *, founder: bool = False) -> Identity:
         """Note, durably, which cluster the node belongs to, now that it does."""
         identity = self._known_identity()
         ensure(cluster_id != 0 and identity.cluster_id in (0, cluster_id), f"{self._path} has a cluster already")
-        return self._store(replace(identity, cluster_id=cluster_id))
+        return self._store(replace(identity, cluster_id=cluster_id, founder=founder))
 
     def mark_removed(self, peers: Iterable[str]) -> Identity:
         """Note, durably, that the node was removed from its cluster, and the Raft addresses of those who stay."""
@@ -149,6 +153,10 @@ class DataDirectory:
     def mark_diverged(self, how: str) -> Identity:
         """Note, durably, that the state here is not what the log led to elsewhere."""
         return self._update(diverged=how)
+
+    def mark_claimed(self, error: str) -> Identity:
+        """Note, durably, that another cluster has called this founder as its member."""
+        return self._update(claimed=error)
 
     def note_level(self, level: int) -> Identity:
         """Note, durably, the feature level of the cluster."""
@@ -174,7 +182,7 @@ class DataDirectory:
     def end_recovery(self) -> Identity:
         """Note, durably, that the node is in its new cluster."""
         # In a cluster of one there is nobody to differ from. Until then, whoever goes on with it is told.
-        return self._update(recovering=False, diverged="")
+        return self._update(recovering=False, diverged="", founder=False, claimed="")
 
     def set_aside(self, now: datetime) -> Path:
         """Move the state of a removed node to a directory named for `now`, and return that; nothing is deleted.
@@ -390,6 +398,9 @@ def _encode(identity: Identity, version: int) -> bytes:
     fields = {"format_version": version, **asdict(identity)}
     if version == FIRST_FORMAT:
         del fields["level"]
+    # Earlier releases reject unknown fields, and must be able to start a member whose cluster is still at their level.
+    if not (identity.founder or identity.claimed) or version < FORMAT_VERSION:
+        del fields["founder"], fields["claimed"]
     return json.dumps({**fields, "checksum": _checksum(fields)}, indent=2).encode() + b"\n"
 
 

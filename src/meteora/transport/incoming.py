@@ -187,6 +187,7 @@ class PeerReceiver(PeerServiceServicer):
         if batch.protocol_version != PROTOCOL_VERSION:
             return Refusal.PROTOCOL_VERSION
         if batch.cluster_id != self._identity.cluster_id:
+            self._inbox.called_by_other_cluster(batch.cluster_id, batch.receiver)
             return Refusal.FOREIGN_CLUSTER
         if batch.receiver != self._identity.node_id:
             return Refusal.WRONG_RECEIVER

@@ -162,6 +162,9 @@ class Inbox(Protocol):
         stream; 0 if it stated none.
         """
 
+    def called_by_other_cluster(self, cluster_id: int, receiver: int) -> None:
+        """Take note of a rejected call: another cluster expects its member `receiver` at this node's address."""
+
     def introduced(self, sender: int, instance_id: int, raft_address: str, release: Release) -> None:
         """Take note of an accepted stream, and of the sender's address, which is empty if it has stated none.
 

@@ -41,6 +41,10 @@ MAX_PAUSE_SECONDS = 1.0
 """Longest pause in seconds between attempts to connect. The pause doubles from the first one on. So a restarted peer is
 found within this time."""
 
+CLOSED_PORT_PAUSE_SECONDS = 0.1
+"""Longest pause in seconds while the peer's host is up and its port is closed. A peer that comes back without its data
+may found a second cluster, and serves clients until it is called."""
+
 WELCOME_TIMEOUT_SECONDS = 3.0
 """Seconds for the name look-up, the connection, and the peer's welcome. Long enough for one lost SYN."""
 
@@ -63,6 +67,7 @@ class Ending(NamedTuple):
 
     cause: str
     refusal: Refusal | None = None
+    is_port_closed: bool = False
 
 
 class BackOff:
@@ -159,7 +164,8 @@ class PeerLink:
             self._report, self._disk_usage = b"", None
             self._tell_loss()
             self._tell_ending(ending)
-            await asyncio.sleep(self._back_off.next_seconds())
+            seconds = self._back_off.next_seconds()
+            await asyncio.sleep(min(seconds, CLOSED_PORT_PAUSE_SECONDS) if ending.is_port_closed else seconds)
 
     async def _attempt(self) -> Ending:
         """Open one connection and one stream, and return when it has ended."""
@@ -170,7 +176,7 @@ class PeerLink:
         except TimeoutError:
             return _no_answer()
         except ConnectionError as error:
-            return Ending(f"UNAVAILABLE: {error}")
+            return Ending(f"UNAVAILABLE: {error}", is_port_closed=isinstance(error.__cause__, ConnectionRefusedError))
         try:
             return await self._exchange(connection, welcomed_by)
         finally:

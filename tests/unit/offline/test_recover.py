@@ -2,13 +2,14 @@
 
 import asyncio
 import shutil
+import time
 from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
 
 from meteora.config import NodeConfig
-from meteora.errors import Corruption, DataDirectoryError
+from meteora.errors import ConfigurationError, Corruption, DataDirectoryError
 from meteora.node.members import Member, Members, encode_context
 from meteora.node.recovery import replay
 from meteora.offline.recover import opened
@@ -97,6 +98,7 @@ class Found:
         log = RaftLog.open(root / "raft", disk, applied_index=state_machine.applied_index)
         replay(log, state_machine)
         self.last_index, self.hard_state = log.last_index(), log.hard_state
+        self.first_index, self.revisions = log.first_index(), state_machine.revisions()
         self.members = Members.decode(state_machine.membership)
         keys = [key(index) for index in range(1, 20)]
         values = asyncio.run(state_machine.database.get_many(keys))
@@ -198,6 +200,26 @@ def test_who_learns_only_from_the_end_of_its_log_that_it_is_a_member_can_be_made
     assert Found(tmp_path / "data").is_alone
 
 
+def test_revision_jumps_to_the_clock_and_is_compacted(root: Path) -> None:
+    before = time.time_ns() // 1000
+    with opened(root) as new_cluster:
+        new_cluster.make()
+    assert before <= new_cluster.revision < 2**53
+    assert Found(root).revisions == (new_cluster.revision, new_cluster.revision)
+
+
+def test_no_entry_of_the_old_history_is_left_to_replay(root: Path) -> None:
+    make(root)
+    found = Found(root)
+    assert found.first_index == found.last_index + 1
+
+
+def test_bump_that_is_too_high_changes_nothing(root: Path) -> None:
+    with pytest.raises(ConfigurationError, match="--bump-revision"), opened(root, 2**53):
+        pass
+    assert identity(root).cluster_id == OLD_CLUSTER_ID
+
+
 # Crashes
 
 
@@ -217,14 +239,14 @@ def test_a_crash_before_the_first_step_leaves_the_old_member(root: Path, tmp_pat
     assert (found.members.configuration, found.hard_state) == (Configuration.of([1, 2, 3]), HardState(TERM, 1, 5))
 
 
-@pytest.mark.parametrize("steps", [1, 2, 3])
+@pytest.mark.parametrize("steps", [1, 2])
 def test_after_a_crash_on_the_way_no_node_starts(root: Path, tmp_path: Path, steps: int) -> None:
     crashed = crashed_after(root, steps, tmp_path / "crashed")
     with pytest.raises(DataDirectoryError, match="recover --force-new-cluster"):
         asyncio.run(Server(NodeConfig(node_id=NODE_ID, data_directory=crashed)).start())
 
 
-@pytest.mark.parametrize("steps", [1, 2, 3])
+@pytest.mark.parametrize("steps", [1, 2])
 def test_after_a_crash_on_the_way_it_is_gone_on_with_into_the_same_cluster(
     root: Path, tmp_path: Path, steps: int
 ) -> None:
@@ -239,7 +261,7 @@ def test_after_a_crash_on_the_way_it_is_gone_on_with_into_the_same_cluster(
 
 
 def test_after_the_last_step_all_is_done(root: Path, tmp_path: Path) -> None:
-    found = Found(crashed_after(root, 4, tmp_path / "crashed"))
+    found = Found(crashed_after(root, 3, tmp_path / "crashed"))
     assert (found.is_alone, found.identity.recovering) == (True, False)
 
 

@@ -56,7 +56,8 @@ def state_in(root: Path) -> Iterator[StateMachine]:
 
 
 def everything(machine: StateMachine) -> dict[bytes, bytes]:
-    return {key: value for key, value in machine.database.rocks.scan(b"", b"\xff") if key[:1] != b"m"}
+    """Return the records beside metadata and keys, which a restore converts."""
+    return {key: value for key, value in machine.database.rocks.scan(b"", b"\xff") if key[:1] not in b"mkv"}
 
 
 def test_every_record_is_there_whatever_it_is_for(tmp_path: Path) -> None:
@@ -73,6 +74,7 @@ def test_every_record_is_there_whatever_it_is_for(tmp_path: Path) -> None:
     restore(content, tmp_path / "new")
     with state_in(tmp_path / "new") as machine:
         assert everything(machine) == old
+        assert asyncio.run(machine.database.get_many([b"a", b"b"])) == [b"1", b"2"]
         assert machine.users.users == {"root": User("hash")}
 
 
@@ -123,14 +125,22 @@ def test_two_restores_of_one_backup_are_two_clusters(content: bytes, tmp_path: P
     assert one.instance_id != other.instance_id
 
 
+def test_second_restore_of_a_backup_begins_above_the_first(content: bytes, tmp_path: Path) -> None:
+    first, second = (restore(content, tmp_path / name).first_revision for name in ("one", "other"))
+    assert 10**9 < first < second < 2**53
+    with state_in(tmp_path / "other") as machine:
+        assert machine.revisions() == (second, second)
+
+
 def test_index_and_term_go_on_above_those_of_the_backup(content: bytes, tmp_path: Path) -> None:
     read = restore(content, tmp_path / "new")
     assert (read.summary.index, read.summary.term) == (4, TERM)
+    with state_in(tmp_path / "new") as machine:
+        applied_index = machine.applied_index
     disk = DiskThread("raft log")
-    log = RaftLog.open(tmp_path / "new" / "raft", disk, applied_index=4)
+    log = RaftLog.open(tmp_path / "new" / "raft", disk, applied_index=applied_index)
     try:
-        assert log.first_index() == 5
-        assert log.term(4) == TERM
+        assert log.last_index() == applied_index > 4
         assert log.term(log.last_index()) == TERM + 1
         assert log.hard_state.commit == log.last_index()
     finally:
@@ -145,7 +155,7 @@ def test_a_write_that_is_in_the_backup_is_not_done_again(content: bytes, tmp_pat
     with state_in(tmp_path / "new") as machine:
         entry = entry_of(machine.applied_index + 1, put(b"a", b"late", 7, 1, retry=True), term=TERM + 1)
         assert [each.outcome for each in machine.apply([entry])] == [Outcome.DUPLICATE]
-        assert everything_in(machine)[b"a"] == b"1"
+        assert asyncio.run(machine.database.get_many([b"a"])) == [b"1"]
 
 
 def test_a_write_that_is_not_in_the_backup_is_done_when_it_is_tried_again(content: bytes, tmp_path: Path) -> None:
@@ -279,7 +289,7 @@ def test_of_two_restores_that_both_found_it_empty_one_is_refused_and_disturbs_no
     with pytest.raises(DataDirectoryError, match="no longer empty"):
         restore(content, root)
     with state_in(root) as machine:
-        assert everything_in(machine)[b"a"] == b"1"
+        assert asyncio.run(machine.database.get_many([b"a"])) == [b"1"]
 
 
 class Unreadable(io.BytesIO):
@@ -349,7 +359,7 @@ def test_after_a_crash_behind_the_last_move_it_is_done(
         restore(content, tmp_path / "new")
     DataDirectory.open(tmp_path / "new", 1).close()
     with state_in(tmp_path / "new") as machine:
-        assert everything_in(machine)[b"a"] == b"1"
+        assert asyncio.run(machine.database.get_many([b"a"])) == [b"1"]
 
 
 def crash_after(moves: int, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -443,7 +453,7 @@ def test_of_a_backup_with_records_that_make_no_sense_is_not_said_what_a_node_sho
 
 def test_what_a_backup_is_can_be_read_without_restoring_it(content: bytes) -> None:
     told: list[int] = []
-    header, summary, members = verify_backup(file_of(content), told.append)
+    header, summary, members, _ = verify_backup(file_of(content), told.append)
     assert (header.cluster_id, header.node_id) == (f"{CLUSTER_ID:016x}", 2)
     assert (summary.index, summary.term) == (4, TERM)
     assert {node_id: member.raft_address for node_id, member in members.by_id.items()} == {

@@ -45,6 +45,9 @@ class Inbox:
     def unreachable(self, peer: int) -> None:
         self.lost.append(peer)
 
+    def called_by_other_cluster(self, cluster_id: int, receiver: int) -> None:
+        pass
+
     def refused(self, peer: int, refusal: Refusal, detail: str) -> None:
         self.refusals.append(refusal)
 

@@ -67,6 +67,9 @@ class RecordingInbox:
     def unreachable(self, peer: int) -> None:
         self.lost.append(peer)
 
+    def called_by_other_cluster(self, cluster_id: int, receiver: int) -> None:
+        pass
+
     def refused(self, peer: int, refusal: Refusal, detail: str) -> None:
         self.refused_by.append((peer, refusal, detail))
 

@@ -204,7 +204,7 @@ class KeyspaceStore:
                 keys += chain.from_iterable(map(keys_of, decode_copied_revisions(command.value).transactions))
         return keys
 
-    def apply(self, command: Command, entry: Entry) -> Result:
+    def apply(self, command: Command, entry: Entry) -> Result:  # noqa: C901  one case for each kind of command
         """Do what a command in `entry` says. Return its effect, or why it has none."""
         keyspace = self.keyspace
         if command.kind is CommandKind.TRANSACTION:
@@ -223,6 +223,8 @@ class KeyspaceStore:
                 return keyspace.transact(transaction)
             case CommandKind.COMPACT:
                 return self._compact(decode_revision(command.value))
+            case CommandKind.RAISE_REVISION:
+                keyspace.revision = max(keyspace.revision, decode_revision(command.value))
             case CommandKind.COPY_KEYS:
                 return self._copy_keys(decode_copied_keys(command.value))
             case CommandKind.COPY_REVISIONS:

@@ -1,0 +1,59 @@
+"""Turns the log and state of a stopped node into those of a new cluster: the common part of restore and recover.
+
+All changes are log entries, so the state stays a function of the log. After a crash the caller repeats the whole.
+"""
+
+from collections.abc import Sequence
+
+from meteora.features import LEVEL_OF_NEW_HISTORIES
+from meteora.node.members import Member, Members, encode_context
+from meteora.node.recovery import members_at_end, replay
+from meteora.raft import Change, ChangeKind, ConfChange, Entry, EntryKind, HardState
+from meteora.state.command import compact, encode_batch, raise_level, raise_revision
+from meteora.state.machine import StateMachine
+from meteora.state.renewal import Bump
+from meteora.storage.raft_log import RaftLog
+
+
+async def begin_history(log: RaftLog, state_machine: StateMachine, node_id: int, member: Member, bump: Bump) -> int:
+    """Commit the whole log, make this node the only member, and raise the revision; durably. Return that revision.
+
+    Blocks its event loop. Raises `StorageError`, or as `Bump.above`.
+    """
+    term = log.hard_state.term + 1
+
+    async def commit(kind: EntryKind, contents: Sequence[bytes]) -> None:
+        entries = [Entry(term, index, data, kind) for index, data in enumerate(contents, log.last_index() + 1)]
+        await log.append(entries, HardState(term=term, vote=0, commit=entries[-1].index))
+        replay(log, state_machine)
+
+    members = members_at_end(log, Members.decode(state_machine.membership), state_machine.applied_index)
+    await commit(EntryKind.CONF_CHANGE, [change.encode() for change in _changes_to(node_id, member, members)])
+    # Also for data without revisions: their cluster may have been upgraded later.
+    await commit(EntryKind.COMMAND, [encode_batch([raise_level(LEVEL_OF_NEW_HISTORIES)])])
+    revision = first_revision(state_machine, bump)
+    # The compaction ends the watches that resume from an earlier history.
+    await commit(EntryKind.COMMAND, [encode_batch([raise_revision(revision)]), encode_batch([compact(revision)])])
+    await state_machine.database.flush()
+    # New members must begin with a snapshot. One that replayed the old entries would accept such watches on its way.
+    log.release(state_machine.applied_index)
+    await log.compact(state_machine.applied_index)
+    return revision
+
+
+def first_revision(state_machine: StateMachine, bump: Bump) -> int:
+    """Return the revision at which a new history of this state begins. Raises as `Bump.above`."""
+    revisions = state_machine.revisions()
+    return bump.above(0 if revisions is None else revisions.latest)
+
+
+def _changes_to(node_id: int, member: Member, members: Members) -> list[ConfChange]:
+    """The changes that lead from `members` to this one alone: one after the other, as if all had agreed."""
+    leave = ConfChange()
+    others = sorted(members.configuration.members - {node_id})
+    changes = (
+        Change(ChangeKind.ADD_VOTER, node_id),
+        *(Change(ChangeKind.REMOVE, other) for other in others),
+    )
+    alone = ConfChange(changes, context=encode_context({node_id: member}))
+    return [*([leave] if members.configuration.is_joint else []), alone, *([leave] if alone.enters_joint else [])]
