@@ -1,6 +1,6 @@
 """Clusters of earlier releases are upgraded node by node and under load.
 
-Both earlier releases have lower feature levels. Until the last node is upgraded, nodes of both releases may be mixed at
+All earlier releases have lower feature levels. Until the last node is upgraded, nodes of both releases may be mixed at
 will; after that, the cluster does not go back.
 """
 
@@ -15,11 +15,12 @@ from pathlib import Path
 import grpc
 import pytest
 
-from meteora.client import Client
+from meteora.client import Client, Delete, Put
 from meteora.features import SUPPORTED_LEVEL
-from meteora.pb.etcd import rpc_pb2
-from meteora.pb.etcd.rpc_pb2_grpc import KVStub
-from tests.cluster.earlier_release import RELEASE_0_1_0, RELEASE_0_2_0, unpacked
+from meteora.pb.etcd import kv_pb2, rpc_pb2
+from meteora.pb.etcd.rpc_pb2_grpc import KVStub, WatchStub
+from tests.cluster.earlier_data import FILLER, FILLERS
+from tests.cluster.earlier_release import RELEASE_0_1_0, RELEASE_0_2_0, RELEASE_0_3_0, unpacked
 from tests.cluster.load import PAUSE_SECONDS, Load, assert_kept
 from tests.cluster.processes import CHANNEL_OPTIONS, ClusterProcesses, NodeProcess, meteora, wait_until
 
@@ -37,6 +38,8 @@ WRITES = 100
 
 LONG_VALUE_BYTES = 1_400_000
 
+DELETED_KEYS = 100
+
 
 @pytest.fixture
 def earlier(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
@@ -47,7 +50,7 @@ def earlier(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
 @pytest.fixture
 def old_cluster(tmp_path: Path, earlier: Path, free_port: Callable[[], int]) -> Iterator[ClusterProcesses]:
     """Three nodes of that release."""
-    cluster = ClusterProcesses(tmp_path, [free_port() for _ in range(6)])
+    cluster = ClusterProcesses(tmp_path, [free_port() for _ in range(6)], "--snapshot-catchup-entries", "1")
     for node in cluster.nodes:
         node.environment["PYTHONPATH"] = str(earlier)
     try:
@@ -172,6 +175,69 @@ def test_cluster_of_0_2_0_is_upgraded_and_goes_back_under_load(
         assert not put_by_etcd(upgraded).HasField("prev_kv")
         load.wait_for_writes(WRITES)
     assert_kept(old_cluster, load)
+
+
+@pytest.mark.parametrize("earlier", [RELEASE_0_3_0], indirect=True)
+def test_members_of_0_3_0_and_this_release_agree_under_load(
+    old_cluster: ClusterProcesses, earlier: Path, present: str
+) -> None:
+    cluster, old = old_cluster, old_cluster.node(3)
+    with Load(cluster) as load, unfailing_client(cluster), Client(cluster.endpoints, timeout_seconds=30) as client:
+        upgrade(cluster, 1, present)
+        load.wait_for_writes(WRITES)
+        assert assert_same_since(cluster, client, delete_and_compact(client))[0].HasField("prev_kv")
+        upgrade(cluster, 2, present)
+        assert old.stop() == 0
+        for _ in range(FILLERS):
+            client.put(b"filler", FILLER)
+        client.delete(b"filler")
+        compacted = delete_and_compact(client)
+        states = set(old.data_directory.glob("kv-*"))
+        start_with(old, str(earlier)).wait_until_serving()
+        load.wait_for_writes(WRITES)
+        before = assert_same_since(cluster, client, compacted)
+        assert set(old.data_directory.glob("kv-*")) - states, "the old member got no snapshot"
+        assert levels(cluster) == [2, 2, 2]
+        upgrade(cluster, 3, present)
+        wait_until(lambda: levels(cluster) == [SUPPORTED_LEVEL] * 3, "the new level", LEVEL_SECONDS)
+        load.wait_for_writes(WRITES)
+        for event in before[:DELETED_KEYS]:
+            event.ClearField("prev_kv")
+        assert assert_same_since(cluster, client, compacted)[: len(before)] == before
+    assert_kept(cluster, load)
+    assert all(node.is_running for node in cluster.nodes)
+
+
+def delete_and_compact(client: Client) -> int:
+    """Compact up to a revision that deletes small and large values, and return that revision."""
+    keys = [b"deleted/%d" % number for number in range(DELETED_KEYS)]
+    client.transaction(*[Put(key, key * 2 * number) for number, key in enumerate(keys)])
+    revision = client.transaction(*map(Delete, keys))
+    client.compact(revision)
+    return revision
+
+
+def assert_same_since(cluster: ClusterProcesses, client: Client, first: int) -> list[kv_pb2.Event]:
+    """Compare the keys of all members, and their events from a revision on. Return the events."""
+    last = client.transaction(Put(b"last", b""))
+    one, *others = [keys_and_events(endpoint, first, last) for endpoint in cluster.endpoints]
+    assert others == [one, one]
+    assert {event.kv.mod_revision for event in one[1]} == set(range(first, last + 1))
+    return one[1]
+
+
+def keys_and_events(endpoint: str, first: int, last: int) -> tuple[list[object], list[kv_pb2.Event]]:
+    everything = {"key": b"\x00", "range_end": b"\x00"}
+    with grpc.insecure_channel(endpoint, [*CHANNEL_OPTIONS, ("grpc.max_receive_message_length", -1)]) as channel:
+        ranges = [rpc_pb2.RangeRequest(revision=each, **everything) for each in (first, last)]
+        keys = [list(KVStub(channel).Range(each, timeout=LEVEL_SECONDS).kvs) for each in ranges]
+        request = rpc_pb2.WatchRequest(create_request={"start_revision": first, "prev_kv": True, **everything})
+        events = []
+        for response in WatchStub(channel).Watch(iter([request]), timeout=LEVEL_SECONDS):
+            events += [each for each in response.events if each.kv.mod_revision <= last]
+            if events and events[-1].kv.mod_revision == last:
+                break
+        return keys, events
 
 
 def put_by_etcd(endpoint: str) -> rpc_pb2.PutResponse:

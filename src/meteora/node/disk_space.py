@@ -37,12 +37,6 @@ QUOTA_CLEARED_AT: Final = 0.95
 DISK_CLEARED_AT: Final = 1.25
 """Free space at which the disk's alarm ends, as a multiple of the space that has to stay free."""
 
-RECLAIM_FROM: Final = 0.9
-"""Share of the quota above which the node reclaims deleted data before RocksDB would do so by itself."""
-
-RECLAIM_IDLE: Final = 9
-"""Pause after reclaiming, as a multiple of the time that it took, while puts are accepted."""
-
 LEAST_FREE_BYTES: Final = 256 << 20
 MOST_FREE_BYTES: Final = 1 << 30
 """Bounds of the space that has to stay free by default, which is a twentieth of the disk. A node writes some 200 MiB at
@@ -88,7 +82,6 @@ class SpaceMonitor:
         self._others: dict[int, tuple[float, DiskUsage]] = {}
         """By member: the time of its last report, and the report."""
         self._due_at = 0.0
-        self._has_new_shortage = False
         self._is_disk_silent = False
         """Whether the disk has failed to report its free space lately."""
 
@@ -115,7 +108,6 @@ class SpaceMonitor:
             least = _min_free_bytes(space) if self._min_free_bytes is None else self._min_free_bytes
             bound = least * (DISK_CLEARED_AT if own.is_disk_low else 1)
             own = own._replace(free_bytes=space.free_bytes, min_free_bytes=least, is_disk_low=space.free_bytes < bound)
-        self._has_new_shortage |= own.is_over_quota > self.own.is_over_quota or own.is_disk_low > self.own.is_disk_low
         self.own = own
 
     def note_no_report(self, cause: str) -> None:
@@ -134,10 +126,23 @@ class SpaceMonitor:
         """Whether this node is short of disk space."""
         return self.own.is_over_quota or self.own.is_disk_low
 
-    def take_new_shortage(self) -> bool:
-        """Return whether this node has run short of space since the last call."""
-        is_new, self._has_new_shortage = self._has_new_shortage, False
-        return is_new
+    @property
+    def is_voter_short(self) -> bool:
+        """Whether any voter has measured a shortage."""
+        return any(alarm.shortage is not Shortage.RAISED for alarm in self.alarms)
+
+    @property
+    def free_bytes(self) -> float:
+        """Free bytes on this node's disk; infinity if the disk is not measured."""
+        return self.own.free_bytes if self.own.free_bytes or self.own.is_disk_low else math.inf
+
+    def fullest_disk(self) -> tuple[int, int] | None:
+        """Return the least free bytes of a member that could not store its state twice more, and that member."""
+        usages = {member: usage for member, (_, usage) in self._others.items()} | {self._node_id: self.own}
+        tight = (
+            (each.free_bytes, member) for member, each in usages.items() if 0 < each.free_bytes < 2 * each.stored_bytes
+        )
+        return min(tight, default=None)
 
     def heard(self, member: int, usage: DiskUsage, now: float) -> None:
         """Note the report of a member."""
@@ -185,17 +190,9 @@ class SpaceMonitor:
         """Return whether another member has reported that its disk has enough free space."""
         return member in self._others and not self._others[member][1].is_disk_low
 
-    @property
-    def wants_reclaim(self) -> bool:
-        """Whether deleted data should be reclaimed before RocksDB does so by itself."""
-        return self.is_short or self.own.stored_bytes > self.own.quota_bytes * RECLAIM_FROM > 0
-
 
 class SpaceUpkeep:
-    """Measures the disk space of one node, tells the others, and reclaims deleted data.
-
-    One measurement and one reclaiming are under way at most.
-    """
+    """Measures the disk space of one node, one measurement at a time, and tells the others."""
 
     def __init__(
         self,
@@ -209,7 +206,7 @@ class SpaceUpkeep:
         self._database = database
         self._lifecycle = lifecycle
         self._measure_disk = measure_disk
-        self._is_measuring = self._is_reclaiming = False
+        self._is_measuring = False
 
     @property
     def usage(self) -> DiskUsage:
@@ -222,7 +219,7 @@ class SpaceUpkeep:
         return self._monitor.alarms
 
     def measure_if_due(self, now: float, tell: Callable[[DiskUsage], None]) -> None:
-        """Measure, if that is due, and `tell` the others. Then reclaim deleted data, if that is needed."""
+        """Measure, if that is due, and `tell` the others."""
         if self._monitor.is_due(now) and not self._is_measuring:
             self._is_measuring = True
             self._lifecycle.own(self._measure(tell))
@@ -230,12 +227,8 @@ class SpaceUpkeep:
     async def _measure(self, tell: Callable[[DiskUsage], None]) -> None:
         self._monitor.measured(self._database.stored_bytes, await self._space_on_disk())
         self._is_measuring = False
-        if self._lifecycle.is_over:
-            return
-        tell(self._monitor.own)
-        if self._monitor.wants_reclaim and not self._is_reclaiming:
-            self._is_reclaiming = True
-            self._lifecycle.own(self._reclaim())
+        if not self._lifecycle.is_over:
+            tell(self._monitor.own)
 
     async def _space_on_disk(self) -> DiskSpace | None:
         """Return None if the disk is not measured, or does not answer: unlike a failed write, that stops no node."""
@@ -247,22 +240,6 @@ class SpaceUpkeep:
             self._monitor.note_no_report(str(error))
             return None
         return space
-
-    async def _reclaim(self) -> None:
-        """Reclaim deleted data, for half of the time at most, and for a tenth of it while puts are accepted."""
-        if self._lifecycle.is_over:
-            # The database has ended only the work that had begun before.
-            return
-        monitor, loop = self._monitor, asyncio.get_running_loop()
-        began_at = loop.time()
-        free_bytes = monitor.own.free_bytes if monitor.is_disk_bounded else math.inf
-        await self._database.reclaim(
-            is_urgent=monitor.is_short, is_thorough=monitor.take_new_shortage(), free_bytes=free_bytes
-        )
-        until = loop.time() + (loop.time() - began_at) * (1 if monitor.is_short else RECLAIM_IDLE)
-        while loop.time() < until and not self._lifecycle.is_over:
-            await self._lifecycle.next_tick()
-        self._is_reclaiming = False
 
 
 def _min_free_bytes(space: DiskSpace) -> int:

@@ -1,6 +1,7 @@
 """Decides how much history of the keyspace is kept: the leader compacts what is older than ten minutes.
 
-It compacts more while the history takes over a quarter of the disk quota.
+It compacts more while the history takes over a quarter of the disk quota, or would fill it. While a voter is short of
+space, it compacts all but the last seconds: only then does a delete free any.
 """
 
 import math
@@ -18,6 +19,16 @@ SAMPLE_SECONDS: Final = 10.0
 QUOTA_SHARE: Final = 4
 """The quota is as large as so many times the longest history."""
 
+FILLED_SHARE: Final = 0.95
+LEAST_SHARE: Final = 0.01
+"""The history yields once the state fills this share of the quota, down to the second share."""
+
+SHORTAGE_SECONDS: Final = 2.0
+"""History that is kept during a shortage, so that watches and responses can read what a delete has removed."""
+
+DROP_SECONDS: Final = 5.0
+"""Seconds of shortage without any history, after which the changes of the compacted revision go, too."""
+
 
 class _Sample(NamedTuple):
     """The history at one moment."""
@@ -32,7 +43,9 @@ class History:
 
     def __init__(self, quota_bytes: int) -> None:
         """`quota_bytes` is that of all data; 0: none."""
-        self._max_bytes = quota_bytes / QUOTA_SHARE or math.inf
+        self._quota_bytes = quota_bytes
+        self._seen: tuple[float, int] | None = None
+        """A time during the current shortage, and the revision then."""
         self._samples: deque[_Sample] = deque()
         """Oldest first."""
         self._cut_at: float | None = None
@@ -40,9 +53,9 @@ class History:
         self.kept_seconds = KEPT_SECONDS
         """How far back the history reaches, or will if it is not cut again."""
 
-    def check(self, now: float, revisions: Revisions | None, size: HistorySize) -> int | None:
+    def check(self, now: float, revisions: Revisions | None, size: HistorySize, stored_bytes: int = 0) -> int | None:
         """Return the revision to compact up to, if one is due; `now` is in seconds, of any clock."""
-        samples = self._samples
+        samples, self._seen = self._samples, None
         if revisions is None or (samples and now < samples[-1].time + SAMPLE_SECONDS):
             return None
         samples.append(_Sample(now, revisions.latest, size.recorded_bytes))
@@ -51,9 +64,27 @@ class History:
             begin, self._cut_at = samples.popleft(), None
             left_bytes = size.recorded_bytes - begin.recorded_bytes
         # The last interval stays, whatever it takes.
-        while left_bytes > self._max_bytes and len(samples) > 1:
+        while left_bytes > self._max_bytes(size, stored_bytes) and len(samples) > 1:
             begin = samples.popleft()
             self._cut_at = begin.time
             left_bytes = size.recorded_bytes - begin.recorded_bytes
         self.kept_seconds = KEPT_SECONDS if self._cut_at is None else now - self._cut_at
         return begin.revision if begin is not None and begin.revision > revisions.compacted else None
+
+    def _max_bytes(self, size: HistorySize, stored_bytes: int) -> float:
+        quota_bytes = self._quota_bytes
+        room_bytes = size.kept_bytes + quota_bytes * FILLED_SHARE - stored_bytes
+        return min(quota_bytes / QUOTA_SHARE, max(room_bytes, quota_bytes * LEAST_SHARE)) if quota_bytes else math.inf
+
+    def check_in_shortage(self, now: float, revisions: Revisions) -> int | None:
+        """As `check`, while a voter is short of space. A revision above the latest one has to be made first."""
+        seen_at, revision = self._seen = self._seen or (now, revisions.latest)
+        is_compacted = revision <= revisions.compacted
+        if is_compacted and revision < revisions.latest:
+            self._seen = now, revisions.latest
+            return None
+        if now < seen_at + (DROP_SECONDS if is_compacted else SHORTAGE_SECONDS):
+            return None
+        self._seen, self._cut_at, self.kept_seconds = (now, revisions.latest), seen_at, now - seen_at
+        self._samples.clear()
+        return revision + is_compacted

@@ -2,11 +2,13 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from meteora.errors import OutcomeUnknown
 from meteora.features import LEVEL_OF_REVISIONS
+from meteora.node.disk_space import SpaceMonitor, size_text
 from meteora.node.releases import FeatureLevel
 from meteora.node.writes import PendingWrites
 from meteora.state.command import Command, CommandKind, RequestId
@@ -14,8 +16,12 @@ from meteora.state.kept_results import read_result
 from meteora.state.keyspace.copying import CopiedKeys, CopiedRevisions
 from meteora.state.keyspace.lease_commands import Grant, encode_revocation
 from meteora.state.keyspace.records import encode_revision
-from meteora.state.keyspace.transaction import Transaction, encode, has_puts, has_ranges
+from meteora.state.keyspace.transaction import Delete, Transaction, encode, has_puts, has_ranges, ranges_of
+from meteora.state.reclaiming import deletion_fits
 from meteora.state.result import WriteResult
+
+SMALL_DELETION_BYTES: Final = 1 << 20
+"""History of a delete that is accepted however full a disk is."""
 
 Written = asyncio.Future[WriteResult | None]
 
@@ -34,6 +40,8 @@ class KeyspaceChanges:
         report: Callable[[Callable[..., Any], float], Awaitable[Any]],
         pending: PendingWrites,
         feature_level: FeatureLevel,
+        *,
+        space: SpaceMonitor,
     ) -> None:
         """`write_own` applies a command under a request id of the node, `report` reads what applying it gave."""
         self._write = write
@@ -41,13 +49,34 @@ class KeyspaceChanges:
         self._report = report
         self._pending = pending
         self._feature_level = feature_level
+        self._space = space
 
     async def transact(
         self, transaction: Transaction, deadline: float, request_id: RequestId | None = None
     ) -> WriteResult:
         """Apply a transaction. Its result says what it did, or why it did nothing."""
         kind, needs_room = kind_of(transaction), has_puts(transaction)
+        if kind is CommandKind.RANGE_TRANSACTION:
+            await self._ensure_history_fits(transaction, deadline, request_id)
         return await self.write(kind, encode(transaction), deadline, request_id, needs_room=needs_room)
+
+    async def _ensure_history_fits(
+        self, transaction: Transaction, deadline: float, request_id: RequestId | None
+    ) -> None:
+        """Refuse a delete whose history would fill a disk: its node would stop, and again at each start."""
+        fullest = self._space.fullest_disk()
+        if fullest is None:
+            return
+        free_bytes, member = fullest
+        limit_bytes = max(free_bytes // 2, SMALL_DELETION_BYTES)
+        ranges = [each for each in ranges_of(transaction) if isinstance(each, Delete)]
+        why = f"the node could not check in time that this delete fits the disk of node {member}"
+        with suppress(OutcomeUnknown):
+            if await self._report(lambda view, _: deletion_fits(view, ranges, limit_bytes), deadline):
+                return
+            why = f"the history of this delete needs over {size_text(limit_bytes)} on the disk of node {member}"
+        is_retry = request_id is not None and request_id.retry
+        raise self._pending.no_room(f"{why}: delete fewer keys at a time", is_retry=is_retry)
 
     def begin(
         self, kind: CommandKind, value: bytes, deadline: float, request_id: RequestId | None, *, needs_room: bool

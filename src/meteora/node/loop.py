@@ -193,17 +193,25 @@ class MainLoop:
         )
 
     def _propose(self) -> None:
-        """Propose all writes that wait: the leader appends them, a follower forwards them."""
+        """Propose all writes that wait: the leader appends them, a follower forwards them.
+
+        Only entries advance the background work of the state. So an idle leader appends empty ones, one at a time.
+        """
         forwarded = self._forwarded.take() if self._forwarded.waiting else []
         # Forwarded proposals go one hop: if this node has ceased to lead, their sender sends them again.
         payloads = forwarded if self.raw.leads else []
         if self.writes.has_queued and self.raw.leader_id and not self.raw.transferee:
             commands = self.writes.take_batch(self._loop.time())
             payloads += [self.state_machine.batches.encode(commands)] if commands else []
+        if not payloads and self.state_machine.has_work and self._is_idle_leader():
+            payloads = [b""]
         if payloads:
             # The writes of a dropped proposal are sent again like all that get no answer.
             with suppress(ProposalDropped):
                 self.raw.propose(payloads)
+
+    def _is_idle_leader(self) -> bool:
+        return self.raw.leads and self.raw.status().last_index == self.state_machine.applied_index
 
     # 2. Send, persist, apply
 
@@ -334,6 +342,8 @@ class MainLoop:
         for entry in entries:
             self.changes.applied(entry.index, entry.term)
         self._release(entries[-1])
+        if self.state_machine.has_work:
+            self.lifecycle.wake()
 
     async def _apply_long(self, entry: Entry) -> None:
         results = await self.state_machine.apply_long(entry)

@@ -29,6 +29,7 @@ from meteora.node.pause_detector import PauseDetector
 from meteora.node.pending import PendingRequests
 from meteora.node.raised_alarms import RaisedAlarms
 from meteora.node.reads import Place, ReadRounds
+from meteora.node.reclaiming import Reclaiming
 from meteora.node.releases import FeatureLevel, Releases
 from meteora.node.removal import OwnRemoval
 from meteora.node.scans import Scans
@@ -123,7 +124,10 @@ class Node:
         self._requests = PendingRequests(self._writes, self._reads, self._pending_changes)
         self.stale_reads = StaleReads(self._reads, self._state_machine, self._lifecycle, clock=settings.clock)
         self.staleness = self.stale_reads.staleness
-        self.keyspace = KeyspaceChanges(self.write, self._write_own, self.report, self._writes, self.feature_level)
+        self._space = SpaceMonitor(settings.node_id, settings.quota_bytes, settings.min_free_bytes)
+        self.keyspace = KeyspaceChanges(
+            self.write, self._write_own, self.report, self._writes, self.feature_level, space=self._space
+        )
         self.leases = Leases(
             self._raw,
             self._state_machine,
@@ -148,7 +152,6 @@ class Node:
     def _build_disk(self) -> None:
         settings, lifecycle = self._settings, self._lifecycle
         self.log_write = LogWrite(self.counts.log_write_seconds, self._loop.time)
-        self._space = SpaceMonitor(settings.node_id, settings.quota_bytes, settings.min_free_bytes)
         self.disk_space = SpaceUpkeep(self._space, self._state_machine.database, lifecycle, settings.disk_space)
         self.raised_alarms = RaisedAlarms(self.keyspace.write, self.catch_up, lifecycle)
         self.divergence = DivergenceAlarm(settings.node_id)
@@ -206,6 +209,7 @@ class Node:
             log_write=self.log_write,
             space=self._space,
             disk_space=self.disk_space,
+            reclaiming=Reclaiming(self._space, self._state_machine, self._lifecycle),
             compaction=Compaction(
                 self._log,
                 self._state_machine.database,

@@ -5,6 +5,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
+from meteora.features import LEVEL_OF_FULL_COMPACTION
 from meteora.node.compaction import Compaction
 from meteora.node.disk_space import SpaceMonitor, SpaceUpkeep
 from meteora.node.divergence import DivergenceAlarm
@@ -17,6 +18,7 @@ from meteora.node.membership import Membership
 from meteora.node.membership_changes import MembershipChanges
 from meteora.node.pause_detector import PauseDetector
 from meteora.node.pending import PendingRequests
+from meteora.node.reclaiming import Reclaiming
 from meteora.node.releases import FeatureLevel
 from meteora.node.settings import NodeSettings
 from meteora.node.staleness import StaleReads
@@ -27,7 +29,8 @@ from meteora.observability.logs import get_logger
 from meteora.raft import RawNode
 from meteora.raft.errors import ProposalDropped
 from meteora.state.checksum import encode_checkpoints
-from meteora.state.command import compact, encode_batch
+from meteora.state.command import compact, encode_batch, raise_revision
+from meteora.state.keyspace.compaction import is_large_revision
 from meteora.state.machine import StateMachine
 from meteora.transport.interface import Transport
 
@@ -61,6 +64,7 @@ class Upkeep:
     log_write: LogWrite
     space: SpaceMonitor
     disk_space: SpaceUpkeep
+    reclaiming: Reclaiming
     compaction: Compaction
     divergence: DivergenceAlarm
     events: RecentEvents
@@ -104,7 +108,8 @@ class Upkeep:
         self.membership.check(now)
         self._check_log_write()
         self._check_disk_space(now)
-        self.compaction.begin()
+        self.reclaiming.check(now)
+        self.compaction.begin(self._replicated_index() if self.space.own.is_disk_low else 0)
         self.membership_changes.promote_learners()
         self.feature_level.propose_next()
         self.leases.check()
@@ -148,10 +153,32 @@ class Upkeep:
                 _log.info("handing over to a node that has room on its disk", successor=successor)
                 self.raw.transfer_leader(successor)
 
+    def _replicated_index(self) -> int:
+        """Return the index up to which no active follower needs this node's log."""
+        status, active = self.raw.status(), self.raw.heard
+        return min([status.applied_index, *(each.match_index for peer, each in status.peers.items() if peer in active)])
+
     def _compact_history(self, now: float) -> None:
         """Propose to remove history that is old enough, or takes too much space, if this node leads."""
+        state, revisions = self.state_machine, self.state_machine.revisions()
+        if revisions is None:
+            return
+        if self.space.is_voter_short:
+            revision = self.history.check_in_shortage(now, revisions)
+        else:
+            revision = self.history.check(now, revisions, state.history_size, self.space.own.stored_bytes)
+        self._log_history_cut()
+        if revision is None or not self.raw.leads:
+            return
+        with suppress(ProposalDropped):
+            if revision <= revisions.latest:
+                self.raw.propose([encode_batch([compact(revision)])])
+            elif state.level >= LEVEL_OF_FULL_COMPACTION and is_large_revision(state.database.rocks, revisions.latest):
+                # The keys in the events of one delete can fill a store by themselves. The next compaction passes them.
+                self.raw.propose([encode_batch([raise_revision(revision)])])
+
+    def _log_history_cut(self) -> None:
         size = self.state_machine.history_size
-        revision = self.history.check(now, self.state_machine.revisions(), size)
         is_cut = self.raw.leads and self.history.kept_seconds < KEPT_SECONDS
         if is_cut and not self._is_history_cut:
             seconds = round(self.history.kept_seconds)
@@ -159,9 +186,6 @@ class Upkeep:
         elif self._is_history_cut and not is_cut:
             _log.info("the quota has room for ten minutes of history again")
         self._is_history_cut = is_cut
-        if revision is not None and self.raw.leads:
-            with suppress(ProposalDropped):
-                self.raw.propose([encode_batch([compact(revision)])])
 
     def _compare_states(self, now: float) -> None:
         """Tell the others the checksums of this node's state, and stop if the state has diverged from theirs."""

@@ -149,7 +149,7 @@ class PendingWrites:
 
     def _queued(self, command: Command, deadline: float) -> PendingWrite:
         if self.refusal and command[0] is CommandKind.PUT:
-            raise self._no_room(is_retry=command.retry)
+            raise self.no_room(self.refusal, is_retry=command.retry)
         size_bytes = COMMAND_OVERHEAD_BYTES + len(command[5]) + len(command[6])
         total_bytes = self._bytes + size_bytes
         if len(self._own) + len(self._others) >= MAX_PENDING_WRITES or total_bytes > MAX_PENDING_BYTES:
@@ -171,15 +171,16 @@ class PendingWrites:
     def ensure_room(self, *, is_retry: bool) -> None:
         """Raise `NoRoom` while no put is taken, or `OutcomeUnknown` for a write that may have been sent before."""
         if self.refusal:
-            raise self._no_room(is_retry=is_retry)
+            raise self.no_room(self.refusal, is_retry=is_retry)
 
-    def _no_room(self, *, is_retry: bool) -> RequestError:
+    def no_room(self, why: str, *, is_retry: bool) -> RequestError:
+        """Return the error for a write that lacks disk space, and count it."""
         self.failed += 1
         if is_retry:
             return OutcomeUnknown(
-                f"{NO_ROOM}: {self.refusal}; it was not tried again, and may have been applied when it was sent before"
+                f"{NO_ROOM}: {why}; it was not tried again, and may have been applied when it was sent before"
             )
-        return NoRoom(f"{NO_ROOM}: {self.refusal}")
+        return NoRoom(f"{NO_ROOM}: {why}")
 
     def take_batch(self, now: float) -> list[Command]:
         """Take the commands that fit one entry out of the queue. They count as handed on. There may be none."""

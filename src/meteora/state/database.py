@@ -9,7 +9,6 @@ The threads read, flush, copy, scan and merge while the state machine writes. Lo
 
 import time
 from collections.abc import Callable, Sequence
-from functools import partial
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Final, Self, TypeVar, TypeVarTuple
@@ -20,7 +19,7 @@ from meteora.state.keyspace.lookup import values_of
 from meteora.state.keyspace.reads import SteppedView, View
 from meteora.state.keyspace.runs import Run
 from meteora.state.keyspace.store import Revisions
-from meteora.state.reclaiming import parts_to_merge
+from meteora.state.reclaiming import live_data_fit, merging_bytes, parts_to_merge
 from meteora.state.records import (
     APPLIED_KEY,
     END,
@@ -322,22 +321,22 @@ class StateDatabase:
         """About the size on disk. Deleted data counts until it is merged."""
         return self.rocks.stored_bytes()
 
-    async def reclaim(self, *, is_urgent: bool, is_thorough: bool, free_bytes: float) -> None:
-        """Free the space of deleted data, part by part; if `is_thorough`, that of replaced data, too.
+    async def reclaim(self, free_bytes: float, history_bytes: int = 0) -> int:
+        """Free the disk space of deleted and replaced records. `history_bytes` is the size of the kept history.
 
-        If `is_urgent`, the latest deletions are included. The work takes no more than `free_bytes` of the disk. It ends
-        early if `abandon` is called. Raises `DiskFull` or `DiskFailure`.
+        Return 0, or the bytes that this needs if `free_bytes` are too few. The work ends early if `abandon` is called.
+        Raises `DiskFull` or `DiskFailure`.
         """
         rocks, pace = self.rocks, self._new_pace()
         self._paces.add(pace)
         try:
-            if is_thorough or (is_urgent and rocks.has_unflushed_deletions()):
+            if self._written_index > self.flushed_index:
+                before = _table_bytes(rocks)
                 await self.flush()
-            tables = await self._merger.run(_unless_abandoned, pace, rocks.tables)
-            for lower, upper in parts_to_merge(tables, is_thorough=is_thorough, free_bytes=free_bytes):
-                await self._merger.run(_unless_abandoned, pace, partial(rocks.merge, lower, upper))
+                free_bytes -= max(_table_bytes(self.rocks) - before, 0)
+            return await self._merger.run(_merge, rocks, pace, free_bytes, history_bytes)
         except Abandoned:
-            return
+            return 0
         finally:
             self._paces.discard(pace)
 
@@ -458,10 +457,22 @@ def _result(rocks: Rocks, query: Callable[[View, Revisions], T], step: Callable[
         return query(view, revisions)
 
 
-def _unless_abandoned(pace: Pace, work: Callable[[], T]) -> T:
-    """Work on a database that is open: `discard` abandons the work first, and then waits for the threads."""
+def _table_bytes(rocks: Rocks) -> int:
+    return rocks.property_value("live-sst-files-size") or 0
+
+
+def _merge(rocks: Rocks, pace: Pace, free_bytes: float, history_bytes: int) -> int:
+    # The database is open unless this raises: `discard` abandons the work first, and then waits for the threads.
     pace.pause()
-    return work()
+    tables = rocks.tables()
+    parts = list(parts_to_merge(tables))
+    needed_bytes = merging_bytes(tables, rocks.property_value("base-level") or 0) if parts else 0
+    if needed_bytes > free_bytes and not live_data_fit(rocks, free_bytes - history_bytes, pace.step):
+        return needed_bytes
+    for lower, upper in parts:
+        pace.pause()
+        rocks.merge(lower, upper)
+    return 0
 
 
 def _nothing() -> None:

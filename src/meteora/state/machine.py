@@ -246,7 +246,7 @@ class StateMachine:
 
     def _next_run(self, entries: Sequence[Entry], position: int) -> Sequence[Entry]:
         """The entries from `position` on that go into one write: one at least, and an entry is never split."""
-        if self._keyspace is not None and self._keyspace.has_work:
+        if self.has_work:
             return entries[position : position + 1]
         size_bytes = 0
         for end in range(position, len(entries)):
@@ -258,6 +258,11 @@ class StateMachine:
             if is_alone:
                 return entries[position : end + 1]
         return entries[position:]
+
+    @property
+    def has_work(self) -> bool:
+        """Whether a sweep or a conversion is unfinished. Each applied entry does a part of it."""
+        return self._keyspace is not None and self._keyspace.has_work
 
     def revisions(self) -> Revisions | None:
         """The latest revision, and the oldest that can be read; None below their feature level."""
@@ -388,7 +393,7 @@ class StateMachine:
                 results.append(_new(Applied, (client_id, sequence, outcome, result)))
             keyspace.keyspace.history.end_record()
             effects_of_entries.append(b"".join((*effects, encode_revision(keyspace.revisions.latest))))
-        keyspace.end()
+        keyspace.end(last)
         return _Made(last, effects_of_entries, results)
 
     def _apply_to_keys(self, keyspace: KeyspaceStore, command: Command, entry: Entry) -> WriteResult:
@@ -429,8 +434,10 @@ class StateMachine:
         ensure_supported(value[0], "the log")
         self.level = max(self.level, value[0])
         batch.put(LEVEL_KEY, encode_level(self.level))
-        if self.level >= LEVEL_OF_REVISIONS and self._keyspace is None:
-            self._keyspace = KeyspaceStore.create(self.database.rocks, batch)
+        if self._keyspace is not None:
+            self._keyspace.raise_level(self.level)
+        elif self.level >= LEVEL_OF_REVISIONS:
+            self._keyspace = KeyspaceStore.create(self.database.rocks, batch, self.level)
             self._listen_to_leases()
 
     def _commands(self, entry: Entry) -> list[Command]:

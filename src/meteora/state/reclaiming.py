@@ -1,44 +1,63 @@
-"""Which parts of the state have to be merged so that what was deleted gives its room back.
+"""Plans the merges that free the disk space of removed records, and estimates the space that such work needs.
 
-RocksDB keeps what was deleted until the table that says so is merged with those below it. It does that by itself once
-there are enough of such tables, which is never if nothing is written any more: as when the quota is reached.
-
-Pure. A part is the keys of one table of the lowest level, so that each is merged in a moment, and reads, writes and
-flushes go on between two.
+RocksDB keeps a deleted or replaced record until it merges the table that says so with the tables below. A merge writes
+its new tables before it removes the old ones.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
-from itertools import pairwise
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import chain, pairwise
 from typing import Final
 
+from meteora.state.keyspace.reads import View
+from meteora.state.keyspace.records import GARBAGE, LATEST, decode_version, latest_range
 from meteora.state.records import END
-from meteora.storage.rocks import Table
+from meteora.storage.rocks import MERGE_BYTES, Rocks, Table
 
 KeyRange = tuple[bytes, bytes]
 """From a key up to another one."""
 
-_FIRST: Final = b""
+DELETION_BYTES: Final = 40
+"""Bytes that the history needs for a deleted key, beside the old version and the copies of the key."""
 
 
-def parts_to_merge(tables: Sequence[Table], *, is_thorough: bool, free_bytes: float) -> Iterator[KeyRange]:
-    """The parts in which something was deleted; if `is_thorough`, those in which it may have been written over, too.
+def parts_to_merge(tables: Sequence[Table]) -> Iterator[KeyRange]:
+    """Return the parts that may have removed records. A part is the keys of one table of the lowest level.
 
-    None whose merging needs more than `free_bytes` on the disk, before it gives anything back.
+    So each merge is short, and a stop need not wait for all.
     """
     lowest = max((table.level for table in tables), default=0)
-    waiting = [table for table in tables if table.deletions or (is_thorough and table.level < lowest)]
-    for lower, upper in _parts(table for table in tables if table.level == lowest):
-        concerned = [table for table in waiting if table.first_key < upper and table.last_key >= lower]
-        if concerned and _merging_bytes(tables, concerned) <= free_bytes:
+    waiting = [table for table in tables if table.deletions or table.level < lowest or not table.level]
+    starts = sorted(table.first_key for table in tables if table.level == lowest)
+    for lower, upper in pairwise([b"", *starts[1:], END]):
+        if any(table.first_key < upper and table.last_key >= lower for table in waiting):
             yield lower, upper
 
 
-def _parts(tables: Iterable[Table]) -> Iterator[KeyRange]:
-    starts = sorted(table.first_key for table in tables)
-    return pairwise([_FIRST, *starts[1:], END])
+def merging_bytes(tables: Sequence[Table], base_level: int) -> int:
+    """Return the disk space that merging needs if it removes nothing.
+
+    RocksDB merges all of level 0 with `base_level` at once, and lower levels in bounded steps.
+    """
+    first_step = sum(table.size_bytes for table in tables if table.level <= base_level)
+    return min(max(first_step, MERGE_BYTES), sum(table.size_bytes for table in tables))
 
 
-def _merging_bytes(tables: Sequence[Table], concerned: Sequence[Table]) -> int:
-    """No more than so much is written: all that may be read together with these tables."""
-    first, last = min(table.first_key for table in concerned), max(table.last_key for table in concerned)
-    return sum(table.size_bytes for table in tables if table.first_key <= last and table.last_key >= first)
+def live_data_fit(rocks: Rocks, limit_bytes: float, step: Callable[[], None]) -> bool:
+    """Return whether all records fit, without compression, but for marks and replaced large values. Blocks."""
+    # The scan begins behind the records that sweeps delete one by one, because it would pass them with the GIL held.
+    # A version counts for its large value and for the record that attaches it to a lease.
+    for key, record in rocks.scan(bytes([GARBAGE[0] + 1]), END, fills_cache=False):
+        limit_bytes -= 2 * len(key) + len(record) + (decode_version(record).apart_bytes if key[:1] == LATEST else 0)
+        if limit_bytes < 0:
+            return False
+        step()
+    return True
+
+
+def deletion_fits(view: View, ranges: Iterable[KeyRange], limit_bytes: int) -> bool:
+    """Return whether the history of deleting these ranges of keys fits, without compression. Blocks."""
+    for key, record in chain.from_iterable(view.scan(*latest_range(*each)) for each in ranges):
+        limit_bytes -= 2 * len(key) + len(record) + DELETION_BYTES
+        if limit_bytes < 0:
+            return False
+    return True

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from meteora.errors import ChangeRefused, Corruption
-from meteora.features import LEVEL_OF_REVISIONS, ensure_supported, since
+from meteora.features import LEVEL_OF_FULL_COMPACTION, LEVEL_OF_REVISIONS, ensure_supported, since
 from meteora.state.alarms import ALARMS_KEY, decode_alarms
 from meteora.state.checksum import RollingHash, decode_rolling_hash
 from meteora.state.kept_results import KEPT_RESULTS, KeptResults, decode_result_key
@@ -96,7 +96,7 @@ def load_state(path: Path, database: Rocks) -> State:
         rolling_hash,
         level,
         _load_users(path, database),
-        _load_keyspace(path, database),
+        _load_keyspace(path, database, level),
         decode_alarms(database.get(ALARMS_KEY)),
     )
 
@@ -154,10 +154,15 @@ def viewed(database: Rocks, step: Callable[[], None] | None = None) -> Iterator[
         view.close()
 
 
-def _load_keyspace(path: Path, database: Rocks) -> KeyspaceStore | None:
+def is_fully_compacted(view: View) -> bool:
+    """Return whether the versions that the compacted revision replaced can't be read: a sweep removes them."""
+    return (view.get(LEVEL_KEY) or b"") >= encode_level(LEVEL_OF_FULL_COMPACTION)
+
+
+def _load_keyspace(path: Path, database: Rocks, level: int) -> KeyspaceStore | None:
     revisions = decode_revisions(database.get(APPLIED_KEY))
     try:
-        return None if revisions is None else KeyspaceStore.load(database, revisions)
+        return None if revisions is None else KeyspaceStore.load(database, revisions, level)
     except Corruption as error:
         raise Corruption(f"{path}: {error}. {CORRUPTION_ADVICE}") from error
 

@@ -68,6 +68,11 @@ INFO_LOG_BYTES: Final = 4 * MEBIBYTE
 BACKGROUND_SYNC_BYTES: Final = MEBIBYTE
 """Flushes and compactions hand the kernel this much at a time: the log's fsync must not wait behind one large write."""
 
+TABLE_BYTES: Final = 64 * MEBIBYTE
+MERGE_BYTES: Final = 3 * TABLE_BYTES
+"""Bytes that one merge below level 0 writes before it frees any. RocksDB's default of 1.6 GiB is too much for a nearly
+full disk."""
+
 MAX_SKIPPED: Final = 100
 """Deleted pairs in a row that `Rocks.count` passes."""
 
@@ -535,11 +540,6 @@ class Rocks:
         """Return the bytes of the tables on disk, and of unflushed data in memory. Quick."""
         return sum(self.property_value(name) or 0 for name in ("live-sst-files-size", "cur-size-all-mem-tables"))
 
-    def has_unflushed_deletions(self) -> bool:
-        """Whether anything was deleted since the last flush. Quick."""
-        names = ("num-deletes-active-mem-table", "num-deletes-imm-mem-tables")
-        return any(self.property_value(name) for name in names)
-
     def tables(self) -> list[Table]:
         """All tables."""
         return [
@@ -605,6 +605,9 @@ def _options(profile: Profile) -> Options:
     options.set_wal_recovery_mode(DBRecoveryMode.point_in_time())
     options.set_write_buffer_size(profile.memtable_bytes)
     options.set_max_write_buffer_number(profile.memtable_count)
+    options.set_target_file_size_base(TABLE_BYTES)
+    # RocksDB may exceed this by one table.
+    options.set_max_compaction_bytes(MERGE_BYTES - TABLE_BYTES)
     options.set_bytes_per_sync(BACKGROUND_SYNC_BYTES)
     options.set_keep_log_file_num(INFO_LOGS_KEPT)
     options.set_max_log_file_size(INFO_LOG_BYTES)

@@ -234,9 +234,9 @@ class SimulatedDatabase(Rocks):
         """As `Rocks`, but exact."""
         return len(self.pairs)
 
-    def has_unflushed_deletions(self) -> bool:
-        """As `Rocks`: none take any room."""
-        return False
+    def property_value(self, name: str) -> int | None:  # noqa: ARG002
+        """As `Rocks`: the model has none."""
+        return None
 
     def tables(self) -> list[Table]:
         """As `Rocks`: there are none to be merged."""

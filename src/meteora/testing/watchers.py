@@ -100,6 +100,11 @@ class _Watch:
         if not max(last_revision, self._header_revision) <= header_revision <= self._keyspace.revision:
             self._fail(f"the header of revision {header_revision} comes after {self._header_revision}, with {events}")
         expected = list(self.missing(last_revision)) if last_revision <= self._keyspace.revision else []
+        model, first_revision = self._keyspace.model, events[0].kv.mod_revision
+        if list(events) != expected and model is not None and first_revision <= model.compacted:
+            # The events of the compacted revision have no previous versions.
+            for event in (each for each in expected if each.kv.mod_revision == first_revision):
+                event.ClearField("prev_kv")
         if list(events) != expected:
             self._fail(f"the events {events} came in the place of {expected}")
         self._header_revision = header_revision

@@ -2,21 +2,19 @@
 
 import asyncio
 import errno
-import random
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 import pytest
 
 from meteora.errors import NO_ROOM, DiskFailure, NoRoom
+from meteora.features import OWN_RELEASE
 from meteora.node import disk_space as module
-from meteora.node.disk_space import CHECK_SECONDS, FORGOTTEN_SECONDS, Shortage, SpaceMonitor, SpaceUpkeep, size_text
-from meteora.node.lifecycle import Lifecycle
-from meteora.state.machine import StateMachine
+from meteora.node.disk_space import CHECK_SECONDS, FORGOTTEN_SECONDS, Shortage, SpaceMonitor, size_text
+from meteora.state.keyspace.transaction import Delete, Transaction
 from meteora.storage.disk_space import DiskSpace
 from meteora.transport.interface import DiskUsage
 from tests.unit.node.nodes import Network, Running, running, soon, three, until
-from tests.unit.state.state_machines import delete, entry_of, opened, put
 
 pytestmark = pytest.mark.usefixtures("no_leaks")
 
@@ -114,24 +112,6 @@ def test_who_has_a_bound_looks_now_and_then(quota_bytes: int, min_free_bytes: in
     assert monitor.is_due(1000.0)
     assert not monitor.is_due(1000.0 + CHECK_SECONDS / 2)
     assert monitor.is_due(1000.0 + CHECK_SECONDS)
-
-
-@pytest.mark.parametrize(("stored_bytes", "wants"), [(90, False), (91, True), (101, True)])
-def test_what_was_deleted_is_given_back_once_the_quota_is_near(stored_bytes: int, wants: bool) -> None:
-    monitor = watch(quota_bytes=100)
-    monitor.measured(stored_bytes, None)
-    assert monitor.wants_reclaim is wants
-
-
-def test_running_short_is_news_once() -> None:
-    monitor = watch(quota_bytes=100)
-    monitor.measured(101, None)
-    monitor.measured(102, None)
-    assert [monitor.take_new_shortage() for _ in range(2)] == [True, False]
-    monitor.measured(50, None)
-    assert not monitor.take_new_shortage()
-    monitor.measured(101, None)
-    assert monitor.take_new_shortage()
 
 
 # The others
@@ -351,31 +331,20 @@ def test_puts_are_taken_again_once_a_member_without_room_is_silent_for_long(
     asyncio.run(story())
 
 
-def test_a_node_that_stops_begins_no_reclaiming(
-    tmp_path: Path,
-) -> None:
-    async def story(machine: StateMachine) -> None:
-        def give_up(_: str) -> None:
-            lifecycle.is_over = True
-            machine.database.abandon()
+def test_delete_whose_history_would_fill_the_disk_is_refused(tmp_path: Path) -> None:
+    async def story() -> None:
+        options = {"disk_space": Gauge().look, "min_free_bytes": 1, "release": OWN_RELEASE}
+        async with running(tmp_path, Network(), **options) as one:
 
-        loop = asyncio.get_running_loop()
-        lifecycle = Lifecycle(loop, run_pass=lambda: None, give_up=give_up)
+            async def delete(key: bytes, end: bytes) -> int:
+                return (
+                    await one.node.keyspace.transact(Transaction((), (Delete(key, end),), ()), soon())
+                ).effect.changes
 
-        def stop_next(_: DiskUsage) -> None:
-            loop.call_soon(give_up, "the node is stopping")
+            await until(lambda: one.node.revision and one.node.disk_space.usage.free_bytes)
+            await asyncio.gather(*[one.put(b"%04d" % number, bytes(1_000)) for number in range(1_200)])
+            with pytest.raises(NoRoom, match="node 1: delete fewer keys at a time"):
+                await delete(b"0", b"2")
+            assert [await delete(b"0", b"06"), await delete(b"0", b"2")] == [600, 600]
 
-        SpaceUpkeep(SpaceMonitor(1, 1, 0), machine, lifecycle, None).measure_if_due(0, stop_next)
-        while lifecycle.tasks:
-            await asyncio.wait(lifecycle.tasks)
-        lifecycle.failed.cancel()
-
-    with opened(tmp_path) as machine:
-        chance = random.Random(1)
-        for index in range(1, 21):
-            machine.apply([entry_of(index, put(b"key%d" % index, chance.randbytes(50_000)))])
-        asyncio.run(machine.database.flush())
-        machine.apply([entry_of(21, *[delete(b"key%d" % number) for number in range(1, 21)])])
-        before = machine.database.stored_bytes
-        asyncio.run(story(machine))
-        assert machine.database.stored_bytes == before
+    asyncio.run(story())

@@ -1,6 +1,6 @@
 """History that is older than ten minutes is compacted, and more while it takes a quarter of the quota."""
 
-from meteora.node.history import KEPT_SECONDS, QUOTA_SHARE, SAMPLE_SECONDS, History
+from meteora.node.history import DROP_SECONDS, KEPT_SECONDS, QUOTA_SHARE, SAMPLE_SECONDS, SHORTAGE_SECONDS, History
 from meteora.state.keyspace.store import HistorySize, Revisions
 
 
@@ -61,6 +61,27 @@ def test_last_interval_is_kept_whatever_it_takes():
     history = History(QUOTA_SHARE * 100)
     Store(history).compactions(0, 101, bytes_each=1_000)
     assert history.kept_seconds == SAMPLE_SECONDS
+
+
+def test_history_yields_before_it_fills_the_quota():
+    def compacted_with(stored_bytes):
+        history = History(1_000)
+        history.check(0.0, Revisions(5, 1), HistorySize(50, 50), 0)
+        return history.check(SAMPLE_SECONDS, Revisions(9, 1), HistorySize(100, 100), stored_bytes)
+
+    assert [compacted_with(940), compacted_with(980)] == [None, 5]
+
+
+def test_shortage_compacts_all_but_the_last_seconds():
+    history = History(0)
+    steps = [(0.0, 5), (SHORTAGE_SECONDS / 2, 6), (SHORTAGE_SECONDS, 7)]
+    assert [history.check_in_shortage(now, Revisions(latest, 1)) for now, latest in steps] == [None, None, 5]
+
+
+def test_lasting_shortage_drops_the_compacted_revision():
+    history = History(0)
+    times = 0.0, SHORTAGE_SECONDS, DROP_SECONDS
+    assert [history.check_in_shortage(now, Revisions(5, 5)) for now in times] == [None, None, 6]
 
 
 def test_state_without_revisions_has_no_history():

@@ -127,6 +127,8 @@ class Checker:
         """Watches whose creation was answered: only these are meant by what comes later."""
         self.told = defaultdict(list)
         self.is_slow = random.random() < 0.5
+        self._stripped = set()
+        """Watches with the revisions that they have read as the compacted one."""
         self.promises = 0
         self.compacted = 0
 
@@ -149,7 +151,11 @@ class Checker:
                 old, new = before.get(key), after.get(key)
                 wanted = selection.has_puts if new else selection.has_deletes
                 if old != new and wanted and is_in_range(key, selection.key, selection.end):
-                    previous = old.value if old and selection.has_previous else None
+                    previous = (
+                        old.value
+                        if old and selection.has_previous and (watch, revision) not in self._stripped
+                        else None
+                    )
                     expected.append((revision, key, new and new.value, previous))
         return expected
 
@@ -182,6 +188,10 @@ class Checker:
             assert response.revision >= found[-1].revision
             assert not told or told[-1][0] < found[0].revision, "a revision comes in one response"
             assert [each.revision for each in found] == sorted(each.revision for each in found)
+            if found[0].revision <= self._model.compacted and not any(
+                each.previous for each in found if each.revision == found[0].revision
+            ):
+                self._stripped.add((watch, found[0].revision))
             told += sorted(
                 (each.revision, each.key, each.pair and each.pair.value, each.previous and each.previous.value)
                 for each in found

@@ -77,9 +77,9 @@ def large(machine: StateMachine, count: int = 40) -> None:
     asyncio.run(machine.database.flush())
 
 
-def reclaimed(machine: StateMachine, *, is_urgent: bool = True, free_bytes: float = math.inf) -> int:
+def reclaimed(machine: StateMachine, *, free_bytes: float = math.inf) -> int:
     """Return the stored bytes after the machine has removed deleted data."""
-    asyncio.run(machine.database.reclaim(is_urgent=is_urgent, is_thorough=False, free_bytes=free_bytes))
+    asyncio.run(machine.database.reclaim(free_bytes))
     return machine.database.stored_bytes
 
 
@@ -92,13 +92,12 @@ def test_what_was_deleted_gives_its_room_back_and_the_rest_is_still_there(tmp_pa
         assert everything_in(machine) == {key: values[key] for key in (b"key%d" % n for n in range(31, 41))}
 
 
-def test_what_was_deleted_just_now_is_not_flushed_for_it_unless_that_is_urgent(tmp_path: Path) -> None:
+def test_merge_needs_disk_space_for_the_live_data_only(tmp_path: Path) -> None:
     with opened(tmp_path) as machine:
         large(machine)
-        machine.apply([entry_of(41, *[delete(b"key%d" % number) for number in range(1, 31)])])
         before = machine.database.stored_bytes
-        assert reclaimed(machine, is_urgent=False) == before
-        assert reclaimed(machine, is_urgent=True) < before
+        machine.apply([entry_of(41, *[delete(b"key%d" % number) for number in range(1, 31)])])
+        assert reclaimed(machine, free_bytes=before / 3) < before / 2
 
 
 def test_nothing_is_merged_for_which_there_is_no_room_on_the_disk(tmp_path: Path) -> None:
@@ -106,14 +105,12 @@ def test_nothing_is_merged_for_which_there_is_no_room_on_the_disk(tmp_path: Path
         large(machine)
         before = machine.database.stored_bytes
         machine.apply([entry_of(41, *[delete(b"key%d" % number) for number in range(1, 31)])])
-        assert reclaimed(machine, free_bytes=before / 2) >= before * 0.99
+        assert reclaimed(machine, free_bytes=before / 5) >= before * 0.99
 
 
 def test_what_is_abandoned_while_it_flushes_gives_back_no_more(tmp_path: Path) -> None:
     async def story(machine: StateMachine) -> None:
-        reclaiming = asyncio.create_task(
-            machine.database.reclaim(is_urgent=True, is_thorough=False, free_bytes=math.inf)
-        )
+        reclaiming = asyncio.create_task(machine.database.reclaim(free_bytes=math.inf))
         await asyncio.sleep(0)
         machine.database.abandon()
         await reclaiming
@@ -136,9 +133,7 @@ def test_a_state_that_is_replaced_while_it_gives_back_what_was_deleted_is_not_to
         assert manifest is not None
         state = await machine.database.build(tmp_path / "snapshot", manifest, tmp_path / "kv-2")
         assert state is not None
-        reclaiming = asyncio.create_task(
-            machine.database.reclaim(is_urgent=True, is_thorough=True, free_bytes=math.inf)
-        )
+        reclaiming = asyncio.create_task(machine.database.reclaim(free_bytes=math.inf))
         for _ in range(turns):
             await asyncio.sleep(0)
         await machine.adopt(state)
@@ -156,9 +151,7 @@ def test_what_is_abandoned_gives_back_no_more(tmp_path: Path) -> None:
     async def story(machine: StateMachine) -> int:
         await machine.database.flush()
         before = machine.database.stored_bytes
-        reclaiming = asyncio.create_task(
-            machine.database.reclaim(is_urgent=False, is_thorough=False, free_bytes=math.inf)
-        )
+        reclaiming = asyncio.create_task(machine.database.reclaim(free_bytes=math.inf))
         await asyncio.sleep(0)
         machine.database.abandon()
         await reclaiming

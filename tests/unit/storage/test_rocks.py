@@ -800,11 +800,9 @@ def test_what_was_deleted_takes_no_room_once_it_is_merged(tmp_path: Path) -> Non
     database.close()
 
 
-def test_deletions_are_known_before_and_after_they_are_flushed(tmp_path: Path) -> None:
+def test_tables_count_their_deletions(tmp_path: Path) -> None:
     database = overwritten(tmp_path / "db")
-    assert database.has_unflushed_deletions()
     database.flush()
-    assert not database.has_unflushed_deletions()
     deleting = [table for table in database.tables() if table.deletions]
     assert [(table.first_key, table.last_key) for table in deleting] == [(numbered_key(0), numbered_key(49))]
     database.close()

@@ -88,9 +88,14 @@ class Probes:
     # Answers
 
     async def _health(self, request: Request, ready: dict[str, Check]) -> Response:
-        """As etcd's: `serializable` asks whether this node serves without the others."""
+        """As etcd's: `serializable` asks whether this node serves without the others.
+
+        Only this probe fails while puts are refused. A balancer that asks `/readyz` still passes the delete that cures.
+        """
         checks = self._alive if request.query.get("serializable") == ["true"] else ready
         reasons = [reason for reason in [await check() for check in checks.values()] if reason]
+        if self._node.disk_space.alarms and "NOSPACE" not in request.query.get("exclude", ()):
+            reasons.insert(0, "ALARM NOSPACE")
         health = {"health": "false" if reasons else "true", "reason": "; ".join(reasons)}
         return json_response(503 if reasons else 200, health)
 

@@ -1,13 +1,13 @@
 """Removes the history that nobody can read any more: all that only revisions before the compacted one need.
 
-The changes of the compacted revision itself stay, with the versions that they replaced: a watch may begin there.
+The changes of the compacted revision itself stay, because a watch may begin there. From feature level 3 on a compaction
+is *full*: it removes the versions that these changes replaced, so a store can free the space of its last delete.
 
-The records of changes go at once, by range. The marks of deletions and the large values that were replaced lie strewn
-among others, so a sweep goes over them, a page with each entry that is applied. So all replicas hold the same records
-at the same index.
+The records of earlier changes go at once, by range. A sweep removes the rest, a page with each entry that is applied:
+marks of deletions, replaced large values, and the old versions in the changes of the compacted revision. So all
+replicas hold the same records at the same index.
 """
 
-from collections.abc import Iterator
 from itertools import islice
 from typing import Final, NamedTuple
 
@@ -18,17 +18,23 @@ from meteora.state.keyspace.records import (
     CHANGES,
     DELETED,
     changes_key,
+    decode_changes,
     decode_deleted,
     decode_garbage_key,
     decode_history_bytes,
     decode_revision,
+    encode_changes,
     encode_revision,
     garbage_key,
     large_key,
+    revision_of,
 )
 
 PAGE_RECORDS: Final = 500
 """Records that a sweep looks at with one entry: some 0.5 ms."""
+
+PAGE_CHANGE_RECORDS: Final = 8
+"""Records of changes that a sweep rewrites with one entry: up to 3 ms."""
 
 _REVISION_BYTES: Final = 8
 
@@ -39,7 +45,7 @@ class Sweep(NamedTuple):
     compacted_revision: int
     """It removes what only earlier revisions need."""
     next_key: bytes = DELETED
-    """The record to go on with. Marks of deletions come first, then large values."""
+    """The record to go on with. Marks of deletions come first, then large values, then changes."""
 
     def encode(self) -> bytes:
         """The sweep's record."""
@@ -55,10 +61,19 @@ def decode_sweep(record: bytes) -> Sweep:
 
 def remove_changes(records: Records, batch: Batch, compacted_revision: int) -> None:
     """Remove the records of changes that have none of this revision, nor of later ones."""
-    # The last record that begins at or before the revision has changes of it.
-    for kept, _ in records.scan(CHANGES, changes_key(compacted_revision, 1), backwards=True):
+    kept = _first_kept(records, compacted_revision)
+    if kept != CHANGES:
         batch.delete_range(CHANGES, kept)
-        return
+
+
+def _first_kept(records: Records, compacted_revision: int) -> bytes:
+    """Return the key of the last record of changes that begins at or before the revision's first change."""
+    return next(records.scan(CHANGES, changes_key(compacted_revision, 1), backwards=True), (CHANGES, b""))[0]
+
+
+def is_large_revision(records: Records, revision: int) -> bool:
+    """Return whether the changes of a revision take several records."""
+    return next(records.scan(changes_key(revision, 1), changes_key(revision + 1, 0)), None) is not None
 
 
 def history_bytes_before(records: Records, revision: int) -> int:
@@ -68,22 +83,46 @@ def history_bytes_before(records: Records, revision: int) -> int:
     return 0
 
 
-def sweep_page(records: Records, batch: Batch, sweep: Sweep, revision: int) -> Sweep | None:
-    """Go over the next records of the state, which has this revision. Returns how far that is; None at the end."""
+def sweep_page(
+    records: Records, batch: Batch, sweep: Sweep, revision: int, compacted_revision: int, *, is_full: bool
+) -> Sweep | None:
+    """Sweep the next records of the state, which has these revisions. Return how far that is; None at the end."""
+    next_key: bytes | None = sweep.next_key
+    if sweep.next_key < CHANGES:
+        next_key = _remove_page(records, batch, sweep.next_key, sweep.compacted_revision + is_full, revision)
+    if is_full and (next_key is None or next_key >= CHANGES):
+        next_key = _strip_page(records, batch, next_key or CHANGES, compacted_revision)
+    if next_key is not None:
+        return sweep._replace(next_key=next_key)
+    return Sweep(compacted_revision) if sweep.compacted_revision < compacted_revision else None
+
+
+def _remove_page(records: Records, batch: Batch, first_key: bytes, kept_revision: int, revision: int) -> bytes | None:
+    """Remove marks and large values that revisions before `kept_revision` have left. Return the next key."""
     # No other kind of record lies between the two.
-    end = garbage_key(sweep.compacted_revision, b"")
+    end = garbage_key(kept_revision, b"")
     latest = encode_revision(revision)
-    found = (pair for pair in records.scan(sweep.next_key, end) if not is_ahead(pair[0], latest))
+    found = (pair for pair in records.scan(first_key, end) if not is_ahead(pair[0], latest))
     page = list(islice(found, PAGE_RECORDS))
-    for key in _useless(page, sweep.compacted_revision):
-        batch.delete(key)
-    return sweep._replace(next_key=page[-1][0] + b"\x00") if len(page) == PAGE_RECORDS else None
-
-
-def _useless(page: list[tuple[bytes, bytes]], compacted_revision: int) -> Iterator[bytes]:
     for record_key, record in page:
         if not record_key.startswith(DELETED):
-            yield large_key(decode_revision(record), decode_garbage_key(record_key))
-            yield record_key
-        elif decode_deleted(record_key)[1] < compacted_revision:
-            yield record_key
+            batch.delete(large_key(decode_revision(record), decode_garbage_key(record_key)))
+            batch.delete(record_key)
+        elif decode_deleted(record_key)[1] < kept_revision:
+            batch.delete(record_key)
+    return page[-1][0] + b"\x00" if len(page) == PAGE_RECORDS else None
+
+
+def _strip_page(records: Records, batch: Batch, first_key: bytes, compacted_revision: int) -> bytes | None:
+    """Rewrite the changes of the compacted revision without old versions and earlier changes. Return the next key."""
+    # A compaction in the same batch may have removed the records before this one.
+    first_key = max(first_key, _first_kept(records, compacted_revision))
+    page = list(islice(records.scan(first_key, changes_key(compacted_revision + 1, 0)), PAGE_CHANGE_RECORDS))
+    for record_key, record in page:
+        parts: list[bytes] = []
+        for key, new, old in decode_changes(record):
+            revision = revision_of(new)
+            if revision >= compacted_revision:
+                parts += (key, new, old if revision > compacted_revision else b"")
+        batch.put(record_key, encode_changes(parts, decode_history_bytes(record)))
+    return page[-1][0] + b"\x00" if len(page) == PAGE_CHANGE_RECORDS else None

@@ -21,6 +21,7 @@ from meteora.state.keyspace.records import (
 )
 from meteora.state.keyspace.store import Revisions
 from meteora.state.keyspace.transaction import FROM_KEY
+from meteora.state.records import is_fully_compacted
 
 PAGE_CHANGES: Final = 10_000
 """Changes that a page of history goes through, or one revision: some 10 ms."""
@@ -48,7 +49,7 @@ class Event(NamedTuple):
     pair: KeyValue | None
     """The key as it is since then; None if it was deleted."""
     previous: KeyValue | None
-    """The key as it was before. None if it was not there, or if the watcher does not want to know."""
+    """The key as it was before. None if it was not there, is compacted, or the watcher does not want to know."""
 
 
 class Selection(NamedTuple):
@@ -131,12 +132,12 @@ def read_page(
 
     Calls `step` after each change.
     """
-    return _page(view, revisions, starts, _changes_since(view, _first(revisions, starts), revisions.latest), step)
+    return _page(view, revisions, starts, _changes_since(view, _first(revisions, starts), revisions), step)
 
 
 def read_rest(view: View, revisions: Revisions, starts: Mapping[Selection, int]) -> Page | None:
     """Read the history up to the latest revision; None if that is too much for the event loop."""
-    rest = _changes_since(view, _first(revisions, starts), revisions.latest)
+    rest = _changes_since(view, _first(revisions, starts), revisions)
     changes = list(islice(rest, REST_CHANGES + 1))
     return None if len(changes) > REST_CHANGES else _page(view, revisions, starts, changes)
 
@@ -231,12 +232,15 @@ class _Reader:
         self._joined, self._events = [], []
 
 
-def _changes_since(view: View, revision: int, latest: int) -> Iterator[Change]:
-    """Read all changes from `revision` up to `latest`, both included."""
+def _changes_since(view: View, revision: int, revisions: Revisions) -> Iterator[Change]:
+    """Read all changes from `revision` up to the latest one, both included."""
+    latest = revisions.latest
+    stripped = revision if revision == revisions.compacted and is_fully_compacted(view) else 0
     before = view.scan(CHANGES, changes_key(revision, 1), backwards=True)
     # The record that has the first change of the revision may begin with earlier ones.
     start = next((place for place, _ in before), changes_key(revision, 0))
     records = view.scan(start, changes_key(latest + 1, 0))
     for change in chain.from_iterable(decode_changes(record) for _, record in records):
-        if revision <= revision_of(change.new) <= latest:
-            yield change
+        changed_at = revision_of(change.new)
+        if revision <= changed_at <= latest:
+            yield change._replace(old=b"") if changed_at == stripped else change

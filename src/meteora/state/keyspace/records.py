@@ -14,7 +14,8 @@ of a version that has it is always `record[record[0]:]`.
 
 A record of changes is its form, the bytes of history up to its end (see `Keyspace.history_bytes`), the number of parts,
 their lengths, and the parts. A change is three of them: the key, the new version, the old one. There is no old version
-of a new key. The new version of a deletion is the byte 9 and the revision.
+of a new key, nor after a full compaction up to the change. The new version of a deletion is the byte 9 and the
+revision.
 
 Each kind of record but `b` tells its form by a length or a first byte, and the version of a key tells that of its `b`.
 So a later release can write another form from a new feature level on.

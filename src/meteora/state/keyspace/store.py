@@ -1,7 +1,8 @@
 """The keyspace of a state machine from feature level 2 on: what commands do to it, and the work that goes beside them.
 
 Each entry that is applied also does a part of the work that is left: it converts keys of lower levels, and removes
-history that nobody can read any more. So that is the same on all replicas, and durable with the entry.
+history that nobody can read any more. So that is the same on all replicas, and durable with the entry. An idle
+leader appends empty entries until the work is done.
 
 Rule: an entry has a write of its own while there is such work, and if its command is one of `ALONE`. Both scan the
 database, which has nothing of a write before that is done.
@@ -12,6 +13,7 @@ from itertools import chain
 from typing import Final, NamedTuple, Self
 
 from meteora.errors import Corruption
+from meteora.features import LEVEL_OF_FULL_COMPACTION
 from meteora.raft.entry import Entry
 from meteora.state.command import Command, CommandKind
 from meteora.state.keyspace.changes import LONG_KEYS, Keyspace
@@ -42,6 +44,8 @@ from meteora.state.keyspace.latest import Lookup
 from meteora.state.keyspace.lease_commands import Grant, decode_decision, decode_grant, decode_revocation
 from meteora.state.keyspace.leases import count_attached
 from meteora.state.keyspace.records import (
+    DELETED,
+    GARBAGE,
     LEASES,
     Change,
     decode_lease,
@@ -85,6 +89,8 @@ class HistorySize(NamedTuple):
     """Of all changes that there ever were."""
     kept_bytes: int
     """Of those since the compacted revision."""
+    removed_bytes: int = 0
+    """Bytes of the others."""
 
 
 Result = Effect | Refusal | Grant | None
@@ -94,11 +100,14 @@ Result = Effect | Refusal | Grant | None
 class KeyspaceStore:
     """The keyspace on a database. Call `begin`, then `apply` for each command, then `end`."""
 
-    def __init__(self, records: Database, revisions: Revisions, next_unconverted: bytes | None, sweep: Sweep | None):
+    def __init__(
+        self, records: Database, revisions: Revisions, next_unconverted: bytes | None, sweep: Sweep | None, level: int
+    ) -> None:
         """Use `load` or `create`."""
         self._records = records
         self._unconverted = None if next_unconverted is None else Unconverted(records, next_unconverted)
         self._sweep = sweep
+        self._compacts_fully = level >= LEVEL_OF_FULL_COMPACTION
         leases = {decode_lease_key(key): decode_lease(record) for key, record in _all(records, LEASES)}
         self.keyspace = Keyspace(self._unconverted or records, *revisions, leases, count_attached(records))
         self.runs = Runs()
@@ -106,23 +115,31 @@ class KeyspaceStore:
         self.remembered = RememberedView(self.keyspace.versions, self.runs)
         """The latest versions and the ranges that are in memory."""
         self.keyspace.history.size_bytes = history_bytes_before(records, revisions.latest + 1)
-        self._compacted_bytes = history_bytes_before(records, revisions.compacted)
+        self._compacted_bytes = history_bytes_before(records, revisions.compacted + self._compacts_fully)
 
     @classmethod
-    def load(cls, records: Database, revisions: Revisions) -> Self:
+    def load(cls, records: Database, revisions: Revisions, level: int) -> Self:
         """The keyspace that is in a database."""
         next_unconverted, sweep = records.get_many([UNCONVERTED_KEY, SWEEP_KEY])
-        return cls(records, revisions, next_unconverted, None if sweep is None else decode_sweep(sweep))
+        return cls(records, revisions, next_unconverted, None if sweep is None else decode_sweep(sweep), level)
 
     @classmethod
-    def create(cls, records: Database, batch: Batch) -> Self:
+    def create(cls, records: Database, batch: Batch, level: int) -> Self:
         """The keyspace of a state that had no revisions: all keys that are there are of the first one."""
         is_empty = next(iter(_all(records, UNCONVERTED)), None) is None
         if is_empty:
-            return cls(records, Revisions(FIRST_REVISION, 0), None, None)
+            return cls(records, Revisions(FIRST_REVISION, 0), None, None, level)
         batch.put(UNCONVERTED_KEY, b"")
         # A watch from the first revision would have to report keys whose changes nobody has recorded.
-        return cls(records, Revisions(FIRST_REVISION + 1, FIRST_REVISION + 1), b"", None)
+        return cls(records, Revisions(FIRST_REVISION + 1, FIRST_REVISION + 1), b"", None, level)
+
+    def raise_level(self, level: int) -> None:
+        """Go on at a higher feature level, between `begin` and `end`. The last compaction becomes a full one."""
+        if level >= LEVEL_OF_FULL_COMPACTION and not self._compacts_fully:
+            self._compacts_fully = True
+            if self.keyspace.compacted_revision:
+                self._sweep = None
+                self._remove_history(self.keyspace.compacted_revision)
 
     @property
     def revisions(self) -> Revisions:
@@ -133,7 +150,7 @@ class KeyspaceStore:
     def history_size(self) -> HistorySize:
         """The size of the history."""
         recorded_bytes = self.keyspace.history.size_bytes
-        return HistorySize(recorded_bytes, recorded_bytes - self._compacted_bytes)
+        return HistorySize(recorded_bytes, recorded_bytes - self._compacted_bytes, self._compacted_bytes)
 
     @property
     def is_converted(self) -> bool:
@@ -290,16 +307,23 @@ class KeyspaceStore:
         if revision <= keyspace.compacted_revision:
             return Refusal.COMPACTED
         keyspace.compacted_revision = revision
-        self._compacted_bytes = history_bytes_before(self._records, revision)
-        remove_changes(self._records, self._batch, revision)
-        if self._sweep is None:
-            self._sweep = Sweep(revision)
-            # It may have to wait until all keys are converted, and a restart must not forget it.
-            self._batch.put(SWEEP_KEY, self._sweep.encode())
+        self._remove_history(revision)
         return None
 
-    def end(self) -> None:
-        """Complete the batch, with a part of the work that is left."""
+    def _remove_history(self, revision: int) -> None:
+        """Remove the history before the compacted revision: by range if possible, and the rest by a sweep."""
+        self._compacted_bytes = history_bytes_before(self._records, revision + self._compacts_fully)
+        remove_changes(self._records, self._batch, revision)
+        if self._compacts_fully and revision == self.keyspace.revision:
+            self._batch.delete_range(DELETED, GARBAGE)
+            self._sweep = Sweep(revision, GARBAGE)
+        elif self._sweep is None:
+            self._sweep = Sweep(revision)
+        # The sweep may have to wait until all keys are converted, and a restart must not forget it.
+        self._batch.put(SWEEP_KEY, self._sweep.encode())
+
+    def end(self, last: Batch) -> None:
+        """Complete the batch, with a part of the work that is left. `last` is the part that is never written ahead."""
         batch = self._batch
         if self._unconverted is not None:
             if self._unconverted.convert_page(batch):
@@ -308,9 +332,8 @@ class KeyspaceStore:
                 batch.delete(UNCONVERTED_KEY)
                 self._unconverted = None
         elif self._sweep is not None:
-            sweep = sweep_page(self._records, batch, self._sweep, self._found_revision)
-            if sweep is None and self._sweep.compacted_revision < self.keyspace.compacted_revision:
-                sweep = Sweep(self.keyspace.compacted_revision)
+            found, compacted = self._found_revision, self.keyspace.compacted_revision
+            sweep = sweep_page(self._records, last, self._sweep, found, compacted, is_full=self._compacts_fully)
             self._sweep = sweep
             if sweep is None:
                 batch.delete(SWEEP_KEY)

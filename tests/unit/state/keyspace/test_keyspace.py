@@ -90,7 +90,9 @@ class Store:
         remove_changes(self.database, batch, revision)
         sweep = Sweep(revision)
         while sweep is not None:
-            sweep = sweep_page(self.database, batch, decode_sweep(sweep.encode()), self.keyspace.revision)
+            sweep = sweep_page(
+                self.database, batch, decode_sweep(sweep.encode()), self.keyspace.revision, revision, is_full=True
+            )
             self.database.write(batch)
             batch = WriteBatch()
 

@@ -6,15 +6,18 @@ from random import Random
 
 import pytest
 
-from meteora.state.command import Command, CommandKind, raise_level
-from meteora.state.keyspace import compaction, conversion
+from meteora.features import LEVEL_OF_FULL_COMPACTION
+from meteora.state.command import Command, CommandKind, compact, raise_level, raise_revision
+from meteora.state.keyspace import compaction, conversion, history
 from meteora.state.keyspace.conversion import UNCONVERTED, UnconvertedView
 from meteora.state.keyspace.effects import Effect, Refusal
+from meteora.state.keyspace.events import Selection, read_page
 from meteora.state.keyspace.reads import Query, read_range
 from meteora.state.keyspace.records import encode_revision
 from meteora.state.keyspace.remembered import NotRemembered
 from meteora.state.keyspace.transaction import FROM_KEY, Delete, Put, Transaction, encode, has_ranges
 from meteora.state.machine import StateMachine
+from meteora.state.records import viewed
 from meteora.testing.keyspace import Model
 from tests.unit.state.keyspace.test_keyspace import KEYS, expected, found, some_query, some_transaction, some_value
 from tests.unit.state.state_machines import delete, entry_of, put
@@ -26,6 +29,8 @@ LEVEL = 2
 def small(monkeypatch):
     monkeypatch.setattr(conversion, "PAGE_KEYS", 1)
     monkeypatch.setattr(compaction, "PAGE_RECORDS", 3)
+    monkeypatch.setattr(compaction, "PAGE_CHANGE_RECORDS", 1)
+    monkeypatch.setattr(history, "MAX_CHANGES_BYTES", 150)
 
 
 def command(kind, value):
@@ -46,6 +51,24 @@ class Replica:
 
     def apply(self, *entries):
         return self.machine.apply(entries)
+
+    def run(self, *commands):
+        """Apply each command in an entry of its own, and then empty entries until no work is left."""
+        for each in commands:
+            self.apply(entry_of(self.machine.applied_index + 1, each))
+        while self.machine.has_work:
+            self.apply(entry_of(self.machine.applied_index + 1)._replace(data=b""))
+
+    def holds(self, data):
+        return any(data in key or data in record for key, record in self.records())
+
+    def events(self, revision):
+        """Return the key and the previous value of each event from a revision on."""
+        events = []
+        selection = Selection(lambda event: events.append(event) or b"", b"\x00", FROM_KEY, has_previous=True)
+        with viewed(self.machine.database.rocks) as (view, revisions):
+            read_page(view, revisions, {selection: revision})
+        return [(each.key, each.previous and each.previous.value) for each in events]
 
     def restart(self):
         self.machine.close()
@@ -74,7 +97,7 @@ def some_entries(random, index, model):
     entries = []
     for _ in range(random.choice([1, 1, 3])):
         index += 1
-        kind = random.choice(["plain", "plain", "transaction", "compact"])
+        kind = random.choice(["plain", "plain", "transaction", "compact"] * 4 + ["raise"])
         if kind == "plain":
             commands = []
             for _ in range(random.randrange(1, 5)):
@@ -88,8 +111,12 @@ def some_entries(random, index, model):
             transaction = some_transaction(random)
             entries.append(entry_of(index, transact(transaction)))
             model.transact(transaction)
+        elif kind == "raise":
+            entries.append(entry_of(index, raise_level(LEVEL_OF_FULL_COMPACTION)))
         else:
-            revision = random.randrange(model.revision + 2)
+            revision = random.choice(
+                [random.randrange(model.revision + 2), max(model.revision - random.randrange(3), 0)]
+            )
             model.compact(revision)
             entries.append(entry_of(index, command(CommandKind.COMPACT, encode_revision(revision))))
     return entries
@@ -99,7 +126,7 @@ def deletion_of(key):
     return Transaction((), (Delete(key),), ())
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(12))
 def test_replicas_hold_what_a_plain_model_does_through_restarts(replicas, seed):
     random = Random(seed)
     old = {key: random.choice([b"", b"x", b"y" * 2000]) for key in random.sample(KEYS, random.choice([0, 5]))}
@@ -123,7 +150,7 @@ def test_replicas_hold_what_a_plain_model_does_through_restarts(replicas, seed):
             for query in map(Query, KEYS):
                 with suppress(NotRemembered):
                     assert replica.remembered(query) == expected(model, query)
-    assert replicas[0].records() == replicas[1].records()
+        assert replicas[0].records() == replicas[1].records()
     assert replicas[0].machine.checkpoints() == replicas[1].machine.checkpoints()
     view = replicas[0].machine.database.rocks.view()
     for _ in range(50):
@@ -156,15 +183,63 @@ def test_compaction_removes_the_same_however_entries_are_written(replicas):
 def test_restart_forgets_no_compaction_that_waits_for_conversions(replicas, monkeypatch):
     monkeypatch.setattr(conversion, "PAGE_KEYS", 1)
     old = [put(b"old %d" % number, b"") for number in range(8)]
-    compact = command(CommandKind.COMPACT, encode_revision(5))
     entries = [entry_of(1, *old), entry_of(2, raise_level(LEVEL)), entry_of(3, put(b"a", b""), delete(b"a"))]
-    entries += [entry_of(4, put(b"b", b"")), entry_of(5, compact)]
+    entries += [entry_of(4, put(b"b", b"")), entry_of(5, compact(5))]
     for replica in replicas:
         replica.apply(*entries)
     replicas[0].restart()
     for index in range(6, 15):
         for replica in replicas:
             replica.apply(entry_of(index, put(b"b", b"")))
+    assert replicas[0].records() == replicas[1].records()
+
+
+FILLING = [b"filling %d" % number for number in range(10)]
+OF_DELETE = 2 + len(FILLING)
+"""The revision of the delete in `fill_and_delete`."""
+
+
+def fill_and_delete(replica, level, value):
+    deletion = transact(Transaction((), (Delete(b"filling", b"g"),), ()))
+    replica.run(raise_level(level), *[put(key, value) for key in FILLING], deletion)
+
+
+@pytest.mark.parametrize("value", [b"small value", b"large value" * 200], ids=len)
+@pytest.mark.parametrize("later", [[], [put(b"later", b"")]], ids=len)
+def test_compaction_removes_what_its_revision_replaced(replicas, value, later):
+    fill_and_delete(replicas[0], LEVEL_OF_FULL_COMPACTION, value)
+    replicas[0].run(*later, compact(OF_DELETE))
+    assert not replicas[0].holds(value)
+
+
+@pytest.mark.parametrize("value", [b"small value", b"large value" * 200], ids=len)
+def test_level_3_removes_what_level_2_has_kept(replicas, value):
+    fill_and_delete(replicas[0], LEVEL, value)
+    replicas[0].run(compact(OF_DELETE))
+    assert replicas[0].events(OF_DELETE) == [(key, value) for key in FILLING]
+    replicas[0].run(raise_level(LEVEL_OF_FULL_COMPACTION))
+    assert not replicas[0].holds(value)
+
+
+def test_compacted_revision_has_events_without_old_values(replicas):
+    replica = replicas[0]
+    fill_and_delete(replica, LEVEL_OF_FULL_COMPACTION, b"large value" * 200)
+    replica.run(put(b"a", b"1"), put(b"a", b"2"))
+    replica.apply(entry_of(replica.machine.applied_index + 1, compact(OF_DELETE)))
+    during_sweep = replica.events(OF_DELETE)
+    replica.run()
+    assert during_sweep == replica.events(OF_DELETE) == [*((key, None) for key in FILLING), (b"a", None), (b"a", b"1")]
+
+
+def test_compacted_empty_revision_leaves_no_deleted_key(replicas):
+    for replica in replicas:
+        fill_and_delete(replica, LEVEL_OF_FULL_COMPACTION, b"")
+        replica.run(raise_revision(OF_DELETE + 1), compact(OF_DELETE + 1))
+    replicas[0].restart()
+    for replica in replicas:
+        replica.run(put(b"a", b"1"))
+        assert not replica.holds(b"filling")
+        assert replica.events(OF_DELETE + 1) == [(b"a", None)]
     assert replicas[0].records() == replicas[1].records()
 
 

@@ -91,7 +91,7 @@ def _ensure_history(revisions: Revisions, revision: int) -> None:
 
 def _replaced(view: View, revisions: Revisions, revision: int, changes: range) -> Iterator[KeyValue]:
     """The keys that some changes of a revision replaced or deleted, as they were before."""
-    _ensure_history(revisions, revision)
+    _ensure_history(revisions, revision - 1)
     return read_replaced(view, revision, changes)
 
 
@@ -244,7 +244,7 @@ class _Transaction:
         if self._records > MAX_RECORDS:
             raise TooCostly(f"a transaction reads no further range after {MAX_RECORDS} records: split it")
         query = query._replace(revision=query.revision or self._effect.revision)
-        _ensure_history(self._revisions, query.revision)
+        _ensure_history(self._revisions, query.revision - isinstance(changed_later, _ChangedLater))
         fill_range(response, Reading(SteppedView(self._view, self._step), query, changed_later), self._budget)
 
     def _step(self) -> None:

@@ -11,7 +11,7 @@ from typing import TypeVar
 from google.protobuf.message import DecodeError
 
 from meteora.features import LEVEL_OF_REVISIONS
-from meteora.node.keyspace_changes import kind_of, seen
+from meteora.node.keyspace_changes import seen
 from meteora.node.node import Node
 from meteora.pb.etcd import rpc_pb2
 from meteora.rpc import Begun, Parts, frame
@@ -37,7 +37,7 @@ from meteora.state.keyspace.effects import Effect
 from meteora.state.keyspace.reads import KeyValue, View, latest
 from meteora.state.keyspace.short_transactions import ShortTransaction
 from meteora.state.keyspace.store import Revisions
-from meteora.state.keyspace.transaction import encode, has_puts, only_reads
+from meteora.state.keyspace.transaction import encode, has_puts, has_ranges, only_reads
 from meteora.state.result import WriteResult
 
 _Response = TypeVar("_Response", rpc_pb2.RangeResponse, rpc_pb2.PutResponse, rpc_pb2.TxnResponse)
@@ -126,9 +126,11 @@ class ShortWays:
                 return read_transaction(request, transaction, self._buffered_bytes, view, revisions), revisions.latest
 
             return self._node.read_keyspace(read, deadline), self._answered
+        if has_ranges(transaction):
+            return None  # The handler checks that the disks have space for its history.
         respond, needs_room = partial(self._respond, request, deadline), has_puts(transaction)
         return self._begin(
-            kind_of(transaction), encode(transaction), deadline, request_id, respond, needs_room=needs_room
+            CommandKind.TRANSACTION, encode(transaction), deadline, request_id, respond, needs_room=needs_room
         )
 
     def _begin(
