@@ -1,11 +1,17 @@
 """The limits on the work and the memory of one request. An applied write never ends as refused."""
 
+from contextlib import closing
+from http.client import HTTPConnection
+
 import grpc
 import pytest
+from google.protobuf import json_format
 
+from meteora.client import Client
 from meteora.pb.etcd import rpc_pb2 as pb
+from meteora.rpc import plain_call
 from meteora.server.services.etcd import answers
-from meteora.state.keyspace import compares, reads
+from meteora.state.keyspace import compares, events, reads
 from tests.etcd.test_kv import ALL, compare, keys, op_delete, op_put, op_range, op_txn
 from tests.server.served import CALL_SECONDS, served_cluster
 
@@ -69,6 +75,24 @@ def test_applied_write_with_a_long_response_is_not_refused(full, write):
     assert "was applied" in text
 
 
+def test_long_list_of_a_lease_s_keys_is_refused(store):
+    lease = store.grant(60).ID
+    store.txn(success=[op_put(key * 10_000, lease=lease) for key in KEYS])
+    assert f"{BUFFERED_BYTES // 4} bytes" in refused(store.time_to_live, lease, keys=True)
+
+
+def test_client_shortens_a_page_that_is_refused(cluster, full):
+    with Client(cluster.nodes[0].config.kv_address) as client:
+        assert len(client.entries("")) == full.range(*ALL, count_only=True).count
+
+
+def test_costly_transaction_is_applied_below_its_level(full, monkeypatch):
+    monkeypatch.setattr(compares, "MAX_VALUES_BYTES", 0)
+    monkeypatch.setattr("meteora.state.machine.LEVEL_OF_BOUNDED_TRANSACTIONS", 255)
+    before = full.revision
+    assert full.put(KEYS[0], ignore_value=True).header.revision == before + 1
+
+
 def test_nested_operations_share_one_limit(store):
     assert "at most 5000" in refused(
         store.txn, success=[op_txn(success=[op_txn(success=[op_delete(b"a")] * 20)] * 20)] * 20
@@ -119,3 +143,44 @@ def test_streamed_range_has_its_header_with_the_last_key(full, limit):
     assert [key for each in chunks for key in keys(each)] == KEYS[: limit or None]
     last = chunks[-1]
     assert (bool(last.kvs), last.header.revision, last.count, last.more) == (True, revision, len(KEYS), bool(limit))
+
+
+def test_watch_ends_at_a_revision_that_is_too_long(full, watcher, monkeypatch):
+    monkeypatch.setattr(events, "MAX_REVISION_BYTES", 5 * len(VALUE))
+    monkeypatch.setattr(events, "REVISION_BYTES", len(VALUE))
+    start = full.put(b"a").header.revision
+    full.delete(*ALL)
+    watcher.create(*ALL, start_revision=start, prev_kv=True)
+    assert [each.kv.key for each in watcher.next().events] == [b"a"]
+    assert watcher.next().compact_revision == start + 2
+
+
+def test_too_long_revision_reaches_watches_without_values(full, watcher, monkeypatch):
+    monkeypatch.setattr(events, "MAX_REVISION_BYTES", 5 * len(VALUE))
+    watcher.create(*ALL, prev_kv=True)
+    watcher.create(*ALL)
+    full.delete(*ALL)
+    responses = sorted((watcher.next(), watcher.next()), key=lambda each: each.watch_id)
+    assert [(each.canceled, len(each.events)) for each in responses] == [(True, 0), (False, len(KEYS))]
+
+
+def post(cluster, path, request):
+    with closing(HTTPConnection(cluster.nodes[0].config.kv_address, timeout=CALL_SECONDS)) as connection:
+        connection.request("POST", path, json_format.MessageToJson(request), {"content-type": "application/json"})
+        response = connection.getresponse()
+        return response.status, response.read()
+
+
+@pytest.mark.parametrize("path", ["/v3/kv/range", "/etcdserverpb.KV/Range"])
+def test_response_in_parts_is_one_object_in_json(cluster, full, path):
+    status, body = post(cluster, path, pb.RangeRequest(key=ALL[0], range_end=ALL[1], limit=13))
+    assert (status, json_format.Parse(body, pb.RangeResponse())) == (200, full.range(*ALL, limit=13))
+
+
+@pytest.mark.parametrize("values", [5, 15], ids=["encoded", "as text"])
+def test_long_response_in_json_is_no_refusal(cluster, full, monkeypatch, values):
+    monkeypatch.setattr(plain_call, "MAX_RESPONSE_BYTES", values * len(VALUE))
+    monkeypatch.setattr(answers, "PART_PAIRS", 2)
+    request = pb.DeleteRangeRequest(key=KEYS[0], range_end=KEYS[13], prev_kv=True)
+    status, body = post(cluster, "/v3/kv/deleterange", request)
+    assert (status, b"was done" in body, full.range(KEYS[0]).count) == (503, True, 0)

@@ -12,7 +12,6 @@ import pytest
 from meteora.pb import kv_pb2
 from meteora.pb.etcd import rpc_pb2
 from meteora.pb.kv_pb2_grpc import KvServiceStub
-from meteora.rpc import gateway
 from meteora.server.services.etcd.routes import ROUTES
 from tests.etcd.conftest import STREAM_SECONDS
 from tests.server.served import CALL_SECONDS, served_cluster, wait_until
@@ -174,12 +173,6 @@ def test_watch_ends_when_its_client_has_gone(web, cluster):
         assert response.readline()
         assert len(watches) == 1
     wait_until(lambda: not len(watches), "the watch has ended")
-
-
-def test_streams_leave_connections_for_others(web, monkeypatch):
-    monkeypatch.setattr(gateway, "MAX_STREAMS", 0)
-    assert web.text("/v3/watch", '{"create_request": {}}')[0] == 429
-    assert web.post("/v3/lease/leases").status == 200
 
 
 def test_x7_version_is_served_to_requests_with_a_body(web):

@@ -106,9 +106,11 @@ def test_l5_time_to_live_tells_whole_seconds_and_keys_if_asked(stores):
         assert (gone.ID, gone.TTL, gone.grantedTTL) == (NO_LEASE, -1, 0)
 
 
-def test_l5_all_leases_are_listed(stores):
-    leases = {stores[0].grant(10).ID for _ in range(5)}
-    assert [set(store.all_leases()) for store in stores] == [leases] * 3
+def test_l5_all_leases_are_listed_by_their_end(stores, monkeypatch):
+    monkeypatch.setattr("meteora.server.services.etcd.lease.MAX_IN_MESSAGE", 3)
+    for lease, ttl_seconds in (1, 900), (3, 500), (2, 500), (4, 100):
+        stores[0].grant(ttl_seconds, lease)
+    assert [store.all_leases() for store in stores] == [[4, 3, 2, 1]] * 3
 
 
 def test_l6_new_leader_gives_leases_their_whole_time(store, cluster):

@@ -13,12 +13,14 @@ from meteora.node import disk_space, forwarded, history, loop, reads, watch_stre
 from meteora.rpc import admission
 from meteora.server import assembly, file_handles
 from meteora.server.access import passwords
-from meteora.server.requests import limits
+from meteora.server.requests import limits, long_calls
+from meteora.server.services.etcd import answers, budget, lease, maintenance
 from meteora.server.services.etcd import requests as etcd_requests
 from meteora.server.services.meteora import batch
 from meteora.state import kept_results, sessions
-from meteora.state.keyspace import decoded, records, runs
+from meteora.state.keyspace import compares, decoded, events, records, runs
 from meteora.state.keyspace.lease_commands import MAX_TTL_SECONDS
+from meteora.state.keyspace.reads import BYTES_IN_STEP, KEY_BYTES, MAX_SORTED_BYTES
 from meteora.storage import raft_log
 from meteora.storage.rocks import KEY_VALUE
 from meteora.tls import incoming, layer
@@ -57,7 +59,30 @@ def number(count: int) -> str:
     return f"{count:,}"
 
 
+def places(share: float) -> list[str]:
+    return [
+        number(int(share * each))
+        for each in (server.MAX_STREAMS, http1.MAX_CONNECTIONS, DEFAULTS.max_concurrent_requests)
+    ]
+
+
+WHOLE: Final = size(DEFAULTS.max_buffered_bytes // budget.WHOLE_SHARE)
+
 ROWS: Final[dict[str, list[str]]] = {
+    "compares and operations with those of nested transactions": [number(etcd_requests.MAX_PARTS)],
+    "response to `Range`, or to `DeleteRange` with `prev_kv`": [size(DEFAULTS.max_buffered_bytes)],
+    "response to `Txn`": [WHOLE, f"{KEY_BYTES} bytes"],
+    "response to `LeaseTimeToLive` and `LeaseLeases`": [WHOLE, f"{lease.ITEM_BYTES} bytes"],
+    "keys that a range sorts or filters": [size(MAX_SORTED_BYTES), f"{KEY_BYTES} bytes"],
+    "ranges that a transaction reads": [number(answers.MAX_RECORDS), f"{BYTES_IN_STEP} bytes"],
+    "ranges that a transaction compares": [number(compares.MAX_KEYS)],
+    f"values above {size(records.INLINE_BYTES)} that a transaction compares, or keeps by `ignore_value`": [
+        size(compares.MAX_VALUES_BYTES)
+    ],
+    "alarms": [number(maintenance.MAX_ALARMS)],
+    "`Watch`, `Observe`, `RangeStream`, reflection": places(long_calls.WATCHING),
+    "`Lock`, `Campaign`": places(long_calls.LOCKING),
+    "`LeaseKeepAlive`": places(long_calls.RENEWING),
     "key": [f"1 to {number(MAX_KEY_BYTES)} bytes"],
     "value": [f"{number(DEFAULT_MAX_REQUEST_BYTES)} bytes", number(HIGHEST_MAX_REQUEST_BYTES)],
     "operations in a `Batch`": [number(limits.MAX_BATCH_OPERATIONS)],
@@ -156,6 +181,7 @@ ROWS: Final[dict[str, list[str]]] = {
 """By the first cell of a row: what stands in the second."""
 
 SENTENCES: Final = [
+    f"more than {size(events.MAX_REVISION_BYTES)} of events",
     f"they take at most {disk_space.QUOTA_CLEARED_AT * 100:g} % of it",
     f"From {disk_space.RECLAIM_FROM * 100:g} % of the quota on",
     f"{number(file_handles.RESERVED_HANDLES)} of them",

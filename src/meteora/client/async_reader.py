@@ -9,6 +9,7 @@ from meteora.client.entries import Entry, entry_of
 from meteora.client.errors import HistoryGone
 from meteora.client.etcd_methods import RANGE
 from meteora.client.users import end_of_prefix
+from meteora.errors import InvalidRequest
 from meteora.pb.etcd import rpc_pb2
 
 FIRST_PAGE_ENTRIES: Final = 100
@@ -80,7 +81,14 @@ async def _read_pages(calls: AsyncCalls, prefix: bytes, most: int) -> tuple[list
     revision, limit = 0, FIRST_PAGE_ENTRIES
     while True:
         request = rpc_pb2.RangeRequest(key=key, range_end=end, revision=revision, limit=min(limit, most - len(entries)))
-        response = await calls.ask(RANGE, request)
+        try:
+            response = await calls.ask(RANGE, request)
+        except InvalidRequest:
+            # Long values after short ones can make a page exceed the node's limit for a response.
+            if request.limit == 1:
+                raise
+            limit = 1
+            continue
         entries += map(entry_of, response.kvs)
         revision = revision or response.header.revision
         if not response.more or len(entries) == most:

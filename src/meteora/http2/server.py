@@ -22,10 +22,10 @@ from meteora.tls import PeerCertificate
 if TYPE_CHECKING:
     from meteora.http2.endpoint import Endpoint, OtherConnection
 
-MAX_STREAMS: Final = 1024
+MAX_STREAMS: Final = 2048
 """Requests at a time on one connection. Clients with more of them wait."""
 
-MAX_RESETS: Final = 4 * MAX_STREAMS
+MAX_RESETS: Final = 2 * MAX_STREAMS
 RESETS_SECONDS: Final = 10.0
 """Requests that a client may reset on one connection within these seconds, or make this end reset by breaking a rule;
 frames of data that are empty and end nothing count as well. A client that does more is cut off, since it makes work on

@@ -222,7 +222,10 @@ class ServerStream(Stream):
     ) -> None:
         """Drop the request at once to free memory, whether or not the client reads the reason."""
         refuse = self.known.route.refuse
-        if refuse is not None and not self._has_begun:
+        if self._has_begun:
+            # gRPC's clients take the other codes for a refusal, and the request may have had its effect.
+            code = ErrorCode.INTERNAL_ERROR
+        elif refuse is not None:
             refuse(self, reason)
         if self.is_local_done:
             self.end(StreamEnded(reason, code))

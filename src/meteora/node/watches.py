@@ -34,7 +34,16 @@ from meteora.node.watch_stream import (
     Watch,
     WatchStream,
 )
-from meteora.state.keyspace.events import Page, Selection, Told, read_page, read_rest, selected, told_of
+from meteora.state.keyspace.events import (
+    Page,
+    Selection,
+    Told,
+    long_values_bytes,
+    read_page,
+    read_rest,
+    selected,
+    told_of,
+)
 from meteora.state.keyspace.history import Span
 from meteora.state.keyspace.range_index import RangeIndex
 from meteora.state.keyspace.records import Change, revision_of
@@ -305,6 +314,8 @@ class Watches:
 
     def _encoded(self, selection: Selection, changes: list[Change], room_bytes: int) -> tuple[list[Told] | None, int]:
         """Return the events with their size; None if they are too long for the event loop."""
+        if long_values_bytes(changes, has_previous=selection.has_previous) > room_bytes:
+            return None, 0
         told: list[Told] = []
         size_bytes = ITEM_BYTES
         for each in told_of(self._state_machine.database.rocks, selection, changes):
@@ -401,8 +412,9 @@ class Watches:
             # A watch may have ended, or gone back, while the thread was reading.
             if not self._is_behind(watch) or watch.next_revision != start:
                 continue
-            if start < page.revisions.compacted:
-                watch.stream.push(Compacted(watch, page.revisions.compacted))
+            is_too_long = watch.selection == page.too_long and start == page.next_revisions[watch.selection]
+            if start < page.revisions.compacted or is_too_long:
+                watch.stream.push(Compacted(watch, max(page.revisions.compacted, start + 1)))
                 self.remove(watch)
                 continue
             told.setdefault((watch.selection, start, watch.stream), []).append(watch)

@@ -23,6 +23,7 @@ from meteora.rpc.framing import frame
 from meteora.rpc.grpcio_host import GrpcioServer
 from meteora.rpc.http2_host import Http2Server
 from meteora.rpc.parts import Messages, Parts, each_message
+from meteora.rpc.places import places_of
 from meteora.rpc.server import Pressure, RpcServer
 from meteora.tls import IncomingTls
 
@@ -41,6 +42,7 @@ __all__ = [
     "each_request",
     "frame",
     "longest_body_bytes",
+    "places_of",
 ]
 
 

@@ -13,8 +13,9 @@ Rules:
 
 import json
 import zlib
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from concurrent.futures import Executor
+from functools import partial
 from typing import Final
 
 import grpc
@@ -31,6 +32,7 @@ from meteora.rpc.plain_call import (
     check_objects,
     described,
     invalid,
+    joined_json,
     too_long,
 )
 from meteora.rpc.running import Running, stopping
@@ -80,7 +82,7 @@ class ConnectMethod(PlainMethod):
         await self._run(call, request, kind)
         if (failed := call.failure) is not None:
             return _error(failed, call.headers)
-        body = await self.written(call.response, _written, kind)
+        body = call.response
         return Response(200, [(b"content-type", kind), (b"cache-control", b"no-store"), *call.headers], body)
 
     async def _run(self, call: PlainCall, request: Request, kind: bytes) -> None:
@@ -89,7 +91,7 @@ class ConnectMethod(PlainMethod):
             call.admit(self._longest_bytes(request))
             message = await self.apart(self._longest_bytes(request), self._read, request, kind)
             call.admit(max(len(request.body), message.ByteSize()))
-            await call.answer(await call.method.behaviour(message, call))
+            await self.answer(call, message, partial(_written, kind))
         except BaseException as error:
             if not call.fail(error):
                 raise
@@ -192,10 +194,10 @@ def _decoded(request: Request, max_bytes: int) -> bytes:
     return body
 
 
-def _written(message: Message, kind: bytes) -> bytes:
+def _written(kind: bytes, parts: Iterable[Message]) -> bytes:
     if kind == PROTO:
-        return message.SerializeToString()
-    return (json_format.MessageToJson(message, indent=None) + "\n").encode()
+        return b"".join(each.SerializeToString() for each in parts)
+    return joined_json(map(json_format.MessageToDict, parts), lambda value: json.dumps(value).encode()) + b"\n"
 
 
 def _error(failure: CallFailed, headers: list[Header]) -> Response:

@@ -22,6 +22,9 @@ _ALTERNATIVE_NAMES: Final = "x509_subject_alternative_name"
 
 Metadata = Iterable[tuple[str, MetadataValue]]
 
+REQUESTS_IN_TURN: Final = 64
+"""Requests of a stream after which other calls get a turn: its window holds hundreds of thousands."""
+
 
 class CallContext(Call):
     """A call, as its handler sees it."""
@@ -173,15 +176,19 @@ class CallContext(Call):
 class Requests:
     """The requests of a stream, for `async for`."""
 
-    __slots__ = ("_context",)
+    __slots__ = ("_context", "_count")
 
     def __init__(self, context: CallContext) -> None:
         self._context = context
+        self._count = 0
 
     def __aiter__(self) -> "Requests":
         return self
 
     async def __anext__(self) -> Any:
+        self._count += 1
+        if not self._count % REQUESTS_IN_TURN:
+            await asyncio.sleep(0)
         request = await self._context.read()
         if request is grpc.aio.EOF:
             raise StopAsyncIteration

@@ -7,7 +7,6 @@ Rules:
 
 - Each message of a stream is one line, sent in one piece, because clients parse piece by piece.
 - An error has the fields of all versions of the gateway: clients use either old or new ones.
-- Streams leave some connections free, because health checks use the same port.
 """
 
 import json
@@ -18,7 +17,6 @@ from contextlib import aclosing
 from http import HTTPStatus
 from typing import Any, Final
 
-import grpc
 from google.protobuf import json_format
 from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
@@ -34,15 +32,13 @@ from meteora.rpc.plain_call import (
     check_objects,
     described,
     invalid,
+    joined_json,
     too_long,
 )
 from meteora.rpc.running import Running, stopping
 from meteora.rpc.status import CallFailed, number_of, shortened
 from meteora.web import Request, Response, WebApplication
 from meteora.web.origins import Origins
-
-MAX_STREAMS: Final = 896
-"""Streams at a time on one port: fewer than the limit of HTTP/1.1 connections."""
 
 _METADATA: Final = b"grpc-metadata-"
 """Prefix of headers that are metadata for the method."""
@@ -52,13 +48,6 @@ _NOT_METADATA: Final = frozenset([b"connection", b"keep-alive", b"te", b"transfe
 _SPACE: Final = re.compile(r"[ \t\n\r]*")
 
 _HEADERS: Final[Headers] = [(b"content-type", b"application/json"), (b"cache-control", b"no-store")]
-
-
-class _Streams:
-    """The open streams of one port."""
-
-    def __init__(self) -> None:
-        self.count = 0
 
 
 class GatewayMethod(PlainMethod):
@@ -72,18 +61,16 @@ class GatewayMethod(PlainMethod):
         thread: Executor,
         *,
         origins: Origins,
-        streams: _Streams,
     ) -> None:
         super().__init__(method, described, running, thread)
         self._origins = origins
-        self._streams = streams
 
     async def serve(self, request: Request) -> Response:
         """Answer a request to a method with one response, as a handler of `WebApplication`."""
         call = PlainCall(self.method, request, _call_headers(request), self.running)
         try:
             self._begin(call, request)
-            await call.answer(await self.method.behaviour(await self._requests(call, request), call))
+            await self.answer(call, await self._requests(call, request), _written)
         except BaseException as error:
             if not call.fail(error):
                 raise
@@ -91,7 +78,7 @@ class GatewayMethod(PlainMethod):
             call.leave()
         if (failed := call.failure) is not None:
             return _response(failed, _error(failed))
-        return Response(200, [*_HEADERS, *call.headers], await self.written(call.response, _written))
+        return Response(200, [*_HEADERS, *call.headers], call.response)
 
     async def serve_stream(self, request: Request) -> Response:
         """Answer a request to a method with a stream of responses. The HTTP status is that of the first one."""
@@ -103,11 +90,8 @@ class GatewayMethod(PlainMethod):
         return Response(200, [*_HEADERS], first, lines)
 
     async def _lines(self, call: PlainCall, request: Request) -> AsyncGenerator[bytes, None]:
-        self._streams.count += 1
         try:
             self._begin(call, request)
-            if self._streams.count > MAX_STREAMS:
-                raise CallFailed(grpc.StatusCode.RESOURCE_EXHAUSTED, f"more than {MAX_STREAMS} streams: try later")
             async with aclosing(self.method.behaviour(await self._requests(call, request), call)) as responses:
                 async for response in responses:
                     for each in each_message(response):
@@ -117,7 +101,6 @@ class GatewayMethod(PlainMethod):
             if not call.fail(error):
                 raise
         finally:
-            self._streams.count -= 1
             call.leave()
         if (failed := call.failure) is not None:
             yield _stream_error(failed)
@@ -164,12 +147,11 @@ def add_gateway_methods(
 
     `thread` converts long messages, one at a time.
     """
-    streams = _Streams()
     for route, path in routes.items():
         method, found = methods.get(path), described(path)
         if method is None or found is None:
             continue
-        served = GatewayMethod(method, found, running, thread, origins=application.origins, streams=streams)
+        served = GatewayMethod(method, found, running, thread, origins=application.origins)
         if method.response_streaming:
             application.add("POST", route, served.serve_stream, is_stream=True)
         else:
@@ -212,12 +194,12 @@ def _encoded(value: object) -> bytes:
     return json.dumps(value, ensure_ascii=False, separators=(",", ":")).encode("utf-8", "replace")
 
 
-def _written(message: Message) -> bytes:
-    return _encoded(_plain(message))
+def _written(parts: Iterable[Message]) -> bytes:
+    return joined_json(map(_plain, parts), _encoded)
 
 
-def _line(message: Message) -> bytes:
-    return _encoded({"result": _plain(message)}) + b"\n"
+def _line(parts: Iterable[Message]) -> bytes:
+    return b'{"result":%b}\n' % _written(parts)
 
 
 def _response(failure: CallFailed, body: bytes) -> Response:

@@ -7,7 +7,10 @@ from meteora.rpc.framing import PREFIX, frame
 
 
 class Parts(tuple[bytes, ...]):
-    """A long message in parts, which are sent one after another: joining them would block the event loop."""
+    """A long message in parts, which are sent one after another: joining them would block the event loop.
+
+    Each part consists of whole fields.
+    """
 
     __slots__ = ()
 

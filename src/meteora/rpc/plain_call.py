@@ -7,11 +7,12 @@ Rules:
   each conversion of base64 blocks the loop, too, so several threads would delay other requests by as many times.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Executor
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from itertools import chain
 from typing import Any, Final, cast
 
 import grpc
@@ -36,6 +37,12 @@ THREAD_BYTES: Final = 4 * 1024
 MAX_OBJECTS: Final = 16_384
 """Objects and lists in a JSON body: several times as many as the largest batch has. Each takes some 6 us, however
 short."""
+
+MAX_RESPONSE_BYTES: Final = 256 << 20
+"""Bytes of one response in JSON, and of all responses of unary calls that wait for the thread."""
+
+Write = Callable[[Iterable[Message]], bytes]
+"""Formats a response, given as messages that add up to it."""
 
 HTTP_STATUSES: Final = {
     grpc.StatusCode.CANCELLED: 499,
@@ -128,16 +135,59 @@ class PlainMethod:
             return function(*arguments)
         return await self.running.loop.run_in_executor(self._thread, partial(function, *arguments))
 
-    async def written(self, response: Any, write: Callable[..., bytes], *arguments: Any) -> bytes:
+    async def answer(self, call: PlainCall, request: Any, write: Write) -> None:
+        """Run the handler of a unary call, and give the call its formatted response."""
+        response = await self.method.behaviour(request, call)
+        size_bytes = _size_bytes(response)
+        self.running.converted_bytes += size_bytes
+        try:
+            if size_bytes > THREAD_BYTES and self.running.converted_bytes > MAX_RESPONSE_BYTES:
+                raise _unanswered()
+            # A handler that has set an error may have no response.
+            await call.answer(b"" if response is None else await self.written(response, write))
+        finally:
+            self.running.converted_bytes -= size_bytes
+
+    async def written(self, response: Any, write: Write) -> bytes:
         """Return a handler's response as `write` formats it. The response may be encoded already."""
-        if isinstance(response, bytes | Parts):
-            size_bytes = sum(map(len, response)) if isinstance(response, Parts) else len(response)
-            response = await self.apart(size_bytes, self._decoded, response)
-        body: bytes = await self.apart(response.ByteSize(), write, response, *arguments)
+        parts = (response,) if isinstance(response, bytes) else response
+        messages = map(self._output_type.FromString, parts) if isinstance(parts, tuple) else (response,)
+        body: bytes = await self.apart(_size_bytes(response), write, messages)
         return body
 
-    def _decoded(self, response: bytes | Parts) -> Message:
-        return self._output_type.FromString(response.whole() if isinstance(response, Parts) else response)
+
+def _size_bytes(response: Message | bytes | Parts | None) -> int:
+    if isinstance(response, Message):
+        return response.ByteSize()
+    return sum(map(len, response)) if isinstance(response, Parts) else len(response or b"")
+
+
+def joined_json(parts: Iterator[dict[str, Any]], encode: Callable[[object], bytes]) -> bytes:
+    """Return one object with the fields of all parts, and their lists joined. Raise `CallFailed` if it is too long.
+
+    Parts are encoded one by one: as Python's objects they take twenty times their length.
+    """
+    first, second = next(parts), next(parts, None)
+    if second is None:
+        return encode(first)
+    fields: dict[str, list[bytes]] = {}
+    size_bytes = 0
+    for name, value in chain.from_iterable(each.items() for each in chain((first, second), parts)):
+        text = encode(value)
+        size_bytes += len(text)
+        if size_bytes > MAX_RESPONSE_BYTES:
+            raise _unanswered()
+        if name in fields and isinstance(value, list):
+            fields[name][-1:] = fields[name][-1][:-1], b",", text[1:]
+        else:
+            fields[name] = [b",", encode(name), b":", text]
+    return b"".join([b"{", *[*chain.from_iterable(fields.values())][1:], b"}"])
+
+
+def _unanswered() -> CallFailed:
+    """Return the error for a response beyond the limit. Its code is no refusal: a write may be applied."""
+    reason = f"the request was done, but responses by HTTP take at most {MAX_RESPONSE_BYTES} bytes: read fewer keys"
+    return CallFailed(grpc.StatusCode.UNAVAILABLE, reason)
 
 
 def described(path: str) -> MethodDescriptor | None:

@@ -27,6 +27,8 @@ class Running:
     def __init__(self, max_message_bytes: int, refusal_headers: Headers | None = None) -> None:
         self.max_message_bytes = max_message_bytes
         self.admission = Admission(refusal_headers or [])
+        self.converted_bytes = 0
+        """Bytes of the responses that wait for their conversion to plain HTTP."""
         self.is_stopping = False
         self.loop: asyncio.AbstractEventLoop
         """The event loop, set before the first request. Each call would otherwise look it up several times."""

@@ -59,6 +59,7 @@ from meteora.server.membership.shutdown import leave_or_transfer
 from meteora.server.requests.errors import NOT_APPLIED_METADATA
 from meteora.server.requests.gate import Gate
 from meteora.server.requests.limits import Limits
+from meteora.server.requests.long_calls import LongCalls
 from meteora.server.requests.policy import Policy
 from meteora.server.requests.server import PolicyServer
 from meteora.server.services.etcd.auth import AuthService as EtcdAuthService
@@ -404,8 +405,12 @@ class Server:
             timeout_seconds=config.request_timeout_seconds,
             forwards=not config.no_forward,
         )
-        raft_port = PolicyServer(raft_server, policy, takes_members=True)
-        kv_port = PolicyServer(kv_server, policy, takes_members=False)
+        raft_port = PolicyServer(
+            raft_server, policy, takes_members=True, long_calls=LongCalls(RAFT_BOUNDS.max_requests)
+        )
+        kv_port = PolicyServer(
+            kv_server, policy, takes_members=False, long_calls=LongCalls(config.max_concurrent_requests)
+        )
         passwords = Passwords()
         self._parts.push_async_callback(passwords.close)
         administration = Administration(node, passwords, token_ttl_seconds=config.auth_token_ttl_seconds)
@@ -447,7 +452,7 @@ class Server:
         sizes = self._config.max_request_bytes, self._config.max_buffered_bytes
         port.serve(add_KVServicer_to_server, EtcdKvService(node, cluster_id, *sizes))
         port.add_short_ways(_ETCD_KV_SERVICE, ShortWays(node, cluster_id, *sizes).methods)
-        self._lease_service = LeaseService(node, cluster_id, self._lease_requests())
+        self._lease_service = LeaseService(node, cluster_id, self._lease_requests(), self._config.max_buffered_bytes)
         port.serve(add_LeaseServicer_to_server, self._lease_service)
         port.serve(add_WatchServicer_to_server, WatchService(node, cluster_id))
         schemes = Schemes(*("http://" if each is None else "https://" for each in (self.tls.kv, self.tls.raft)))

@@ -396,7 +396,7 @@ def test_where_others_are_turned_away_an_answer_that_is_not_read_is_given_up() -
             honest.send(request_frames(1, b"body"))
             assert (await honest.expect(HEADERS, 1)).payload == REFUSED
             endpoint._sweep(loop)
-            assert (await deaf.expect(RST_STREAM, 1)).code == ErrorCode.ENHANCE_YOUR_CALM
+            assert (await deaf.expect(RST_STREAM, 1)).code == ErrorCode.INTERNAL_ERROR
             assert (endpoint.requests, endpoint.held.let_go) == ([1, 0], 1)
             honest.send(request_frames(3, b"body"))
             assert await honest.response(3) == b"body"
@@ -714,7 +714,7 @@ def test_who_has_begun_to_be_answered_is_reset() -> None:
             await until(lambda: application.opened)
             application.opened[0].send_headers(RESPONSE)
             peer.send(data_of(1, bytes(PIECE_BYTES)) * 26)
-            assert (await peer.expect(RST_STREAM, 1)).code == ErrorCode.ENHANCE_YOUR_CALM
+            assert (await peer.expect(RST_STREAM, 1)).code == ErrorCode.INTERNAL_ERROR
             assert application.ended == [1]
 
     run(story())
@@ -793,7 +793,7 @@ def test_a_client_that_reads_no_answers_is_given_up_at_the_bound_and_others_are_
             await until(lambda: len(application.opened) == 3)
             for stream in application.opened:
                 stream.respond(RESPONSE, bytes(200_000), TRAILERS)
-            assert (await deaf.expect(RST_STREAM, 5)).code == ErrorCode.ENHANCE_YOUR_CALM
+            assert (await deaf.expect(RST_STREAM, 5)).code == ErrorCode.INTERNAL_ERROR
             assert endpoint.held.total == 400_000
             honest.send(request_frames(1))
             await until(lambda: len(application.opened) == 4)

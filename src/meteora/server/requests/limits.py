@@ -4,7 +4,7 @@ from meteora.config import MAX_KEY_BYTES
 from meteora.errors import InvalidRequest
 
 MAX_BATCH_OPERATIONS = 1024
-"""Operations in one call of Batch: as many as there may be calls on one connection."""
+"""Operations in one call of Batch."""
 
 
 class Limits:

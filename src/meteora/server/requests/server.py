@@ -17,6 +17,7 @@ import grpc
 from meteora.raft.errors import ensure
 from meteora.rpc import Messages, Parts, RpcServer
 from meteora.server.requests.call import Call
+from meteora.server.requests.long_calls import SHARES, LongCalls
 from meteora.server.requests.methods import SERVICES, Needs, Service
 from meteora.server.requests.policy import Policy
 from meteora.server.requests.short_way import ShortWay, direct_way
@@ -25,11 +26,14 @@ from meteora.server.requests.short_way import ShortWay, direct_way
 class PolicyServer:
     """Takes services for a server, and has each of their requests pass the policy."""
 
-    def __init__(self, server: RpcServer, policy: Policy, *, takes_members: bool) -> None:
+    def __init__(
+        self, server: RpcServer, policy: Policy, *, takes_members: bool, long_calls: LongCalls | None = None
+    ) -> None:
         """`takes_members`: members prove themselves to one another on this server's port."""
         self._server = server
         self._policy = policy
         self._takes_members = takes_members
+        self._long_calls = long_calls
         self._services: set[str] = set()
         server.add_generic_rpc_handlers((_Unknown(self._services),))
 
@@ -62,12 +66,15 @@ class PolicyServer:
     def _judged(self, service: Service, method: str, handler: Any) -> Any:
         needs = service.methods[method]
         takes_context = method in service.with_context
-        if takes_context and needs is Needs.NOTHING:
+        share = SHARES.get(method)
+        if takes_context and needs is Needs.NOTHING and share is None:
             return handler
         behaviour: Any = handler.unary_unary or handler.unary_stream or handler.stream_unary or handler.stream_stream
 
         async def admitted(context: Any) -> Any:
             """Return what the handler takes beside the request."""
+            if share is not None and self._long_calls is not None:
+                await self._long_calls.enter(share, context)
             call = Call(self._policy, service, needs, context, takes_members=self._takes_members)
             await call.admit()
             return context if takes_context else call

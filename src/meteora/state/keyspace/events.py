@@ -35,6 +35,9 @@ PAGE_BYTES: Final = 256 * 1024
 REVISION_BYTES: Final = 16 << 20
 """Bytes of encoded events of one long revision. Beyond, only the first selection gets the rest of its events."""
 
+MAX_REVISION_BYTES: Final = 256 << 20
+"""Bytes of the events of one revision for one selection. Beyond, its watches end as if the revision were compacted."""
+
 JOINED_EVENTS: Final = 1_000
 
 REST_CHANGES: Final = 1_000
@@ -90,6 +93,8 @@ class Page(NamedTuple):
     next_revisions: Mapping[Selection, int]
     """The first revision after the page, for each selection."""
     told: Mapping[Selection, Sequence[Told]]
+    too_long: Selection | None = None
+    """The selection whose next revision exceeds `MAX_REVISION_BYTES`."""
 
 
 def selected(changes: Iterable[Change], index: RangeIndex[Selection]) -> dict[Selection, list[Change]]:
@@ -101,6 +106,17 @@ def selected(changes: Iterable[Change], index: RangeIndex[Selection]) -> dict[Se
             if selection.wants(change):
                 found.setdefault(selection, []).append(change)
     return found
+
+
+def long_values_bytes(changes: Iterable[Change], *, has_previous: bool) -> int:
+    """Return the bytes that the events of changes have in records of their own, without reading those."""
+    size_bytes = 0
+    for _, new, old in changes:
+        if not new[0] & 1 and not is_deletion(new):
+            size_bytes += decode_version(new).apart_bytes
+        if has_previous and old and not old[0] & 1:
+            size_bytes += decode_version(old).apart_bytes
+    return size_bytes
 
 
 def told_of(values: Values, selection: Selection, changes: Iterable[Change]) -> Iterator[Told]:
@@ -139,7 +155,10 @@ def read_rest(view: View, revisions: Revisions, starts: Mapping[Selection, int])
     """Read the history up to the latest revision; None if that is too much for the event loop."""
     rest = _changes_since(view, _first(revisions, starts), revisions)
     changes = list(islice(rest, REST_CHANGES + 1))
-    return None if len(changes) > REST_CHANGES else _page(view, revisions, starts, changes)
+    has_previous = any(each.has_previous for each in starts)
+    if len(changes) > REST_CHANGES or long_values_bytes(changes, has_previous=has_previous) > REVISION_BYTES:
+        return None
+    return _page(view, revisions, starts, changes)
 
 
 def _first(revisions: Revisions, starts: Mapping[Selection, int]) -> int:
@@ -164,17 +183,11 @@ def _page(
         for change in of_revision:
             read += 1
             for reader in index.find(change[0]):
-                if not reader.wants(change, revision):
-                    continue
-                if not reader.has_events:
-                    told.append(reader)
-                if size_bytes >= REVISION_BYTES and reader is not told[0]:
-                    # One watcher has to take it whole. The others have their turn later.
-                    reader.leave(revision)
-                    told.remove(reader)
-                    continue
-                size_bytes += reader.add(view, revision, change)
+                size_bytes += _offer(view, change, reader, told, is_full=size_bytes >= REVISION_BYTES)
             step()
+            if told and told[0].size_bytes > MAX_REVISION_BYTES:
+                earlier = {selection: reader.told for selection, reader in readers.items()}
+                return Page(revisions, dict.fromkeys(readers, revision), earlier, told[0].selection)
         for reader in told:
             reader.end(revision)
         revisions_told += bool(told)
@@ -188,6 +201,21 @@ def _page(
     )
 
 
+def _offer(view: View, change: Change, reader: "_Reader", told: "list[_Reader]", *, is_full: bool) -> int:
+    """Give a reader the event of a change, and return its length. `told` has the readers of this revision."""
+    revision = _revision_of(change)
+    if not reader.wants(change, revision):
+        return 0
+    if not reader.has_events:
+        told.append(reader)
+    if is_full and reader is not told[0]:
+        # One watcher has to take it whole. The others have their turn later.
+        reader.leave(revision)
+        told.remove(reader)
+        return 0
+    return reader.add(view, revision, change)
+
+
 class _Reader:
     """The events of a page for one selection."""
 
@@ -195,7 +223,8 @@ class _Reader:
         self.told: list[Told] = []
         self.left_at = 0
         """The revision that the page has not told; 0 if it tells all."""
-        self._selection = selection
+        self.selection = selection
+        self.size_bytes = 0
         self._start = start
         self._joined: list[bytes] = []
         """Events of the revision that is being read, as `Told` has them."""
@@ -204,7 +233,7 @@ class _Reader:
 
     def wants(self, change: Change, revision: int) -> bool:
         """Return whether a change in the range is to be told."""
-        return revision >= self._start and not self.left_at and self._selection.wants(change)
+        return revision >= self._start and not self.left_at and self.selection.wants(change)
 
     @property
     def has_events(self) -> bool:
@@ -213,11 +242,12 @@ class _Reader:
 
     def add(self, view: View, revision: int, change: Change) -> int:
         """Add an event. Returns its length."""
-        event = self._selection.encode(_event(view, revision, change, self._selection.has_previous))
+        event = self.selection.encode(_event(view, revision, change, self.selection.has_previous))
         self._events.append(event)
         if len(self._events) == JOINED_EVENTS:
             self._joined.append(b"".join(self._events))
             self._events.clear()
+        self.size_bytes += len(event)
         return len(event)
 
     def end(self, revision: int) -> None:

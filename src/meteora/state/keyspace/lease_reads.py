@@ -1,5 +1,7 @@
 """Leases as one view of the state has them."""
 
+from collections.abc import Iterator
+
 from meteora.state.keyspace.reads import View
 from meteora.state.keyspace.records import (
     LEASES,
@@ -19,9 +21,9 @@ def read_lease(view: View, lease: int) -> Lease | None:
     return None if record is None else decode_lease(record)
 
 
-def read_attached(view: View, lease: int) -> list[bytes]:
+def read_attached(view: View, lease: int) -> Iterator[bytes]:
     """Return the keys that hang on a lease, in order."""
-    return [decode_attached(place) for place, _ in view.scan(*attached_range(lease))]
+    return (decode_attached(place) for place, _ in view.scan(*attached_range(lease)))
 
 
 def first_attached(view: View, lease: int, start: bytes) -> bytes | None:
@@ -30,6 +32,7 @@ def first_attached(view: View, lease: int, start: bytes) -> bytes | None:
     return decode_attached(found[0][0]) if found else None
 
 
-def read_leases(view: View) -> list[int]:
-    """Return the ids of all leases."""
-    return [decode_lease_key(place) for place, _ in view.scan(LEASES, bytes([LEASES[0] + 1]))]
+def read_leases(view: View) -> Iterator[tuple[int, Lease]]:
+    """Return all leases with their ids."""
+    records = view.scan(LEASES, bytes([LEASES[0] + 1]))
+    return ((decode_lease_key(place), decode_lease(record)) for place, record in records)

@@ -11,10 +11,12 @@ from meteora.errors import (
     NoRoom,
     NotApplied,
     NotRead,
+    NotReported,
     OutcomeUnknown,
     Overloaded,
     PermissionDenied,
     RequestError,
+    TooCostly,
     Unauthenticated,
 )
 from meteora.server.requests.errors import OUTCOME_KEY, abort, error_of
@@ -61,7 +63,7 @@ def test_every_error_of_a_request_has_a_status() -> None:
     # WRONG_LEADER is a state inside a reply, because it comes with addresses.
     of_requests = {each for each in vars(errors).values() if isinstance(each, type) and issubclass(each, RequestError)}
     # NotRead has the status of NotApplied.
-    assert of_requests - {RequestError, NotRead} == CODES.keys()
+    assert of_requests - {RequestError, NotRead, NotReported, TooCostly} == CODES.keys()
 
 
 @pytest.mark.parametrize("kind", CODES, ids=lambda kind: kind.__name__)

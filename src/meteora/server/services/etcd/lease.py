@@ -6,16 +6,18 @@ This is translation alone: `meteora.node.leases` knows when a lease ends, and `m
 import asyncio
 import secrets
 from collections.abc import AsyncIterator
+from heapq import heappop, heappush
 from typing import Any, Final, NamedTuple
 
 from meteora.features import LEVEL_OF_REVISIONS
 from meteora.node.leases import GONE
 from meteora.node.node import Node
 from meteora.pb.etcd import rpc_pb2
-from meteora.server.leases import LeaseRequests
+from meteora.server.leases import MAX_IN_MESSAGE, LeaseRequests
 from meteora.server.requests.call import NEEDS_LEADER, Call
 from meteora.server.requests.caller import Caller
 from meteora.server.requests.standing import Standing
+from meteora.server.services.etcd.budget import DEFAULT_BUFFERED_BYTES, Budget
 from meteora.server.services.etcd.errors import REASONS, EtcdError, Reason
 from meteora.server.services.etcd.headers import Headers
 from meteora.server.services.etcd.lease_access import (
@@ -33,6 +35,9 @@ from meteora.state.keyspace.records import Lease
 
 MAX_AHEAD: Final = 1_000
 """Keepalives of one stream that may wait for their answers."""
+
+ITEM_BYTES: Final = 64
+"""Memory that a listed lease takes, or a listed key beside its own bytes."""
 
 LEADER_CHECK_SECONDS: Final = 0.1
 """The shortest pause between two checks of a stream that needs a leader."""
@@ -53,10 +58,14 @@ _Renewals = asyncio.Queue[_Renewal | Exception | None]
 class LeaseService:
     """Serves the leases of a cluster, on any node."""
 
-    def __init__(self, node: Node, cluster_id: int, leases: LeaseRequests) -> None:
+    def __init__(
+        self, node: Node, cluster_id: int, leases: LeaseRequests, buffered_bytes: int = DEFAULT_BUFFERED_BYTES
+    ) -> None:
         self._node = node
         self._headed = Headers(node, cluster_id).headed
         self._leases = leases
+        self._buffered_bytes = buffered_bytes
+        self._listing = asyncio.Lock()
         self._streams: dict[_Renewals, None] = {}
 
     def end_streams(self) -> None:
@@ -165,7 +174,11 @@ class LeaseService:
         def read(view: View, caller: Caller) -> tuple[Lease | None, list[bytes]] | None:
             if not (may_read if request.keys else may_see)(view, caller, request.ID):
                 return None
-            return read_lease(view, request.ID), read_attached(view, request.ID) if request.keys else []
+            keys, budget = [], Budget(self._buffered_bytes, is_whole=True)
+            for key in read_attached(view, request.ID) if request.keys else ():
+                budget.spend(ITEM_BYTES + len(key))
+                keys.append(key)
+            return read_lease(view, request.ID), keys
 
         found, revision = await read_as(self._node, standing, read, call.deadline)
         if found is None:
@@ -183,13 +196,34 @@ class LeaseService:
         request: rpc_pb2.LeaseLeasesRequest,  # noqa: ARG002  it is empty
         call: Call,
     ) -> rpc_pb2.LeaseLeasesResponse:
-        """List the leases that the caller may see."""
+        """List the leases that the caller may see, by their remaining seconds and then by their grants."""
         await call.is_served_here()
         self._node.feature_level.ensure(LEVEL_OF_REVISIONS)
 
-        def read(view: View, caller: Caller) -> list[int]:
-            return [lease for lease in read_leases(view) if may_see(view, caller, lease)]
+        def read(view: View, caller: Caller) -> list[tuple[int, int]]:
+            seen, budget = [], Budget(self._buffered_bytes, is_whole=True)
+            for lease, times in read_leases(view):
+                if may_see(view, caller, lease):
+                    budget.spend(ITEM_BYTES)
+                    seen.append((times.granted_at, lease))
+            return seen
 
-        leases, revision = await read_as(self._node, call.standing(), read, call.deadline)
-        response = rpc_pb2.LeaseLeasesResponse(leases=[rpc_pb2.LeaseStatus(ID=lease) for lease in leases])
-        return self._headed(response, revision)
+        # A list takes the memory of all leases, and keepalives wait behind its questions to the leader.
+        async with self._listing:
+            leases, revision = await read_as(self._node, call.standing(), read, call.deadline)
+            return self._headed(await self._by_end(leases, call), revision)
+
+    async def _by_end(self, leases: list[tuple[int, int]], call: Call) -> rpc_pb2.LeaseLeasesResponse:
+        """List leases, given as the index of the grant and the id. Other calls get turns in between."""
+        ends: list[tuple[int, int, int]] = []
+        for first in range(0, len(leases), MAX_IN_MESSAGE):
+            part, deadline = leases[first : first + MAX_IN_MESSAGE], call.next_deadline()
+            remaining = await asyncio.gather(*(self._leases.remaining(lease, deadline) for _, lease in part))
+            for seconds, each in zip(remaining, part, strict=True):
+                heappush(ends, (seconds, *each))
+        response = rpc_pb2.LeaseLeasesResponse()
+        while ends:
+            response.leases.add(ID=heappop(ends)[2])
+            if not len(ends) % MAX_IN_MESSAGE:
+                await asyncio.sleep(0)
+        return response

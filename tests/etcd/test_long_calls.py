@@ -1,0 +1,59 @@
+"""Watches and waiting locks leave places for keepalives and short calls."""
+
+from contextlib import ExitStack, closing, suppress
+from http.client import HTTPConnection
+
+import grpc
+import pytest
+
+from meteora.pb.etcd import lock_pb2
+from meteora.pb.etcd import rpc_pb2 as pb
+from meteora.rpc import places
+from tests.etcd.conftest import Store, Watcher
+from tests.etcd.test_bounds import failure, post
+from tests.server.served import CALL_SECONDS, served_cluster, wait_until
+
+PLACES, WATCHES = 32, 28
+
+
+def can_watch(channel):
+    with suppress(grpc.RpcError), Watcher(channel) as watcher:
+        return watcher.create(b"a").created
+    return False
+
+
+@pytest.mark.parametrize(("kind", "scope"), [("http2", "connection"), ("http2", "node"), ("grpcio", "node")])
+def test_watches_leave_places_by_grpc(tmp_path, free_port, monkeypatch, kind, scope):
+    monkeypatch.setattr(places, "MAX_STREAMS", PLACES)
+    requests = PLACES if scope == "node" else 2 * PLACES
+    with served_cluster(tmp_path, free_port, 1, kind, max_concurrent_requests=requests) as cluster:
+        channel = cluster.nodes[0].channel
+        store = Store(channel)
+        with ExitStack() as stack:
+            for _ in range(WATCHES):
+                stack.enter_context(Watcher(channel)).create(b"a")
+            code, _, text = failure(stack.enter_context(Watcher(channel)).next)
+            assert (code, scope in text) == ("RESOURCE_EXHAUSTED", True)
+            assert store.keep_alive(store.grant(60).ID)[0].TTL == 60
+        wait_until(lambda: can_watch(channel), "ended watches have freed their places")
+
+
+def test_watches_and_locks_leave_places_by_http(cluster, store, monkeypatch):
+    monkeypatch.setattr(places, "MAX_CONNECTIONS", PLACES)
+    with ExitStack() as stack:
+
+        def begin(path, body):
+            connection = HTTPConnection(cluster.nodes[0].config.kv_address, timeout=CALL_SECONDS)
+            stack.enter_context(closing(connection)).request("POST", path, body)
+            return connection
+
+        watches = [begin("/v3/watch", '{"create_request": {}}').getresponse() for _ in range(WATCHES + 1)]
+        assert [each.status for each in watches] == [200] * WATCHES + [429]
+        lock = lock_pb2.LockRequest(name=b"a")
+        assert post(cluster, "/v3/lock/lock", lock)[0] == 200
+        waiter = begin("/v3/lock/lock", '{"name": "YQ=="}')
+        wait_until(lambda: store.range(b"a/", b"a0").count == 2, "the second claim waits")
+        assert post(cluster, "/v3/lock/lock", lock)[0] == 429
+        assert post(cluster, "/v3/lease/keepalive", pb.LeaseKeepAliveRequest(ID=store.grant(60).ID))[0] == 200
+        store.delete(b"a/", b"a0")
+        waiter.getresponse()
