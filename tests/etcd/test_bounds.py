@@ -1,5 +1,6 @@
 """The limits on the work and the memory of one request. An applied write never ends as refused."""
 
+import gc
 from contextlib import closing
 from http.client import HTTPConnection
 
@@ -11,6 +12,7 @@ from meteora.client import Client
 from meteora.pb.etcd import rpc_pb2 as pb
 from meteora.rpc import plain_call
 from meteora.server.services.etcd import answers
+from meteora.server.services.etcd.budget import Budget
 from meteora.state.keyspace import compares, events, reads
 from tests.etcd.test_kv import ALL, compare, keys, op_delete, op_put, op_range, op_txn
 from tests.server.served import CALL_SECONDS, served_cluster
@@ -75,6 +77,16 @@ def test_applied_write_with_a_long_response_is_not_refused(full, write):
     assert "was applied" in text
 
 
+def test_refused_response_is_freed_without_a_collection(full):
+    gc.collect()
+    gc.disable()
+    try:
+        refused(full.range, *ALL)
+        assert not any(type(each) is Budget for each in gc.get_objects())
+    finally:
+        gc.enable()
+
+
 def test_long_list_of_a_lease_s_keys_is_refused(store):
     lease = store.grant(60).ID
     store.txn(success=[op_put(key * 10_000, lease=lease) for key in KEYS])
@@ -99,16 +111,20 @@ def test_nested_operations_share_one_limit(store):
     )
 
 
+def test_nested_deletes_of_ranges_share_one_limit(store):
+    assert "at most 384" in refused(store.txn, success=[op_txn(success=[op_delete(*ALL)] * 20)] * 20)
+
+
 def test_widest_transaction_of_two_levels_is_applied(store):
     store.txn(success=[op_txn(success=[op_put(b"%d/%d" % (a, b)) for b in range(64)]) for a in range(64)])
     assert store.range(*ALL, count_only=True).count == 64 * 64
 
 
-def test_transaction_begins_no_range_after_many_records(full, monkeypatch):
-    monkeypatch.setattr(answers, "MAX_RECORDS", 10)
+def test_transaction_begins_no_range_after_its_time(full, monkeypatch):
+    monkeypatch.setattr(answers, "MAX_READ_SECONDS", 0)
     counting = op_range(*ALL, count_only=True)
     assert full.txn(success=[counting]).responses[0].response_range.count == len(KEYS)
-    assert "after 10 records" in refused(full.txn, success=[counting] * 2)
+    assert "after 0 s" in refused(full.txn, success=[counting] * 128)
 
 
 @pytest.mark.parametrize(

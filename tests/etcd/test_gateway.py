@@ -159,7 +159,7 @@ def test_g10_pages_of_a_named_origin_can(tmp_path, free_port):
     origin = "https://ours.example"
     with served_cluster(tmp_path, free_port, 1, "http2", cors=(origin,)) as cluster:
         (served,) = cluster.nodes
-        wait_until(lambda: served.node.feature_level.current == 2, "the feature level")
+        wait_until(lambda: served.node.feature_level.current >= 2, "the feature level")
         web = Http(served.config.kv_address)
         for method, body in (("OPTIONS", ""), ("POST", '{"key": "YQ=="}')):
             with web.open("/v3/kv/put", body, method, origin=origin) as response:

@@ -20,7 +20,7 @@ from meteora.server.services.meteora import batch
 from meteora.state import kept_results, sessions
 from meteora.state.keyspace import compares, decoded, events, records, runs
 from meteora.state.keyspace.lease_commands import MAX_TTL_SECONDS
-from meteora.state.keyspace.reads import BYTES_IN_STEP, KEY_BYTES, MAX_SORTED_BYTES
+from meteora.state.keyspace.reads import KEY_BYTES, MAX_SORTED_BYTES
 from meteora.storage import raft_log
 from meteora.storage.rocks import KEY_VALUE
 from meteora.tls import incoming, layer
@@ -69,12 +69,15 @@ def places(share: float) -> list[str]:
 WHOLE: Final = size(DEFAULTS.max_buffered_bytes // budget.WHOLE_SHARE)
 
 ROWS: Final[dict[str, list[str]]] = {
-    "compares and operations with those of nested transactions": [number(etcd_requests.MAX_PARTS)],
+    "compares and operations with those of nested transactions": [
+        number(etcd_requests.MAX_PARTS),
+        number(etcd_requests.MAX_RANGES),
+    ],
     "response to `Range`, or to `DeleteRange` with `prev_kv`": [size(DEFAULTS.max_buffered_bytes)],
     "response to `Txn`": [WHOLE, f"{KEY_BYTES} bytes"],
     "response to `LeaseTimeToLive` and `LeaseLeases`": [WHOLE, f"{lease.ITEM_BYTES} bytes"],
     "keys that a range sorts or filters": [size(MAX_SORTED_BYTES), f"{KEY_BYTES} bytes"],
-    "ranges that a transaction reads": [number(answers.MAX_RECORDS), f"{BYTES_IN_STEP} bytes"],
+    "ranges that a transaction reads": [f"{answers.MAX_READ_SECONDS:g} s"],
     "ranges that a transaction compares": [number(compares.MAX_KEYS)],
     f"values above {size(records.INLINE_BYTES)} that a transaction compares, or keeps by `ignore_value`": [
         size(compares.MAX_VALUES_BYTES)

@@ -454,7 +454,11 @@ def _results(rocks: Rocks, queries: Sequence[Callable[[View, Revisions], Any]]) 
 
 def _result(rocks: Rocks, query: Callable[[View, Revisions], T], step: Callable[[], None]) -> T:
     with viewed(rocks, step) as (view, revisions):
-        return query(view, revisions)
+        try:
+            return query(view, revisions)
+        except RequestError as error:
+            # Its frames would keep a refused response in memory until the next garbage collection.
+            raise error.with_traceback(None) from None
 
 
 def _table_bytes(rocks: Rocks) -> int:

@@ -9,6 +9,7 @@ The history may have been compacted since. An answer that needs it raises `Outco
 from bisect import bisect_right
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from functools import cached_property
+from time import thread_time
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from meteora.errors import OutcomeUnknown, TooCostly
@@ -19,7 +20,7 @@ from meteora.server.services.etcd.requests import query_of, transaction_of
 from meteora.state.keyspace.covered import Covered
 from meteora.state.keyspace.dry_run import would_do
 from meteora.state.keyspace.effects import Effect, Refusal
-from meteora.state.keyspace.reads import KeyValue, Query, Reading, SteppedView, View, read_replaced
+from meteora.state.keyspace.reads import KeyValue, Query, Reading, View, read_replaced
 from meteora.state.keyspace.records import latest_key
 from meteora.state.keyspace.store import Revisions
 from meteora.state.keyspace.transaction import Delete, Read, Transaction, taken
@@ -30,8 +31,8 @@ PART_PAIRS: Final = 1_000
 PART_BYTES: Final = 1 << 20
 """Bytes of their keys and values, and the pair that exceeds them."""
 
-MAX_RECORDS: Final = 1_000_000
-"""Records, as `SteppedView` counts them, after which a transaction begins no further range: some seconds."""
+MAX_READ_SECONDS: Final = 3.0
+"""CPU time after which a transaction begins no further range. A count of keys would miss the deleted ones."""
 
 _Changed = tuple[bytes, bytes, int]
 """Lower and upper bound of some keys, and the place of the first operation that can change them."""
@@ -183,7 +184,7 @@ class _Transaction:
     ) -> None:
         self._view = view
         self._budget = budget
-        self._records = 0
+        self._read_until = 0.0
         self._revisions = revisions
         self._effect = effect
         self._request = request
@@ -241,14 +242,13 @@ class _Transaction:
         return self._budget.counted(_replaced(self._view, self._revisions, self._effect.revision, range(first, end)))
 
     def _read(self, response: rpc_pb2.RangeResponse, query: Query, changed_later: Container[bytes]) -> None:
-        if self._records > MAX_RECORDS:
-            raise TooCostly(f"a transaction reads no further range after {MAX_RECORDS} records: split it")
+        now = thread_time()
+        self._read_until = self._read_until or now + MAX_READ_SECONDS
+        if now > self._read_until:
+            raise TooCostly(f"a transaction reads no further range after {MAX_READ_SECONDS:g} s of work: split it")
         query = query._replace(revision=query.revision or self._effect.revision)
         _ensure_history(self._revisions, query.revision - isinstance(changed_later, _ChangedLater))
-        fill_range(response, Reading(SteppedView(self._view, self._step), query, changed_later), self._budget)
-
-    def _step(self) -> None:
-        self._records += 1
+        fill_range(response, Reading(self._view, query, changed_later), self._budget)
 
 
 def fill(target: kv_pb2.KeyValue, pair: KeyValue) -> None:

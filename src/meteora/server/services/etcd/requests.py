@@ -21,6 +21,7 @@ from meteora.state.keyspace.transaction import (
     Target,
     Transaction,
     may_change_twice,
+    ranges_of,
 )
 
 MAX_OPERATIONS: Final = 128
@@ -30,6 +31,9 @@ MAX_PARTS: Final = 5_000
 """Compares and operations of a transaction and of all transactions within it: the event loop checks and applies them.
 
 64 transactions of 64 operations fit, the most that etcd takes on two levels."""
+
+MAX_RANGES: Final = 3 * MAX_OPERATIONS
+"""Ranges that they compare or delete: as many as without nesting. Each is a scan that later writes wait for."""
 
 _ORDERS: Final = {
     rpc_pb2.RangeRequest.KEY: Order.KEY,
@@ -94,7 +98,10 @@ def delete_of(request: rpc_pb2.DeleteRangeRequest) -> Delete:
 
 def transaction_of(request: rpc_pb2.TxnRequest) -> Transaction:
     """The transaction of a request."""
-    transaction = _transaction(request, MAX_OPERATIONS, count(1))
+    parts = count(1)
+    transaction = _transaction(request, MAX_OPERATIONS, parts)
+    if next(parts) > MAX_RANGES and sum(1 for _ in ranges_of(transaction)) > MAX_RANGES:
+        raise TooCostly(f"too many operations in txn request: at most {MAX_RANGES} compare or delete a range")
     if may_change_twice(transaction):
         raise EtcdError(Reason.DUPLICATE_KEY)
     return transaction
