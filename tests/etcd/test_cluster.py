@@ -2,10 +2,14 @@
 
 import json
 import urllib.request
+from dataclasses import replace
 
 import grpc
 import pytest
 
+from meteora.errors import JoinRefused
+from meteora.features import SUPPORTED_LEVEL
+from meteora.pb import common_pb2, peer_pb2
 from meteora.pb.etcd import rpc_pb2 as pb
 from meteora.pb.etcd.rpc_pb2_grpc import ClusterStub
 from tests.etcd.test_kv import refusal
@@ -128,6 +132,61 @@ def test_address_of_an_announced_member_can_change(members):
     response = members.update(node_id, "http://127.0.0.1:22398")
     assert [list(each.peerURLs) for each in response.members if node_id == each.ID] == [["http://127.0.0.1:22398"]]
     assert members.list().members == response.members
+
+
+def join(cluster, node_id, raft_address):
+    """Ask to join for a node that never runs."""
+    address = common_pb2.NodeAddress(kv_address=raft_address, raft_address=raft_address)
+    request = peer_pb2.JoinReq(node_id=node_id, address=address, instance_id=7, level=SUPPORTED_LEVEL)
+    cluster.leader.peer.Join(request, timeout=CALL_SECONDS)
+
+
+@pytest.fixture
+def silent(members, cluster, free_port):
+    """The id of a member that has joined, and is down before it has caught up."""
+    port = free_port()
+    join(cluster, port, f"127.0.0.1:{port}")
+    yield port
+    members.remove(port)
+
+
+def test_started_member_is_a_learner_until_it_votes(members, silent):
+    assert [each.ID for each in members.list().members if each.name and each.isLearner] == [silent]
+
+
+def test_promotion_is_answered_once_the_member_votes(members, cluster, tmp_path, free_port):
+    config = config_of(tmp_path, free_port, 4, "http2", peer_raft_address=cluster.leader.config.raft_address)
+    node_id = members.add(f"http://{config.raft_address}", isLearner=True).member.ID
+    with served_node(cluster.nodes[0].thread, replace(config, node_id=node_id)):
+        assert not any(each.isLearner for each in members.promote(node_id).members)
+        assert not any(each.isLearner for each in Members(cluster.leader).list().members)
+        members.remove(node_id)
+
+
+def test_node_at_an_announced_address_is_told_its_id(members, cluster, tmp_path, free_port):
+    config = config_of(tmp_path, free_port, 77, "http2", peer_raft_address=cluster.leader.config.raft_address)
+    node_id = members.add(f"http://{config.raft_address}").member.ID
+    with pytest.raises(JoinRefused, match=f"with -i {node_id}"), served_node(cluster.nodes[0].thread, config):
+        pass
+
+
+def test_newcomer_waits_while_a_member_has_its_address(cluster):
+    code, details = refusal(join, cluster, 77, cluster.nodes[1].config.raft_address)
+    assert code == "UNAVAILABLE"
+    assert "meteora leave -i 2" in details
+
+
+@pytest.mark.parametrize("node_id", [1, 2, 3])
+def test_address_of_a_running_member_is_not_updated(members, node_id, free_port):
+    code, details = refusal(members.update, node_id, f"http://127.0.0.1:{free_port()}")
+    assert code == "FAILED_PRECONDITION"
+    assert "--advertise-address" in details
+
+
+def test_address_of_a_member_that_is_down_can_change(members, silent, free_port):
+    url = f"http://127.0.0.1:{free_port()}"
+    members.update(silent, url)
+    assert members.list().members[-1].peerURLs == [url]
 
 
 def test_last_member_stays(tmp_path, free_port):

@@ -20,6 +20,9 @@ from meteora.raft.membership import Configuration
 PROMOTION_LAG_ENTRIES: Final = 100
 """Entries that a learner may lack when it is made a voter: they are on their way."""
 
+SPREAD_SECONDS: Final = 1.0
+"""Longest wait for a majority to learn of a promotion. The members must be listed without a majority, too."""
+
 
 class PendingChanges:
     """The proposed changes that callers wait for, by index. The core allows one at a time, so there are few."""
@@ -90,6 +93,8 @@ class MembershipChanges:
         self._membership = membership
         self._pending = pending
         self._removal = removal
+        self._promoted_at_index = self._spread_index = 0
+        """Indexes of this node's last proposed promotion, and of the last change that `spread_promotions` covered."""
         self._loop = asyncio.get_running_loop()
 
     async def make(self, change: ConfChange, deadline: float) -> None:
@@ -144,7 +149,30 @@ class MembershipChanges:
                 # If the core refuses it, the next tick tries again.
                 with suppress(InvalidConfChange, ProposalDropped):
                     self._raw.propose_conf_change(ConfChange((Change(ChangeKind.ADD_VOTER, learner),), context=context))
+                    self._promoted_at_index = status.last_index + 1
                 return
+
+    async def wait_for_promotion(self, learner: int, deadline: float) -> None:
+        """Wait until a learner is a voter, on any node. Raises `OutcomeUnknown`."""
+        while learner not in self._membership.members.configuration.voters:
+            if self._lifecycle.is_over or self._loop.time() >= deadline:
+                raise OutcomeUnknown(f"node {learner} becomes a voter when it has caught up")
+            await self._lifecycle.next_tick()
+        await self.spread_promotions(deadline)
+
+    async def spread_promotions(self, deadline: float) -> None:
+        """Wait briefly until a majority knows of the promotions that this leader has applied.
+
+        Before that, the new voters can't replace this node.
+        """
+        deadline = min(deadline, self._loop.time() + SPREAD_SECONDS)
+        with suppress(NotApplied, OutcomeUnknown):
+            while self._raw.leads and self._spread_index < min(
+                self._promoted_at_index, self._membership.changed_at_index
+            ):
+                index = self._membership.changed_at_index
+                await self._spread_commit(deadline)
+                self._spread_index = index
 
     def _after(self, change: ConfChange) -> Configuration:
         try:

@@ -456,7 +456,7 @@ class Server:
         port.serve(add_LeaseServicer_to_server, self._lease_service)
         port.serve(add_WatchServicer_to_server, WatchService(node, cluster_id))
         schemes = Schemes(*("http://" if each is None else "https://" for each in (self.tls.kv, self.tls.raft)))
-        port.serve(add_ClusterServicer_to_server, ClusterService(node, cluster, schemes))
+        port.serve(add_ClusterServicer_to_server, ClusterService(node, cluster, schemes, self._transport.disconnected))
         port.serve(add_AuthServicer_to_server, EtcdAuthService(node, cluster_id, administration))
         claims = Claims(node)
         self._parts.push_async_callback(claims.close)

@@ -4,6 +4,7 @@
   cluster its majority.
 - A data directory joins under a node id once. The same directory may ask again (its first answer may have been lost);
   another one with the same id is refused, because the id's votes and acknowledgements are not on its disk.
+- No newcomer joins at the address of another member.
 - A data directory that was removed is never let in again, even if it was removed before it had begun.
 - A leader that is to be removed hands over first, and is removed by its successor: who takes a member out stays, and
   so what the others must know of that is not lost.
@@ -107,6 +108,8 @@ class Cluster:
             nonlocal is_new
             self._ensure_new_enough(release)
             known = self._known_as(node_id, newcomer.instance_id)
+            if known is None:
+                self._ensure_vacant(newcomer.raft_address)
             self._ensure_expected(node_id, known)
             is_new = known is None or known.instance_id == 0
             # If it has joined before, the promise to promote it stands as it was made; its address may be new.
@@ -122,6 +125,19 @@ class Cluster:
         if release.level < level:
             raise ChangeRefused(
                 f"this cluster has feature level {level}, and this node runs {release}: start it with {since(level)}"
+            )
+
+    def _ensure_vacant(self, raft_address: str) -> None:
+        """Raise `ChangeRefused` if a member was announced at an address; `NotApplied` if one has run there."""
+        for node_id, member in self._node.members.by_id.items():
+            if member.raft_address != raft_address:
+                continue
+            remedy = f"remove that member first: meteora leave -i {node_id}"
+            if member.instance_id:
+                # It may have moved, and be about to say so: the newcomer asks again.
+                raise NotApplied(f"{raft_address} is the address of node {node_id}; if it is lost for good, {remedy}")
+            raise ChangeRefused(
+                f"node {node_id} was announced at {raft_address}: start the node there with -i {node_id}, or {remedy}"
             )
 
     def _ensure_expected(self, node_id: int, known: Member | None) -> None:
@@ -206,6 +222,8 @@ class Cluster:
         address = _address_in(request.context)
         if known is None and not address.raft_address:
             raise InvalidRequest(_NEEDS_ADDRESS)
+        if known is None:
+            self._ensure_vacant(address.raft_address)
         member = known or Member("", "")
         if address.raft_address:
             member = member._replace(kv_address=address.kv_address, raft_address=address.raft_address)

@@ -5,7 +5,7 @@ This is translation alone: `meteora.server.membership.cluster` makes the changes
 Rule: nothing is read from the cluster after a change. If that failed, the error would be taken for that of the change.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Any, Final, TypeVar
 
 from meteora.errors import ChangeRefused
@@ -31,7 +31,11 @@ _log = get_logger("cluster")
 class ClusterService:
     """Serves the membership, on any node."""
 
-    def __init__(self, node: Node, cluster: Cluster, schemes: Schemes) -> None:
+    def __init__(
+        self, node: Node, cluster: Cluster, schemes: Schemes, disconnected: Callable[[], Collection[int]]
+    ) -> None:
+        """`disconnected` returns the peers without a stream."""
+        self._disconnected = disconnected
         self._node = node
         self._cluster = cluster
         self._schemes = schemes
@@ -43,6 +47,7 @@ class ClusterService:
         """List the members."""
         if request.linearizable:
             await self._node.catch_up(call.deadline)
+        await self._node.membership_changes.spread_promotions(call.deadline)
         return self._response(rpc_pb2.MemberListResponse(), self._members, call)
 
     async def MemberAdd(  # noqa: N802
@@ -63,6 +68,7 @@ class ClusterService:
             except ChangeRefused as refusal:
                 await self._node.catch_up(call.deadline)
                 if node_id not in self._members:
+                    self._ensure_free(address)
                     raise _unhealthy(refusal) from None
         member = Member("", address, promote=not request.isLearner)
         response = self._response(rpc_pb2.MemberAddResponse(), {**self._members, node_id: member}, call)
@@ -83,11 +89,14 @@ class ClusterService:
     async def MemberUpdate(  # noqa: N802
         self, request: rpc_pb2.MemberUpdateRequest, call: Call
     ) -> rpc_pb2.MemberUpdateResponse:
-        """Say where the other members reach one."""
+        """Record the address of a member that is down. A running one would record its own again."""
         address = address_in(request.peerURLs)
         member = await self._member(request.ID, call)
-        if member.raft_address != address:
-            self._ensure_free(address)
+        if address in (member.raft_address, call.reachable(member.raft_address)):
+            return self._response(rpc_pb2.MemberUpdateResponse(), self._members, call)
+        self._ensure_free(address)
+        if member.instance_id and request.ID not in self._disconnected():
+            raise EtcdError(Reason.MEMBER_RUNS)
         is_learner = request.ID in self._node.members.configuration.learners and not member.promote
         kind = raft_pb2.AddLearnerNode if is_learner else raft_pb2.AddNode
         place = common_pb2.NodeAddress(kv_address=member.kv_address, raft_address=address)
@@ -98,15 +107,15 @@ class ClusterService:
     async def MemberPromote(  # noqa: N802
         self, request: rpc_pb2.MemberPromoteRequest, call: Call
     ) -> rpc_pb2.MemberPromoteResponse:
-        """Make a learner a voter, as soon as it has caught up."""
+        """Make a learner a voter, and answer once it is one."""
         member = await self._member(request.ID, call)
         if request.ID not in self._node.members.configuration.learners:
             raise EtcdError(Reason.NO_LEARNER)
         if not member.instance_id:
             raise EtcdError(Reason.LEARNER_NOT_READY)
         await self._change(_addition(raft_pb2.AddNode, request.ID, common_pb2.NodeAddress()), call)
-        members = {**self._members, request.ID: member._replace(promote=True)}
-        return self._response(rpc_pb2.MemberPromoteResponse(), members, call)
+        await self._node.membership_changes.wait_for_promotion(request.ID, call.deadline)
+        return self._response(rpc_pb2.MemberPromoteResponse(), self._members, call)
 
     @property
     def _members(self) -> Mapping[int, Member]:

@@ -50,6 +50,10 @@ class Reason(Enum):
     STREAM_OPTIONS = (_Code.UNIMPLEMENTED, "range stream takes no other order than that of keys, and no filters")
     INVALID_MEMBER_URLS = (_Code.INVALID_ARGUMENT, "given member URLs are invalid")
     MEMBER_URLS_EXIST = (_Code.FAILED_PRECONDITION, "Peer URLs already exists")
+    MEMBER_RUNS = (
+        _Code.FAILED_PRECONDITION,
+        "a running member records its own address: restart it with the new --advertise-address or --raft-port",
+    )
     NO_MEMBER = (_Code.NOT_FOUND, "member not found")
     NO_LEARNER = (_Code.FAILED_PRECONDITION, "can only promote a learner member")
     LEARNER_NOT_READY = (_Code.FAILED_PRECONDITION, "can only promote a learner member which is in sync with leader")

@@ -33,8 +33,9 @@ def listed(members: Members, by_id: Mapping[int, Member], schemes: Schemes, call
             name=f"node-{node_id}" if is_started else "",
             peerURLs=[schemes.peers + call.reachable(member.raft_address)],
             clientURLs=[schemes.clients + call.reachable(member.kv_address)] if is_started else [],
-            # One that becomes a voter by itself counts as one for etcd's clients: it needs no promotion.
-            isLearner=node_id not in members.configuration.voters and not member.promote,
+            # An announced member has the role that was asked for. A started one is a learner until it votes: tools wait
+            # for that before they stop another member.
+            isLearner=node_id not in members.configuration.voters and (is_started or not member.promote),
         )
 
 
