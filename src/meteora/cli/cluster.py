@@ -33,11 +33,11 @@ def status(client: "Client", output_format: str) -> int:
     """Show the members, and the progress of each.
 
     Each member's line has the answer of that node; a node without an answer is shown as unreachable. The exit status is
-    3 if no node answers, or no leader is known.
+    3 if no node answers, no leader is known, or the endpoints belong to different clusters.
     """
     cluster = client.status()
     write_line(as_table(cluster) if output_format == "table" else json.dumps(as_json(cluster), indent=2))
-    return SUCCESS if cluster.leader_id is not None else UNAVAILABLE
+    return SUCCESS if cluster.leader_id is not None and not cluster.foreign_endpoints else UNAVAILABLE
 
 
 @click.command(epilog=examples("meteora leave -i 3"))
@@ -99,6 +99,7 @@ def as_table(cluster: "ClusterStatus") -> str:
         lines.append("No leader is known: nothing can be read or written.")
     elif any(member.node_id == cluster.leader_id and member.progress is None for member in cluster.members):
         lines.append(f"Node {cluster.leader_id} leads, according to the others.")
+    lines.extend(f"{each}: stop that node, or correct the endpoints." for each in cluster.foreign_endpoints)
     if cluster.older_members:
         lines.append(f"Feature level {cluster.level}, until all members support a higher one: {cluster.older_members}.")
     lines.extend(f"Puts are refused: {alarm}." for alarm in cluster.alarms)
@@ -132,6 +133,7 @@ def as_json(cluster: "ClusterStatus") -> dict[str, Any]:
         "level": cluster.level,
         "older_members": cluster.older_members,
         "alarms": cluster.alarms,
+        "foreign_endpoints": cluster.foreign_endpoints,
         "members": [_member_as_json(member) for member in cluster.members],
     }
 

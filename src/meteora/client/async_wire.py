@@ -129,8 +129,14 @@ class _Links:
 class AsyncWire:
     """The connections of a client: one per endpoint, opened on first use, and more if the node takes no more calls."""
 
-    def __init__(self, target: Target, login: Login, on_lost: Callable[[], object]) -> None:
-        """`on_lost` is called after a connection has ended that this end did not close."""
+    def __init__(
+        self, target: Target, login: Login, on_lost: Callable[[], object], cluster_id: Callable[[], int] = lambda: 0
+    ) -> None:
+        """`on_lost` is called after a connection has ended that this end did not close.
+
+        `cluster_id` returns the cluster that requests name; 0 for none.
+        """
+        self._cluster_id = cluster_id
         self._target = target
         self._login = login
         self._on_lost = on_lost
@@ -348,7 +354,10 @@ class AsyncWire:
 
     def _headers(self, endpoint: str, method: Method[Any, Any], timeout_seconds: float | None) -> bytes:
         authority = self._target.authority_of(endpoint)
-        return request_headers(self._target.scheme, authority, method.path, timeout_seconds, self._login.token)
+        cluster_id = self._cluster_id() if method.names_cluster else 0
+        return request_headers(
+            self._target.scheme, authority, method.path, timeout_seconds, self._login.token, cluster_id=cluster_id
+        )
 
     async def _connection(self, links: _Links, endpoint: str, end_seconds: float) -> NodeConnection | Failure:
         """Return a connection that takes a call, or why there is none."""

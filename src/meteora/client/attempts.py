@@ -9,6 +9,7 @@ Time and chance are arguments; this module does no I/O. Rules:
 - A write goes only to an endpoint that has answered before; the client first asks others for their status. So an
   unreachable node never causes an unknown outcome, and the first write already goes to the leader.
 - The same holds for requests that need revisions: the status says whether the cluster has them.
+- Reads ask for the status before the first request, and at an endpoint that has failed: it names the cluster.
 - If the outcome of a write is unknown after one attempt, it stays unknown until an attempt gets an answer.
 - Certificates that don't fit are a lasting failure. If every endpoint has one, the request ends at once.
 """
@@ -20,7 +21,7 @@ from typing import Final, NamedTuple, cast
 from meteora.client.batch import Written
 from meteora.client.errors import NotSupported
 from meteora.client.etcd_methods import Answer, AnswerT, EtcdResponse
-from meteora.client.fate import Failure, Fate, failure_of_state
+from meteora.client.fate import Failure, Fate, failure_of_state, of_other_cluster
 from meteora.client.methods import MemberReply, Method, RequestT
 from meteora.client.request_ids import RequestName
 from meteora.client.routing import Routes
@@ -85,12 +86,15 @@ class Attempts:
         self._needs_revisions = method.needs_revisions
         self._is_guarded = method.is_write or method.needs_revisions
         """Whether to send the request only to an endpoint that has answered before."""
+        self._names_cluster = method.names_cluster
         self._needs_majority = method.needs_majority
         self._routes = routes
         self._timeout_seconds = timeout_seconds
         self._deadline_seconds = now_seconds + timeout_seconds
         self._chance = chance
         self._asked_this_round: set[str] = set()
+        self._probed = ""
+        """The endpoint whose status a read has just got. The read goes there, too: it may be meant for that node."""
         self._is_begun = False
         self._pauses = 0
         self._must_pause = False
@@ -119,9 +123,10 @@ class Attempts:
         if left_seconds < MIN_ATTEMPT_SECONDS and self._is_begun:
             raise self._given_up(f"within {self._timeout_seconds:g} s")
         self._is_begun = True
-        endpoint = candidates[0]
+        endpoint, self._probed = self._probed or candidates[0], ""
         timeout_seconds = min(max(left_seconds / len(candidates), MIN_ATTEMPT_SECONDS), left_seconds)
-        is_probe = self._is_guarded and not self._routes.is_answering(endpoint)
+        is_guarded = self._is_guarded or (self._names_cluster and self._routes.is_doubtful(endpoint))
+        is_probe = is_guarded and not self._routes.is_answering(endpoint)
         if self._needs_revisions and self._routes.level < LEVEL_OF_REVISIONS:
             is_probe = True
         if not is_probe:
@@ -148,9 +153,12 @@ class Attempts:
 
     def probed(self, attempt: Attempt, result: raft_pb2.NodeStatusReply | Failure, now_seconds: float) -> None:
         """Process the result of a status request. Raise the final `RequestError` if another attempt is useless."""
+        if not isinstance(result, Failure) and result.cluster_id != self._routes.cluster_id:
+            result = of_other_cluster(result.cluster_id)
         if not isinstance(result, Failure):
             self._is_reached = True
             self._routes.learn(attempt.endpoint, kv_addresses(result), result.leader_id)
+            self._probed = "" if self._is_guarded else attempt.endpoint
             self._routes.level = max(self._routes.level, result.level)
             if self._needs_revisions and result.level < LEVEL_OF_REVISIONS:
                 self._note_missing_revisions(attempt, result, now_seconds)
@@ -177,7 +185,7 @@ class Attempts:
             self._routes.note_term(cast("EtcdResponse", reply).header.raft_term)
             return True
         reply = cast("MemberReply", reply.shared if isinstance(reply, Written) else reply)
-        if not self._routes.has_learned(attempt.endpoint, reply):
+        if self._names_cluster and not self._routes.has_learned(attempt.endpoint, reply):
             self._routes.learn(attempt.endpoint, kv_addresses(reply), reply.leader_id, reply)
         failure = None if isinstance(reply, raft_pb2.NodeStatusReply) else failure_of_state(reply.state)
         if failure is not None:

@@ -5,11 +5,11 @@ Generated from `async_administration.py`.
 
 from collections.abc import Generator
 from contextlib import closing
-from typing import Final
 
 from meteora.client.arguments import as_bytes, as_text, checked_int
 from meteora.client.backup import BackupCheck, BackupPart
 from meteora.client.blocking_calls import Calls
+from meteora.client.cluster_choice import STATUS_SECONDS
 from meteora.client.cluster_status import ClusterStatus, cluster_status
 from meteora.client.entries import LeaseStatus, lease_status
 from meteora.client.etcd_methods import (
@@ -46,10 +46,6 @@ from meteora.client.removal import Removal
 from meteora.client.users import Permission, UsersStatus, permissions_of
 from meteora.pb import auth_pb2, common_pb2, maintenance_pb2, raft_pb2
 from meteora.pb.etcd import rpc_pb2
-
-STATUS_SECONDS: Final = 1.0
-"""Seconds for a member to return its status. It needs no other member for that. One without an answer is unreachable.
-"""
 
 
 class Administration:
@@ -93,8 +89,7 @@ class Administration:
         calls, request = self._calls, common_pb2.Null()
         each_seconds = min(STATUS_SECONDS, calls.timeout_seconds / 2)
         first = calls.ask(NODE_STATUS, request, calls.timeout_seconds - each_seconds)
-        asked = calls.wire.send_each(calls.routes.members, NODE_STATUS, request, each_seconds)
-        return cluster_status(first, asked)
+        return cluster_status(first, calls.survey(NODE_STATUS, calls.routes.endpoints, each_seconds))
 
     # Users and roles. With auth enabled, all methods but `users_status` need the role root. But each user may read its
     # own data and roles. A malformed request raises `ChangeRefused`.

@@ -8,7 +8,9 @@ import random
 import time
 from collections.abc import Callable, Generator, Sequence
 from contextlib import closing
+from dataclasses import replace
 from functools import partial
+from typing import Final
 
 from meteora.client.attempts import (
     MIN_ATTEMPT_SECONDS,
@@ -18,6 +20,12 @@ from meteora.client.attempts import (
     StreamAttempts,
 )
 from meteora.client.blocking_wire import BlockingWire
+from meteora.client.cluster_choice import (
+    STATUS_SECONDS,
+    Survey,
+    choose_cluster,
+    endpoints_to_compare,
+)
 from meteora.client.etcd_methods import AnswerT
 from meteora.client.fate import Failure
 from meteora.client.login import Login
@@ -26,6 +34,7 @@ from meteora.client.methods import (
     DELETE,
     GET,
     NODE_STATUS,
+    PROBE,
     PUT,
     Method,
     ReplyT,
@@ -37,7 +46,7 @@ from meteora.client.routing import Routes
 from meteora.client.tls import Target
 from meteora.clocks import seconds_awake_or_not
 from meteora.http2 import Header
-from meteora.pb import common_pb2, kv_pb2
+from meteora.pb import common_pb2, kv_pb2, raft_pb2
 
 
 class Calls:
@@ -50,14 +59,15 @@ class Calls:
     chance = staticmethod(random.random)
     """A number from 0 to 1 that spreads pauses."""
 
-    def __init__(self, target: Target, login: Login, timeout_seconds: float) -> None:
-        """`timeout_seconds` is the limit for all attempts of a request together."""
+    def __init__(self, target: Target, login: Login, timeout_seconds: float, routes: Routes | None = None) -> None:
+        """`timeout_seconds` is the limit for all attempts of a request together. Callers can share `routes`."""
         self.target = target
         self.login = login
-        self.routes = Routes(target.endpoints)
+        routes = routes or Routes(target.endpoints)
+        self.routes: Final = routes
         self.timeout_seconds = timeout_seconds
         self.request_ids = RequestIds()
-        self.wire = BlockingWire(target, login, self.request_ids.renew)
+        self.wire = BlockingWire(target, login, self.request_ids.renew, lambda: routes.cluster_id)
 
     def get(self, key: bytes, first: FirstAttempt | None = None) -> bytes | None:
         """Return the value of a key; None if there is no such key."""
@@ -119,7 +129,7 @@ class Calls:
             if attempt.pause_seconds:
                 self.wire.pause(attempt.pause_seconds)
             if attempt.is_probe:
-                attempts.probed(attempt, self._send(attempt, NODE_STATUS, common_pb2.Null), self.clock())
+                attempts.probed(attempt, self._probe(attempt), self.clock())
                 continue
             sent = None if metadata is None else partial(metadata, attempt.is_retry)
             result = self._send(attempt, method, partial(request, attempt.is_retry), sent)
@@ -127,6 +137,23 @@ class Calls:
                 attempts.failed(attempt, result, self.clock())
             elif attempts.is_answered(attempt, result, self.clock()):
                 return result
+
+    def _probe(self, attempt: Attempt) -> raft_pb2.NodeStatusReply | Failure:
+        """Return the status of a node. If it is not of the client's cluster, choose the cluster again."""
+        routes, deadline_seconds = self.routes, self.clock() + attempt.timeout_seconds
+        status = self._send(attempt, PROBE, common_pb2.Null)
+        if not isinstance(status, Failure) and status.cluster_id != routes.cluster_id:
+            seconds = min(max(deadline_seconds - self.clock(), MIN_ATTEMPT_SECONDS), STATUS_SECONDS)
+            others = self.survey(PROBE, endpoints_to_compare(routes, attempt.endpoint, status), seconds)
+            routes.use(choose_cluster(routes, {attempt.endpoint: status, **others}))
+        return status
+
+    def survey(
+        self, method: Method[common_pb2.Null, raft_pb2.NodeStatusReply], endpoints: Sequence[str], seconds: float
+    ) -> Survey:
+        """Ask all these endpoints for their status, at once."""
+        results = self.wire.send_each(dict(enumerate(endpoints)), method, common_pb2.Null(), seconds)
+        return dict(zip(endpoints, results.values(), strict=True))
 
     def _send(
         self,
@@ -155,10 +182,12 @@ class Calls:
 
     def stream(self, method: Method[RequestT, ReplyT], request: RequestT) -> Generator[ReplyT, None, None]:
         """Yield the replies of the first node that begins to answer."""
-        if self.login.is_given:
-            # A stream that has begun is never repeated, so make sure that the token is valid.
-            self.ask(NODE_STATUS, common_pb2.Null())
-        attempts = StreamAttempts(method.name, self.routes.order(self.clock()))
+        before = self.routes.order(self.clock())
+        # A stream that has begun is never repeated, so make sure of the cluster and of the token.
+        self.ask(replace(NODE_STATUS, name=method.name), common_pb2.Null())
+        # The node that the user has named stays before a leader that it has reported.
+        endpoints = dict.fromkeys((*filter(self.routes.is_answering, before), *self.routes.order(self.clock())))
+        attempts = StreamAttempts(method.name, list(endpoints))
         for endpoint in attempts:
             with closing(self.wire.stream(endpoint, method, request)) as replies:
                 for reply in replies:

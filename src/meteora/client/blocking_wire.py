@@ -56,8 +56,14 @@ class _Links:
 class BlockingWire:
     """The connections of a client: one per endpoint, opened on first use, and more if the node takes no more calls."""
 
-    def __init__(self, target: Target, login: Login, on_lost: Callable[[], object]) -> None:
-        """`on_lost` is called after a connection has ended that this end did not close."""
+    def __init__(
+        self, target: Target, login: Login, on_lost: Callable[[], object], cluster_id: Callable[[], int] = lambda: 0
+    ) -> None:
+        """`on_lost` is called after a connection has ended that this end did not close.
+
+        `cluster_id` returns the cluster that requests name; 0 for none.
+        """
+        self._cluster_id = cluster_id
         self._target = target
         self._login = login
         self._on_lost = on_lost
@@ -159,7 +165,10 @@ class BlockingWire:
 
     def _headers(self, endpoint: str, method: Method[RequestT, ReplyT], timeout_seconds: float | None) -> bytes:
         authority = self._target.authority_of(endpoint)
-        return request_headers(self._target.scheme, authority, method.path, timeout_seconds, self._login.token)
+        cluster_id = self._cluster_id() if method.names_cluster else 0
+        return request_headers(
+            self._target.scheme, authority, method.path, timeout_seconds, self._login.token, cluster_id=cluster_id
+        )
 
     def _connection(self, endpoint: str, end_seconds: float) -> BlockingConnection | Failure:
         """Return a connection that takes a call, or why there is none."""

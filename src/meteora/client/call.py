@@ -168,15 +168,17 @@ class Call:
         self._stream.reset(ErrorCode.CANCEL, "cancelled by this end")
 
 
-def request_headers(scheme: bytes, authority: str, path: str, timeout_seconds: float | None, token: str) -> bytes:
+def request_headers(
+    scheme: bytes, authority: str, path: str, timeout_seconds: float | None, token: str, *, cluster_id: int = 0
+) -> bytes:
     """Return the encoded headers of a call. Others can follow them."""
     steps = None if timeout_seconds is None else ceil(timeout_seconds / TIMEOUT_STEP_SECONDS)
-    headers = _headers_without_token(scheme, authority, path, steps)
+    headers = _headers_without_token(scheme, authority, path, steps, cluster_id)
     return headers + encode_headers([(b"authorization", f"Bearer {token}".encode())]) if token else headers
 
 
 @lru_cache(maxsize=256)
-def _headers_without_token(scheme: bytes, authority: str, path: str, steps: int | None) -> bytes:
+def _headers_without_token(scheme: bytes, authority: str, path: str, steps: int | None, cluster_id: int) -> bytes:
     headers = [
         (b":method", b"POST"),
         (b":scheme", scheme),
@@ -186,6 +188,8 @@ def _headers_without_token(scheme: bytes, authority: str, path: str, steps: int 
         (b"content-type", b"application/grpc"),
         (b"user-agent", _USER_AGENT),
     ]
+    if cluster_id:
+        headers.append((b"meteora-cluster", b"%016x" % cluster_id))
     if steps is not None:
         # The header has room for eight digits.
         milliseconds = round(steps * TIMEOUT_STEP_SECONDS * 1000)

@@ -8,7 +8,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final, Literal
 
-from meteora.client.fate import Failure
+from meteora.client.cluster_choice import Survey
+from meteora.client.fate import Failure, of_other_cluster
 from meteora.pb import raft_pb2
 
 MemberRole = Literal["leader", "follower", "candidate", "learner", "unreachable"]
@@ -78,6 +79,8 @@ class ClusterStatus:
     alarms: tuple[str, ...]
     """Reasons why the cluster rejects puts: members that are short of disk space, and the remedy. Empty if it accepts
     puts."""
+    foreign_endpoints: tuple[str, ...] = ()
+    """Descriptions of the endpoints, given or of members, at which another cluster answers."""
 
 
 _ROLES: Final[Mapping[raft_pb2.Role, MemberRole]] = {
@@ -88,16 +91,18 @@ _ROLES: Final[Mapping[raft_pb2.Role, MemberRole]] = {
 }
 
 
-def cluster_status(
-    first: raft_pb2.NodeStatusReply, asked: Mapping[int, raft_pb2.NodeStatusReply | Failure]
-) -> ClusterStatus:
-    """Return the status of the cluster, from one node's answer and the results of asking each member."""
-    by_id = {first.node_id: first} | {
-        node_id: answer
-        for node_id, answer in asked.items()
-        # If several members advertise one address, the node there reports only about itself.
-        if not isinstance(answer, Failure) and answer.node_id == node_id
-    }
+def cluster_status(first: raft_pb2.NodeStatusReply, asked: Survey) -> ClusterStatus:
+    """Return the status of the cluster, from one node's answer and the results of asking each endpoint."""
+    by_id, foreign = {first.node_id: first}, []
+    for endpoint, answer in asked.items():
+        if isinstance(answer, Failure):
+            if answer.is_foreign:
+                foreign.append(f"{endpoint} {answer.reason}")
+        elif answer.cluster_id == first.cluster_id:
+            by_id[answer.node_id] = answer
+        else:
+            # Releases before 0.4.0 answer requests for any cluster.
+            foreign.append(f"{endpoint} {of_other_cluster(answer.cluster_id).reason}")
     newest = max(by_id.values(), key=lambda answer: (answer.term, answer.applied_index))
     latest = max(by_id.values(), key=lambda answer: answer.supported_level)
     members = sorted(newest.members, key=lambda member: member.id)
@@ -108,6 +113,7 @@ def cluster_status(
         level=newest.level,
         older_members=latest.older_members if newest.level < latest.supported_level else "",
         alarms=_alarms(by_id.values()),
+        foreign_endpoints=tuple(foreign),
     )
 
 

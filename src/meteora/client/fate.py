@@ -30,6 +30,7 @@ OUTCOME_METADATA_KEY: Final = "meteora-outcome"
 
 OUTCOME_NOT_APPLIED: Final = "not-applied"
 OUTCOME_UNKNOWN: Final = "unknown"
+OUTCOME_OTHER_CLUSTER: Final = "other-cluster"
 
 
 class Fate(Enum):
@@ -57,6 +58,8 @@ class Failure:
     """The error for a REFUSED request; other fates don't use it."""
     is_lasting: bool = False
     """Whether another attempt at the same endpoint would fail, too, because of its certificates or the use of TLS."""
+    is_foreign: bool = False
+    """Whether the node belongs to another cluster than the client's."""
 
 
 CLIENT_CLOSED: Final = Failure(Fate.REFUSED, "this client is closed")
@@ -98,6 +101,11 @@ def not_connected(error: BaseException | str) -> Failure:
     return Failure(Fate.UNSERVED, why_not_connected(error), is_lasting=is_tls_mistake(error))
 
 
+def of_other_cluster(cluster_id: int) -> Failure:
+    """Return the failure of an attempt at a node whose status names another cluster."""
+    return Failure(Fate.UNSERVED, f"belongs to another cluster, {cluster_id:016x}", is_foreign=True)
+
+
 def not_taken(ended: StreamEnded) -> Failure:
     """Return the failure of an attempt whose connection took no call, because it had just ended or was full."""
     return Failure(Fate.NOT_APPLIED, str(ended))
@@ -113,6 +121,8 @@ def failure_of(call: CallFailed) -> Failure:
 def failure_of_status(code: StatusCode, details: str, outcome: str | None) -> Failure:
     """Return the failure for a status other than OK. `outcome` is from the trailing metadata, if any."""
     reason = _reason(code, details)
+    if outcome == OUTCOME_OTHER_CLUSTER:
+        return Failure(Fate.UNSERVED, details, is_foreign=True)
     if outcome == OUTCOME_UNKNOWN:
         return Failure(Fate.UNKNOWN, details or reason)
     refusal = _refusal(code, details, outcome)
@@ -123,9 +133,7 @@ def failure_of_status(code: StatusCode, details: str, outcome: str | None) -> Fa
     if outcome == OUTCOME_NOT_APPLIED:
         fate = Fate.OVERLOADED if code is StatusCode.RESOURCE_EXHAUSTED else Fate.NOT_APPLIED
         return Failure(fate, details or reason)
-    if code in _UNSERVED:
-        return Failure(Fate.UNSERVED, reason)
-    return Failure(Fate.UNKNOWN, reason)
+    return Failure(Fate.UNSERVED if code in _UNSERVED else Fate.UNKNOWN, reason)
 
 
 def _refusal(code: StatusCode, details: str, outcome: str | None) -> type[RequestError] | None:

@@ -50,6 +50,8 @@ class Method(Generic[RequestT, ReplyT]):
     """Its field in `kv_pb2.Operation`; empty if it can't be part of a batch."""
     needs_revisions: bool = False
     """Whether it belongs to etcd's API. Its responses name neither the members nor the leader."""
+    names_cluster: bool = True
+    """Whether only the client's cluster may serve it. False for requests that come before the choice of one."""
 
 
 def path_of(file: FileDescriptor, service: str, method: str) -> str:
@@ -93,6 +95,8 @@ NODE_STATUS: Final = Method(
     raft_pb2.NodeStatusReply,
     needs_majority=False,
 )
+PROBE: Final = replace(NODE_STATUS, names_cluster=False)
+"""Finds out which cluster an endpoint belongs to."""
 MEMBERS_TO_CHANGE: Final = replace(NODE_STATUS, name=CHANGE_CONFIG.name, needs_majority=True)
 """The first request of a membership change. Its errors name the change, of which it is a part."""
 
@@ -125,8 +129,13 @@ def _auth_method(
     return Method(path, words, request_type, reply_type, is_write=is_write)
 
 
-AUTHENTICATE: Final = _auth_method("Authenticate", "login", auth_pb2.AuthenticateReq, auth_pb2.AuthenticateReply)
-AUTH_STATUS: Final = _auth_method("AuthStatus", "status request", common_pb2.Null, auth_pb2.AuthStatusReply)
+AUTHENTICATE: Final = replace(
+    _auth_method("Authenticate", "login", auth_pb2.AuthenticateReq, auth_pb2.AuthenticateReply), names_cluster=False
+)
+AUTH_STATUS: Final = replace(
+    _auth_method("AuthStatus", "status request", common_pb2.Null, auth_pb2.AuthStatusReply), names_cluster=False
+)
+"""Served without a login, which the choice of a cluster would need."""
 AUTH_ENABLE: Final = _auth_method("AuthEnable", "change of users", common_pb2.Null, auth_pb2.AuthReply, is_write=True)
 AUTH_DISABLE: Final = _auth_method("AuthDisable", "change of users", common_pb2.Null, auth_pb2.AuthReply, is_write=True)
 USER_ADD: Final = _auth_method("UserAdd", "change of users", auth_pb2.UserAddReq, auth_pb2.AuthReply, is_write=True)

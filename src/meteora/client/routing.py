@@ -39,6 +39,8 @@ class Routes:
         self._order: list[str] = list(seeds)
         """The order without recent failures."""
         self._latest: object = None
+        self.cluster_id = 0
+        """The cluster that the client uses (see `cluster_choice`); 0 before it has chosen."""
         self.level = 0
         """The feature level of the cluster, as a node last reported it."""
         self._term = 0
@@ -49,6 +51,22 @@ class Routes:
     def members(self) -> Mapping[int, str]:
         """Return the endpoint of each member by its node id, as in the latest reply."""
         return self._view.members
+
+    @property
+    def endpoints(self) -> list[str]:
+        """Return the user's endpoints and the members. Callers must not change the list."""
+        return self._order
+
+    def use(self, cluster_id: int) -> None:
+        """Use this cluster from now on, and forget the facts about another one. 0 changes nothing."""
+        if cluster_id not in (0, self.cluster_id):
+            self._answering.clear()
+            self.level = self._term = 0
+            self.cluster_id = cluster_id
+
+    def is_doubtful(self, endpoint: str) -> bool:
+        """Return whether the client has to find out which cluster is at `endpoint`."""
+        return not self.cluster_id or endpoint in self._failed_at_seconds
 
     def is_answering(self, endpoint: str) -> bool:
         """Return whether the last attempt at `endpoint` got an answer."""

@@ -56,13 +56,18 @@ class PeerInbox:
         # An unknown sender may have joined by an entry that is not applied here yet.
         return Refusal.RELEASE_TOO_OLD if level < self._feature_level.current else None
 
+    @property
+    def is_lone_founder(self) -> bool:
+        """Whether this node founded its cluster from an empty directory, and has always been its only member."""
+        members = self._membership.members
+        return self._is_founder and len(members.by_id) == 1 and not members.removed
+
     def called_by_other_cluster(self, cluster_id: int, receiver: int) -> None:
         """Stop a founder that has always been alone, if another cluster calls it by its id.
 
         The node is a member that has lost its data. Clients of that cluster must not find a second history here.
         """
-        members = self._membership.members
-        if self._is_founder and members.by_id.keys() == {receiver} and not members.removed:
+        if self.is_lone_founder and receiver in self._membership.members.by_id:
             self._lifecycle.fail(
                 ClaimedByOtherCluster(
                     f"node {receiver} founded a cluster from an empty directory, but cluster {cluster_id:016x} calls "

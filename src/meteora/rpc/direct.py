@@ -63,6 +63,8 @@ class Direct:
     varying_header: bytes = b""
     """A header with another value in each request. A method with one takes an `Encoded` as its request. All methods of
     a server have the same one, or none."""
+    fixed_headers: tuple[tuple[bytes, bytes], ...] = ()
+    """Optional headers with their expected values. A request with another value goes to the handler."""
 
 
 class DirectMethod:
@@ -91,7 +93,8 @@ class DirectMethod:
         if timeout_seconds is not None and timeout_seconds <= HURRY_SECONDS:
             return Route(opened)
         unknown_headers = self._direct.unknown_headers
-        if not unknown_headers.isdisjoint(fields):
+        differs = any(fields.get(name, value) != value for name, value in self._direct.fixed_headers)
+        if differs or not unknown_headers.isdisjoint(fields):
             return Route(opened)
         counts, routed_value = self._counts, fields.get(self._direct.varying_header)
 

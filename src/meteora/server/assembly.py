@@ -404,6 +404,7 @@ class Server:
             Limits(config.max_request_bytes),
             timeout_seconds=config.request_timeout_seconds,
             forwards=not config.no_forward,
+            cluster_id=cluster.cluster_id,
         )
         raft_port = PolicyServer(
             raft_server, policy, takes_members=True, long_calls=LongCalls(RAFT_BOUNDS.max_requests)

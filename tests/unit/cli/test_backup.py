@@ -105,5 +105,5 @@ def test_a_directory_that_is_not_empty_is_refused(run: Run, file: Path, tmp_path
 def test_a_node_that_takes_no_backups_is_named(run: Run, tmp_path: Path) -> None:
     status, _, err = run("backup", str(tmp_path / "new"), "-a", "127.0.0.1:1", "--timeout", "0.5")
     assert status == 3
-    assert "no node served the backup (127.0.0.1:1: " in err
+    assert "no node served the backup within 0.5 s (127.0.0.1:1: " in err
     assert list(tmp_path.iterdir()) == []

@@ -42,6 +42,7 @@ def test_status_is_json_for_programs(run: Run, node: Remote) -> None:
         "level": 0,
         "older_members": "",
         "alarms": [],
+        "foreign_endpoints": [],
         "members": [
             {
                 "id": 1,

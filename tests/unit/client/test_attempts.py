@@ -34,6 +34,7 @@ INVALID = Failure(Fate.REFUSED, "too long", InvalidRequest)
 
 def routes(*seeds: str, answering: bool = True) -> Routes:
     made = Routes(seeds or SEEDS)
+    made.use(node_status(1, 1, {}).cluster_id)
     if answering:
         for seed in reversed(seeds or SEEDS):
             made.learn(seed, {}, 0)
@@ -59,7 +60,7 @@ def status(known: Routes) -> Attempts:
 def fail(operation: Attempts, failure: Failure, now_seconds: float = 0.0) -> Attempt:
     """Makes the next attempt fail."""
     attempt = operation.next_attempt(now_seconds)
-    operation.failed(attempt, failure, now_seconds)
+    (operation.probed if attempt.is_probe else operation.failed)(attempt, failure, now_seconds)
     return attempt
 
 

@@ -210,6 +210,7 @@ def test_streams_that_nobody_reads_hold_up_no_other_call() -> None:
     pair = maintenance_pb2.KeyValue(key=b"key", value=LONG[: 1 << 20])
     part = maintenance_pb2.ExportPart(pairs=[pair]).SerializeToString()
     answers = {
+        "meteora.raft.RaftService/NodeStatus": grpc.unary_unary_rpc_method_handler(lambda *_: b""),
         "meteora.maintenance.MaintenanceService/Export": grpc.unary_stream_rpc_method_handler(
             lambda *_: iter([part] * 8)
         ),

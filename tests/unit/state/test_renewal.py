@@ -1,6 +1,7 @@
 import pytest
 
 from meteora.errors import ConfigurationError
+from meteora.state.command import decode_batch, raise_revision
 from meteora.state.renewal import Bump
 
 NOW = 1_800_000_000
@@ -41,3 +42,8 @@ def test_revision_that_no_double_holds_is_rejected(bump: Bump) -> None:
 
 def test_data_beyond_the_limit_can_still_be_restored() -> None:
     assert Bump(NOW).above(2**60) == 2**60 + 10**9
+
+
+def test_stored_command_keeps_its_form() -> None:
+    stored = "010f0000000000000000000000000000000000000000000000000000000000000000080006651728988000"
+    assert decode_batch(bytes.fromhex(stored)) == [raise_revision(CLOCK)]

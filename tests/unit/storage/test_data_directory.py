@@ -498,3 +498,16 @@ def test_a_directory_of_a_level_that_is_not_supported_is_not_opened(tmp_path: Pa
     directory.close()
     with pytest.raises(ReleaseTooOld, match=f"data directory {tmp_path} has feature level"):
         DataDirectory.open(tmp_path, 1)
+
+
+def test_stored_identity_of_a_claimed_founder_opens(tmp_path: Path) -> None:
+    (tmp_path / "identity").write_bytes((Path(__file__).parents[2] / "data" / "claimed-founder.identity").read_bytes())
+    expected = Identity(node_id=1, instance_id=2, cluster_id=3, level=3, founder=True, claimed="called")
+    assert identity_at(tmp_path) == expected
+
+
+def test_joined_member_writes_no_field_of_founders(tmp_path: Path) -> None:
+    with opened(tmp_path) as directory:
+        directory.create_identity(1, 2)
+        directory.set_cluster(3)
+    assert json.loads((tmp_path / "identity").read_text()).keys().isdisjoint({"founder", "claimed"})

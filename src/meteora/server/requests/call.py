@@ -19,6 +19,7 @@ from meteora.addresses import Address, is_wildcard
 from meteora.errors import NotApplied, OutcomeUnknown, Overloaded, PermissionDenied, RequestError, Unauthenticated
 from meteora.rpc import called_host
 from meteora.server.requests.caller import Caller, Kind
+from meteora.server.requests.errors import OTHER_CLUSTER_METADATA
 from meteora.server.requests.gate import AUTHORIZATION_KEY, TOKEN_KEY
 from meteora.server.requests.methods import Needs, Service
 from meteora.server.requests.policy import Policy
@@ -29,6 +30,9 @@ from meteora.state.users import Access
 
 FORWARDED_KEY = "meteora-forwarded"
 """Metadata of a request that another node has forwarded: it is not forwarded again."""
+
+CLUSTER_KEY: Final = "meteora-cluster"
+"""Metadata with the id of the only cluster that may serve the request, in 16 hexadecimal digits."""
 
 NEEDS_LEADER: Final = ("hasleader", "true")
 """Metadata by which etcd's clients want no answer from a node that knows no leader."""
@@ -90,6 +94,9 @@ class Call:
     async def admit(self) -> None:
         """Let only a caller pass that is what the method needs. Raises as `Gate.admit`."""
         policy, needs = self._policy, self._needs
+        if dict(self.context.invocation_metadata() or ()).get(CLUSTER_KEY, policy.cluster) != policy.cluster:
+            details = f"belongs to another cluster, {policy.cluster}"
+            await self.context.abort(grpc.StatusCode.UNAVAILABLE, details, OTHER_CLUSTER_METADATA)
         if not policy.node.leader_id and self._service.is_of_etcd and self.has_metadata(*NEEDS_LEADER):
             await self._wait_for_leader()
         if needs in (Needs.NOTHING, Needs.KEYS):

@@ -32,6 +32,9 @@ _UNKNOWN = "unknown"
 NOT_APPLIED_METADATA = ((OUTCOME_KEY, _NOT_APPLIED),)
 """For calls of which nothing was done."""
 
+OTHER_CLUSTER_METADATA = ((OUTCOME_KEY, "other-cluster"),)
+"""For calls that name another cluster than this node's. Nothing was done."""
+
 _STATUSES: dict[type[RequestError], tuple[grpc.StatusCode, str]] = {
     InvalidRequest: (grpc.StatusCode.INVALID_ARGUMENT, _NOT_APPLIED),
     Overloaded: (grpc.StatusCode.RESOURCE_EXHAUSTED, _NOT_APPLIED),

@@ -22,9 +22,13 @@ class _NoLeader(NotApplied):
 class Policy:
     """The policy of one node; see the package for the way of a request through it."""
 
-    def __init__(self, node: Node, gate: Gate, limits: Limits, *, timeout_seconds: float, forwards: bool) -> None:
+    def __init__(
+        self, node: Node, gate: Gate, limits: Limits, *, timeout_seconds: float, forwards: bool, cluster_id: int = 0
+    ) -> None:
         """`forwards`: this node serves clients while another one leads; False with `--no-forward`."""
         self.node = node
+        self.cluster = f"{cluster_id:016x}"
+        """The id of this node's cluster, as requests name it."""
         self.gate = gate
         self.limits = limits
         self.timeout_seconds = timeout_seconds

@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 from meteora.config import MAX_KEY_BYTES
 from meteora.errors import RequestError, Unauthenticated
 from meteora.rpc import Begun, Direct, Encoded, Parts
-from meteora.server.requests.call import NEEDS_LEADER
+from meteora.server.requests.call import CLUSTER_KEY, NEEDS_LEADER
 from meteora.server.requests.caller import Kind
 from meteora.server.requests.gate import TOKEN_KEY
 from meteora.server.requests.methods import Service
@@ -80,11 +80,12 @@ def direct_way(policy: Policy, method: ShortWay, service: Service) -> Direct:
             begin = _begin_write(policy, method)
         case _:
             begin = _begin_change(policy, method)
+    fixed = ((CLUSTER_KEY.encode(), policy.cluster.encode()),)
     if not service.is_of_etcd:
-        return Direct(begin, service.explain)
+        return Direct(begin, service.explain, fixed_headers=fixed)
     if isinstance(method, ShortChange):
-        return Direct(begin, service.explain, TOKEN_KEY.encode(), _OF_HANDLERS, _REQUEST_ID)
-    return Direct(begin, service.explain, TOKEN_KEY.encode(), _OF_HANDLERS | {_REQUEST_ID})
+        return Direct(begin, service.explain, TOKEN_KEY.encode(), _OF_HANDLERS, _REQUEST_ID, fixed)
+    return Direct(begin, service.explain, TOKEN_KEY.encode(), _OF_HANDLERS | {_REQUEST_ID}, fixed_headers=fixed)
 
 
 def _begin_write(policy: Policy, method: ShortWrite) -> _Begin:

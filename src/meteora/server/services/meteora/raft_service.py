@@ -78,6 +78,7 @@ class RaftService:
             quota_bytes=usage.quota_bytes,
             free_bytes=usage.free_bytes,
             min_free_bytes=usage.min_free_bytes,
+            is_lone_founder=self._node.inbox.is_lone_founder,
         )
 
     async def ChangeConfig(  # noqa: N802  the method's name in the proto
