@@ -456,8 +456,8 @@ def _result(rocks: Rocks, query: Callable[[View, Revisions], T], step: Callable[
     with viewed(rocks, step) as (view, revisions):
         try:
             return query(view, revisions)
-        except RequestError as error:
-            # Its frames would keep a refused response in memory until the next garbage collection.
+        except (RequestError, Abandoned) as error:
+            # Its frames would keep an unfinished response in memory until the next garbage collection.
             raise error.with_traceback(None) from None
 
 
