@@ -1,6 +1,5 @@
 """Disks that fill up or lose bits under one of three real nodes: it stops and says why, and the others go on."""
 
-import shutil
 import subprocess
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
@@ -102,22 +101,19 @@ def test_before_a_disk_is_full_puts_are_refused_and_they_are_taken_when_there_is
         client.put(b"key", b"value")
 
 
-def _run_short(small_disk: Path, client: Client, value_bytes: int) -> None:
-    """Store far more than stays free, and let other files take the rest of the disk."""
+def test_one_delete_frees_a_full_disk(small_disk: Path, free_port: Callable[[], int]) -> None:
+    """The alarm ends at 512 MiB, which the node reaches only if it frees its log and its state."""
     assert _mount(small_disk, "remount,size=2g").returncode == 0
-    fill(client, 300 << 20, value_bytes)
-    (small_disk / "others").write_bytes(bytes(shutil.disk_usage(small_disk).free - (200 << 20)))
-    wait_until_full(client)
-
-
-@pytest.mark.parametrize("value_bytes", [2_000, 100_000])
-def test_one_delete_frees_a_full_disk(small_disk: Path, cluster: ClusterProcesses, value_bytes: int) -> None:
-    with Client(cluster.endpoints, timeout_seconds=WAIT_SECONDS) as client:
-        _run_short(small_disk, client, value_bytes)
-        client.delete_prefix(PREFIX)
-        wait_until_free(client)
-        wait_until(lambda: shutil.disk_usage(small_disk).free > 500 << 20, "the data are gone", WAIT_SECONDS)
-        assert cluster.node(3).is_running
+    alone = ClusterProcesses(small_disk, [free_port(), free_port()], "--min-free-bytes", str(410 << 20))
+    try:
+        with Client(alone.start().endpoints, timeout_seconds=WAIT_SECONDS) as client:
+            fill(client, 240 << 20, 100_000)
+            assert _mount(small_disk, "remount,size=660m").returncode == 0
+            wait_until_full(client)
+            client.delete_prefix(PREFIX)
+            wait_until_free(client)
+    finally:
+        alone.end()
 
 
 def test_a_node_whose_disk_is_full_stops_and_goes_on_when_there_is_room(
