@@ -9,7 +9,7 @@ from meteora.config import DEFAULT_MAX_REQUEST_BYTES, HIGHEST_MAX_REQUEST_BYTES,
 from meteora.http1 import connection as http1
 from meteora.http2 import connection, endpoint, frames, headers, known_headers, sending, server, stream, unfinished
 from meteora.http2.bounds import STALE_SECONDS
-from meteora.node import disk_space, forwarded, history, loop, reads, watch_stream, watches, writes
+from meteora.node import disk_space, forwarded, history, loop, reads, reclaiming, watch_stream, watches, writes
 from meteora.rpc import admission
 from meteora.server import assembly, file_handles
 from meteora.server.access import passwords
@@ -186,7 +186,7 @@ ROWS: Final[dict[str, list[str]]] = {
 SENTENCES: Final = [
     f"more than {size(events.MAX_REVISION_BYTES)} of events",
     f"they take at most {disk_space.QUOTA_CLEARED_AT * 100:g} % of it",
-    f"From {disk_space.RECLAIM_FROM * 100:g} % of the quota on",
+    f"From {reclaiming.NEAR_QUOTA * 100:g} % of the quota on",
     f"{number(file_handles.RESERVED_HANDLES)} of them",
 ]
 
@@ -200,7 +200,7 @@ IN_WORDS: Final = [
     ("takes a quarter of `--quota-bytes`", history.QUOTA_SHARE == 4),
     ("every 600 s", DEFAULTS.watch_progress_seconds == 600),
     ("a shorter one becomes 2 s", 1 < 1.5 * DEFAULTS.election_ticks * DEFAULTS.tick_seconds <= 2),
-    ("a tenth of the time", disk_space.RECLAIM_IDLE == 9),
+    ("a tenth of the time", reclaiming.PAUSE_FACTOR == 9),
     ("4,096 in ten seconds", server.RESETS_SECONDS == 10),
 ]
 
