@@ -1,12 +1,9 @@
 """The commands that run another command in one place at a time."""
 
-import asyncio
 import os
-import signal
 import socket
-from collections.abc import Coroutine, Sequence
-from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
 
 import click
 
@@ -17,13 +14,8 @@ from meteora.cli.output import readable, write_line
 from meteora.cli.parameters import TEXT, seconds
 
 if TYPE_CHECKING:
-    from meteora.client import AsyncClient, AsyncLock
-
-KILL_SHARE: Final = 0.05
-"""The fraction of a lock's time between SIGTERM and SIGKILL for a command that has lost it: half of what is left."""
-
-_SIGNAL_STATUS: Final = 128
-"""Shells add this to the number of the signal that has ended a command."""
+    from meteora.cli.locked_command import LockedCommand
+    from meteora.client import AsyncClient
 
 _command = click.argument(
     "command",
@@ -78,21 +70,21 @@ async def lock(
 ) -> int:
     """Run COMMAND while no other process has the lock NAME.
 
-    Waits until the lock is free. If the lock is lost, COMMAND gets SIGTERM, and soon after SIGKILL; what a script has
-    started gets neither, unless the script begins it by `exec`. The variable METEORA_FENCE of COMMAND is a number that
-    is higher for each holder. The exit status is that of COMMAND, or 1 without the lock. Options of this command come
-    before NAME.
+    Waits until the lock is free. If the lock is lost or this process dies, COMMAND and all that it has started get
+    SIGTERM, and soon after SIGKILL. The variable METEORA_FENCE of COMMAND is a number that is higher for each holder.
+    The exit status is that of COMMAND, or 1 without the lock. Options of this command come before NAME.
     """
     if not command:
         raise click.UsageError("name a command to run: meteora lock NAME COMMAND")
+    locked = _locked(command)
 
     async def hold() -> int:
         async with client.lock(
             name, value=value or _own_name(), ttl_seconds=ttl_seconds, wait_seconds=wait_seconds
         ) as held:
-            return await _run(command, held)
+            return await locked.run(held)
 
-    return await _until_terminated(hold())
+    return await locked.until_signalled(client, hold())
 
 
 @click.command(
@@ -111,8 +103,9 @@ async def elect(client: "AsyncClient", name: str, command: Sequence[str], ttl_se
     leads; the exit status is 1 if there is none. Options of this command come before NAME.
     """
     if command:
-        return await _until_terminated(
-            client.lead(name, lambda term: _run(command, term), value=value or _own_name(), ttl_seconds=ttl_seconds)
+        locked = _locked(command)
+        return await locked.until_signalled(
+            client, client.lead(name, locked.run, value=value or _own_name(), ttl_seconds=ttl_seconds)
         )
     leader = await client.leader(name)
     if leader is None:
@@ -125,49 +118,7 @@ def _own_name() -> str:
     return f"{socket.gethostname()} {os.getpid()}"
 
 
-async def _run(command: Sequence[str], lock: "AsyncLock") -> int:
-    """Run a command to its end, or until this task is cancelled. Return its exit status, as a shell has it."""
-    environment = {**os.environ, "METEORA_FENCE": str(lock.fence)}
-    try:
-        process = await asyncio.create_subprocess_exec(*command, env=environment)
-    except OSError as error:
-        raise click.ClickException(f"{command[0]} can't be run: {error.strerror}") from error
-    try:
-        await process.wait()
-    finally:
-        if process.returncode is None:
-            process.terminate()
-            await _end(process, lock)
-    assert process.returncode is not None
-    return process.returncode if process.returncode >= 0 else _SIGNAL_STATUS - process.returncode
+def _locked(command: Sequence[str]) -> "LockedCommand":
+    from meteora.cli.locked_command import LockedCommand  # noqa: PLC0415  other commands start faster without it
 
-
-async def _end(process: asyncio.subprocess.Process, lock: "AsyncLock") -> None:
-    """Wait until a command has ended. Kill it before another process can get its lock, or if told again to stop."""
-    try:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(None if lock.seconds_left else lock.lease.ttl_seconds * KILL_SHARE):
-                await process.wait()
-    finally:
-        if process.returncode is None:
-            process.kill()
-            await process.wait()
-
-
-async def _until_terminated(work: Coroutine[Any, Any, int]) -> int:
-    """Return the result of `work`. SIGTERM and SIGHUP cancel it, so that it can clean up."""
-    task = asyncio.create_task(work)
-    received: list[signal.Signals] = []
-
-    def stop(number: signal.Signals) -> None:
-        received.append(number)
-        task.cancel()
-
-    for number in (signal.SIGTERM, signal.SIGHUP):
-        asyncio.get_running_loop().add_signal_handler(number, stop, number)
-    try:
-        return await task
-    except asyncio.CancelledError:
-        if not received:
-            raise
-        return _SIGNAL_STATUS + received[0]
+    return LockedCommand(command)
