@@ -5,12 +5,15 @@ import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from itertools import count
 
 import pytest
 
 from meteora.client import Client, LeaseLost, LockBusy, LockLost
 from meteora.errors import NotApplied
 from tests.client.conftest import PATIENT_SECONDS
+from tests.unit.client.test_interruptions import Interrupted, fail, interrupt
 
 
 @pytest.fixture
@@ -87,7 +90,7 @@ def test_error_of_a_block_is_raised_as_it_is(client):
 def test_interrupted_client_leaves_the_queue_of_a_lock(endpoints, client, interrupts_are_heeded):
     def wait():
         with Client(endpoints) as other:
-            interrupt.start()
+            interrupter.start()
             with other.lock("threads/interrupt"):
                 raise AssertionError
 
@@ -96,11 +99,11 @@ def test_interrupted_client_leaves_the_queue_of_a_lock(endpoints, client, interr
             pass
         signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
 
-    interrupt = threading.Thread(target=interrupt_once_waiting)
+    interrupter = threading.Thread(target=interrupt_once_waiting)
     with client.lock("threads/interrupt") as lock:
         with pytest.raises(KeyboardInterrupt):
             wait()
-        interrupt.join()
+        interrupter.join()
         assert [entry.key for entry in client.entries("threads/interrupt/")] == [lock.key]
 
 
@@ -170,9 +173,10 @@ def test_job_is_deleted_once_it_is_done(client):
     assert (client.entries("threads/jobs/"), client.get("threads/done")) == ([], b"x")
 
 
-def run_apart(program, endpoints):
+def run_apart(program, endpoints, first=""):
     """Run a program with a `client` apart from the process of the tests, which has threads of its own."""
     program = f"""
+{first}
 import os, sys
 from meteora.client import Client
 client = Client({endpoints!r}, timeout_seconds=30)
@@ -240,3 +244,56 @@ def test_closed_client_begins_no_block(endpoints, begin):
     client.close()
     with pytest.raises(NotApplied, match="this client is closed"), begin(client):
         pass
+
+
+def test_lock_has_its_lease(client):
+    with client.lock("threads/lease") as lock:
+        assert lock.lease.lease_id == lock.lease_id
+    assert lock.lease.lost.is_set()
+
+
+def test_lock_is_free_after_an_interruption_at_any_point(client):
+    def hold():
+        with context as lock:
+            lock.lost.wait(0)
+
+    for point in count(1):
+        context = client._lock("threads/any", "", 600, PATIENT_SECONDS, is_known=False)
+        with suppress(Interrupted):
+            if not interrupt(hold, fail, point):
+                break
+    assert point > 50
+
+
+def test_wait_for_a_busy_mirror_ends_in_time(client):
+    changes = iter(range(1000))
+
+    def change(state):
+        client.put("threads/busy-mirror/a", str(next(changes)))
+        mirror.next_state(state)
+
+    with client.mirror("threads/busy-mirror/") as mirror, pytest.raises(TimeoutError):
+        mirror.until(change, wait_seconds=0.01)
+
+
+def test_lock_uses_the_members_that_a_put_has_learned(endpoints, free_port):
+    with Client(f"127.0.0.1:{free_port()}", timeout_seconds=PATIENT_SECONDS) as client:
+        members = dict(enumerate(endpoints.split(","), 1))
+        client._calls.routes.learn(members[1], members, 0)
+        with client.lock("threads/learned"):
+            pass
+
+
+def test_greenlets_of_several_clients_share_a_lock(endpoints, client):
+    program = """
+import asyncio, copy
+def work():
+    with copy.copy(client) as own, own.lock("greenlets/lock") as lock:
+        assert asyncio._get_running_loop() is None
+        seen = own.get("greenlets/count") or b""
+        assert not lock.lost.wait(0.01)
+        own.put("greenlets/count", seen + b"x")
+gevent.joinall([gevent.spawn(work) for _ in range(3)], raise_error=True)
+"""
+    run_apart(program, endpoints, first="import gevent.monkey; gevent.monkey.patch_all()")
+    assert client.get("greenlets/count") == b"xxx"

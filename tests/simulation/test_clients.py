@@ -2,13 +2,15 @@
 
 import asyncio
 import gc
+from contextlib import nullcontext
 from random import Random
 
 import pytest
 
-from meteora.client import LeaseLost, LockBusy, LockLost
-from meteora.client.etcd_methods import LEASE_KEEP_ALIVE
+from meteora.client import Conflict, LeaseLost, LockBusy, LockLost
+from meteora.client.etcd_methods import LEASE_GRANT, LEASE_KEEP_ALIVE, RANGE, TRANSACTION
 from meteora.client.watch import PROGRESS_SECONDS
+from meteora.errors import NotApplied
 from meteora.testing.api import Apis
 from meteora.testing.api_clients import run_client
 from meteora.testing.cluster import Cluster
@@ -329,3 +331,100 @@ def test_range_that_is_sent_in_parts_is_read_whole(world, monkeypatch):
 
     monkeypatch.setattr("meteora.state.keyspace.reads.PAGE_KEYS", 1)
     world.tell(world.run(use))
+
+
+def before_each(client, method, act):
+    """Await `act` before each attempt of a method, as a slow network would allow."""
+    send = client._calls.wire.send
+
+    async def send_later(endpoint, sent, *arguments):
+        if sent is method:
+            await act()
+        return await send(endpoint, sent, *arguments)
+
+    client._calls.wire.send = send_later
+
+
+async def suspend(world, process, seconds):
+    world.loop.call_in(world.loop.outside, 0.0, process.pause)
+    world.loop.call_in(world.loop.outside, seconds, process.wake_up, seconds)
+    await asyncio.sleep(0.01)
+
+
+def test_block_is_cancelled_at_once_after_a_long_suspend(world):
+    process = world.process()
+
+    async def hold(client):
+        async with client.lease(ttl_seconds=TTL):
+            await suspend(world, process, TTL)
+            await asyncio.sleep(0.5)
+            pytest.fail("the block goes on")
+
+    with pytest.raises(LeaseLost):
+        world.tell(world.run(hold, process))
+
+
+def test_lease_is_renewed_at_once_after_a_short_suspend(world):
+    process = world.process()
+
+    async def hold(client):
+        async with client.lease(ttl_seconds=TTL):
+            await asyncio.sleep(0.1)
+            await suspend(world, process, 0.7 * TTL)
+            await asyncio.sleep(TTL)
+
+    world.tell(world.run(hold, process))
+
+
+def test_mirror_ages_during_a_suspend(world):
+    process = world.process()
+
+    async def follow(client):
+        async with client.mirror("suspended/") as mirror:
+            await suspend(world, process, TTL)
+            assert mirror.age_seconds >= TTL
+
+    world.tell(world.run(follow, process))
+
+
+def test_holder_is_idle_after_its_fence_was_compacted(world):
+    reads = []
+
+    async def count():
+        reads.append(world.loop.now)
+
+    async def hold(client):
+        async with client.lock("compacted"):
+            await client.compact([await client.put("other", "") for _ in range(3)][-1])
+            before_each(client, RANGE, count)
+            await asyncio.sleep(TTL)
+
+    world.tell(world.run(hold))
+    assert 1 <= len(reads) <= 2
+
+
+def test_lease_fails_if_each_grant_takes_longer_than_it(world):
+    async def hold(client):
+        before_each(client, LEASE_GRANT, lambda: asyncio.sleep(2))
+        async with asyncio.timeout(60), client.lease(ttl_seconds=2):
+            pass
+
+    with pytest.raises(NotApplied, match="too slowly"):
+        world.tell(world.run(hold))
+
+
+@pytest.mark.parametrize(("timeout_seconds", "losses", "ends_well"), [(1, 60, True), (1, 210, False), (600, 210, True)])
+def test_update_gives_up_only_after_many_conflicts(world, timeout_seconds, losses, ends_well):
+    left = list(range(losses))
+
+    async def update(client):
+        async def overtake():
+            if left:
+                await client.put("contended", str(left.pop()))
+
+        before_each(client, TRANSACTION, overtake)
+        with nullcontext() if ends_well else pytest.raises(Conflict):
+            await client.update("contended", lambda _: "mine")
+        assert (await client.get("contended") == b"mine") == ends_well
+
+    world.tell(world.run(update, timeout_seconds=timeout_seconds))

@@ -10,6 +10,7 @@ import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator
 from contextlib import suppress
+from typing import Final
 
 from meteora.client.arguments import as_bytes
 from meteora.client.async_calls import AsyncCalls
@@ -18,9 +19,12 @@ from meteora.client.entries import Put, revision_of, transaction_of
 from meteora.client.errors import HistoryGone, LeaseLost
 from meteora.client.etcd_methods import TRANSACTION
 from meteora.client.lease import HeldLease, grant
-from meteora.client.patience import RETRY_SECONDS
+from meteora.client.patience import RETRY_SECONDS, TRANSIENT
 from meteora.client.watch import watching
 from meteora.errors import RequestError
+
+REFUSED_SECONDS: Final = 2.0
+"""Seconds before another attempt after a refusal, such as a missing permission."""
 
 
 class AsyncAnnouncement(ABC):
@@ -68,7 +72,7 @@ class _Keeper(AsyncAnnouncement):
                 if not self._is_put.is_set() or self._calls.wire.is_closed:
                     raise
                 if not isinstance(error, LeaseLost):
-                    await self._calls.wire.pause(RETRY_SECONDS)
+                    await self._calls.wire.pause(RETRY_SECONDS if isinstance(error, TRANSIENT) else REFUSED_SECONDS)
 
     async def _keep_with(self, lease: HeldLease) -> None:
         """Keep the key with a lease, until that is lost."""

@@ -3,26 +3,27 @@
 Rules:
 
 - A client has one such thread in each process. The thread starts on first use.
-- Callers wait in their own threads, so that signals interrupt them. An interrupted caller cancels its work on the loop.
+- A signal handler can raise anywhere in a caller. So callers share no lock with the loop, and start a task only inside
+  the `try` that cancels it.
 - One task on the loop enters and leaves the context of a block, as asyncio requires.
 """
 
 import asyncio
 import threading
 import weakref
-from collections.abc import Callable, Coroutine
-from concurrent.futures import CancelledError, Future
+from collections.abc import Callable, Coroutine, Generator
 from contextlib import AbstractAsyncContextManager, suppress
-from types import TracebackType
 from typing import Any, Final, Generic, TypeVar
 
 from meteora.client.async_calls import AsyncCalls
 from meteora.client.blocking_calls import Calls
 from meteora.client.fate import CLIENT_CLOSED
 from meteora.client.processes import Home, PerProcess
+from meteora.client.threads import Flag, start_thread
 from meteora.errors import NotApplied
 
 T = TypeVar("T")
+U = TypeVar("U")
 
 END_SECONDS: Final = 5.0
 """Seconds for the thread to end after `close`."""
@@ -33,156 +34,203 @@ class _BlockFailed(Exception):
 
 
 class _Loop:
-    """The loop and its thread."""
+    """The loop of one process, and its thread."""
 
-    def __init__(self, calls: AsyncCalls) -> None:
-        self.calls = calls
+    def __init__(self, calls: Calls) -> None:
+        self.calls = AsyncCalls(calls.target, calls.login, calls.timeout_seconds)
+        self.calls.routes = calls.routes
+        self.ended = Flag()
+        self.is_closed = False
         self._home = Home()
         self._stop = asyncio.Event()
-        started: Future[asyncio.AbstractEventLoop] = Future()
-        self._thread = threading.Thread(target=self._run, args=(started,), name="meteora client", daemon=True)
-        self._thread.start()
-        self.loop = started.result()
+        self._loops: list[asyncio.AbstractEventLoop] = []
+        """Callers may start several threads at once. The first loop stays, and the others end."""
+        self._thread_id = 0
+        self._threads: list[threading.Thread | None] = []
 
-    def _run(self, started: "Future[asyncio.AbstractEventLoop]") -> None:
-        async def until_stopped() -> None:
-            started.set_result(asyncio.get_running_loop())
-            await self._stop.wait()
-            # Contexts release their leases and locks, and need the connections for that.
-            others = asyncio.all_tasks() - {asyncio.current_task()} - self.calls.wire.tasks
-            for task in others:
-                task.cancel()
-            if others:
-                await asyncio.wait(others)
-            await self.calls.wire.close()
+    def start(self) -> None:
+        """Start the thread, unless it runs. Raise `NotApplied` if the client is closed, or the thread's error."""
+        if not self._loops and not self.is_closed:
+            started = Flag()
+            errors: list[Exception] = []
+            self._threads.append(start_thread(lambda: self._run(started, errors), "meteora client"))
+            started.wait()
+            if errors:
+                raise errors[0]
+        if self.is_closed:
+            raise _closed()
 
-        asyncio.run(until_stopped())
+    def _run(self, started: Flag, errors: list[Exception]) -> None:
+        loop = None
+        try:
+            # The program's own kind of loop, such as uvloop, may not work with gevent.
+            with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
+                loop = runner.get_loop()
+                runner.run(self._serve(loop, started))
+        except Exception as error:  # noqa: BLE001  `start` raises it
+            errors.append(error)
+        finally:
+            if self._loops[:1] == [loop]:
+                self.ended.set()
+            started.set()
+
+    async def _serve(self, loop: asyncio.AbstractEventLoop, started: Flag) -> None:
+        self._loops.append(loop)
+        started.set()
+        if self._loops[0] is not loop or self.is_closed:
+            return
+        self._thread_id = threading.get_ident()
+        await self._stop.wait()
+        # Contexts release their leases and locks, and need the connections for that.
+        others = asyncio.all_tasks() - {asyncio.current_task()} - self.calls.wire.tasks
+        for task in others:
+            task.cancel()
+        if others:
+            await asyncio.wait(others)
+        await self.calls.wire.close()
 
     @property
-    def is_here(self) -> bool:
-        """Whether the thread is in this process. A child process has a copy of this object, and no thread."""
-        return self._home.is_here
+    def can_wait(self) -> bool:
+        """Whether the caller can wait for the loop: a child process can't, nor the garbage collector in the loop."""
+        return self._home.is_here and (self.ended.is_set() or self._thread_id != threading.get_ident())
+
+    def call(self, callback: Callable[[], object]) -> None:
+        """Call `callback` on the loop, if that runs in this process."""
+        if self._loops and self._home.is_here:
+            with suppress(RuntimeError):  # The loop has ended.
+                self._loops[0].call_soon_threadsafe(callback)
 
     def close(self) -> None:
         """End the thread, and the work in it."""
-        if not self.is_here:
+        self.is_closed = True
+        self.call(self._stop.set)
+        if self._loops and self.can_wait and self.ended.wait(END_SECONDS):
+            for thread in filter(None, {*self._threads} - {threading.current_thread()}):
+                thread.join(END_SECONDS)
+
+
+class _Task(Generic[T]):
+    """A task on the loop, for a caller in another thread."""
+
+    def __init__(self, loop: _Loop) -> None:
+        self.done = Flag()
+        self._loop = loop
+        self._task: asyncio.Task[T] | None = None
+
+    def start(self, work: Callable[[], Coroutine[Any, Any, T]]) -> None:
+        """Start the task."""
+        self._loop.start()
+        self._loop.call(lambda: self._create(work))
+
+    def _create(self, work: Callable[[], Coroutine[Any, Any, T]]) -> None:
+        if not self._loop.is_closed:
+            self._task = asyncio.create_task(work())
+            self._task.add_done_callback(self._note_end)
+
+    def _note_end(self, task: "asyncio.Task[T]") -> None:
+        if not task.cancelled():
+            task.exception()  # Or asyncio logs the error that an interrupted caller has left.
+        self.done.set()
+
+    def result(self) -> T:
+        """Wait for the task, and return its result or raise its error."""
+        if not self.done.wait(None, self._loop.ended) or self._task is None or self._task.cancelled():
+            raise _closed()
+        return self._task.result()
+
+    def cancel(self) -> None:
+        """Cancel the task if it runs, without waiting."""
+        if not self.done.is_set():
+            self._loop.call(lambda: self._task and self._task.cancel())
+
+
+class _Stay(_Task[None], Generic[T]):
+    """A task that stays in an asynchronous context while a thread is in its block."""
+
+    def __init__(self, loop: _Loop, context: Callable[[AsyncCalls], AbstractAsyncContextManager[T]]) -> None:
+        super().__init__(loop)
+        self._context = context
+        self._entered = Flag()
+        self._left = asyncio.Event()
+        self._ended = Flag()
+        """Set when the context ends. The program gets it, and may set it, too."""
+        self._is_failed = False
+        self._value: T
+
+    async def _hold(self) -> None:
+        with suppress(_BlockFailed):
+            async with self._context(self._loop.calls) as self._value:
+                self._entered.set()
+                try:
+                    await self._left.wait()
+                finally:
+                    # The block must learn it before the context releases its lock.
+                    self._ended.set()
+                if self._is_failed:
+                    raise _BlockFailed
+
+    def enter(self) -> tuple[T, Flag]:
+        """Return the value of the context, and the flag of its end."""
+        self.start(self._hold)
+        if not self._entered.wait(None, self.done, self._loop.ended):
+            self.result()
+        return self._value, self._ended
+
+    def leave(self, error: BaseException | None) -> None:
+        """Leave the context, and raise its error. `error` has ended the block."""
+        self._is_failed = error is not None
+        self._loop.call(self._left.set)
+        if not self._loop.can_wait:
             return
-        with suppress(RuntimeError):  # The loop has ended already.
-            self.loop.call_soon_threadsafe(self._stop.set)
-        self._thread.join(END_SECONDS)
-
-
-class _Holder:
-    """Starts the loop of one process when it is first needed."""
-
-    def __init__(self) -> None:
-        self.starting = threading.Lock()
-        self.loop: _Loop | None = None
-        self.is_closed = False
+        self.done.wait(None, self._loop.ended)
+        if error is None or isinstance(error, Exception):
+            try:
+                self.result()
+            except Exception as ending:
+                raise ending from error
 
 
 class Background:
     """The loop of one blocking client."""
 
     def __init__(self, calls: Calls) -> None:
-        self._calls = calls
-        self._holders = PerProcess(_Holder)
-
-    def _loop(self) -> _Loop:
-        holder = self._holders.get()
-        with holder.starting:
-            if holder.is_closed:
-                raise _closed()
-            if holder.loop is None:
-                # Login and routes are shared: both sides of the client learn the same.
-                holder.loop = _Loop(AsyncCalls(self._calls.target, self._calls.login, self._calls.timeout_seconds))
-                # For a client that nobody closes.
-                weakref.finalize(self, holder.loop.close)
-            return holder.loop
+        loops = self._loops = PerProcess(lambda: _Loop(calls))
+        # For a client that nobody closes.
+        weakref.finalize(self, lambda: loops.get().close())
 
     def close(self) -> None:
         """End the thread, if there is one. Blocks that are still in a context learn that it has ended."""
-        holder = self._holders.get()
-        with holder.starting:
-            holder.is_closed = True
-            if holder.loop is not None:
-                holder.loop.close()
-                holder.loop = None
+        self._loops.get().close()
 
     def run(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Return what `work` returns."""
-        loop = self._loop().loop
-        future = asyncio.run_coroutine_threadsafe(work(), loop)
+        task: _Task[T] = _Task(self._loops.get())
         try:
-            return future.result()
-        except CancelledError:
-            raise _closed() from None
-        except BaseException:
-            future.cancel()
-            raise
+            task.start(work)
+            return task.result()
+        finally:
+            task.cancel()
 
-    def stay(self, context: Callable[[AsyncCalls], AbstractAsyncContextManager[T]]) -> "Stay[T]":
-        """Return a context for a block of the calling thread. A task on the loop stays in `context` for as long."""
-        return Stay(self._loop(), context)
+    def stay(
+        self, context: Callable[[AsyncCalls], AbstractAsyncContextManager[T]], wrap: Callable[[T, Flag], U]
+    ) -> Generator[U, None, None]:
+        """Yield once, for a block of the calling thread, while a task on the loop stays in `context`.
 
-
-class Stay(Generic[T]):
-    """The stay of a thread's block in an asynchronous context. Raises what that raises, also at its end."""
-
-    def __init__(self, loop: _Loop, context: Callable[[AsyncCalls], AbstractAsyncContextManager[T]]) -> None:
-        self._loop = loop
-        self._context = context
-        self._entered: Future[T] = Future()
-        self._left = asyncio.Event()
-        self._is_failed = False
-        self._task: Future[None]
-
-    def __enter__(self) -> T:
-        self._task = asyncio.run_coroutine_threadsafe(self._hold(), self._loop.loop)
-        self._task.add_done_callback(self._note_end)
+        `wrap` makes the block's value of the context's value, and of a flag that is set when the context ends.
+        """
+        stay = _Stay(self._loops.get(), context)
         try:
-            return self._entered.result()
-        except BaseException:
-            self._task.cancel()
-            raise
-
-    async def _hold(self) -> None:
-        async with self._context(self._loop.calls) as value:
-            self._entered.set_result(value)
-            await self._left.wait()
-            if self._is_failed:
-                raise _BlockFailed
-
-    def _note_end(self, task: "Future[None]") -> None:
-        if not self._entered.done():
-            self._entered.set_exception(_error_of(task) or _closed())
-
-    def on_end(self, callback: Callable[[], object]) -> None:
-        """Have `callback` called, in any thread, when the context ends. That may be before the block does."""
-        self._task.add_done_callback(lambda _: callback())
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
-        if not self._loop.is_here:
-            return  # The parent is still in its block.
-        self._is_failed = error is not None
-        with suppress(RuntimeError):  # The client was closed, and the loop with it.
-            self._loop.loop.call_soon_threadsafe(self._left.set)
-        ending = _error_of(self._task)
-        if ending is not None and (error is None or isinstance(error, Exception)):
-            raise ending from error
+            value = wrap(*stay.enter())
+            try:
+                yield value
+            except BaseException as error:
+                stay.leave(error)
+                raise
+            stay.leave(None)
+        finally:
+            stay.cancel()
 
 
 def _closed() -> NotApplied:
     """Return the error of work that the client can't do, or has cancelled, because it is closed."""
     return NotApplied(CLIENT_CLOSED.reason)
-
-
-def _error_of(task: "Future[None]") -> BaseException | None:
-    """Return what a context has raised at its end, once it has ended."""
-    try:
-        error = task.exception()
-    except CancelledError:
-        return _closed()
-    return None if isinstance(error, _BlockFailed) else error

@@ -7,7 +7,7 @@ counterparts.
 import threading
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
-from functools import cached_property
+from functools import cached_property, partial
 from time import monotonic
 from typing import Self, TypeVar
 
@@ -29,13 +29,13 @@ from meteora.client.watch import ChangeStream, watching
 class Lease:
     """A lease of the cluster. It ends, with its keys, when this process stops renewing it."""
 
-    def __init__(self, lease: AsyncLease) -> None:
+    def __init__(self, lease: AsyncLease, lost: threading.Event | None = None) -> None:
         self.lease_id = lease.lease_id
         """The id that the cluster knows the lease by."""
         self.ttl_seconds = lease.ttl_seconds
         """The time after the last renewal at which the cluster ends the lease."""
         self._home = Home()
-        self._lost = threading.Event()
+        self._lost = lost or threading.Event()
         self._lease = lease
 
     @property
@@ -43,7 +43,6 @@ class Lease:
         """Set when the lease is lost or revoked. Nothing can interrupt a thread, so the block must check this."""
         if self._home.is_here:
             return self._lost
-        # The parent's may be locked for ever.
         lost = threading.Event()
         lost.set()
         return lost
@@ -64,16 +63,18 @@ class Lock(FencedWriter, Lease):
     `fence` is its number, higher than that of each earlier holder: external resources can reject a lower one.
     """
 
-    def __init__(self, calls: Calls, lock: AsyncLock) -> None:
+    def __init__(self, calls: Calls, lock: AsyncLock, lost: threading.Event | None = None) -> None:
         FencedWriter.__init__(self, calls, lock.name, lock.lease_id, lock.fence)
-        Lease.__init__(self, lock.lease)
+        Lease.__init__(self, lock.lease, lost)
+        self.lease = Lease(lock.lease, self._lost)
+        """The lease that the lock ends with."""
 
 
 class Job(Lock):
     """An entry that no other client works on."""
 
-    def __init__(self, calls: Calls, job: AsyncJob) -> None:
-        super().__init__(calls, job)
+    def __init__(self, calls: Calls, job: AsyncJob, lost: threading.Event | None = None) -> None:
+        super().__init__(calls, job, lost)
         self.item = job.item
         """The entry to process."""
         self._job = job
@@ -165,6 +166,8 @@ class Mirror(Mapping[str, Entry]):
         state = self.now
         while not condition(state):
             left_seconds = None if end_seconds is None else max(0.0, end_seconds - monotonic())
+            if left_seconds == 0:
+                raise TimeoutError
             state = self.next_state(state, left_seconds)
         return state
 
@@ -220,8 +223,10 @@ class Coordination:
         Each change comes once and in order, also after a lost connection. Raises `HistoryGone` rather than omit one.
         The iteration ends after `wait_seconds` without a change, and can be begun again.
         """
-        with self._background.stay(lambda calls: watching(calls, key, prefix, after, wait_seconds)) as changes:
-            yield Changes(self._background, changes)
+        yield from self._background.stay(
+            lambda calls: watching(calls, key, prefix, after, wait_seconds),
+            lambda changes, _: Changes(self._background, changes),
+        )
 
     @block("client.lease(...) as lease")
     def lease(self, *, ttl_seconds: float = 10.0) -> Generator[Lease, None, None]:
@@ -235,11 +240,7 @@ class Coordination:
         The cluster ends the lease after `ttl_seconds` without contact to this process. Before that, `lease.lost` is
         set, and the block raises `LeaseLost` at its end.
         """
-        stay = self._background.stay(lambda calls: leasing(calls, ttl_seconds))
-        with stay as held:
-            lease = Lease(held)
-            stay.on_end(lease.lost.set)
-            yield lease
+        yield from self._background.stay(lambda calls: leasing(calls, ttl_seconds), Lease)
 
     @block("client.mirror(...) as mirror")
     def mirror(self, prefix: bytes | str) -> Generator[Mirror, None, None]:
@@ -253,8 +254,9 @@ class Coordination:
         The mirror is complete when the block begins; all threads can use it. During an outage it keeps the last state,
         and `age_seconds` rises.
         """
-        with self._background.stay(lambda calls: mirroring(calls, prefix)) as mirror:
-            yield Mirror(self._background, mirror)
+        yield from self._background.stay(
+            lambda calls: mirroring(calls, prefix), lambda mirror, _: Mirror(self._background, mirror)
+        )
 
     @block("client.announce(...) as announcement")
     def announce(
@@ -267,8 +269,10 @@ class Coordination:
 
         A key that was lost, as by an outage, is put again. The block is never disturbed.
         """
-        with self._background.stay(lambda calls: announcing(calls, key, value, ttl_seconds)) as announcement:
-            yield Announcement(self._background, announcement)
+        yield from self._background.stay(
+            lambda calls: announcing(calls, key, value, ttl_seconds),
+            lambda announcement, _: Announcement(self._background, announcement),
+        )
 
     @block("client.take(...) as job")
     def take(self, prefix: bytes | str, *, ttl_seconds: float = 10.0) -> Generator[Job, None, None]:
@@ -280,11 +284,7 @@ class Coordination:
         The entry is deleted if the block ends well; otherwise another client takes it. A job is a lock, so what it
         writes is applied only while it is held. The claims are keys under `PREFIX.claims/`.
         """
-        stay = self._background.stay(lambda calls: taking(calls, prefix, ttl_seconds))
-        with stay as held:
-            job = Job(self._calls, held)
-            stay.on_end(job.lost.set)
-            yield job
+        yield from self._background.stay(lambda calls: taking(calls, prefix, ttl_seconds), partial(Job, self._calls))
 
     def lock(
         self, name: str, *, value: bytes | str = b"", ttl_seconds: float = 10.0, wait_seconds: float | None = None
@@ -318,13 +318,10 @@ class Coordination:
     ) -> Generator[Lock, None, None]:
         if reminder is not None:
             reminder.is_entered = True
-        stay = self._background.stay(
-            lambda calls: locking(calls, name, value, ttl_seconds, wait_seconds, is_known=is_known)
+        yield from self._background.stay(
+            lambda calls: locking(calls, name, value, ttl_seconds, wait_seconds, is_known=is_known),
+            partial(Lock, self._calls),
         )
-        with stay as held:
-            lock = Lock(self._calls, held)
-            stay.on_end(lock.lost.set)
-            yield lock
 
     def lead(self, name: str, act: Callable[[Lock], T], *, value: bytes | str = b"", ttl_seconds: float = 10.0) -> T:
         """Run `act` whenever this client is elected: one client at a time leads under a name.

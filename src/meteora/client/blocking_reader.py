@@ -1,6 +1,7 @@
 """Reads of entries. Generated from `async_reader.py`."""
 
 import sys
+from contextlib import suppress
 from typing import Final
 
 from meteora.client.arguments import as_bytes, checked_limit
@@ -16,6 +17,9 @@ FIRST_PAGE_ENTRIES: Final = 100
 MAX_PAGE_ENTRIES: Final = 10_000
 PAGE_BYTES: Final = 1 << 20
 """Approximate size of a response. So the amount of data affects neither a node nor a request's time-out."""
+
+LISTINGS: Final = 10
+"""Attempts to read all pages before the cluster compacts the revision of the first one."""
 
 
 class Reader:
@@ -67,12 +71,10 @@ def read_revision(calls: Calls, key: bytes) -> int:
 
 def read_entries(calls: Calls, prefix: bytes | str, most: int = sys.maxsize) -> tuple[list[Entry], int]:
     """Return the first keys that begin with `prefix`, `most` at most, and the revision that they are from."""
-    while True:
-        try:
+    for _ in range(LISTINGS - 1):
+        with suppress(HistoryGone):
             return _read_pages(calls, as_bytes(prefix), most)
-        except HistoryGone:
-            # The read took so long that the cluster has compacted the revision of the first page.
-            continue
+    return _read_pages(calls, as_bytes(prefix), most)
 
 
 def _read_pages(calls: Calls, prefix: bytes, most: int) -> tuple[list[Entry], int]:

@@ -3,12 +3,9 @@
 import threading
 import time
 from collections.abc import Callable, Generator, Mapping, Sequence
-from concurrent.futures import Future
-from concurrent.futures import TimeoutError as LateError
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from time import monotonic
-from typing import NamedTuple
 from weakref import WeakValueDictionary
 
 from meteora.addresses import parse_address
@@ -21,17 +18,28 @@ from meteora.client.login import Login
 from meteora.client.messages import made, reply_of
 from meteora.client.methods import Method, ReplyT, RequestT
 from meteora.client.processes import PerProcess
+from meteora.client.threads import Flag
 from meteora.client.tls import Target
 from meteora.http2 import Header, StreamEnded
 from meteora.http2.dialling import ATTEMPT_DELAY_SECONDS
 from meteora.http2.headers import encode_headers
 
 
-class _Dial(NamedTuple):
-    """An attempt to connect."""
+class _Dial:
+    """An attempt to connect, in a thread of its own."""
 
-    future: Future[BlockingConnection]
-    begun_seconds: float
+    def __init__(self, connect: Callable[[], BlockingConnection]) -> None:
+        self.begun_seconds = monotonic()
+        self.done = Flag()
+        self.result: BlockingConnection | Failure = not_connected("no answer")
+        in_thread(partial(self._run, connect), lambda _: None)
+
+    def _run(self, connect: Callable[[], BlockingConnection]) -> None:
+        try:
+            self.result = connect()
+        except Exception as error:  # noqa: BLE001  the request's error names it
+            self.result = not_connected(error)
+        self.done.set()
 
 
 class _Links:
@@ -182,12 +190,9 @@ class BlockingWire:
                 return connection
         if self._has_closed():
             return CLIENT_CLOSED
-        try:
-            return self._dial(links, endpoint).future.result(max(end_seconds - monotonic(), 0.0))
-        except LateError:
-            return not_connected("no answer")
-        except (OSError, ValueError) as error:
-            return CLIENT_CLOSED if self._has_closed() else not_connected(error)
+        dial = self._dial(links, endpoint)
+        dial.done.wait(end_seconds - monotonic())
+        return CLIENT_CLOSED if self._has_closed() else dial.result
 
     def _forget(self, links: _Links, endpoint: str, connection: BlockingConnection) -> None:
         try:
@@ -201,9 +206,8 @@ class BlockingWire:
         """Return the attempt to connect that is in progress. Replace one whose name look-up takes too long."""
         with links.dialling:
             dial = links.dials.get(endpoint)
-            if dial is None or dial.future.done() or monotonic() - dial.begun_seconds > DIAL_SECONDS:
-                future = in_thread(partial(self._open, links, endpoint), BlockingConnection.close)
-                dial = links.dials[endpoint] = _Dial(future, monotonic())
+            if dial is None or dial.done.is_set() or monotonic() - dial.begun_seconds > DIAL_SECONDS:
+                dial = links.dials[endpoint] = _Dial(partial(self._open, links, endpoint))
             return dial
 
     def _open(self, links: _Links, endpoint: str) -> BlockingConnection:

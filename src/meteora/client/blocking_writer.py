@@ -23,6 +23,10 @@ HASTY_ATTEMPTS: Final = 3
 """Attempts to update a key, one right after the other. A client that loses so often gives way for a moment."""
 PAUSE_SECONDS: Final = 0.005
 """By how much each further conflict makes the longest of these moments longer."""
+MAX_CONFLICTS: Final = 200
+"""Conflicts after which an update gives up, if its timeout is over. The pauses between them take about a minute."""
+MAX_SLOW_CONFLICTS: Final = 30
+"""The same for an update whose function alone has used up the timeout: it can't win against a faster writer."""
 
 
 class Writer:
@@ -73,23 +77,33 @@ class Writer:
 
         No change gets lost: if another client writes the key meanwhile, `change` is called again with the new value. It
         gets None if there is no such key. If it raises, nothing is done. The key keeps its lease.
+
+        Raises `Conflict` if other writers win 200 times in a row, or 30 times against a slow `change`; but never before
+        the client's `timeout_seconds`.
         """
         with self._calls.wire.turn(as_bytes(key)):
             return self._update(key, change)
 
     def _update(self, key: bytes | str, change: Callable[[bytes | None], bytes | str]) -> bytes:
         name, entry = key_text(as_bytes(key)), read_entry(self._calls, key)
-        conflicts = 0
+        clock, timeout_seconds = self._calls.clock, self._calls.timeout_seconds
+        conflicts, change_seconds, deadline = 0, 0.0, clock() + timeout_seconds
         while True:
+            called_at = clock()
             value = as_bytes(change(None if entry is None else entry.value))
+            change_seconds += clock() - called_at
             condition = absent(key) if entry is None else entry.unchanged
             try:
                 self.transaction(Put(key, value, keep_lease=entry is not None), when=[condition])
             except Conflict as conflict:
+                conflicts += 1
+                max_conflicts = MAX_CONFLICTS if change_seconds < timeout_seconds else MAX_SLOW_CONFLICTS
+                if conflicts >= max_conflicts and clock() >= deadline:
+                    conflict.add_note(f"Other writers were faster {conflicts} times: let all of them take a lock.")
+                    raise
                 entry = conflict.found[name]
             else:
                 return value
-            conflicts += 1
             if conflicts >= HASTY_ATTEMPTS:
                 self._calls.wire.pause(conflicts * PAUSE_SECONDS * self._calls.chance())
                 entry = read_entry(self._calls, key)

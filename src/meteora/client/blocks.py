@@ -8,6 +8,7 @@ from contextlib import (
     _GeneratorContextManager,
 )
 from functools import wraps
+from inspect import GEN_CREATED, getgeneratorstate
 from typing import Any, NoReturn, ParamSpec, TypeVar
 
 P = ParamSpec("P")
@@ -28,9 +29,29 @@ class _Hint:
     __await__ = __iter__ = __aiter__ = __getitem__ = _refuse
 
 
+class _Block(_Hint, _GeneratorContextManager[T]):
+    """A context manager that ends its generator even if a signal handler raises outside of that."""
+
+    def __enter__(self) -> T:
+        is_first = getgeneratorstate(self.gen) == GEN_CREATED
+        try:
+            return super().__enter__()
+        except BaseException:
+            if is_first:
+                self.gen.close()
+            raise
+
+    def __exit__(self, *ending: Any) -> bool | None:
+        # If a handler raises before the `try`, Python closes the generator when the program drops the error.
+        try:
+            return super().__exit__(*ending)
+        finally:
+            self.gen.close()
+
+
 def block(statement: str) -> Callable[[Callable[P, Iterator[T]]], Callable[P, AbstractContextManager[T]]]:
     """Decorate as `contextlib.contextmanager`. `statement` is that of the `with`."""
-    kind: Any = type("Block", (_Hint, _GeneratorContextManager), {"statement": f"with {statement}"})
+    kind: Any = type("Block", (_Block,), {"statement": f"with {statement}"})
     return lambda function: wraps(function)(lambda *args, **kwargs: kind(function, args, kwargs))
 
 

@@ -21,7 +21,7 @@ from meteora.client.blocks import async_block
 from meteora.client.errors import LeaseLost, LockLost
 from meteora.client.etcd_methods import LEASE_GRANT, LEASE_KEEP_ALIVE, LEASE_REVOKE
 from meteora.client.processes import FORKED, Home
-from meteora.errors import RequestError
+from meteora.errors import NotApplied, RequestError
 from meteora.pb.etcd import rpc_pb2
 
 MARGIN: Final = 0.1
@@ -29,6 +29,12 @@ MARGIN: Final = 0.1
 
 RENEWALS: Final = 3
 """Renewals per time to live, if all succeed."""
+
+CHECK_SECONDS: Final = 0.25
+"""Seconds between checks of the lease clock. The event loop's timers stand still while the machine is suspended."""
+
+GRANTS: Final = 5
+"""Attempts to get a lease whose time is not over when the answer arrives."""
 
 RELEASE_SECONDS: Final = 1.0
 """Seconds that a block waits at its end for the cluster to revoke the lease."""
@@ -67,6 +73,7 @@ class HeldLease(AsyncLease):
         self._why_lost = ""
         self._scope: asyncio.Timeout | None = None
         """Cancels the block."""
+        self._next_check: asyncio.TimerHandle
         self._extend(sent_at, ttl_seconds)
 
     @property
@@ -99,6 +106,10 @@ class HeldLease(AsyncLease):
         if self._scope is not None and not self._scope.expired():
             self._scope.reschedule(asyncio.get_running_loop().time() + self.seconds_left)
 
+    def _check_clock(self) -> None:
+        self._reschedule()
+        self._next_check = asyncio.get_running_loop().call_later(CHECK_SECONDS, self._check_clock)
+
     @asynccontextmanager
     async def hold(self) -> AsyncIterator[None]:
         """Renew the lease while a block runs, and give it back. Cancel the block and raise if the lease is lost."""
@@ -108,7 +119,7 @@ class HeldLease(AsyncLease):
         try:
             async with scope:
                 self._scope = scope
-                self._reschedule()
+                self._check_clock()
                 yield
         except Exception as error:
             if not scope.expired():
@@ -120,6 +131,7 @@ class HeldLease(AsyncLease):
             lost = self._lost() if scope.expired() or not self.seconds_left else None
             self._why_lost = self._why_lost or "its block has ended"
             self._scope = None
+            self._next_check.cancel()
             renewing.cancel()
             release = self._calls.wire.finish(self._give_back())
             await asyncio.wait([renewing] if scope.expired() else [renewing, release], timeout=RELEASE_SECONDS)
@@ -130,15 +142,20 @@ class HeldLease(AsyncLease):
         while self.seconds_left:
             pause_seconds = self.ttl_seconds / RENEWALS
             try:
-                await self._calls.wire.pause(min(pause_seconds, self.seconds_left))
+                await self._pause(pause_seconds)
                 await self._renew()
             except RequestError:
                 if self._calls.wire.is_closed:
                     self.lose("the client was closed")
                 # Another attempt may do better, as long as there is time.
-                await self._calls.wire.pause(min(pause_seconds / RENEWALS, self.seconds_left))
-        # The loop's own clock may have stopped while the machine slept.
-        self._reschedule()
+                await self._pause(pause_seconds / RENEWALS)
+
+    async def _pause(self, seconds: float) -> None:
+        """Let `seconds` pass by the lease clock, or the rest of the lease."""
+        end = self._calls.lease_clock() + min(seconds, self.seconds_left)
+        while (left_seconds := end - self._calls.lease_clock()) > CHECK_SECONDS:
+            await self._calls.wire.pause(CHECK_SECONDS)
+        await self._calls.wire.pause(left_seconds)
 
     async def _renew(self) -> None:
         sent_at = 0.0
@@ -164,12 +181,13 @@ class HeldLease(AsyncLease):
 async def grant(calls: AsyncCalls, ttl_seconds: float) -> HeldLease:
     """Return a new lease."""
     checked_seconds("ttl_seconds", ttl_seconds)
-    while True:
+    for _ in range(GRANTS):
         sent_at = calls.lease_clock()
         response = await calls.write(LEASE_GRANT, rpc_pb2.LeaseGrantRequest(TTL=ceil(ttl_seconds)))
         lease = HeldLease(calls, response.ID, response.TTL, sent_at)
         if lease.seconds_left:
             return lease
+    raise NotApplied(f"the cluster answers too slowly for a lease of {ttl_seconds:g} s: choose a longer time to live")
 
 
 @async_block("client.lease(...) as lease")

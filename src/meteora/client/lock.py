@@ -19,13 +19,13 @@ from typing import Final, TypeVar
 from meteora.client.arguments import as_bytes, checked_number
 from meteora.client.async_calls import AsyncCalls
 from meteora.client.async_fence import AsyncFencedWriter
-from meteora.client.async_reader import read_entry, read_holder
+from meteora.client.async_reader import read_holder
 from meteora.client.blocks import async_block
 from meteora.client.entries import Entry, Put, absent, entry_of, queue_key, revision_of, transaction_of
 from meteora.client.errors import Conflict, HistoryGone, LeaseLost, LockBusy, LockLost
-from meteora.client.etcd_methods import READ_TRANSACTION, TRANSACTION
+from meteora.client.etcd_methods import RANGE, READ_TRANSACTION, TRANSACTION
 from meteora.client.lease import AsyncLease, HeldLease, grant
-from meteora.client.patience import RETRY_SECONDS, TRANSIENT
+from meteora.client.patience import RETRY_SECONDS, TRANSIENT, persist
 from meteora.client.users import end_of_prefix
 from meteora.client.watch import watching
 from meteora.errors import InvalidRequest, RequestError
@@ -77,12 +77,12 @@ class _Applicant:
             except TRANSIENT as error:
                 if not self.is_known:
                     raise
-                await self._bear(error)
+                await self.back_off(error)
             else:
                 self.is_known = True
                 return lease
 
-    async def _bear(self, error: RequestError) -> None:
+    async def back_off(self, error: RequestError) -> None:
         """Pause before another attempt. Raise `LockBusy` if the time is over."""
         if self._calls.wire.is_closed:
             raise error
@@ -100,12 +100,14 @@ class _Applicant:
                 else:
                     before, revision = await self._one_before(lock)
                 if before is None:
+                    # The process may have stood still since the cluster answered.
+                    lease.check()
                     return lock
                 if self._calls.clock() >= self._waits_until:
                     raise LockBusy(await self._describe_holder())
                 await self._until_deleted(before.key, revision)
             except TRANSIENT as error:
-                await self._bear(error)
+                await self.back_off(error)
 
     async def _queue(self, lease: AsyncLease) -> tuple[AsyncLock, Entry | None, int]:
         """Put this client's key at the end of the queue. Return the lock to come, and what `_one_before` does."""
@@ -217,9 +219,10 @@ async def locking(
                     async with _guarded(calls, lock, lease):
                         yield lock
                 return
-            except LeaseLost:
+            except LeaseLost as lost:
                 if lock is not None:
                     raise
+                await applicant.back_off(lost)
 
 
 @asynccontextmanager
@@ -235,14 +238,14 @@ async def _guarded(calls: AsyncCalls, lock: AsyncLock, lease: HeldLease) -> Asyn
 
 async def _guard(calls: AsyncCalls, lock: AsyncLock, lease: HeldLease) -> None:
     await calls.wire.pause(GUARD_SECONDS)
-    revision = lock.fence
+    revision, read = lock.fence, rpc_pb2.RangeRequest(key=as_bytes(lock.key))
     # If the watch is refused, the cluster still refuses the writes of a holder whose key is gone.
     with suppress(RequestError):
         while await _is_kept(calls, lock.key, revision):
-            entry = await read_entry(calls, lock.key)
-            if entry is None or entry.created != lock.fence:
+            response = await persist(calls, lambda: calls.ask(RANGE, read))
+            if not response.kvs or response.kvs[0].create_revision != lock.fence:
                 break
-            revision = entry.revision
+            revision = response.header.revision
         lease.lose("its key was deleted")
 
 

@@ -9,7 +9,9 @@ Rules:
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Mapping
+from contextlib import suppress
 from types import MappingProxyType
+from typing import Final
 
 from meteora.client.arguments import as_bytes, key_text
 from meteora.client.async_calls import AsyncCalls
@@ -17,10 +19,14 @@ from meteora.client.async_reader import read_entries
 from meteora.client.blocks import async_block
 from meteora.client.entries import Change, Entry
 from meteora.client.errors import HistoryGone
+from meteora.client.mirror_state import MirrorState
 from meteora.client.patience import persist
 from meteora.client.users import end_of_prefix
 from meteora.client.watch import ChangeStream
 from meteora.errors import RequestError
+
+LOADED_AT_ONCE: Final = 5_000
+"""Entries that a mirror loads in one turn of the event loop, which also renews leases."""
 
 State = Mapping[str, Entry]
 """Entries by their keys without the prefix, as they were at one revision."""
@@ -31,13 +37,14 @@ class AsyncMirror(Mapping[str, Entry]):
 
     def __init__(self, calls: AsyncCalls) -> None:
         self._calls = calls
+        self._entries = MirrorState()
         self._state: State = {}
         self._error: RequestError | None = None
         """The reason why the mirror can't follow the store; None while it can."""
         self._changed = asyncio.Event()
         """Set, and replaced, with each new state."""
         self._complete_until = 0.0
-        """The state has all changes that were acknowledged before this time, by the calls' clock."""
+        """The state has all changes that were acknowledged before this time, by the calls' lease clock."""
 
     @property
     def now(self) -> State:
@@ -61,7 +68,7 @@ class AsyncMirror(Mapping[str, Entry]):
 
         The age stays below about ten seconds, and rises while no node answers.
         """
-        return self._calls.clock() - self._complete_until
+        return self._calls.lease_clock() - self._complete_until
 
     async def next_state(self, seen: State | None = None, wait_seconds: float | None = None) -> State:
         """Return the state once it is another one than `seen`. Raises `TimeoutError` after `wait_seconds`."""
@@ -92,7 +99,8 @@ class AsyncMirror(Mapping[str, Entry]):
                 state = await self.next_state(state)
         return state
 
-    def _show(self, entries: dict[str, Entry]) -> None:
+    def _show(self, entries: MirrorState) -> None:
+        self._entries = entries
         self._state = MappingProxyType(entries)
         self._wake()
 
@@ -112,12 +120,16 @@ class _Follower(AsyncMirror):
 
     async def load(self) -> None:
         """Read all entries, and begin to watch from there."""
-        listed_at = self._calls.clock()
+        listed_at = self._calls.lease_clock()
         entries, revision = await read_entries(self._calls, self._prefix)
+        state = MirrorState()
+        for first in range(0, len(entries), LOADED_AT_ONCE):
+            state = state.changed((self._name(entry.key), entry) for entry in entries[first : first + LOADED_AT_ONCE])
+            await asyncio.sleep(0)
         self._complete_until = listed_at
         self._changes = ChangeStream(self._calls, self._prefix or b"\x00", end_of_prefix(self._prefix), revision)
         self._changes.on_progress = self._note_progress
-        self._show({self._name(entry.key): entry for entry in entries})
+        self._show(state)
 
     async def follow(self) -> None:
         """Keep the state up to date, for as long as that is possible."""
@@ -126,7 +138,9 @@ class _Follower(AsyncMirror):
                 try:
                     self._take(await self._changes.next_batch())
                 except HistoryGone:
-                    await persist(self._calls, self.load)
+                    # If the listing is compacted, too, the old watch fails again.
+                    with suppress(HistoryGone):
+                        await persist(self._calls, self.load)
         except RequestError as error:
             self._error = error
             self._wake()
@@ -134,13 +148,7 @@ class _Follower(AsyncMirror):
             self._changes.close()
 
     def _take(self, changes: list[Change]) -> None:
-        entries = dict(self._state)
-        for change in changes:
-            if change.entry is None:
-                entries.pop(self._name(change.key), None)
-            else:
-                entries[self._name(change.key)] = change.entry
-        self._show(entries)
+        self._show(self._entries.changed((self._name(change.key), change.entry) for change in changes))
 
     def _note_progress(self, complete_until: float) -> None:
         self._complete_until = complete_until

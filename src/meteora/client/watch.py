@@ -76,7 +76,7 @@ class ChangeStream(AsyncChanges):
         self._cluster_id = 0
         """The cluster that the revisions are from; 0 before the first response."""
         self.on_progress: Callable[[float], None] = lambda _: None
-        """Called with a time by the calls' clock: all changes acknowledged before it were returned."""
+        """Called with a time by the calls' lease clock: all changes acknowledged before it were returned."""
 
     @property
     def revision(self) -> int:
@@ -162,7 +162,7 @@ class ChangeStream(AsyncChanges):
         now = self._calls.clock()
         self._next_question = now + PROGRESS_SECONDS
         if self._asked_at is None:
-            self._asked_at = now
+            self._asked_at = self._calls.lease_clock()
         self._conversation.send(rpc_pb2.WatchRequest(progress_request=rpc_pb2.WatchProgressRequest()))
 
     async def _open(self) -> Conversation[rpc_pb2.WatchRequest, rpc_pb2.WatchResponse]:
