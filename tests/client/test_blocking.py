@@ -287,6 +287,8 @@ def test_lock_uses_the_members_that_a_put_has_learned(endpoints, free_port):
 def test_greenlets_of_several_clients_share_a_lock(endpoints, client):
     program = """
 import asyncio, copy
+with client.lock("greenlets/before the first hub"):
+    pass
 def work():
     with copy.copy(client) as own, own.lock("greenlets/lock") as lock:
         assert asyncio._get_running_loop() is None

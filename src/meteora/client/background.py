@@ -46,14 +46,14 @@ class _Loop:
         self._loops: list[asyncio.AbstractEventLoop] = []
         """Callers may start several threads at once. The first loop stays, and the others end."""
         self._thread_id = 0
-        self._threads: list[threading.Thread | None] = []
+        self._joins: list[Callable[[float], object]] = []
 
     def start(self) -> None:
         """Start the thread, unless it runs. Raise `NotApplied` if the client is closed, or the thread's error."""
         if not self._loops and not self.is_closed:
             started = Flag()
             errors: list[Exception] = []
-            self._threads.append(start_thread(lambda: self._run(started, errors), "meteora client"))
+            self._joins.append(start_thread(lambda: self._run(started, errors), "meteora client"))
             started.wait()
             if errors:
                 raise errors[0]
@@ -105,8 +105,9 @@ class _Loop:
         self.is_closed = True
         self.call(self._stop.set)
         if self._loops and self.can_wait and self.ended.wait(END_SECONDS):
-            for thread in filter(None, {*self._threads} - {threading.current_thread()}):
-                thread.join(END_SECONDS)
+            for join in self._joins:
+                with suppress(RuntimeError):  # The garbage collector runs in that thread.
+                    join(END_SECONDS)
 
 
 class _Task(Generic[T]):

@@ -24,6 +24,8 @@ class Flag(threading.Event):
     def __repr__(self) -> str:
         return f"<Flag: {'set' if self._is_set else 'unset'}>"
 
+    __str__ = __repr__
+
     def is_set(self) -> bool:
         """Return whether the flag is set."""
         return self._is_set
@@ -66,22 +68,26 @@ class Flag(threading.Event):
         return self._is_set
 
 
-def start_thread(work: Callable[[], object], name: str) -> threading.Thread | None:
-    """Run `work` in a daemon thread of the system. Return the thread; None under gevent, which can't join it."""
+def start_thread(work: Callable[[], object], name: str) -> Callable[[float], object]:
+    """Run `work` in a daemon thread of the system. Return a function that joins it, with a timeout."""
     gevent = _gevent()
     if gevent is None:
         thread = threading.Thread(target=work, name=name, daemon=True)
         thread.start()
-        return thread
+        return thread.join
+    # gevent imports its loop and its resolver on first use, and deadlocks if two threads do that at once.
+    _ = gevent.get_hub().resolver
+    ended = Flag()
 
     def run() -> None:
         try:
             work()
         finally:
             gevent.get_hub().destroy(destroy_loop=True)
+            ended.set()
 
     gevent.monkey.get_original("_thread", "start_new_thread")(run, ())
-    return None
+    return ended.wait
 
 
 def _gevent() -> Any:
