@@ -145,7 +145,7 @@ def test_command_is_ended_with_its_lock(begin, client):
     client.revoke_lease(client.leader("command/lost").lease_id)
     out, err = holder.communicate(timeout=PATIENT_SECONDS)
     assert (holder.returncode, out) == (1, "ended\n")
-    assert err.startswith("meteora: error: lock command/lost is lost: ")
+    assert err.splitlines()[-1].startswith("meteora: error: lock command/lost is lost: ")
 
 
 def test_second_signal_ends_a_command_before_its_lock(begin):

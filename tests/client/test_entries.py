@@ -6,7 +6,8 @@ import pytest
 
 from meteora.client import Client, Conflict, Delete, Entry, NotSupported, Put, absent
 from meteora.client.async_reader import FIRST_PAGE_ENTRIES
-from meteora.errors import ConfigurationError
+from meteora.config import DEFAULT_MAX_REQUEST_BYTES, MAX_KEY_BYTES
+from meteora.errors import ConfigurationError, InvalidRequest
 from meteora.features import LEVEL_OF_USERS, Release
 from meteora.server import assembly, startup
 from tests.server.served import served_cluster
@@ -82,6 +83,17 @@ def test_updates_at_the_same_time_all_count(run):
     async def scenario(client):
         await asyncio.gather(*(client.update("hits", lambda old: str(int(old or 0) + 1)) for _ in range(20)))
         assert await client.get("hits") == b"20"
+
+    run(scenario)
+
+
+def test_update_takes_the_same_values_as_put(run):
+    async def scenario(client):
+        key, value = "k" * MAX_KEY_BYTES, bytes(DEFAULT_MAX_REQUEST_BYTES)
+        await client.update(key, lambda _: value)
+        assert await client.get(key) == value
+        with pytest.raises(InvalidRequest):
+            await client.update(key, lambda old: old + b"x")
 
     run(scenario)
 

@@ -413,8 +413,11 @@ def test_lease_fails_if_each_grant_takes_longer_than_it(world):
         world.tell(world.run(hold))
 
 
-@pytest.mark.parametrize(("timeout_seconds", "losses", "ends_well"), [(1, 60, True), (1, 210, False), (600, 210, True)])
-def test_update_gives_up_only_after_many_conflicts(world, timeout_seconds, losses, ends_well):
+@pytest.mark.parametrize(
+    ("timeout_seconds", "losses", "ends_well"), [(0.5, 40, True), (0.5, 60, False), (600, 60, True)]
+)
+def test_update_gives_up_only_after_many_conflicts(world, monkeypatch, timeout_seconds, losses, ends_well):
+    monkeypatch.setattr("meteora.client.async_writer.MAX_CONFLICTS", 50)
     left = list(range(losses))
 
     async def update(client):

@@ -21,10 +21,11 @@ from meteora.client.etcd_methods import TRANSACTION
 
 HASTY_ATTEMPTS: Final = 3
 """Attempts to update a key, one right after the other. A client that loses so often gives way for a moment."""
-PAUSE_SECONDS: Final = 0.005
-"""By how much each further conflict makes the longest of these moments longer."""
-MAX_CONFLICTS: Final = 200
-"""Conflicts after which an update gives up, if its timeout is over. The pauses between them take about a minute."""
+PAUSE_SECONDS: Final = 0.0005
+MAX_PAUSE_SECONDS: Final = 2.0
+"""The longest pause grows with the square of the conflicts, from the first to the second of these."""
+MAX_CONFLICTS: Final = 500
+"""Conflicts after which an update gives up, if its timeout is over. A hundred busy clients stay far below it."""
 MAX_SLOW_CONFLICTS: Final = 30
 """The same for an update whose function alone has used up the timeout: it can't win against a faster writer."""
 
@@ -78,7 +79,7 @@ class Writer:
         No change gets lost: if another client writes the key meanwhile, `change` is called again with the new value. It
         gets None if there is no such key. If it raises, nothing is done. The key keeps its lease.
 
-        Raises `Conflict` if other writers win 200 times in a row, or 30 times against a slow `change`; but never before
+        Raises `Conflict` if other writers win 500 times in a row, or 30 times against a slow `change`; but never before
         the client's `timeout_seconds`.
         """
         with self._calls.wire.turn(as_bytes(key)):
@@ -105,7 +106,7 @@ class Writer:
             else:
                 return value
             if conflicts >= HASTY_ATTEMPTS:
-                self._calls.wire.pause(conflicts * PAUSE_SECONDS * self._calls.chance())
+                self._calls.wire.pause(min(conflicts**2 * PAUSE_SECONDS, MAX_PAUSE_SECONDS) * self._calls.chance())
                 entry = read_entry(self._calls, key)
 
 

@@ -2,8 +2,9 @@
 
 from collections.abc import AsyncIterator, Callable, Mapping
 from functools import partial
-from typing import TypeVar
+from typing import Final, TypeVar
 
+from meteora.config import HIGHEST_MAX_REQUEST_BYTES, MAX_KEY_BYTES
 from meteora.node.node import Node
 from meteora.pb.etcd import kv_pb2, rpc_pb2
 from meteora.rpc import Parts
@@ -23,6 +24,9 @@ from meteora.state.keyspace.reads import Order, View
 from meteora.state.keyspace.store import Revisions
 from meteora.state.keyspace.transaction import Transaction, only_reads
 from meteora.state.users import Access
+
+CONDITION_BYTES: Final = 6 * MAX_KEY_BYTES
+"""Bytes beside the value of a put with conditions. An update under a lock names five keys."""
 
 _Response = TypeVar("_Response", rpc_pb2.PutResponse, rpc_pb2.TxnResponse)
 _T = TypeVar("_T")
@@ -164,7 +168,14 @@ class KvService:
         return self._headed(await self._node.report(answer, call.deadline), effect.revision)
 
     def _ensure_fits(self, request: rpc_pb2.PutRequest | rpc_pb2.TxnRequest) -> None:
-        if request.ByteSize() > self._max_request_bytes:
+        max_bytes = self._max_request_bytes
+        if request.ByteSize() <= max_bytes:
+            return
+        writes = request.success if isinstance(request, rpc_pb2.TxnRequest) else None
+        if writes and len(writes) == 1 and 0 < len(writes[0].request_put.value) <= max_bytes:
+            # A put with conditions takes every value that a plain put does, as long as a member can forward it.
+            max_bytes = min(max_bytes + CONDITION_BYTES, HIGHEST_MAX_REQUEST_BYTES + MAX_KEY_BYTES // 2)
+        if request.ByteSize() > max_bytes:
             raise EtcdError(Reason.REQUEST_TOO_LARGE)
 
     def _ensure_may(
