@@ -106,7 +106,9 @@ class AsyncWriter:
             else:
                 return value
             if conflicts >= HASTY_ATTEMPTS:
-                await self._calls.wire.pause(min(conflicts**2 * PAUSE_SECONDS, MAX_PAUSE_SECONDS) * self._calls.chance())
+                await self._calls.wire.pause(
+                    min(conflicts**2 * PAUSE_SECONDS, MAX_PAUSE_SECONDS) * self._calls.chance()
+                )
                 entry = await read_entry(self._calls, key)
 
 

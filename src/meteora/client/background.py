@@ -37,8 +37,7 @@ class _Loop:
     """The loop of one process, and its thread."""
 
     def __init__(self, calls: Calls) -> None:
-        self.calls = AsyncCalls(calls.target, calls.login, calls.timeout_seconds)
-        self.calls.routes = calls.routes
+        self.calls = AsyncCalls(calls.target, calls.login, calls.timeout_seconds, calls.routes)
         self.ended = Flag()
         self.is_closed = False
         self._home = Home()
