@@ -10,9 +10,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import click
 
 from meteora.cli.exit_status import SUCCESS
-from meteora.cli.output import write_line
+from meteora.cli.output import warn, write_line
 from meteora.cli.parameters import TEXT, Location
 from meteora.cli.passwords import password_of
+from meteora.errors import RequestError
 
 if TYPE_CHECKING:
     from meteora.client import AsyncClient, Client
@@ -40,7 +41,7 @@ class Etcd(NamedTuple):
         tls = TlsConfig(ca_file=self.ca_file, cert_file=self.cert_file, key_file=self.key_file)
         password = None if self.username is None else password_of(self.username, self.password_file)
         target = target_of(self.endpoints, None if tls == TlsConfig() else tls)
-        return EtcdStore(target, Login(self.username, password))
+        return EtcdStore(target, Login(self.username, password), warn)
 
 
 def with_etcd(option: str, meaning: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
@@ -77,7 +78,7 @@ async def copy_from(etcd: Etcd, client: "AsyncClient") -> int:
     from meteora.client.copy_targets import MeteoraTarget  # noqa: PLC0415  likewise
     from meteora.client.copying import store_of  # noqa: PLC0415
 
-    cluster = store_of(client)
+    cluster = store_of(client, warn)
     return await _copy(etcd.open(), cluster, MeteoraTarget(cluster))
 
 
@@ -89,7 +90,7 @@ async def copy_to(etcd: Etcd, client: "Client") -> int:
     store = etcd.open()
     target = EtcdTarget(store)
     await target.ensure_empty()
-    return await _copy(store_of(client), store, target)
+    return await _copy(store_of(client, warn), store, target)
 
 
 async def _copy(source: "EtcdStore", target_store: "EtcdStore", target: Any) -> int:
@@ -98,11 +99,15 @@ async def _copy(source: "EtcdStore", target_store: "EtcdStore", target: Any) -> 
     stopped, loop = asyncio.Event(), asyncio.get_running_loop()
     for number in (signal.SIGINT, signal.SIGTERM):
         loop.add_signal_handler(number, _stop, stopped)
+    copier = Copier(source, target, target_store, warn)
     try:
-        revision = await Copier(source, target, target_store).run(stopped, _show_begin)
+        revision = await copier.run(stopped, _show_begin)
+    except RequestError as error:
+        raise type(error)(f"{error}; the copy is not complete: begin a new one") from None
     finally:
         await source.close()
         await target_store.close()
+    click.echo(f"compared {copier.compared_keys} keys: the copy equals the source", err=True)
     write_line(f"the last revision copied is {revision}")
     return SUCCESS
 
@@ -110,6 +115,7 @@ async def _copy(source: "EtcdStore", target_store: "EtcdStore", target: Any) -> 
 def _stop(stopped: asyncio.Event) -> None:
     if stopped.is_set():
         # A second signal ends the command without waiting for the rest.
+        warn("the copy was not compared with its source, and may not be complete")
         raise KeyboardInterrupt
     stopped.set()
 

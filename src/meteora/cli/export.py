@@ -52,6 +52,8 @@ def export(client: "Client", file: Path, prefix: str, serializable: bool, etcd: 
     writes FILE as `meteora backup` does.
     """
     if etcd is not None:
+        if prefix or str(file) != "-":
+            raise click.UsageError("--to-etcd copies all keys to the etcd: leave out FILE and --prefix")
         return asyncio.run(copy_to(etcd, client))
     with ExitStack() as parts:
         write = write_output if str(file) == "-" else parts.enter_context(replaced(file)).write
@@ -84,6 +86,8 @@ async def import_(client: "AsyncClient", file: Path, is_quiet: bool, etcd: Etcd 
     that it has put.
     """
     if etcd is not None:
+        if str(file) != "-":
+            raise click.UsageError("--from-etcd reads no file: leave out FILE")
         return await copy_from(etcd, client)
     with ExitStack() as parts:
         source, size_bytes = _opened(file, parts)

@@ -48,6 +48,11 @@ def write_output(data: bytes) -> None:
         raise click.ClickException(f"can't write to standard output: {error.strerror}") from error
 
 
+def warn(message: str) -> None:
+    """Write a warning to stderr."""
+    click.echo(f"meteora: warning: {message}", err=True)
+
+
 def write_line(line: str) -> None:
     """Write one line of text to stdout."""
     write_output(f"{line}\n".encode())

@@ -127,6 +127,11 @@ class Call:
         message = self.take()
         return CallFailed(StatusCode.INTERNAL, "an answer without a message") if message is None else message
 
+    @property
+    def announced_bytes(self) -> int:
+        """Return the length of the message that `take` has found incomplete; 0 if it is unknown."""
+        return len(self._body) + self._missing_bytes() - _PREFIX.size
+
     def _missing_bytes(self) -> int:
         """Return the number of bytes that the next message still lacks, at least."""
         here = len(self._body) - _PREFIX.size

@@ -35,8 +35,11 @@ class Conversation(Generic[RequestT, ReplyT]):
         """Send another request."""
         self._call.send(request.SerializeToString(), has_more=True)
 
-    async def next(self, timeout_seconds: float = inf) -> ReplyT | Failure | None:
-        """Return the next reply, or a failure. Return None after the last one, or if none arrives in time."""
+    async def next(self, timeout_seconds: float = inf, max_bytes: float = inf) -> ReplyT | Failure | None:
+        """Return the next reply, or a failure. Return None after the last one, or if none arrives in time.
+
+        Don't wait for the rest of a reply that is longer than `max_bytes`.
+        """
         is_late = False
 
         def give_up() -> None:
@@ -53,7 +56,7 @@ class Conversation(Generic[RequestT, ReplyT]):
                     return failure_of(reply) if isinstance(reply, CallFailed) else reply
                 if self._call.is_over:
                     return self._ending()
-                if is_late:
+                if is_late or self._call.announced_bytes > max_bytes:
                     return None
                 await self._progress.wait()
         finally:

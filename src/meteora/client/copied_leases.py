@@ -2,22 +2,23 @@
 
 Owners renew their leases at the source until they switch to the copy. So the copier renews them in the copy. If a lease
 ended there, it would delete keys that the source still has.
+
+Rule: only events delete keys. A list of leases belongs to no revision, and a member may answer it from an old state.
+So a lease that the list lacks ends in the copy only once it has no keys there.
 """
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
+from dataclasses import dataclass
 from time import monotonic
-from typing import Final
+from typing import Final, TypeVar
 
 from meteora.client.errors import LeaseLost
 from meteora.client.etcd_methods import LEASE_GRANT, LEASE_KEEP_ALIVE, LEASE_REVOKE, LEASE_TIME_TO_LIVE, LEASES
 from meteora.client.etcd_store import EtcdStore
-from meteora.errors import ChangeRefused
+from meteora.errors import ChangeRefused, RequestError
 from meteora.pb.etcd import rpc_pb2
-
-LIST_SECONDS: Final = 5.0
-"""Seconds between two lists of the source's leases."""
 
 STEP_SECONDS: Final = 0.25
 """Seconds between two checks for leases that are due."""
@@ -31,77 +32,112 @@ ENDED_TTL_SECONDS: Final = 60
 AT_ONCE: Final = 100
 """Requests about leases at a time."""
 
+_Item = TypeVar("_Item")
+
+
+async def for_each(work: Callable[[_Item], Awaitable[None]], items: Iterable[_Item], at_once: int = AT_ONCE) -> None:
+    """Do `work` for several items at a time. The first error cancels the rest."""
+    left = list(items)
+
+    async def worker() -> None:
+        while left:
+            await work(left.pop())
+
+    try:
+        async with asyncio.TaskGroup() as workers:
+            for _ in range(min(len(left), at_once)):
+                workers.create_task(worker())
+    except ExceptionGroup as errors:
+        raise errors.exceptions[0] from None
+
+
+@dataclass(slots=True)
+class _Lease:
+    """A lease of the copy."""
+
+    ttl_seconds: int
+    renew_at: float
+    """Time of the next renewal, in seconds of `monotonic`."""
+
 
 class CopiedLeases:
-    """The leases of `source`, copied to `target`."""
+    """The leases of `source`, copied to `target`. One task runs `keep`; the one that writes keys calls the rest."""
 
     def __init__(self, source: EtcdStore, target: EtcdStore) -> None:
         self._source = source
         self._target = target
-        self._renew_at: dict[int, float] = {}
-        """Time of the next renewal by lease, in seconds of `monotonic`."""
-        self._ttl_seconds: dict[int, int] = {}
-        self._ended_at: dict[int, int] = {}
-        """Leases that have ended at the source, with a revision at which their keys are gone."""
-        self._slots = asyncio.Semaphore(AT_ONCE)
+        self._leases: dict[int, _Lease] = {}
 
     def __len__(self) -> int:
-        return len(self._ttl_seconds)
+        return len(self._leases)
 
-    async def ensure(self, lease: int) -> None:
-        """Grant a lease in the copy, with the time to live that it has at the source."""
-        if not lease or lease in self._ttl_seconds:
-            return
-        async with self._slots:
-            found = await self._source.ask(LEASE_TIME_TO_LIVE, rpc_pb2.LeaseTimeToLiveRequest(ID=lease))
-            ttl_seconds = found.grantedTTL if found.TTL >= 0 else ENDED_TTL_SECONDS
-            try:
-                await self._target.ask(LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=lease, TTL=ttl_seconds))
-            except ChangeRefused:
-                # The lease exists: an earlier attempt was answered too late.
-                await self._renew(lease)
-        self._ttl_seconds[lease] = ttl_seconds
-        self._renew_at[lease] = monotonic() + ttl_seconds / RENEWALS
+    async def ensure(self, leases: Iterable[int]) -> None:
+        """Grant the leases that the copy lacks, with the time to live that they have at the source."""
+        await for_each(self._grant, {each for each in leases if each and each not in self._leases})
 
     async def list_anew(self) -> None:
-        """Copy new leases of the source, and note the ended ones."""
-        response = await self._source.ask(LEASES, rpc_pb2.LeaseLeasesRequest())
-        listed = {each.ID for each in response.leases}
-        await asyncio.gather(*map(self.ensure, listed))
-        for lease in self._ttl_seconds.keys() - listed - self._ended_at.keys():
-            self._ended_at[lease] = response.header.revision
+        """Copy new leases of the source, and revoke the ended ones that have no keys in the copy."""
+        listed = {each.ID for each in (await self._source.ask(LEASES, rpc_pb2.LeaseLeasesRequest())).leases}
+        await self.ensure(listed)
+        await for_each(self._revoke_unused, self._leases.keys() - listed)
 
-    async def end(self, revision: int) -> None:
-        """Revoke the leases that have ended at the source, when the copy is at `revision`. They have no keys then."""
-        for lease in [each for each, ended_at in self._ended_at.items() if ended_at <= revision]:
-            del self._ended_at[lease], self._ttl_seconds[lease], self._renew_at[lease]
-            with suppress(LeaseLost):
-                await self._target.ask(LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=lease))
+    async def compare(self) -> None:
+        """Raise a `RequestError` if a lease with keys has another time to live at the source. Correct other leases."""
+        await for_each(self._compare, self._leases)
+
+    async def keys(self, lease: int) -> list[bytes]:
+        """Return the keys of a lease in the copy, in their order."""
+        found = await self._target.ask(LEASE_TIME_TO_LIVE, rpc_pb2.LeaseTimeToLiveRequest(ID=lease, keys=True))
+        return sorted(found.keys)
+
+    async def revoke(self, lease: int) -> None:
+        """End a lease in the copy, with its keys."""
+        del self._leases[lease]
+        with suppress(LeaseLost):
+            await self._target.ask(LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=lease))
 
     async def keep(self) -> None:
-        """Renew the leases of the copy, and follow those of the source, until cancelled."""
-        list_at = monotonic() + LIST_SECONDS
+        """Renew the leases of the copy until cancelled. This never waits for the source, which may be away."""
         while True:
             now = monotonic()
-            await self.renew([lease for lease, due in self._renew_at.items() if due <= now])
-            if now >= list_at:
-                await self.list_anew()
-                list_at = now + LIST_SECONDS
+            await for_each(self._renew, (lease for lease, each in self._leases.items() if each.renew_at <= now))
             await asyncio.sleep(STEP_SECONDS)
 
-    async def renew(self, leases: Iterable[int] | None = None) -> None:
-        """Renew these leases, or all. Raise `LeaseLost` if one has ended."""
-        await asyncio.gather(*map(self._renew_in_turn, list(self._ttl_seconds) if leases is None else leases))
+    async def renew(self) -> None:
+        """Renew all leases. Raise `LeaseLost` if one has ended."""
+        await for_each(self._renew, self._leases)
 
-    async def _renew_in_turn(self, lease: int) -> None:
-        async with self._slots:
-            await self._renew(lease)
+    async def _ttl_at_source(self, lease: int) -> int:
+        return (await self._source.ask(LEASE_TIME_TO_LIVE, rpc_pb2.LeaseTimeToLiveRequest(ID=lease))).grantedTTL
+
+    async def _grant(self, lease: int) -> None:
+        ttl_seconds = await self._ttl_at_source(lease) or ENDED_TTL_SECONDS
+        renew_at = monotonic() + ttl_seconds / RENEWALS
+        try:
+            await self._target.ask(LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=lease, TTL=ttl_seconds))
+        except ChangeRefused:
+            # The lease exists: an earlier attempt was answered too late.
+            renew_at = 0.0
+        self._leases[lease] = _Lease(ttl_seconds, renew_at)
+
+    async def _revoke_unused(self, lease: int) -> None:
+        if not await self.keys(lease):
+            await self.revoke(lease)
+
+    async def _compare(self, lease: int) -> None:
+        if await self._ttl_at_source(lease) in (0, self._leases[lease].ttl_seconds):
+            return
+        if await self.keys(lease):
+            raise RequestError(f"the source has granted lease {lease:x} again, with another time to live")
+        await self.revoke(lease)
+        await self._grant(lease)
 
     async def _renew(self, lease: int) -> None:
+        known = self._leases.get(lease)
         response = await self._target.ask(LEASE_KEEP_ALIVE, rpc_pb2.LeaseKeepAliveRequest(ID=lease))
-        if lease not in self._ttl_seconds:
-            # The lease is new, or has ended at the source.
+        if known is None or self._leases.get(lease) is not known:
+            # The copier has revoked it.
             return
         if not response.TTL:
-            raise LeaseLost(f"lease {lease:x} has ended in the copy and not at the source: begin a new copy", lease)
-        self._renew_at[lease] = monotonic() + response.TTL / RENEWALS
+            raise LeaseLost(f"lease {lease:x} has ended in the copy and not at the source", lease)
+        known.renew_at = monotonic() + response.TTL / RENEWALS

@@ -1,42 +1,31 @@
 """Copies all data of a store with etcd's API to another one, and follows its changes until it is stopped.
 
-It copies the leases, then the keys as they are at one revision, and then the events of all later revisions. When
-stopped, the copier asks the source for its revision, and ends only when the copy has reached it.
+It copies the keys as they are at one revision, and then the events of all later revisions, each after its lease. When
+stopped, the copier asks the source for its revision. Once the copy has reached it, the copier compares both stores.
+
+Rule: a copy ends without an error only if that comparison has found no difference.
 """
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
+from contextlib import aclosing, closing
+from math import inf
+from time import monotonic
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from meteora.client.conversation import Conversation
 from meteora.client.copied_leases import CopiedLeases
-from meteora.client.copy_targets import REQUEST_BYTES, CopyTarget
-from meteora.client.errors import HistoryGone
-from meteora.client.etcd_methods import RANGE
-from meteora.client.etcd_store import EtcdStore
-from meteora.client.fate import Failure
-from meteora.errors import PermissionDenied
-from meteora.pb.etcd import kv_pb2, rpc_pb2
+from meteora.client.copy_comparison import compare
+from meteora.client.copy_feed import Feed
+from meteora.client.copy_targets import CopyTarget, by_revision, in_parts
+from meteora.client.etcd_store import EtcdStore, Warn
+from meteora.client.long_revisions import ensure_revision
 
 if TYPE_CHECKING:
     from meteora.client.async_client import AsyncClient
     from meteora.client.blocking_client import Client
 
-FIRST_PAGE_KEYS: Final = 16
-MAX_PAGE_KEYS: Final = 5_000
-"""Keys per read. The size of the last page determines how many of them have about `REQUEST_BYTES`."""
-
-MAX_WAITING_BYTES: Final = 4 << 20
-"""Bytes of events that are repeated together."""
-
-WAIT_SECONDS: Final = 0.2
-"""Seconds without events after which the copier checks whether it is stopped."""
-
-_ALL: Final = b"\x00"
-"""As the end of a range, all keys from its start on."""
-
-
-_Watch = Conversation[rpc_pb2.WatchRequest, rpc_pb2.WatchResponse]
+LIST_SECONDS: Final = 5.0
+"""Seconds between two lists of the source's leases."""
 
 
 class Copied(NamedTuple):
@@ -50,111 +39,82 @@ class Copied(NamedTuple):
 class Copier:
     """One copy of `source` in the store `target_store`, which `target` fills."""
 
-    def __init__(self, source: EtcdStore, target: CopyTarget, target_store: EtcdStore) -> None:
+    def __init__(
+        self, source: EtcdStore, target: CopyTarget, target_store: EtcdStore, warn: Warn = lambda _: None
+    ) -> None:
         self._source = source
         self._target = target
+        self._target_store = target_store
+        self._warn = warn
         self._leases = CopiedLeases(source, target_store)
         self.revision = 0
         """The last revision of the source that is copied."""
+        self.compared_keys = 0
+        """Keys that were equal in both stores at the end."""
 
     async def run(self, stopped: asyncio.Event, on_begun: Callable[[Copied], object]) -> int:
         """Copy until `stopped` is set. Return the last revision of the source that was copied.
 
         `on_begun` is called when the copy has all data that existed at the start. Raises a `RequestError`.
         """
-        await self._leases.list_anew()
-        renewing = asyncio.create_task(self._leases.keep())
-        copying = asyncio.create_task(self._copy(stopped, on_begun))
         try:
-            await asyncio.wait([renewing, copying], return_when=asyncio.FIRST_COMPLETED)
-            if renewing.done():
-                # This task ends only by an error.
-                await renewing
-            await copying
-        finally:
-            for task in (renewing, copying):
-                task.cancel()
-            await asyncio.wait([renewing, copying])
-        await self._leases.list_anew()
-        await self._leases.end(self.revision)
-        await self._leases.renew()
+            async with asyncio.TaskGroup() as tasks:
+                renewing = tasks.create_task(self._leases.keep())
+                on_begun(await self._copy_keys())
+                await self._follow(stopped)
+                await self._compare()
+                renewing.cancel()
+        except ExceptionGroup as errors:
+            raise errors.exceptions[0] from None
         return self.revision
 
-    async def _copy(self, stopped: asyncio.Event, on_begun: Callable[[Copied], object]) -> None:
-        keys = await self._copy_keys()
-        on_begun(Copied(self.revision, keys, len(self._leases)))
-        await self._follow(stopped)
-
-    async def _copy_keys(self) -> int:
-        """Copy all keys as they are at one revision. Return how many there are."""
-        request = rpc_pb2.RangeRequest(key=_ALL, range_end=_ALL, limit=FIRST_PAGE_KEYS)
-        count = 0
-        while True:
-            page = await self._source.ask(RANGE, request)
-            request.revision = request.revision or page.header.revision
-            count += len(page.kvs)
-            await self._ensure_leases(page.kvs)
-            await self._target.take_keys(request.revision, page.kvs)
-            if not page.more:
-                break
-            request.key = page.kvs[-1].key + b"\x00"
-            request.limit = min(max(len(page.kvs) * REQUEST_BYTES // page.ByteSize(), 1), MAX_PAGE_KEYS)
-        await self._target.end_keys(request.revision)
-        self.revision = request.revision
-        return count
-
-    async def _ensure_leases(self, pairs: Iterable[kv_pb2.KeyValue]) -> None:
-        """Copy leases that were granted after the last list."""
-        for lease in {each.lease for each in pairs}:
-            await self._leases.ensure(lease)
+    async def _copy_keys(self) -> Copied:
+        """Copy all keys as they are at one revision, and all leases."""
+        if not await self._target_store.has_auth() and await self._source.has_auth():
+            self._warn("auth is enabled at the source, but not in the copy: every client can read and change its keys")
+        revision, count = await self._source.revision(), 0
+        async with aclosing(self._source.pages(revision)) as pages:
+            async for page in pages:
+                count += len(page)
+                await self._leases.ensure(each.lease for each in page)
+                await self._target.take_keys(revision, page)
+        await self._target.end_keys(revision)
+        await self._leases.list_anew()
+        self.revision = revision
+        return Copied(revision, count, len(self._leases))
 
     async def _follow(self, stopped: asyncio.Event) -> None:
-        """Repeat all later revisions, up to the one that the source has when `stopped` is set."""
-        while not (stopped.is_set() and self.revision >= await self._revision_of_source()):
-            create = rpc_pb2.WatchCreateRequest(
-                key=_ALL, range_end=_ALL, start_revision=self.revision + 1, fragment=True
+        """Repeat all later revisions, at least up to the one that the source has when `stopped` is set."""
+        last, list_at = inf, monotonic() + LIST_SECONDS
+        with closing(Feed(self._source, self.revision)) as feed:
+            while self.revision < last:
+                for events in in_parts(by_revision(await feed.next())):
+                    await self._leases.ensure(each.kv.lease for each in events)
+                    await self._target.take_events(events, self._leases)
+                    self.revision = events[-1].kv.mod_revision
+                if monotonic() >= list_at:
+                    await self._leases.list_anew()
+                    list_at = monotonic() + LIST_SECONDS
+                if stopped.is_set() and last == inf:
+                    last = await self._source.revision()
+
+    async def _compare(self) -> None:
+        """Raise a `RequestError` unless the copy equals the source at the last revision that was copied."""
+        await self._leases.list_anew()
+        await self._leases.compare()
+        revision, fields = await self._target_store.revision(), ["value", "lease"]
+        if self._target.keeps_revisions:
+            ensure_revision(revision, self.revision)
+            fields += ["mod_revision", "create_revision", "version"]
+        self.compared_keys = await compare(self._source, self.revision, self._target_store, revision, fields)
+        if (latest := await self._source.revision()) > self.revision:
+            self._warn(
+                f"the copy lacks revisions {self.revision + 1} to {latest}, which the source made after the stop"
             )
-            watch = await self._source.watch(rpc_pb2.WatchRequest(create_request=create))
-            try:
-                while (events := await _next_events(watch)) is not None:
-                    if events:
-                        await self._ensure_leases(each.kv for each in events)
-                        await self._target.take_events(events)
-                        self.revision = events[-1].kv.mod_revision
-                    elif stopped.is_set():
-                        break
-                    await self._leases.end(self.revision)
-            finally:
-                watch.close()
-
-    async def _revision_of_source(self) -> int:
-        return (await self._source.ask(RANGE, rpc_pb2.RangeRequest(key=_ALL, count_only=True))).header.revision
+        await self._leases.renew()
 
 
-async def _next_events(watch: _Watch) -> list[kv_pb2.Event] | None:
-    """Return new events of complete revisions; none if the source is quiet. None: the watch has ended."""
-    events: list[kv_pb2.Event] = []
-    size_bytes, is_whole = 0, True
-    while not is_whole or size_bytes < MAX_WAITING_BYTES:
-        response = await watch.next(0.0 if events and is_whole else WAIT_SECONDS)
-        if response is None and is_whole and not watch.is_over:
-            return events
-        if isinstance(response, Failure) or watch.is_over:
-            # Incomplete revisions are read again.
-            return None
-        if response is None:
-            continue
-        if response.compact_revision:
-            raise HistoryGone("the source has compacted events before they were copied: begin a new copy")
-        if response.canceled:
-            raise PermissionDenied(f"the source has ended the watch: {response.cancel_reason}")
-        events += response.events
-        size_bytes += response.ByteSize()
-        is_whole = not response.fragment
-    return events
-
-
-def store_of(client: "AsyncClient | Client") -> EtcdStore:
+def store_of(client: "AsyncClient | Client", warn: Warn = lambda _: None) -> EtcdStore:
     """Return the cluster of a client as a store, by connections of its own."""
     calls = client._calls  # noqa: SLF001  the same cluster and login
-    return EtcdStore(calls.target, calls.login)
+    return EtcdStore(calls.target, calls.login, warn)

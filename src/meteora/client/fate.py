@@ -82,6 +82,8 @@ _ETCD: Final = "etcdserver: "
 _OF_ETCD: Final[Mapping[str, type[RequestError]]] = {
     f"{_ETCD}user name is empty": Unauthenticated,
     f"{_ETCD}invalid auth token": Unauthenticated,
+    f"{_ETCD}revision of auth store is old": Unauthenticated,
+    "auth: revision in header is old": Unauthenticated,
     f"{_ETCD}permission denied": PermissionDenied,
     f"{_ETCD}requested lease not found": LeaseLost,
     f"{_ETCD}mvcc: required revision has been compacted": HistoryGone,
