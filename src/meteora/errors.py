@@ -35,6 +35,13 @@ cause, then the remedy.
 """
 
 
+def printable(text: str) -> str:
+    """Return the text with all unprintable characters escaped, among them line ends and terminal controls."""
+    if text.isprintable():
+        return text
+    return "".join(each if each.isprintable() else each.encode("unicode_escape").decode() for each in text)
+
+
 class MeteoraError(Exception):
     """Base of all errors of Meteora outside the core."""
 
@@ -101,6 +108,10 @@ class InternalError(MeteoraError):
 
 class RequestError(MeteoraError):
     """One request failed."""
+
+    def __str__(self) -> str:
+        # Messages name keys, which any client may have written.
+        return printable(super().__str__())
 
 
 class InvalidRequest(RequestError):

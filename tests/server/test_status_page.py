@@ -19,12 +19,13 @@ from meteora.pb.raft_pb2_grpc import RaftServiceServicer, add_RaftServiceService
 from meteora.rpc import create_rpc_server
 from meteora.server.web import status_page
 from meteora.server.web.alarms import LAG_ENTRIES, LAG_SAMPLES, View, alarms
-from meteora.server.web.recent import Sample
+from meteora.server.web.recent import RecentWork, Sample
 from meteora.transport.dialler import Dialler
 from meteora.transport.incoming import PeerReceiver
 from meteora.transport.interface import Identity
 from meteora.transport.outgoing import GrpcTransport
 from tests.certificates import Authority
+from tests.etcd.conftest import Store
 from tests.server.served import (
     LoopThread,
     ServedCluster,
@@ -138,6 +139,20 @@ def test_batch_counts_as_its_operations(nodes: ServedCluster) -> None:
 
     # A sample covers a little more than two seconds.
     wait_until(lambda: requests() > 400, "the batch in a sample")
+
+
+def test_requests_of_etcd_are_counted_and_timed(nodes: ServedCluster) -> None:
+    served = nodes.followers[0]
+    recent = RecentWork(served.node, served._server.kv_server)
+    for _ in range(32):
+        Store(served.channel).put(b"key")
+
+    async def take(_: object) -> None:
+        recent.take()
+
+    served.run(take)
+    assert recent.samples[0].requests > 0
+    assert recent.samples[0].request_p50 is not None
 
 
 def test_member_that_stops_answering_is_in_the_history(

@@ -29,11 +29,12 @@ from meteora.cli.help_text import examples, listing
 from meteora.cli.kv import delete, get, put
 from meteora.cli.leases import lease
 from meteora.cli.locks import elect, lock
+from meteora.cli.one_dash import reject_one_dash
 from meteora.cli.start import start
 from meteora.cli.transactions import compact, txn
 from meteora.cli.users import auth, role, user
 from meteora.cli.watch import watch
-from meteora.errors import MeteoraError
+from meteora.errors import MeteoraError, printable
 from meteora.observability.standard_streams import occupy_standard_descriptors
 
 __all__ = ["commands", "main", "run"]
@@ -111,6 +112,7 @@ def main() -> NoReturn:
 def run(arguments: Sequence[str]) -> int:
     """Run one command line. Return the exit status."""
     try:
+        reject_one_dash(click.Context(commands, info_name="meteora", **commands.context_settings), arguments)
         result = commands.main(list(arguments), prog_name="meteora", standalone_mode=False)
     except click.UsageError as error:
         where = error.ctx.command_path if error.ctx else "meteora"
@@ -129,4 +131,4 @@ def run(arguments: Sequence[str]) -> int:
 
 def _report(message: str) -> None:
     """Write an error to stderr, in one line whatever it contains."""
-    click.echo(f"meteora: error: {' '.join(message.split())}", err=True)
+    click.echo(f"meteora: error: {printable(' '.join(message.split()))}", err=True)

@@ -19,9 +19,10 @@ from meteora.cli.node_options import (
 )
 from meteora.cli.node_settings import problems_of
 from meteora.cli.origins import config_file, origin, placed
+from meteora.cli.output import warn
 from meteora.cli.start import start
 from meteora.config import SETTINGS, NodeConfig
-from meteora.errors import ConfigurationError
+from meteora.errors import ConfigurationError, printable
 from meteora.settings import Setting, as_plain, as_toml
 
 _SECRET: Final = "(secret)"
@@ -42,10 +43,10 @@ def check(context: click.Context) -> int:
     reject the configuration. Unknown variables cause only a warning: they may be another program's.
     """
     for warning in warnings_of(os.environ):
-        click.echo(f"meteora: warning: {warning}", err=True)
+        warn(warning)
     problems = _problems(context)
     for problem in problems:
-        click.echo(f"meteora: error: {problem}", err=True)
+        click.echo(f"meteora: error: {printable(problem)}", err=True)
     if problems:
         return USAGE
     file = config_file(context)

@@ -8,6 +8,7 @@ from contextlib import contextmanager
 import click
 
 from meteora.cli.exit_status import BROKEN_PIPE
+from meteora.errors import printable
 
 Show = Callable[[int, int], object]
 """show(done, all). `all` may be an estimate that changes, or 0 if it isn't known."""
@@ -31,8 +32,7 @@ def progress(label: str, *, is_quiet: bool) -> Iterator[Show]:
 
 def readable(data: bytes) -> str:
     """Return bytes as text, with unprintable characters and bytes that are not UTF-8 escaped."""
-    text = data.decode(errors="backslashreplace")
-    return "".join(each if each.isprintable() else each.encode("unicode_escape").decode() for each in text)
+    return printable(data.decode(errors="backslashreplace"))
 
 
 def write_output(data: bytes) -> None:
@@ -50,7 +50,7 @@ def write_output(data: bytes) -> None:
 
 def warn(message: str) -> None:
     """Write a warning to stderr."""
-    click.echo(f"meteora: warning: {message}", err=True)
+    click.echo(f"meteora: warning: {printable(message)}", err=True)
 
 
 def write_line(line: str) -> None:

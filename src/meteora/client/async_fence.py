@@ -8,6 +8,7 @@ from meteora.client.async_writer import AsyncWriter
 from meteora.client.entries import Condition, Write, queue_key
 from meteora.client.errors import Conflict, LockLost
 from meteora.client.processes import FORKED, Home
+from meteora.errors import printable
 
 
 class AsyncFencedWriter(AsyncWriter):
@@ -36,7 +37,7 @@ class AsyncFencedWriter(AsyncWriter):
             raise LockLost(f"lock {self.name} is lost: {FORKED}", self.lease_id)
         queue = as_bytes(f"{self.name}/")
         if any(as_bytes(write.key).startswith(queue) for write in writes):
-            raise ValueError(f"keys under {self.name}/ are the queue of lock {self.name}: write elsewhere")
+            raise ValueError(printable(f"keys under {self.name}/ are the queue of lock {self.name}: write elsewhere"))
         try:
             return await super().transaction(*writes, when=[self.held, *when])
         except Conflict as conflict:

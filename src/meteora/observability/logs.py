@@ -29,6 +29,7 @@ from datetime import UTC, datetime
 from typing import TextIO
 
 from meteora.config import LogFormat, LogLevel
+from meteora.errors import printable
 
 MAX_VALUE_CHARACTERS = 10_000
 """Longer values are cut. A traceback fits; a stored value that an error message contains does not."""
@@ -171,7 +172,7 @@ class _Event:
         self.fields = fields
 
     def __str__(self) -> str:
-        return " ".join([_one_line(self.name), *(f"{key}={_quoted(value)}" for key, value in self.fields.items())])
+        return " ".join([printable(self.name), *(f"{key}={_quoted(value)}" for key, value in self.fields.items())])
 
 
 class _LineHandler(logging.StreamHandler[TextIO]):
@@ -247,7 +248,7 @@ def _quoted(value: object) -> str:
     text = _text(value)
     if text and text.isprintable() and not any(character in ' "=\\' for character in text):
         return text
-    return '"' + _one_line(text.replace("\\", "\\\\").replace('"', '\\"')) + '"'
+    return '"' + printable(text.replace("\\", "\\\\").replace('"', '\\"')) + '"'
 
 
 def _text(value: object) -> str:
@@ -257,10 +258,3 @@ def _text(value: object) -> str:
         return f"<{type(value).__name__} that can't be shown>"
     left_out = len(text) - MAX_VALUE_CHARACTERS
     return f"{text[:MAX_VALUE_CHARACTERS]}... and {left_out} more characters" if left_out > 0 else text
-
-
-def _one_line(text: str) -> str:
-    """Return the text with all unprintable characters escaped, among them line ends and terminal controls."""
-    if text.isprintable():
-        return text
-    return "".join(each if each.isprintable() else each.encode("unicode_escape").decode() for each in text)

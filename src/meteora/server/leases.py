@@ -127,7 +127,7 @@ class LeaseRequests:
             return ttls + remaining
         leader = node.members.by_id.get(node.leader_id)
         if leader is None:
-            raise NotApplied("no leader: a majority of the members can't be reached")
+            raise NotApplied(node.leadership.why_unanswered())
         request = peer_pb2.LeasesReq(renewed=renewed, asked=others)
         reply = await self._ask(leader.raft_address, request, ATTEMPT_SECONDS)
         if (len(reply.ttl_seconds), len(reply.remaining_seconds)) != (len(renewed), len(others)):

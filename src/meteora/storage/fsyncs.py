@@ -2,12 +2,14 @@
 
 import asyncio
 import errno
+import os
 import select
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, cast
 
+from meteora.observability.logs import get_logger
 from meteora.storage.disk_thread import DiskThread
 from meteora.storage.linux_aio import LinuxAio
 from meteora.storage.segment_files import SegmentFile
@@ -18,6 +20,8 @@ TRIAL_MILLISECONDS: Final = 5000
 Ended = Callable[[BaseException | None], object]
 """Called at the end of a write: with None, or with the error."""
 
+_log = get_logger("storage")
+
 
 class Fsyncs:
     """Fsyncs one file at a time."""
@@ -26,6 +30,7 @@ class Fsyncs:
         """Let `aio` do them, or `thread` if it is None or takes none."""
         self._disk_thread = thread
         self._aio = aio
+        self._has_fallen_back = False
         self._loop: asyncio.AbstractEventLoop | None = None
         """The loop that hears of the ends."""
         self._file: SegmentFile
@@ -45,8 +50,11 @@ class Fsyncs:
         self._file, self._ended = file, ended
         try:
             aio.begin_sync(file.descriptor)
-        except OSError:
+        except OSError as error:
             # Nothing was begun. If the file is the reason, the thread will find out.
+            if not self._has_fallen_back:
+                self._has_fallen_back = True
+                _log_fallback(str(error))
             return False
         return True
 
@@ -75,15 +83,24 @@ class Fsyncs:
 
 def aio_for(path: Path) -> LinuxAio | None:
     """Return what can fsync files beside that at `path` without a thread; None if the system can't. Blocks."""
-    with suppress(OSError):
+    try:
         aio = LinuxAio()
-        result = _try_sync(aio, path)
-        if result == 0:
-            return aio
-        # To free what never ends would take for ever.
-        if result is not None:
+    except OSError as error:
+        _log_fallback("fs.aio-max-nr is reached" if error.errno == errno.EAGAIN else str(error))
+        return None
+    result = _try_sync(aio, path)
+    if result == 0:
+        return aio
+    _log_fallback("the first fsync did not end" if result is None else os.strerror(result))
+    # To free what never ends would take for ever.
+    if result is not None:
+        with suppress(OSError):
             aio.close()
     return None
+
+
+def _log_fallback(cause: str) -> None:
+    _log.info("a thread fsyncs the log, without AIO", cause=cause)
 
 
 def _try_sync(aio: LinuxAio, path: Path) -> int | None:

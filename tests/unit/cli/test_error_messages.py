@@ -1,7 +1,8 @@
 import pytest
 
 from meteora.cli.error_messages import with_options
-from meteora.client import reasons
+from meteora.client import Conflict, reasons
+from tests.unit.cli.conftest import Run
 
 
 @pytest.mark.parametrize(
@@ -17,3 +18,11 @@ from meteora.client import reasons
 )
 def test_option_stands_behind_the_phrase_that_it_helps_with(phrase: str, option: str) -> None:
     assert with_options(f"it failed: {phrase}, or so") == f"it failed: {phrase} ({option}), or so"
+
+
+def test_error_of_a_request_escapes_its_keys() -> None:
+    assert r"ä\x1b[2J\n\udcff is absent" in str(Conflict({"ä\x1b[2J\n\udcff": None}))
+
+
+def test_command_escapes_control_characters_in_errors(run: Run) -> None:
+    assert r"a\x07\x9b" in run("verify", "a\x07\x9b").err

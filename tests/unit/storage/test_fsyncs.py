@@ -135,3 +135,23 @@ def test_system_that_never_ends_its_first_fsync_is_not_waited_for(path: Path, mo
     monkeypatch.setattr(LinuxAio, "begin_sync", lambda *_: None)
     monkeypatch.setattr(LinuxAio, "close", close)
     assert aio_for(path) is None
+
+
+@pytest.mark.parametrize("has_aio", [False, True])
+def test_start_without_aio_is_logged(
+    has_aio: bool, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("INFO", "meteora.storage")
+    if not has_aio:
+        monkeypatch.setattr(linux_aio, "_NUMBERS", {})
+    aio_for(Path(os.devnull))
+    assert "without AIO" in caplog.text
+
+
+def test_later_fallback_is_logged_once(thread: DiskThread, aio: LinuxAio, caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level("INFO", "meteora.storage")
+    fsyncs = Fsyncs(thread, aio)
+    for _ in range(2):
+        asyncio.run(synced(fsyncs, Path(os.devnull)))
+    fsyncs.close()
+    assert caplog.text.count("without AIO") == 1

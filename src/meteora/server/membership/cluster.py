@@ -377,7 +377,7 @@ class Cluster:
     async def _wait_for_leader(self, deadline: float) -> float:
         """The seconds that are left once a leader is known. Raises `NotApplied` if none turns up."""
         if not await self._node.leadership.wait_for_leader(deadline):
-            raise NotApplied("no leader: a majority of the members can't be reached; nothing was changed")
+            raise NotApplied(f"{self._node.leadership.why_unanswered()}; nothing was changed")
         return max(deadline - asyncio.get_running_loop().time(), _POLL_SECONDS)
 
     @property

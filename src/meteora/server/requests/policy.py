@@ -12,8 +12,6 @@ ANSWER_MARGIN_SECONDS: Final = 0.25
 """Time that is kept before a client's own deadline, so that the client gets an answer and not its own time-out: two
 ticks, and the way back."""
 
-_NO_LEADER: Final = "no leader: a majority of the members can't be reached"
-
 
 class _NoLeader(NotApplied):
     """This node forwards nothing, and no leader is known that the client could ask."""
@@ -48,7 +46,7 @@ class Policy:
         node = self.node
         if not self.forwards:
             if not await node.leadership.wait_for_leader(deadline):
-                raise _NoLeader(f"{_NO_LEADER}: nothing was done")
+                raise _NoLeader(f"{node.leadership.why_unanswered()}: nothing was done")
             if not node.leads:
                 return False
         if node.staleness.is_behind:
@@ -59,7 +57,7 @@ class Policy:
         """Return the error of a write for which `is_served_here` raised `cause`; it may have been sent before."""
         if not isinstance(cause, _NoLeader):
             return self.node.unanswered(cause, may_be_applied=may_be_applied)
-        return OutcomeUnknown(f"{_NO_LEADER}: a retry is safe") if may_be_applied else cause
+        return OutcomeUnknown(f"{self.node.leadership.why_unanswered()}: a retry is safe") if may_be_applied else cause
 
 
 def deadline_after(remaining_seconds: float | None, longest_seconds: float, now: float) -> float:

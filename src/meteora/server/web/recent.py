@@ -19,10 +19,17 @@ SAMPLE_SECONDS: Final = 2.0
 MAX_SAMPLES: Final = 150
 """Five minutes."""
 
-_REQUESTS: Final = "/meteora.kv.KvService/"
-"""Of clients, by the path."""
+_REQUESTS: Final = (
+    "/meteora.kv.KvService/",
+    "/etcdserverpb.KV/",
+    *(f"/etcdserverpb.Lease/Lease{each}" for each in ("Grant", "Revoke", "TimeToLive", "Leases")),
+    "/v3lockpb.Lock/Unlock",
+    *(f"/v3electionpb.Election/{each}" for each in ("Proclaim", "Leader", "Resign")),
+    "/meteora.copy.CopyService/",
+)
+"""Beginnings of the paths of clients' requests. Calls that last or wait on purpose would distort the request time."""
 
-_BATCHES: Final = f"{_REQUESTS}Batch"
+_BATCHES: Final = "/meteora.kv.KvService/Batch"
 """Calls that count as the operations in them."""
 
 

@@ -10,7 +10,6 @@ from meteora.errors import (
     InvalidRequest,
     NoRoom,
     NotApplied,
-    NotRead,
     OutcomeUnknown,
     Overloaded,
     PermissionDenied,
@@ -127,13 +126,19 @@ _STATUSES: Final[Mapping[type[RequestError], tuple[grpc.StatusCode, str]]] = {
     InvalidRequest: (_Code.INVALID_ARGUMENT, "request is too large"),
     Overloaded: (_Code.RESOURCE_EXHAUSTED, "too many requests"),
     NoRoom: (_Code.RESOURCE_EXHAUSTED, "mvcc: database space exceeded"),
-    # Clients of etcd send a write again at this text: it says that nothing was done.
-    NotApplied: (_Code.UNAVAILABLE, "no leader"),
-    NotRead: (_Code.UNAVAILABLE, "request timed out"),
     OutcomeUnknown: (_Code.UNAVAILABLE, "request timed out"),
     Unauthenticated: (_Code.UNAUTHENTICATED, "invalid auth token"),
     PermissionDenied: (_Code.PERMISSION_DENIED, "permission denied"),
 }
+
+_NOT_APPLIED: Final = {
+    # Kubernetes sends a write again at "no leader". A node that stops has none, and another node may take the write.
+    "no leader": "no leader",
+    "the node is stopping": "no leader",
+    "the node has failed": "no leader",
+    "in time": "request timed out",
+}
+"""etcd's text for a `NotApplied` by a phrase in its message, which may be another node's. Others keep their message."""
 
 
 def effect_of(result: WriteResult, reasons: Mapping[Refusal, Reason] = REASONS) -> Effect:
@@ -169,6 +174,8 @@ def status_of(context: "grpc.aio.ServicerContext[Any, Any]", error: RequestError
     if isinstance(error, TooCostly):
         return _Code.INVALID_ARGUMENT, BEGINNING + str(error)
     code, text = _STATUSES.get(type(error), (_Code.UNAVAILABLE, str(error)))
+    if isinstance(error, NotApplied):
+        text = next((of_etcd for phrase, of_etcd in _NOT_APPLIED.items() if phrase in text), text)
     return code, BEGINNING + text
 
 
