@@ -103,7 +103,7 @@ async def _copy(source: "EtcdStore", target_store: "EtcdStore", target: Any) -> 
     try:
         revision = await copier.run(stopped, _show_begin)
     except RequestError as error:
-        raise type(error)(f"{error}; the copy is not complete: begin a new one") from None
+        raise type(error)(f"{error}; the copy is not complete") from None
     finally:
         await source.close()
         await target_store.close()
