@@ -1,7 +1,6 @@
 """The commands for the data of a stopped node."""
 
 import math
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -39,10 +38,10 @@ with_bump_revision: Final[Callable[[Callable[..., Any]], Callable[..., Any]]] = 
 
 def write_first_revision(revision: int) -> None:
     """Print where a new history begins, and warn if the clock can't put the next one above it."""
-    from meteora.state.renewal import REVISIONS_PER_SECOND  # noqa: PLC0415  only these commands need the state
+    from meteora.offline.recover import seconds_ahead  # noqa: PLC0415  takes long to load
 
     write_line(f"Revisions continue from {revision}.")
-    ahead_seconds = revision / REVISIONS_PER_SECOND - time.time()
+    ahead_seconds = seconds_ahead(revision)
     if ahead_seconds > 0:
         write_line(
             f"That is ahead of the clock: another restore or recovery within {math.ceil(ahead_seconds / 60)} minutes "
