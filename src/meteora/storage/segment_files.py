@@ -110,9 +110,8 @@ class SegmentFolder:
         """
         with disk_errors(self.path):
             unfinished = self._file(number).with_suffix(".new")
-            with unfinished.open("wb") as file:
-                file.truncate(size_bytes)
-            unfinished.rename(self._file(number))
+            self._create(unfinished, size_bytes)
+            self._rename(unfinished, self._file(number))
             self._sync_names()
         return self.open(number)
 
@@ -143,14 +142,14 @@ class SegmentFolder:
     def adopt(self, number: int) -> SegmentFile:
         """Make the file that was filled a segment, durably. Raises `DiskFailure`."""
         with disk_errors(self.path):
-            self._filled.rename(self._file(number))
+            self._rename(self._filled, self._file(number))
             self._sync_names()
         return self.open(number)
 
     def reuse(self, old: int, new: int) -> None:
         """Give a segment another number, durably. Its old content stays. Raises `DiskFailure`."""
         with disk_errors(self.path):
-            self._file(old).rename(self._file(new))
+            self._rename(self._file(old), self._file(new))
             self._sync_names()
 
     def remove(self, number: int) -> None:
@@ -167,6 +166,15 @@ class SegmentFolder:
             for path in self.path.glob(_UNFINISHED):
                 path.unlink()
             self._sync_names()
+
+    # The simulated disk replaces these three steps, and can lose power between them.
+
+    def _create(self, path: Path, size_bytes: int) -> None:
+        with path.open("wb") as file:
+            file.truncate(size_bytes)
+
+    def _rename(self, source: Path, target: Path) -> None:
+        source.rename(target)
 
     def _sync_names(self) -> None:
         """Make the names durable. Raises `DiskFailure`, for want of space, too: a failed fsync can't be repeated."""

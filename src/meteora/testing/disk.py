@@ -4,6 +4,7 @@ Rules of the model, each of them what a real disk may do:
 
 - Of the log, a loss of power leaves any of the blocks that were written since the last sync (`BlockFolder`). The log
   must then be as it was after one of these writes, or before them.
+- A loss of power may undo a rename until its directory is fsynced (`BlockFolder`, `Renames`).
 - A sync takes as long as the disk is slow. It may fail; then nobody knows what is there until the next start, and who
   writes on is wrong (`meteora.testing.invariants`).
 - A full disk takes no writes and no flushes, until there is space again. It keeps its data.
@@ -11,8 +12,8 @@ Rules of the model, each of them what a real disk may do:
 - The state machine's database has no write-ahead log: a crash takes it back to some batch at or after its last flush.
 - The files of snapshots are real ones, in a directory that is thrown away. A crash may cut them short or spoil them:
   nobody may believe in them without a look.
-- The power may be lost at any step of what is done on the disk, in the middle of a function, too. The disk then stays
-  as it was at that step, whatever the function does as it ends.
+- The power may be lost at any step of what is done on the disk, in the middle of a function, too; or the process
+  dies there. The disk then stays as it was at that step, whatever the function does as it ends.
 
 The models in `meteora.testing.databases` read and write it.
 """
@@ -36,6 +37,7 @@ from meteora.storage.log_frames import Base, LogState
 from meteora.storage.segments import Segments
 from meteora.storage.snapshot_files import make_empty
 from meteora.testing.log_files import BlockFile, BlockFolder, Hooks
+from meteora.testing.renames import Renames
 
 T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")
@@ -88,9 +90,12 @@ class Disk:
         self._random = random
         self.root = root
         make_empty(root)
+        step = partial(self.step, of_snapshot=False)
         self.log_files = BlockFolder(
-            root / "raft", Hooks(self._before_change, self._before_write, self._before_sync, self._synced)
+            root / "raft", Hooks(self._before_change, step, self._before_write, self._before_sync, self._synced)
         )
+        self.renames = Renames(step)
+        """The renames of real files below `root`."""
         self.watermark = 0
         """As the process sees it."""
         self.log_state = LogState()
@@ -288,8 +293,8 @@ class Disk:
         if self._files_at_loss is not None:
             _restore(self.root, self._files_at_loss)
             self._files_at_loss = None
-            self._lose_log()
-        elif self._random.random() < POWER_LOSS_RATE:
+        if self._random.random() < POWER_LOSS_RATE:
+            self.renames.lose_power(self._random)
             self._lose_log()
         self._steps_left = 0
         for files in self.states.values():

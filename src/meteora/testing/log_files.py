@@ -3,6 +3,8 @@
 A process sees all that was written. A loss of power leaves less: of the blocks that were written
 since the last sync, any may be there and any may be missing. After a sync that failed, the system takes blocks for
 clean that the disk never got: the next sync does not write them.
+
+A rename or a removal is durable only after the fsync of the directory.
 """
 
 from collections.abc import Callable, Collection
@@ -19,6 +21,7 @@ class Hooks(NamedTuple):
 
     before_change: Callable[[], object] = lambda: None
     """Before a file is made, removed, or gets another number."""
+    before_names_sync: Callable[[], object] = lambda: None
     before_write: Callable[[], object] = lambda: None
     before_sync: Callable[["BlockFile"], object] = lambda _: None
     synced: Callable[[], object] = lambda: None
@@ -81,55 +84,53 @@ class BlockFolder(SegmentFolder):
         """`path` is only a name."""
         super().__init__(path)
         self._hooks = hooks
-        self.files: dict[int, BlockFile] = {}
-        self._removed: dict[int, BlockFile] = {}
-        """Files whose removal is not durable."""
-        self._filled_bytes = 0
+        self.files: dict[Path, BlockFile] = {}
+        """The files as a process finds them."""
+        self._durable: dict[Path, BlockFile] = {}
+        """The files at the last fsync of the directory."""
+        self._changes: list[tuple[BlockFile, Path | None]] = []
+        """The files that were renamed since then, with their new names; None for a removal."""
 
     def numbers(self) -> list[int]:
         """As `SegmentFolder`."""
-        return sorted(self.files)
+        return sorted(int(path.stem, 16) for path in self.files if path.suffix == ".segment")
 
-    def open(self, number: int) -> SegmentFile:
+    def open(self, number: int) -> BlockFile:
         """As `SegmentFolder`."""
-        return self.files[number]
-
-    def make(self, number: int, size_bytes: int) -> SegmentFile:
-        """As `SegmentFolder`."""
-        self._hooks.before_change()
-        self.files[number] = BlockFile(size_bytes, self._hooks)
-        self._removed.clear()
-        return self.files[number]
+        return self.files[self._file(number)]
 
     def fill(self, size_bytes: int) -> bool:
         """As `SegmentFolder`."""
-        self._hooks.before_change()
-        self._filled_bytes = size_bytes
+        self._create(self._filled, size_bytes)
         return True
-
-    def adopt(self, number: int) -> SegmentFile:
-        """As `SegmentFolder`."""
-        return self.make(number, self._filled_bytes)
-
-    def reuse(self, old: int, new: int) -> None:
-        """As `SegmentFolder`."""
-        self._hooks.before_change()
-        self.files[new] = self.files.pop(old)
-        self._removed.clear()
 
     def remove(self, number: int) -> None:
         """As `SegmentFolder`."""
         self._hooks.before_change()
-        self._removed[number] = self.files.pop(number)
+        self._changes.append((self.files.pop(self._file(number)), None))
 
-    def remove_unfinished(self) -> None:
-        """As `SegmentFolder`: a file is there, or it isn't."""
+    def _create(self, path: Path, size_bytes: int) -> None:
+        self._hooks.before_change()
+        self.files[path] = BlockFile(size_bytes, self._hooks)
+
+    def _rename(self, source: Path, target: Path) -> None:
+        self._hooks.before_change()
+        self.files[target] = self.files.pop(source)
+        self._changes.append((self.files[target], target))
+
+    def _sync_names(self) -> None:
+        self._hooks.before_names_sync()
+        self._durable = dict(self.files)
+        self._changes.clear()
 
     def lose_power(self, random: Random) -> None:
-        """Lose what was not synced, as far as chance will have it."""
-        for number, file in self._removed.items():
+        """Lose any of the renames, removals and blocks that were not synced."""
+        for file, target in self._changes:
             if random.random() < 0.5:
-                self.files.setdefault(number, file)
-        self._removed.clear()
+                self._durable = {path: each for path, each in self._durable.items() if each is not file}
+                if target is not None:
+                    self._durable[target] = file
+        self._changes.clear()
+        self.files = dict(self._durable)
         for file in self.files.values():
             file.lose_power(random)

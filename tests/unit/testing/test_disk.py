@@ -12,7 +12,6 @@ from meteora.state.installation import INCOMING, OUTGOING
 from meteora.storage.log_frames import BLOCK_BYTES, Base, LogState
 from meteora.testing.databases import SimulatedSegments
 from meteora.testing.disk import Disk, LogWrite, PowerLost, SimulatedThread
-from meteora.testing.log_files import Hooks
 from meteora.testing.loop import SimulatedLoop
 
 SEEDS = range(50)
@@ -78,7 +77,7 @@ def test_cut_survives_whole_or_not_at_all(tmp_path: Path) -> None:
 def test_log_that_is_none_of_the_possible_ones_is_damage(tmp_path: Path) -> None:
     disk = Disk(Random(1), tmp_path / "root")
     written(disk, append(1, 2))
-    disk.log_files.files[1] = disk.log_files.files.pop(1).__class__(BLOCK_BYTES, Hooks())
+    disk.log_files.make(1, BLOCK_BYTES)
     disk.lose_power_after(1, of_snapshots_only=False)
     with pytest.raises(PowerLost):
         disk.step()
