@@ -51,7 +51,7 @@ ROOMS: dict[str, set[str]] = {
     "settings": set(),
     "text_files": set(),
     # The shipped simulator puts any parts together. Nobody may import it.
-    "testing": {"raft", "storage", "state", "transport", "node", "rpc", "server", "client", "http2", "pb"},
+    "testing": {"raft", "storage", "state", "transport", "node", "offline", "rpc", "server", "client", "http2", "pb"},
 }
 """Which other rooms a room may import; a dotted one means that module of it only."""
 

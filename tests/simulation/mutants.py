@@ -55,6 +55,7 @@ from meteora.testing.invariants import Invariants, Violation
 from meteora.testing.log_files import BlockFile
 from meteora.testing.replay import Replay
 from meteora.testing.simulation import Simulation
+from tests.simulation.bad_day_mutants import BAD_DAY_MUTANTS
 from tests.simulation.directed import DIRECTED
 from tests.simulation.keyspace_mutants import KEYSPACE_MUTANTS
 from tests.simulation.patches import Mutant, instead
@@ -467,6 +468,7 @@ MUTANTS: dict[str, Mutant] = {
     "answers by its leader's lease while it hands over": instead(Leader, "_has_lease", property(_has_lease_for_ever)),
     "forgets in a restart what it has promised a leader": instead(Raft, "__init__", _forgets_its_promise),
     **KEYSPACE_MUTANTS,
+    **BAD_DAY_MUTANTS,
 }
 """Each by what it does wrong."""
 

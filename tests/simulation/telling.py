@@ -8,6 +8,7 @@ from random import Random
 from meteora.state.command import Command, CommandKind
 from meteora.testing.cluster import Cluster, Machine
 from meteora.testing.loop import Process, SimulatedLoop
+from meteora.testing.system import simulated_system
 from tests.simulation.waiting import PATIENCE_SECONDS, ask, until, voters
 
 Story = Callable[[Cluster], Awaitable[None]]
@@ -20,13 +21,18 @@ def tell(story: Story, seed: int = 1) -> None:
     # A collection on the way would run the destructors of a killed process within a living one.
     gc.disable()
     try:
-        loop.run_until_complete(story(Cluster(loop, Random(seed), None)))
+        _run(story, Cluster(loop, Random(seed), None))
     except Exception as error:
         failure = error
         raise
     finally:
         loop.forget(failure)
         gc.enable()
+
+
+def _run(story: Story, cluster: Cluster) -> None:
+    with simulated_system(cluster):
+        cluster.loop.run_until_complete(story(cluster))
 
 
 async def grow(cluster: Cluster, size: int) -> None:

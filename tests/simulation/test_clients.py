@@ -15,6 +15,7 @@ from meteora.testing.api import Apis
 from meteora.testing.api_clients import run_client
 from meteora.testing.cluster import Cluster
 from meteora.testing.loop import SimulatedLoop
+from meteora.testing.system import simulated_system
 from tests.simulation.waiting import until, voters
 
 TTL = 10
@@ -62,7 +63,8 @@ class World:
             self.cluster.network.cut |= {(process.name, address), (address, process.name)}
 
     def tell(self, story):
-        self.loop.run_until_complete(story)
+        with simulated_system(self.cluster):
+            self.loop.run_until_complete(story)
         self.cluster.network.heal()
 
 

@@ -27,6 +27,8 @@ class Answers:
 
     def __init__(self, replay: Replay) -> None:
         self._replay = replay
+        self._first_revision = replay.revision
+        """Earlier revisions are those of other clients, before a restore or a recovery."""
         self._writers: dict[int, Request] = {}
         """Which acknowledged write made a revision."""
         self._sent: set[bytes] = set()
@@ -86,6 +88,7 @@ class Answers:
         appeared = Counter(
             new.value
             for revision in model.changed_keys
+            if revision > self._first_revision
             for _, new, old in model.changes(revision)
             if new is not None and (old is None or new.value != old.value)
         )

@@ -6,11 +6,15 @@ from contextlib import aclosing
 from typing import Any, Final, NamedTuple, NoReturn
 from weakref import WeakKeyDictionary
 
+from argon2 import PasswordHasher
+
 from meteora.config import DEFAULT_MAX_REQUEST_BYTES
 from meteora.errors import NotApplied
 from meteora.node import Node
 from meteora.pb import peer_pb2
+from meteora.pb.auth_pb2_grpc import add_AuthServiceServicer_to_server
 from meteora.pb.etcd.rpc_pb2_grpc import (
+    add_AuthServicer_to_server,
     add_KVServicer_to_server,
     add_LeaseServicer_to_server,
     add_WatchServicer_to_server,
@@ -18,14 +22,18 @@ from meteora.pb.etcd.rpc_pb2_grpc import (
 from meteora.pb.kv_pb2_grpc import add_KvServiceServicer_to_server
 from meteora.pb.raft_pb2_grpc import add_RaftServiceServicer_to_server
 from meteora.rpc import Parts, each_message
+from meteora.server.access.administration import Administration
+from meteora.server.access.passwords import Logins, Passwords
 from meteora.server.leases import LeaseRequests
 from meteora.server.requests.gate import Gate
 from meteora.server.requests.limits import Limits
 from meteora.server.requests.policy import Policy
 from meteora.server.requests.server import PolicyServer
+from meteora.server.services.etcd.auth import AuthService as EtcdAuthService
 from meteora.server.services.etcd.kv import KvService as EtcdKvService
 from meteora.server.services.etcd.lease import LeaseService
 from meteora.server.services.etcd.watch import WatchService
+from meteora.server.services.meteora.auth_service import AuthService
 from meteora.server.services.meteora.kv_service import KvService
 from meteora.server.services.meteora.raft_service import RaftService
 from meteora.server.services.meteora.replies import Replies
@@ -62,6 +70,10 @@ class Context(NamedTuple):
         """Return what the client has sent with the request."""
         return self.metadata
 
+    def peer(self) -> str:
+        """Return the client's address."""
+        return "simulated:1"
+
     def time_remaining(self) -> float | None:
         """Return the seconds until the deadline."""
         return None if self.deadline is None else self.deadline - asyncio.get_running_loop().time()
@@ -69,6 +81,24 @@ class Context(NamedTuple):
     async def abort(self, code: Any, details: str = "", trailing_metadata: Metadata = ()) -> NoReturn:
         """End the call with an error."""
         raise Ended(code.value[0], details, trailing_metadata)
+
+
+class _CheapHasher(PasswordHasher):
+    """Argon2 with the least work, and the same salt in every run."""
+
+    def __init__(self) -> None:
+        super().__init__(time_cost=1, memory_cost=8, parallelism=1)
+
+    def hash(self, password: str | bytes, *, salt: bytes | None = None) -> str:
+        return super().hash(password, salt=salt or bytes(self.salt_len))
+
+
+def _administration(node: Node, cluster: Cluster) -> Administration:
+    passwords = Passwords()
+    passwords._hasher = _CheapHasher()  # noqa: SLF001  no node may have a setting for weak hashes
+    administration = Administration(node, passwords, token_ttl_seconds=cluster.conditions.token_seconds)
+    administration.logins = Logins(cluster.loop.time)
+    return administration
 
 
 class Api:
@@ -79,13 +109,18 @@ class Api:
         self.leases = LeaseRequests(node, _asking_leader(machine, cluster))
         replies = Replies(node)
         limits = Limits(DEFAULT_MAX_REQUEST_BYTES)
-        policy = Policy(node, Gate(node), limits, timeout_seconds=REQUEST_SECONDS, forwards=True)
+        policy = Policy(
+            node, Gate(node, cluster.loop.wall_clock), limits, timeout_seconds=REQUEST_SECONDS, forwards=True
+        )
         port = PolicyServer(self, policy, takes_members=False)  # type: ignore[arg-type]  # it registers handlers alone
         port.serve(add_RaftServiceServicer_to_server, RaftService(node, machine.membership(), replies))
         port.serve(add_KvServiceServicer_to_server, KvService(node, replies))
         port.serve(add_KVServicer_to_server, EtcdKvService(node, cluster.cluster_id, DEFAULT_MAX_REQUEST_BYTES))
         port.serve(add_LeaseServicer_to_server, LeaseService(node, cluster.cluster_id, self.leases))
         port.serve(add_WatchServicer_to_server, WatchService(node, cluster.cluster_id))
+        administration = _administration(node, cluster)
+        port.serve(add_AuthServiceServicer_to_server, AuthService(node, administration, replies))
+        port.serve(add_AuthServicer_to_server, EtcdAuthService(node, cluster.cluster_id, administration))
 
     def add_registered_method_handlers(self, service_name: str, method_handlers: Mapping[str, Any]) -> None:
         """Take the handlers of a service."""
@@ -126,6 +161,8 @@ class Apis:
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
+        self.requests = 0
+        """Requests that clients have sent, those on streams included."""
         self._apis: WeakKeyDictionary[Node, Api] = WeakKeyDictionary()
 
     def of(self, machine: Machine) -> Api:

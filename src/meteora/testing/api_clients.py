@@ -6,7 +6,7 @@ heard from the other end for long.
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import aclosing
 from typing import Any, Final, TypeVar, cast
 
@@ -25,7 +25,6 @@ from meteora.client.status import StatusCode, status_code
 from meteora.client.tls import Target
 from meteora.errors import NotApplied
 from meteora.http2 import Header
-from meteora.pb.etcd import rpc_pb2
 from meteora.testing.api import Apis, Context, Ended, Metadata
 from meteora.testing.cluster import Cluster, Machine
 from meteora.testing.loop import Process
@@ -46,8 +45,16 @@ SILENCE_SECONDS: Final = 3 * KEEPALIVE_SECONDS
 class SimulatedClient(AsyncClient):
     """A client in a process of its own. Call it in that process."""
 
-    def __init__(self, apis: Apis, process: Process, timeout_seconds: float = 5.0) -> None:
-        super().__init__(timeout_seconds=timeout_seconds)
+    def __init__(
+        self,
+        apis: Apis,
+        process: Process,
+        timeout_seconds: float = 5.0,
+        *,
+        username: str | None = None,
+        password: str | None = None,
+    ) -> None:
+        super().__init__(timeout_seconds=timeout_seconds, username=username, password=password)
         self._calls = _Calls(apis, process, self._login, timeout_seconds)
 
 
@@ -55,26 +62,17 @@ async def run_client(
     apis: Apis, process: Process, use: Callable[[SimulatedClient], Awaitable[T]], timeout_seconds: float = 5.0
 ) -> T:
     """Return what `use` returns, which gets a client in a simulated process."""
-    loop = apis.cluster.loop
-    result: asyncio.Future[T] = loop.create_future()
 
     async def work() -> T:
         async with SimulatedClient(apis, process, timeout_seconds) as client:
             return await use(client)
 
-    def begin() -> None:
-        asyncio.ensure_future(work()).add_done_callback(end)
+    return await asyncio.shield(run_in(process, work()))
 
-    def end(task: "asyncio.Task[T]") -> None:
-        if task.cancelled():
-            result.cancel()
-        elif (error := task.exception()) is not None:
-            result.set_exception(error)
-        else:
-            result.set_result(task.result())
 
-    loop.call_in(process, 0.0, begin)
-    return await result
+def run_in(process: Process, work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
+    """Run a coroutine as a task of a simulated process."""
+    return asyncio.create_task(work, context=process.context.copy())
 
 
 class _Calls(AsyncCalls):
@@ -95,8 +93,15 @@ class SimulatedWire(AsyncWire):
     def __init__(self, apis: Apis, process: Process, login: Login | None = None) -> None:
         super().__init__(Target((), None, None), login or Login(None, None), lambda: None)
         self._apis = apis
-        self._cluster = apis.cluster
         self._process = process
+        self._credentials = login or Login(None, None)
+
+    @property
+    def _cluster(self) -> Cluster:
+        return self._apis.cluster
+
+    def _metadata(self, headers: Sequence[Header]) -> Metadata:
+        return [*((key.decode(), value.decode()) for key, value in headers), *(self._credentials.metadata or ())]
 
     async def send(
         self,
@@ -107,10 +112,11 @@ class SimulatedWire(AsyncWire):
         metadata: Callable[[], Sequence[Header]] | None = None,
     ) -> ReplyT | Failure:
         """As the real wire, but that a lost packet is not sent again."""
-        message = made(lambda: self._seeded(request()).SerializeToString())
+        message = made(lambda: request().SerializeToString())
         if isinstance(message, Failure):
             return message
-        sent, path = _decoded(metadata() if metadata else ()), method.path
+        self._apis.requests += 1
+        sent, path = self._metadata(metadata() if metadata else ()), method.path
 
         async def answer(machine: Machine) -> bytes | CallFailed:
             deadline = asyncio.get_running_loop().time() + timeout_seconds
@@ -133,12 +139,6 @@ class SimulatedWire(AsyncWire):
         result = reply if isinstance(reply, CallFailed) else reply_of(method, reply)
         return failure_of(result) if isinstance(result, CallFailed) else result
 
-    def _seeded(self, request: RequestT) -> RequestT:
-        """Return a request in which the node draws no number: those would differ from run to run."""
-        if isinstance(request, rpc_pb2.LeaseGrantRequest) and not request.ID:
-            request.ID = self._cluster.random.getrandbits(62) + 1
-        return request
-
     async def converse(
         self,
         endpoint: str,
@@ -152,7 +152,7 @@ class SimulatedWire(AsyncWire):
         machine = self._machine_at(endpoint)
         if machine.process is None or machine.node is None:
             return Failure(Fate.UNSERVED, "nobody listens there")
-        call = _Stream(self._apis, self._process, machine, method.path, Context(_decoded(metadata), None))
+        call = _Stream(self._apis, self._process, machine, method.path, Context(self._metadata(metadata), None))
         call.send(request.SerializeToString(), has_more=True)
         return Conversation(cast(Any, call), cast(Any, call), method, lambda: self.is_closed)
 
@@ -192,6 +192,7 @@ class _Stream:
 
     def __init__(self, apis: Apis, process: Process, machine: Machine, path: str, context: Context) -> None:
         assert machine.process is not None
+        self._apis = apis
         self._loop = apis.cluster.loop
         self._out = _Way(apis.cluster, process.name, machine.raft_address, machine.process)
         self._back = _Way(apis.cluster, machine.raft_address, process.name, process)
@@ -263,6 +264,7 @@ class _Stream:
         self._on_progress = on_progress
 
     def send(self, message: bytes, *, has_more: bool) -> None:  # noqa: ARG002  the stream stays open
+        self._apis.requests += 1
         self._out.send(self._requests.put_nowait, message)
 
     def take(self) -> bytes | None:
@@ -282,10 +284,6 @@ class _Stream:
 
     def end_if_retired(self) -> None:
         """As `NodeConnection`."""
-
-
-def _decoded(metadata: Sequence[Header]) -> Metadata:
-    return [(key.decode(), value.decode()) for key, value in metadata]
 
 
 def _failed(ended: Ended) -> CallFailed:

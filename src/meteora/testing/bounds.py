@@ -8,8 +8,10 @@ from contextlib import contextmanager
 from random import Random
 from types import ModuleType
 from typing import Final
+from unittest.mock import patch
 
-from meteora.node import watches
+from meteora.node import history as kept_history
+from meteora.node import upkeep, watches
 from meteora.state.keyspace import changes, compaction, conversion, events, history, latest, reads, store
 
 _BOUNDS: Final[tuple[tuple[str, tuple[ModuleType, ...], tuple[int, ...]], ...]] = (
@@ -29,6 +31,17 @@ _BOUNDS: Final[tuple[tuple[str, tuple[ModuleType, ...], tuple[int, ...]], ...]] 
     ("MAX_QUEUED_BYTES", (watches,), (2_000, 20_000)),
 )
 """By name: the modules that have it, and what it may be."""
+
+
+@contextmanager
+def short_history(seconds: float) -> Iterator[None]:
+    """Let leaders keep the history of so many seconds; 0: the default."""
+    seconds = seconds or kept_history.KEPT_SECONDS
+    with (
+        patch.multiple(kept_history, KEPT_SECONDS=seconds, SAMPLE_SECONDS=min(seconds, kept_history.SAMPLE_SECONDS)),
+        patch.object(upkeep, "KEPT_SECONDS", seconds),
+    ):
+        yield
 
 
 @contextmanager

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from enum import Enum
 from random import Random
 
-from meteora.errors import NotApplied, Overloaded, RequestError
+from meteora.errors import NoRoom, NotApplied, Overloaded, RequestError
 from meteora.state.command import Command, CommandKind
 from meteora.testing.cluster import Cluster, Machine
 from meteora.testing.history import History, Operation, OperationKind
@@ -39,7 +39,7 @@ SLEEPER_RATE = 0.1
 Serve = Callable[[Machine], Awaitable[bytes | None]]
 
 VALUE_BYTES = (0, 100, 3_000, 100_000)
-"""Of the long ones among a client's values: one of these."""
+"""Of the long ones among a client's values: one of these. The last would fill a small store for good."""
 
 PAUSE_SECONDS = 0.1
 """Between attempts."""
@@ -94,7 +94,7 @@ class Client:
         self._is_anonymous = number > 1 and self._random.random() < 0.5
         if is_crowd:
             self._think_seconds, self._is_anonymous = CROWD_THINK_SECONDS, False
-        self._value_bytes = self._random.choice(VALUE_BYTES)
+        self._value_bytes = self._random.choice(VALUE_BYTES[:-1] if cluster.conditions.space_bytes else VALUE_BYTES)
         self._address = f"client{number}"
         self._series = _Series(self._random)
         self._process: Process = cluster.loop.new_process(self._address)
@@ -193,7 +193,7 @@ class Client:
             command = _command(series, sequence, operation, is_in_doubt)
             try:
                 await self._ask(self._writing(command, timeout_seconds), timeout_seconds)
-            except (NotApplied, Overloaded, ConnectionRefused):
+            except (NotApplied, NoRoom, Overloaded, ConnectionRefused):
                 await asyncio.sleep(self._random.uniform(0, PAUSE_SECONDS))
             except (RequestError, TimeoutError):
                 is_in_doubt = True

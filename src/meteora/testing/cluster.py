@@ -9,12 +9,21 @@ import tempfile
 import weakref
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
+from copy import copy
 from math import inf
 from pathlib import Path
 from random import Random
 from typing import Any, TypeVar
 
-from meteora.errors import JoinRefused, NotApplied, OutcomeUnknown, RequestError, StorageError
+from meteora.errors import (
+    ClaimedByOtherCluster,
+    DataDirectoryError,
+    JoinRefused,
+    NotApplied,
+    OutcomeUnknown,
+    RequestError,
+    StorageError,
+)
 from meteora.features import OWN_RELEASE
 from meteora.node import Node
 from meteora.pb import common_pb2, peer_pb2, raft_pb2
@@ -33,6 +42,7 @@ from meteora.state.result import Applied
 from meteora.state.sessions import MAX_SESSIONS
 from meteora.storage.log_frames import BLOCK_BYTES
 from meteora.testing.checked_disk import CheckedStateMachine
+from meteora.testing.conditions import Conditions
 from meteora.testing.disk import Disk
 from meteora.testing.invariants import Invariants
 from meteora.testing.loop import Process, SimulatedLoop
@@ -68,8 +78,7 @@ class Machine:
         self.raft_address = f"n{node_id}:7001"
         self.kv_address = f"n{node_id}:5001"
         self._cluster = cluster
-        self._moves = 0
-        self._directories = 0
+        self.moves = 0
         self.directory = self._new_directory()
         self.process: Process | None = None
         self._is_told_to_stop = False
@@ -108,10 +117,11 @@ class Machine:
         )
 
     def _new_directory(self) -> Directory:
-        self._directories += 1
-        name = f"n{self.node_id}#{self._directories}"
+        prefix = f"n{self.node_id}#"
+        name = prefix + str(1 + sum(each.startswith(prefix) for each in self._cluster.disks))
         directory = Directory(name, self._cluster.random, self._cluster.files / name)
         directory.disk.power_lost = self.kill
+        self._cluster.disks[name] = directory.disk
         return directory
 
     # As meteora.testing.invariants.Member
@@ -185,7 +195,7 @@ class Machine:
         assert self.process is None
         if self.directory.is_removed:
             # As `meteora start -p` after a removal: the old state is set aside.
-            self.directory = self._new_directory()
+            self.replace_disk()
         # A node that joins with an older release than the others may be refused for good, and that is no fault.
         is_newcomer = joins and not self.directory.cluster_id
         has_new = any(machine.release == OWN_RELEASE for machine in cluster.machines.values())
@@ -210,8 +220,8 @@ class Machine:
         Its node says so at the next start, and others look for it.
         """
         assert not self.is_up
-        self._moves += not address
-        self.raft_address = address or f"n{self.node_id}-{self._moves}:7001"
+        self.moves += not address
+        self.raft_address = address or f"n{self.node_id}-{self.moves}:7001"
         self._cluster.trace(f"{self.name} moves to {self.raft_address}")
 
     def kill(self) -> None:
@@ -225,12 +235,25 @@ class Machine:
         self.kill()
         self.directory.is_removed = True
 
+    def replace_disk(self) -> None:
+        """Give a machine that is down an empty disk."""
+        self.directory = self._new_directory()
+
+    def take_disk_of(self, other: "Machine") -> None:
+        """Give a machine that is down the disk of another one, which must not start again."""
+        self.directory = other.directory
+        self.disk.power_lost = self.kill
+
     def _gone(self) -> None:
         assert self.process is not None
         self.process.kill()
         self.process.after_step = None
         self.process = self.node = None
         self._cluster.network.endpoints.pop(self.raft_address, None)
+        self.crash_disk()
+
+    def crash_disk(self) -> None:
+        """Lose some of the data that are not durable, and check the log."""
         self.disk.crash()
         if self.disk.damage:
             self._cluster.invariants.fail("a log survives a loss of power", f"{self.name}: {self.disk.damage}")
@@ -245,7 +268,7 @@ class Machine:
 
     def _ended(self, task: "asyncio.Task[None]") -> None:
         error = task.exception()
-        if error is not None and not isinstance(error, StorageError | JoinRefused):
+        if error is not None and not isinstance(error, StorageError | JoinRefused | DataDirectoryError):
             raise error
         why = f": {self._cluster.error_text(error)}" if error else ""
         self._cluster.trace(f"{self.name} has ended{why}")
@@ -392,7 +415,6 @@ class Cluster:
         self.invariants = Invariants()
         self.keyspace = Replay(self.invariants.fail)
         self.network = Network(loop, random, self.faults)
-        self.network.on_send = self._sent
         self.network.on_delivery = self._delivered
         self.machines: dict[int, Machine] = {}
         self.cluster_id = random.getrandbits(63) + 1
@@ -406,8 +428,13 @@ class Cluster:
         """Clients of which the state machines remember what they have written."""
         self.snapshot_catchup_entries = 5_000
         """As `NodeSettings` has it."""
+        self.histories = [self]
+        """All clusters of the run, in the order in which they began."""
+        self.conditions = Conditions()
         self.installed_snapshots = 0
-        self.files = Path(tempfile.mkdtemp(prefix="meteora-simulation-", dir=_fastest_directory()))
+        self.disks: dict[str, Disk] = {}
+        """All disks of the run, by the name of their directory."""
+        self.files = Path(tempfile.mkdtemp(prefix="meteora-simulation-", dir=_fastest_directory())).resolve()
         """Where the files are that the real code writes and reads; they go with this object."""
         weakref.finalize(self, shutil.rmtree, self.files, ignore_errors=True)
         self._write_trace = write_trace
@@ -418,9 +445,25 @@ class Cluster:
         self.machines[machine.node_id] = machine
         return machine
 
+    def another_history(self) -> "Cluster":
+        """Return a new cluster with the same network, settings and addresses. Its machines are down, without data."""
+        other = copy(self)
+        other.invariants = Invariants()
+        other.keyspace = Replay(other.invariants.fail)
+        other.cluster_id = self.random.getrandbits(63) + 1
+        other.first_release, other.installed_snapshots, other.machines = OWN_RELEASE, 0, {}
+        for machine in self.machines.values():
+            twin = other.add_machine()
+            twin.raft_address, twin.moves = machine.raft_address, machine.moves
+            twin.lose()
+        self.histories.append(other)
+        return other
+
     def forget(self) -> None:
         """Let go of all machines: the run is over."""
-        self.machines.clear()
+        for each in self.histories:
+            each.machines.clear()
+        self.disks.clear()
         self.network.endpoints.clear()
 
     def new_clock_rate(self) -> float:
@@ -488,6 +531,10 @@ class Cluster:
 
     # Observation
 
+    def describe(self) -> str:
+        """Return the state of all machines, for people."""
+        return "; ".join(f"{each.name} {each.describe()}" for each in self.machines.values())
+
     def trace(self, text: str) -> None:
         """Note an event."""
         if self._write_trace is not None:
@@ -511,13 +558,15 @@ class Cluster:
         return repr(error).replace(f"{self.files}/", "")
 
     def node_failed(self, machine: Machine, error: BaseException) -> None:
-        """A node could not go on. Only its disk may be the reason."""
+        """A node could not go on. Only its disk, or the call of another cluster, may be the reason."""
         self.trace(f"{machine.name} has failed: {self.error_text(error)}")
-        self.faults["node stopped by its disk"] += 1
-        if not isinstance(error, StorageError):
+        if isinstance(error, StorageError):
+            self.faults["node stopped by its disk"] += 1
+        elif not isinstance(error, ClaimedByOtherCluster):
             raise error
 
-    def _sent(self, message: Message) -> None:
+    def sent(self, message: Message) -> None:
+        """Check a message that a node sends."""
         machine = self.machines[message.sender]
         if self._write_trace is not None:
             self.trace(f"{machine.name} sends {message_text(message)}")

@@ -8,12 +8,14 @@ real code, on real files.
 import struct
 import zlib
 from collections.abc import Callable, Iterator, Sequence
+from itertools import chain
 from pathlib import Path
 from random import Random
 from typing import Final
 
 from meteora.errors import Corruption
 from meteora.raft.entry import Entry
+from meteora.state.records import END
 from meteora.storage.disk_thread import DiskThread
 from meteora.storage.fsyncs import Fsyncs
 from meteora.storage.log_frames import LogState
@@ -74,11 +76,12 @@ def open_simulated_log(
     cache_bytes: int = 1 << 20,
     segment_bytes: int = 1 << 16,
     new_writer: Callable[[Segments, DiskThread, DiskThread, Fsyncs, Watermark], LogWriter] = LogWriter,
+    new_thread: type[SimulatedThread] = SimulatedThread,
 ) -> RaftLog:
     """Open the log that is on a disk, as `RaftLog.open` does."""
-    thread = SimulatedThread(disk, random)
+    thread = new_thread(disk, random)
     segments = SimulatedSegments(disk, random.getrandbits(32), segment_bytes)
-    writer = new_writer(segments, thread, SimulatedThread(disk, random), Fsyncs(thread), SimulatedWatermark(disk))
+    writer = new_writer(segments, thread, new_thread(disk, random), Fsyncs(thread), SimulatedWatermark(disk))
     log = RaftLog(disk.log_files.path, thread, segments, writer)
     log.load(applied_index, cache_bytes)
     return log
@@ -227,8 +230,9 @@ class SimulatedDatabase(Rocks):
         return SimulatedView(dict(self.pairs))
 
     def stored_bytes(self) -> int:
-        """As `Rocks`, but what was deleted takes no room."""
-        return sum(len(key) + len(value) for key, value in self.pairs.items())
+        """As `Rocks`: only a flush and then a merge free the space of a pair."""
+        pairs = chain(self._files.pairs.items(), *self._files.unflushed)
+        return self._files.dead_bytes + sum(len(key) + len(value or b"") for key, value in pairs)
 
     def estimated_pairs(self) -> int:
         """As `Rocks`, but exact."""
@@ -239,8 +243,14 @@ class SimulatedDatabase(Rocks):
         return None
 
     def tables(self) -> list[Table]:
-        """As `Rocks`: there are none to be merged."""
-        return []
+        """As `Rocks`: one for all pairs."""
+        return [Table(1, self.stored_bytes(), b"", END, deletions=min(self._files.dead_bytes, 1))]
+
+    def merge(self, lower: bytes, upper: bytes) -> None:  # noqa: ARG002  there is one table
+        """As `Rocks`, which also merges by itself. The model never does."""
+        self._ensure_open()
+        self._disk.step(of_snapshot=False)
+        self._files.dead_bytes = 0
 
     def write_delay_seconds(self, size_bytes: int) -> float:  # noqa: ARG002  the model doesn't care
         """As `Rocks`."""

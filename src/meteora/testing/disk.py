@@ -12,8 +12,8 @@ Rules of the model, each of them what a real disk may do:
 - The state machine's database has no write-ahead log: a crash takes it back to some batch at or after its last flush.
 - The files of snapshots are real ones, in a directory that is thrown away. A crash may cut them short or spoil them:
   nobody may believe in them without a look.
-- The power may be lost at any step of what is done on the disk, in the middle of a function, too; or the process
-  dies there. The disk then stays as it was at that step, whatever the function does as it ends.
+- The power may be lost, or the process die, at any step of what is done on the disk, in the middle of a function, too.
+  The disk then stays as it was at that step, whatever the function does as it ends.
 
 The models in `meteora.testing.databases` read and write it.
 """
@@ -74,10 +74,13 @@ class StateFiles:
     """As of the last flush."""
     unflushed: list[tuple[PairOrKey, ...]] = field(default_factory=list)
     """The batches since."""
+    dead_bytes: int = 0
+    """Bytes of replaced and deleted pairs that are flushed. They take space until a merge."""
 
     def keep(self, count: int) -> None:
         """The first `count` of the unflushed batches are durable."""
         for batch in self.unflushed[:count]:
+            self.dead_bytes += sum(len(key) + len(self.pairs[key]) for key in dict(batch) if key in self.pairs)
             apply_batch(batch, self.pairs)
         del self.unflushed[:count]
 
@@ -120,6 +123,8 @@ class Disk:
         self._working: dict[asyncio.Future[None], None] = {}
         self.power_lost: Callable[[], None] = lambda: None
         """Called when the power is lost in the middle of something."""
+        self.steps = 0
+        """Fsyncs, flushes and changes of files so far."""
         self._steps_left = 0
         """Until the power is lost; 0: it is not going to be."""
         self._counts_snapshots_only = False
@@ -134,6 +139,7 @@ class Disk:
 
     def step(self, *, of_snapshot: bool = True) -> None:
         """Between this and the next call, something is done that survives a crash. Raises `PowerLost` at the time."""
+        self.steps += 1
         if self._files_at_loss is not None:
             raise PowerLost
         if self._steps_left and (of_snapshot or not self._counts_snapshots_only):

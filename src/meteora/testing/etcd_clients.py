@@ -7,6 +7,7 @@ Meteora lets them, and may send these again.
 import asyncio
 from collections import deque
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 from meteora.client.etcd_methods import COMPACT, LEASE_GRANT, LEASE_REVOKE, RANGE, TRANSACTION
@@ -17,10 +18,12 @@ from meteora.errors import RequestError
 from meteora.pb import kv_pb2
 from meteora.pb.etcd import rpc_pb2
 from meteora.state.command import CommandKind
+from meteora.state.users import ROOT
 from meteora.testing.answers import Answers, Request, Response
 from meteora.testing.api import Apis
 from meteora.testing.api_clients import SimulatedWire
 from meteora.testing.cluster import Machine
+from meteora.testing.logins import USER, EtcdLogin, lacks_login
 from meteora.testing.network import ConnectionRefused
 from meteora.testing.requests import Requests
 
@@ -74,6 +77,7 @@ class EtcdClient:
         self._revisions: deque[int] = deque(maxlen=KEPT_REVISIONS)
         self._process = self._cluster.loop.new_process(f"etcd{number}")
         self._wire = SimulatedWire(apis, self._process)
+        self._login = EtcdLogin(self._wire, USER if number % 2 else ROOT)
         self._is_numbering = self._random.random() < 0.5
         """Whether it sends a write again until it knows the outcome, under the same request id."""
         self._client_id = self._random.getrandbits(63) + 1
@@ -140,7 +144,7 @@ class EtcdClient:
         name = kv_pb2.RequestId(client_id=self._client_id, sequence=self.requests, first_outstanding=self.requests)
         while True:
             result = await self._attempt(request, name if is_repeated else None, machine)
-            if not isinstance(result, Failure) or result.fate is Fate.REFUSED:
+            if not isinstance(result, Failure) or (result.fate is Fate.REFUSED and not lacks_login(result)):
                 return result
             name.retry |= result.fate is Fate.UNKNOWN
             if self._cluster.loop.now >= give_up_at:
@@ -150,13 +154,19 @@ class EtcdClient:
     async def _attempt(self, request: Any, name: kv_pb2.RequestId | None, machine: Machine | None) -> Any:
         machine = machine or self._random.choice(list(self._cluster.machines.values()))
         headers = () if name is None else (request_id_header(name),)
-        return await self._wire.send(
+        send = partial(
+            self._wire.send,
             machine.kv_address,
             _METHODS[type(request)],
             lambda: request,
             self._random.uniform(*ATTEMPT_SECONDS),
-            lambda: headers,
+            lambda: (*headers, *self._login.headers),
         )
+        result = await send()
+        if not lacks_login(result):
+            return result
+        await self._login.log_in(machine)
+        return await send()
 
     # Others, whose effects the log shows
 

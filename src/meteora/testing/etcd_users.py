@@ -1,9 +1,10 @@
 """All that use etcd's API in one run: clients that write and read, and watchers."""
 
+import asyncio
+
 from meteora.pb.etcd import rpc_pb2
 from meteora.testing.answers import Answers
 from meteora.testing.api import Apis
-from meteora.testing.cluster import Cluster
 from meteora.testing.etcd_clients import EtcdClient
 from meteora.testing.requests import ALL
 from meteora.testing.watchers import Watcher
@@ -12,12 +13,11 @@ from meteora.testing.watchers import Watcher
 class EtcdUsers:
     """Some clients and watchers, as many as the seed says."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, apis: Apis) -> None:
         """Begin to work."""
-        self._cluster = cluster
+        self._cluster = cluster = apis.cluster
         choose = cluster.random.choice
         self._answers = Answers(cluster.keyspace)
-        apis = Apis(cluster)
         self._clients = [EtcdClient(apis, number, self._answers) for number in range(choose((2, 3, 5)))]
         self._watchers = [Watcher(apis, number) for number in range(choose((1, 2, 4)))]
         for client in self._clients:
@@ -32,8 +32,7 @@ class EtcdUsers:
 
     async def stop(self) -> None:
         """Let the clients finish what they are at. The watchers go on, and read what is left at once."""
-        for client in self._clients:
-            await client.stop()
+        await asyncio.gather(*(client.stop() for client in self._clients))
         for watcher in self._watchers:
             watcher.hurry()
 
@@ -41,15 +40,17 @@ class EtcdUsers:
         """Return whether all watchers have seen the whole log."""
         return all(watcher.is_complete() for watcher in self._watchers)
 
-    async def finish(self) -> None:
-        """Read what each node has, end the watchers, and check the writes without an answer."""
+    async def read_everywhere(self) -> None:
+        """Read the oldest and the latest revision at each node."""
         keyspace = self._cluster.keyspace
         assert keyspace.model is not None
         for machine in self._cluster.running():
             for revision in (keyspace.model.compacted, keyspace.revision):
                 request = rpc_pb2.RangeRequest(key=ALL, range_end=ALL, revision=revision)
-                if not await self._clients[0].ask(request, machine):
+                if not await self._clients[0].ask(request, machine) and not 0 < revision < keyspace.model.compacted:
                     keyspace.fail("progress", f"{machine.name} does not answer")
-        for watcher in self._watchers:
-            await watcher.stop()
+
+    async def finish(self) -> None:
+        """End the watchers, and check the writes without an answer."""
+        await asyncio.gather(*(watcher.stop() for watcher in self._watchers))
         self._answers.check_values()

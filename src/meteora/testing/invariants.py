@@ -137,6 +137,12 @@ class Invariants:
         """How many terms had a leader."""
         return len(self._leaders)
 
+    def begin_after(self, base: Base) -> None:
+        """Begin with a restored or recovered state. No node may have, or apply, an entry up to `base`."""
+        self._committed = [*[0] * base.index, base.term]
+        self._committed_in = list(self._committed)
+        self._applied = [Entry(0, 0)] * (base.index + 1)
+
     def _ensure(self, condition: bool, invariant: str, detail: str) -> None:
         """Raise `Violation` unless the condition holds."""
         if not condition:

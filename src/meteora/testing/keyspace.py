@@ -140,6 +140,13 @@ class Model:
         assert isinstance(done, Done)
         return Effect(self.revision, (), len(done.changed_keys), ())
 
+    def skip_to(self, revision: int) -> None:
+        """Go on at a later revision, with the same keys."""
+        if revision > self.revision:
+            pairs = self.history[revision - 1] = self.history[self.revision]
+            self.revision = revision - 1
+            self._add(pairs, ())
+
     def compact(self, revision: int) -> Refusal | None:
         """Make a revision the oldest one that can be read. The model remembers the others all the same."""
         if revision > self.revision:

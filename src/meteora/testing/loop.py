@@ -22,8 +22,8 @@ import traceback
 import warnings
 from asyncio import AbstractEventLoop, Future, Handle, Task, TimerHandle
 from collections import deque
-from collections.abc import Awaitable, Callable, Generator, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Generator, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from contextvars import Context, ContextVar, copy_context
 from typing import Any, TypeVar, TypeVarTuple
 
@@ -134,6 +134,8 @@ class SimulatedLoop(AbstractEventLoop):
     def __init__(self) -> None:
         self.now = 0.0
         """The true time, in seconds since the start."""
+        self.epoch_seconds = 1.8e9
+        """The wall clock at the true time 0: January 2027."""
         self.steps = 0
         self._last_step_of_instant = MAX_STEPS_AT_ONE_INSTANT
         self._ready: deque[tuple[Process, Handle]] = deque()
@@ -146,6 +148,10 @@ class SimulatedLoop(AbstractEventLoop):
         """A process whose clock shows `clock_base` now."""
         return Process(self, name, clock_base, clock_rate)
 
+    def wall_clock(self) -> float:
+        """Return the seconds since 1970, which are the same for all processes."""
+        return self.epoch_seconds + self.now
+
     # Running
 
     def run_until_complete(self, future: Generator[Any, None, T] | Awaitable[T]) -> T:
@@ -157,6 +163,19 @@ class SimulatedLoop(AbstractEventLoop):
             return goal.result()
         finally:
             asyncio._set_running_loop(None)  # noqa: SLF001  as above
+
+    @contextmanager
+    def set_aside(self) -> Iterator[None]:
+        """Let a block within one step run event loops of its own."""
+        task = asyncio.current_task()
+        assert task is not None
+        asyncio._leave_task(self, task)  # noqa: SLF001  since Python 3.14 a thread has one current task for all loops
+        asyncio._set_running_loop(None)  # noqa: SLF001  as above
+        try:
+            yield
+        finally:
+            asyncio._set_running_loop(self)  # noqa: SLF001  as above
+            asyncio._enter_task(self, task)  # noqa: SLF001  as above
 
     def _run_until(self, goal: Future[T]) -> None:
         ready = self._ready
@@ -265,6 +284,14 @@ class SimulatedLoop(AbstractEventLoop):
     def _set_timer(self, true_when: float, process: Process, handle: TimerHandle) -> None:
         self._timer_count += 1
         heapq.heappush(self._timers, (true_when, self._timer_count, process, handle))
+
+    def run_in_executor(self, executor: object, func: Callable[[*Arguments], T], *args: *Arguments) -> Future[T]:  # noqa: ARG002
+        """Run a function without a thread, as a later step of the calling process."""
+
+        async def run() -> T:
+            return func(*args)
+
+        return self.create_task(run())
 
     def create_future(self) -> Future[Any]:
         """As asyncio's."""

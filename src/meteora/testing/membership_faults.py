@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from meteora.pb import raft_pb2
 from meteora.raft.membership import Change, ChangeKind, ConfChange, Transition
 from meteora.testing.cluster import Cluster, Machine
+from meteora.testing.disasters import found_anew
 from meteora.testing.operators import Operator
 from meteora.testing.outages import Outages
 
@@ -54,10 +55,14 @@ class MembershipFaults:
 
     async def lose_some(self, voters: Sequence[Machine]) -> None:
         """Less than half of the voters are gone for good, with their disks. They are removed; some are replaced."""
-        lost = self._random.sample(voters, self._random.randint(0, (len(voters) - 1) // 2))
+        most = (len(voters) - 1) // 2
+        founds_anew = self._cluster.conditions.founds_anew and most > 0
+        lost = self._random.sample(voters, self._random.randint(founds_anew, most))
         for machine in lost:
             self._cluster.faults["lost for good"] += 1
             machine.lose()
+        if founds_anew:
+            await found_anew(self._cluster, lost[0])
         for machine in lost:
             while self._is_member(machine):
                 await self._operator.request_change(raft_pb2.RemoveNode, machine)

@@ -75,8 +75,6 @@ class Network:
         """How much longer than others a message is on its way."""
         self.late_answer_seconds: dict[int, float] = {}
         """How much longer than others an answer to a leader may be on its way, by the leader's node id."""
-        self.on_send: Callable[[Message], None] = lambda _message: None
-        """Sees every message that a node sends, at the moment when it does."""
         self.on_delivery: Callable[[Sequence[Message]], None] = lambda _messages: None
         """Sees every batch that arrives."""
 
@@ -135,6 +133,8 @@ class SimulatedTransport(Transport):
         self.inbox = inbox
         # Nobody joins by this receiver (see `Machine.admit`).
         self.snapshots = SnapshotEndpoint(process, PeerReceiver(identity, inbox))  # type: ignore[abstract]
+        self.on_send: Callable[[Message], None] = lambda _message: None
+        """Sees every message that the node sends, at the moment when it does."""
         self._chunk_bytes = chunk_bytes
         self._streams: dict[int, _Stream] = {}
 
@@ -142,7 +142,7 @@ class SimulatedTransport(Transport):
         """Deliver messages, and drop those without a receiver. Messages that are sent to one peer together stay so."""
         packets: dict[int, list[Message]] = {}
         for message in messages:
-            self._network.on_send(message)
+            self.on_send(message)
             packets.setdefault(message.receiver, []).append(message)
         for peer, packet in packets.items():
             if peer in self._streams:
@@ -269,6 +269,7 @@ class _Stream:
     def _refusal_of(self, endpoint: Endpoint) -> Refusal | None:
         sender = self._owner.identity
         if endpoint.identity.cluster_id != sender.cluster_id:
+            endpoint.inbox.called_by_other_cluster(sender.cluster_id, self._peer)
             return Refusal.FOREIGN_CLUSTER
         if endpoint.identity.node_id != self._peer:
             return Refusal.WRONG_RECEIVER

@@ -10,15 +10,21 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from meteora.config import NodeConfig
 from meteora.errors import ChangeRefused, Corruption, JoinRefused, RequestError, StorageError
 from meteora.node import Member, Node, NodeSettings, Removal
 from meteora.node.recovery import create_cluster, replay
 from meteora.node.snapshots import Snapshots
 from meteora.pb import common_pb2, peer_pb2
+from meteora.server.directory_notes import note_failure
 from meteora.server.membership.finding import ANSWER_SECONDS, PeerSearch
 from meteora.server.membership.joining import ASK_AGAIN_SECONDS, keep_address_recorded
+from meteora.server.startup import ensure_usable
 from meteora.state.installation import INCOMING, remove_leftovers
 from meteora.state.machine import StateMachine
+from meteora.storage.data_directory import DataDirectory, read_identity
+from meteora.storage.disk_space import DiskSpace
+from meteora.storage.durable_files import make_directory
 from meteora.storage.raft_log import RaftLog
 from meteora.storage.segments import read_last_state
 from meteora.testing.checked_disk import CheckedLogWriter, CheckedStateMachine
@@ -39,6 +45,9 @@ HEARTBEAT_TICKS = 1
 WATCH_PROGRESS_SECONDS = 2.0
 """Much less than the default, so that it happens."""
 
+MIN_FREE_BYTES = 256 << 20
+"""Free space of a disk whose state has `Conditions.disk_bytes`."""
+
 JOIN_ATTEMPT_SECONDS = 5.0
 JOIN_PAUSE_SECONDS = 0.5
 
@@ -50,6 +59,8 @@ class NodeProcess:
         self._machine = machine
         self._cluster = cluster
         self._process = process
+        # A killed process would keep a real lock.
+        self._stored = DataDirectory(machine.disk.root, lock=-1, identity=read_identity(machine.disk.root))
 
     def begin(self, joins: bool, ended: "Callable[[asyncio.Task[None]], None]") -> None:
         """Start; `ended` is called at the end, unless the process is killed before."""
@@ -62,6 +73,7 @@ class NodeProcess:
         log, state_machine = await machine.disk.guarded(self._open_disk)
         node = self._new_node(log, state_machine)
         transport = SimulatedTransport(network, self._process, self._identity(), node.inbox, machine.chunk_bytes)
+        transport.on_send = self._cluster.sent
         stop = machine.show(node)
         node.start(transport)
         network.endpoints[machine.raft_address] = transport
@@ -107,6 +119,7 @@ class NodeProcess:
         failed = node.failed.exception() if node.failed.done() else None
         if failed is not None:
             self._cluster.node_failed(self._machine, failed)
+            await self._machine.disk.guarded(note_failure, self._stored, node.failed)
         elif node.removed.done():
             self._cluster.trace(f"{self._machine.name} is removed: {node.removed.result().value}")
             self._machine.directory.is_removed = True
@@ -126,16 +139,24 @@ class NodeProcess:
             await self._machine.disk.guarded(state_machine.close)
 
     async def _know_cluster(self, joins: bool) -> None:
-        directory = self._machine.directory
-        if directory.cluster_id:
-            return
-        if joins:
-            directory.cluster_id = await self._join()
-        else:
-            log = self._open_log(0)
-            await create_cluster(log, self._machine.node_id, self._member(), self._machine.release.level)
-            await self._machine.disk.guarded(log.close)
-            directory.cluster_id = self._cluster.cluster_id
+        machine, directory, stored = self._machine, self._machine.directory, self._stored
+        guarded = machine.disk.guarded
+        ensure_usable(NodeConfig(data_directory=stored.path), stored)
+        identity = stored.identity or await guarded(stored.create_identity, machine.node_id, directory.instance_id)
+        if directory.cluster_id not in (0, identity.cluster_id):
+            self._cluster.invariants.fail("a member keeps its identity", f"{machine.name} has {identity}")
+        if not identity.cluster_id:
+            cluster_id = await (self._join() if joins else self._found())
+            identity = await guarded(partial(stored.set_cluster, cluster_id, founder=not joins))
+        # As `RaftLog.open`. This also fsyncs a rename that a killed process has left.
+        await guarded(make_directory, stored.raft_path)
+        directory.cluster_id = identity.cluster_id
+
+    async def _found(self) -> int:
+        log = self._open_log(0)
+        await create_cluster(log, self._machine.node_id, self._member(), self._machine.release.level)
+        await self._machine.disk.guarded(log.close)
+        return self._cluster.cluster_id
 
     async def _join(self) -> int:
         machine, cluster, member = self._machine, self._cluster, self._member()
@@ -195,6 +216,7 @@ class NodeProcess:
 
     def _new_node(self, log: RaftLog, state_machine: StateMachine) -> Node:
         machine, disk, random = self._machine, self._machine.disk, self._cluster.random
+        conditions = self._cluster.conditions
         settings = NodeSettings(
             node_id=machine.node_id,
             instance_id=machine.directory.instance_id,
@@ -207,12 +229,22 @@ class NodeProcess:
             snapshot_catchup_entries=self._cluster.snapshot_catchup_entries,
             watch_progress_seconds=WATCH_PROGRESS_SECONDS,
             release=machine.release,
+            is_founder=self._stored.identity is not None and self._stored.identity.founder,
+            quota_bytes=conditions.quota_bytes,
+            min_free_bytes=MIN_FREE_BYTES if conditions.disk_bytes else 0,
+            disk_space=self._disk_space,
             random_below=lambda bound: random.randrange(max(1, bound // self._cluster.timeout_likeness)),
         )
         thread = SimulatedThread(disk, random)
         snapshots = Snapshots(disk.root, log, state_machine, thread)
         snapshots.incoming.receiver = SimulatedReceiver(disk.root / INCOMING, thread, disk)
         return Node(settings, log, state_machine, snapshots)
+
+    def _disk_space(self) -> DiskSpace:
+        """Measure a disk on which only the state takes space. Its reserve is never used up."""
+        size_bytes = self._cluster.conditions.disk_bytes
+        used_share = min(self._machine.state_machine.database.stored_bytes / size_bytes, 1.25)
+        return DiskSpace(int(MIN_FREE_BYTES * (3 - 2 * used_share)), 3 * MIN_FREE_BYTES)
 
     def _seconds_awake_or_not(self) -> float:
         """As the clock that `meteora.node.pause_detector` reads."""

@@ -34,6 +34,15 @@ class Replay:
         """The keys below that level."""
         self._granted_at: dict[int, int] = {}
         """By lease: the index that granted it."""
+        self._applied: list[tuple[Entry, Sequence[Applied]]] = []
+
+    def until(self, index: int, fail: Callable[[str, str], NoReturn]) -> "Replay":
+        """Return the keyspace as it was at an index, for another history to continue."""
+        earlier = Replay(fail)
+        for entry, results in self._applied:
+            if entry.index <= index:
+                earlier.follow([entry], results)
+        return earlier
 
     @property
     def revision(self) -> int:
@@ -49,6 +58,7 @@ class Replay:
                 found = [next(of_commands) for _ in commands]
                 if entry.index > self._index:
                     self._apply(entry, commands, found)
+                    self._applied.append((entry, found))
             self._index = max(self._index, entry.index)
 
     def _apply(self, entry: Entry, commands: Sequence[Command], results: Sequence[Applied]) -> None:
@@ -84,6 +94,8 @@ class Replay:
             case CommandKind.TRANSACTION | CommandKind.RANGE_TRANSACTION:
                 done = model.transact(decode(command.value))
                 return done.effect if isinstance(done, Done) else done
+            case CommandKind.RAISE_REVISION:
+                model.skip_to(decode_revision(command.value))
             case CommandKind.COMPACT:
                 return model.compact(decode_revision(command.value))
         return None

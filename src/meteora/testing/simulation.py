@@ -1,10 +1,11 @@
 """One run: a cluster, its clients and its faults, from one seed.
 
 1. Machines start; the first founds a cluster, the others join it.
-2. Clients work and things break, for as long as the run is to last.
+2. Clients work and things break, for as long as the run is to last. A disaster may replace the cluster.
 3. Everything is mended, but for less than half of the voters, which may be lost for good, and are removed. Within a
    bounded time a write must succeed, and all must come to hold the same bytes.
-4. The clients' histories are checked for linearizability.
+4. The cluster must make progress, and then go quiet (`meteora.testing.progress`).
+5. The clients' histories are checked for linearizability.
 
 A `Story` has a size and faults of its own in the place of those that the seed would draw.
 """
@@ -18,32 +19,45 @@ from dataclasses import dataclass, field
 from random import Random
 
 from meteora.errors import RequestError
-from meteora.features import FIRST_RELEASE, LEVEL_OF_USERS, OWN_RELEASE, Release
+from meteora.features import FIRST_RELEASE, LEVEL_OF_REVISIONS, LEVEL_OF_USERS, OWN_RELEASE, Release
 from meteora.state.sessions import MAX_SESSIONS
-from meteora.testing.bounds import low_bounds
+from meteora.testing.api import Apis
+from meteora.testing.api_clients import run_client
+from meteora.testing.application import Application
+from meteora.testing.bounds import low_bounds, short_history
 from meteora.testing.clients import CROWD_USERS, Client, Fate
 from meteora.testing.cluster import Cluster, Machine
+from meteora.testing.conditions import Conditions, Disaster
+from meteora.testing.disasters import Disasters
 from meteora.testing.etcd_users import EtcdUsers
 from meteora.testing.faults import Nemesis
 from meteora.testing.history import History, OperationKind
 from meteora.testing.invariants import Violation
 from meteora.testing.linearizability import check_history
+from meteora.testing.logins import check_tokens, enable_auth
 from meteora.testing.loop import SimulatedLoop
 from meteora.testing.network import ConnectionRefused
-
-RECOVERY_SECONDS = 60.0
-"""Once nothing goes wrong any more, the cluster serves again within this: joins, elections and catching up."""
-
-POLL_SECONDS = 0.1
+from meteora.testing.outages import Outages
+from meteora.testing.progress import check_idle, check_puts, finish, until
+from meteora.testing.system import simulated_system
 
 CROWDED_SESSIONS = 50
 """Clients that the state machines remember in the runs that have a crowd."""
 
-USES = ((FIRST_RELEASE, False), (OWN_RELEASE, False), (Release(LEVEL_OF_USERS), True), (OWN_RELEASE, True))
+USES = (
+    (FIRST_RELEASE, False),
+    (OWN_RELEASE, False),
+    (Release(LEVEL_OF_USERS), True),
+    (Release(LEVEL_OF_REVISIONS), True),
+    (OWN_RELEASE, True),
+)
 """The release that machines run at first, and whether clients and watchers use etcd's API: one of these."""
 
 UPGRADE_SECONDS = 2.0
 """Between the upgrades of two machines, at most."""
+
+DISASTER_SECONDS = (3.0, 15.0)
+"""Seconds of faults before a disaster, from and to."""
 
 ASK_SECONDS = 0.2
 """Between two looks for leaders that are deposed and don't know it, and for an answer of one."""
@@ -92,6 +106,8 @@ class Story:
     """The release that machines run at first."""
     has_etcd_users: bool = False
     """Whether clients and watchers use etcd's API."""
+    conditions: Conditions = field(default_factory=Conditions)
+    """These need `has_etcd_users`. After each disaster, `break_things` runs again."""
 
 
 class Simulation:
@@ -113,6 +129,14 @@ class Simulation:
         self.cluster = Cluster(self._loop, self._random, write_trace)
         # Not drawn, so that all else of a seed is what it would be without.
         self.cluster.lease_reads = seed % 4 == 0
+        if story is None:
+            self.cluster.first_release, self._has_etcd_users = self.cluster.upgrades.choice(USES)
+            if self._has_etcd_users:
+                self.cluster.conditions = Conditions.draw(Random(f"conditions {seed}"))
+        else:
+            self.cluster.first_release, self._has_etcd_users = story.first_release, story.has_etcd_users
+            self.cluster.conditions = story.conditions
+        self._operations = 0
         self._history = History()
         self._clients: list[Client] = []
         self._etcd_users: EtcdUsers | None = None
@@ -126,52 +150,50 @@ class Simulation:
         gc.disable()
         gc.freeze()
         try:
-            with low_bounds(Random(f"bounds {self.seed}")):
+            with (
+                low_bounds(Random(f"bounds {self.seed}")),
+                short_history(self.cluster.conditions.history_seconds),
+                simulated_system(self.cluster),
+            ):
                 self._loop.run_until_complete(self._main())
         except Exception as failure:  # noqa: BLE001  whatever it is, it is what was looked for
             report.failure = failure
         finally:
-            report.operations = sum(client.operations for client in self._clients)
-            if self._etcd_users is not None:
-                report.operations += self._etcd_users.requests
-                # Its calls of Watch end together with the loop.
-                self._etcd_users = None
+            self._forget_clients()
             self.cluster.forget()
             self._loop.forget(report.failure)
             gc.unfreeze()
             gc.enable()
         report.virtual_seconds, report.steps = self._loop.now, self._loop.steps
-        report.snapshots = self.cluster.installed_snapshots
+        report.operations = self._operations
+        report.snapshots = sum(each.installed_snapshots for each in self.cluster.histories)
         report.entries = self.cluster.invariants.committed_index
-        report.leaders = self.cluster.invariants.leaders
+        report.leaders = sum(each.invariants.leaders for each in self.cluster.histories)
         return report
 
     async def _main(self) -> None:
         await self._begin()
-        nemesis = Nemesis(self.cluster)
-        asking = asyncio.ensure_future(self._ask_old_leaders())
+        apis, disasters, left_seconds = Apis(self.cluster), Disasters(), self._seconds
+        if self.cluster.conditions.token_seconds:
+            await run_client(apis, self._loop.outside, enable_auth)
+        application = Application(apis) if self._has_etcd_users else None
+        for disaster in self.cluster.conditions.disasters:
+            seconds = min(left_seconds, self._random.uniform(*DISASTER_SECONDS))
+            await self._live_until(disaster, seconds, disasters, apis)
+            left_seconds -= seconds
+        self._start_clients(apis)
         upgrading = asyncio.ensure_future(self._upgrade())
-        if self._story is None:
-            await nemesis.run_for(self._seconds)
-        else:
-            await self._story.break_things(self.cluster)
+        nemesis = await self._break_things(left_seconds)
         await upgrading
         nemesis.heal()
-        asking.cancel()
-        with suppress(asyncio.CancelledError):
-            await asking
-        for client in self._clients:
-            await client.stop()
-        if self._etcd_users is not None:
-            await self._etcd_users.stop()
-        await self._recover(nemesis)
-        await self._read_everything()
-        if self._etcd_users is not None:
-            await self._until(self._etcd_users.know_all, "watch that knows all")
-            await self._etcd_users.finish()
-        verdict = check_history(self._history)
-        if not verdict.is_linearizable:
-            raise Violation(f"linearizability: {verdict}")
+        await self._stop_clients()
+        await self._settle(nemesis)
+        if application is not None:
+            await self._check_application(application, apis)
+        await self._write_and_read()
+        await self._check_clients()
+        await check_idle(apis)
+        await until(self.cluster, self._agrees, "agreement")
 
     async def _begin(self) -> None:
         random, cluster = self._random, self.cluster
@@ -180,15 +202,47 @@ class Simulation:
         cluster.snapshot_catchup_entries = random.choice([1, 10, 100, 5_000])
         cluster.max_sessions = random.choice([MAX_SESSIONS, MAX_SESSIONS, CROWDED_SESSIONS])
         machines = random.choice([1, 3, 3, 3, 5])
-        if self._story is None:
-            cluster.first_release, has_etcd_users = cluster.upgrades.choice(USES)
-        else:
+        if self._story is not None:
             machines, cluster.snapshot_catchup_entries = self._story.machines, self._story.snapshot_catchup_entries
-            cluster.first_release, has_etcd_users = self._story.first_release, self._story.has_etcd_users
+        cluster.trace(str(cluster.conditions))
         for number in range(machines):
             machine = cluster.add_machine()
             machine.start(joins=number > 0)
-        await self._until(lambda: cluster.leader() is not None, "a first leader")
+        await until(cluster, lambda: cluster.leader() is not None, "first leader")
+
+    async def _break_things(self, seconds: float) -> Nemesis:
+        nemesis = Nemesis(self.cluster)
+        asking = asyncio.ensure_future(self._ask_old_leaders())
+        await (nemesis.run_for(seconds) if self._story is None else self._story.break_things(self.cluster))
+        asking.cancel()
+        with suppress(asyncio.CancelledError):
+            await asking
+        return nemesis
+
+    async def _live_until(self, disaster: Disaster, seconds: float, disasters: Disasters, apis: Apis) -> None:
+        """Use and break the cluster for some seconds, then replace it. Only the application follows."""
+        old = self.cluster
+        await disasters.back_up(old, old.leader() or old.running()[0])
+        self._start_clients(apis)
+        await self._break_things(seconds)
+        await disasters.back_up(old, Outages(old).any_machine())
+        new = await disasters.replace(old, disaster)
+        old.network.heal()
+        await self._stop_clients()
+        await self._check_clients()
+        self.cluster = apis.cluster = new
+        for machine in list(new.machines.values())[:3]:
+            if not machine.is_up:
+                machine.start()
+
+    # Clients
+
+    def _start_clients(self, apis: Apis) -> None:
+        random, cluster, has_etcd_users = self._random, self.cluster, self._has_etcd_users
+        self._history = History()
+        if cluster.keyspace.model is not None:
+            for key, pair in cluster.keyspace.model.keys(b"key", b"kez").items():
+                self._history.returned(self._history.call(0, OperationKind.PUT, key, pair.value, 0.0), 0.0)
         keys = random.choice([1, 3, 10])
         for number in range(1, 2 if has_etcd_users else random.randint(2, 4)):
             self._clients.append(Client(cluster, number, self._history, keys))
@@ -199,7 +253,26 @@ class Simulation:
             crowd.start(CROWD_USERS)
             self._clients.append(crowd)
         if has_etcd_users:
-            self._etcd_users = EtcdUsers(cluster)
+            self._etcd_users = EtcdUsers(apis)
+
+    async def _stop_clients(self) -> None:
+        stopping = [each.stop() for each in (*self._clients, self._etcd_users) if each is not None]
+        await asyncio.gather(*stopping)
+
+    async def _check_clients(self) -> None:
+        if self._etcd_users is not None:
+            await self._etcd_users.finish()
+        verdict = check_history(self._history)
+        if not verdict.is_linearizable:
+            raise Violation(f"linearizability: {verdict}")
+        self._forget_clients()
+
+    def _forget_clients(self) -> None:
+        self._operations += sum(client.operations for client in self._clients)
+        self._operations += 0 if self._etcd_users is None else self._etcd_users.requests
+        self._clients, self._etcd_users = [], None
+
+    # Beside the faults
 
     async def _upgrade(self) -> None:
         """Have all machines run this release."""
@@ -228,29 +301,37 @@ class Simulation:
         with suppress(RequestError, ConnectionRefused, TimeoutError):
             await self.cluster.call(self._loop.outside, "observer", machine.raft_address, read, ASK_SECONDS)
 
-    async def _until(self, holds: Callable[[], bool], what: str) -> None:
-        give_up_at = self._loop.now + RECOVERY_SECONDS
-        while not holds():
-            if self._loop.now > give_up_at:
-                raise Violation(f"progress: no {what} within {RECOVERY_SECONDS:g} s without faults; {self._describe()}")
-            await asyncio.sleep(POLL_SECONDS)
+    # After the faults
 
-    async def _recover(self, nemesis: Nemesis) -> None:
-        await self._until(self._has_settled, "settled cluster")
-        losing = asyncio.ensure_future(nemesis.lose_some(self._voters()))
-        await self._until(losing.done, "way to remove who is lost")
-        losing.result()
-        await self._until(self._has_settled, "settled cluster")
+    async def _settle(self, nemesis: Nemesis) -> None:
+        await until(self.cluster, self._has_settled, "settled cluster")
+        await finish(self.cluster, nemesis.lose_some(self._voters()), "removal of the lost members")
+        await until(self.cluster, self._has_settled, "settled cluster")
+
+    async def _check_application(self, application: Application, apis: Apis) -> None:
+        cluster = self.cluster
+
+        def has_last_level() -> bool:
+            return all(machine.state_machine.level == OWN_RELEASE.level for machine in cluster.running())
+
+        await finish(cluster, application.stop(), "end of the application's call")
+        await until(cluster, has_last_level, "rise of the feature level")
+        tokens = [finish(cluster, check_tokens(apis), "login")] if cluster.conditions.token_seconds else []
+        await asyncio.gather(check_puts(cluster, application), *tokens)
+        await until(cluster, application.knows_all, "mirror that knows all")
+
+    async def _write_and_read(self) -> None:
         for _ in self._members():
             client = self._clients[0]
             fate = await client.operate(OperationKind.PUT, b"key0", 10.0)
             if fate is not Fate.DONE:
-                raise Violation(f"progress: a write to a whole cluster is {fate.value}; {self._describe()}")
-        await self._until(self._agrees, "agreement")
-
-    async def _read_everything(self) -> None:
+                raise Violation(f"progress: a write to a whole cluster is {fate.value}; {self.cluster.describe()}")
+        await until(self.cluster, self._agrees, "agreement")
         for key in range(10):
             await self._clients[0].operate(OperationKind.GET, b"key%d" % key, 10.0)
+        if self._etcd_users is not None:
+            await until(self.cluster, self._etcd_users.know_all, "watch that knows all")
+            await self._etcd_users.read_everywhere()
 
     def _members(self) -> list[Machine]:
         """The machines that the leader counts as members."""
@@ -289,7 +370,3 @@ class Simulation:
             return False
         self.cluster.invariants.agree(members)
         return True
-
-    def _describe(self) -> str:
-        machines = self.cluster.machines.values()
-        return "; ".join(f"{each.name} {each.describe()}" for each in machines)

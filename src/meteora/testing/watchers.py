@@ -19,6 +19,7 @@ from meteora.testing.api import Apis
 from meteora.testing.api_clients import SimulatedWire
 from meteora.testing.cluster import Cluster
 from meteora.testing.keyspace import Change
+from meteora.testing.logins import EtcdLogin
 from meteora.testing.requests import ALL, ENDS, KEYS
 
 MAX_WATCHES: Final = 3
@@ -38,6 +39,8 @@ Call = Conversation[rpc_pb2.WatchRequest, rpc_pb2.WatchResponse]
 
 EVERYTHING: Final = -1
 """The id in a promise for all watches of a call."""
+
+_LACKS_LOGIN: Final = ("user name is empty", "invalid auth token")
 
 
 class _Watch:
@@ -135,6 +138,8 @@ class Watcher:
         self._watches = {each: _Watch(cluster, each) for each in range(1, 2 + self._random.randrange(MAX_WATCHES))}
         self._process = cluster.loop.new_process(f"watcher{number}")
         self._wire = SimulatedWire(apis, self._process)
+        self._login = EtcdLogin(self._wire)
+        self._needs_login = False
         self._is_over = False
         self._is_patient = True
         self._asked_at: deque[int] = deque()
@@ -166,8 +171,11 @@ class Watcher:
     async def _work(self) -> None:
         while not self._is_over:
             machine = self._random.choice(list(self._cluster.machines.values()))
+            if self._needs_login:
+                await self._login.log_in(machine)
+                self._needs_login = False
             first, *others = (watch.begin() for watch in self._watches.values())
-            call = await self._wire.converse(machine.kv_address, WATCH, first)
+            call = await self._wire.converse(machine.kv_address, WATCH, first, self._login.headers)
             if not isinstance(call, Failure):
                 for request in others:
                     call.send(request)
@@ -185,6 +193,9 @@ class Watcher:
             response = await call.next(POLL_SECONDS)
             if not isinstance(response, rpc_pb2.WatchResponse):
                 continue
+            if self._cluster.conditions.token_seconds and response.cancel_reason.endswith(_LACKS_LOGIN):
+                self._needs_login = True
+                return
             self._take(response, created)
             if response.canceled:
                 call.send(self._watches[response.watch_id].begin())

@@ -1,0 +1,52 @@
+"""The settings and the disasters of a run, drawn from its seed: many bugs show only where two features meet."""
+
+from dataclasses import dataclass
+from enum import Enum
+from random import Random
+from typing import Self
+
+
+class Disaster(Enum):
+    """The ways in which a new cluster replaces a lost one."""
+
+    RESTORE = "restore"
+    RECOVER = "recover"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Conditions:
+    """The conditions of a run with clients of etcd's API. The defaults are those of a good day."""
+
+    token_seconds: float = 0.0
+    """Seconds that a token is valid; 0: auth stays disabled."""
+    quota_bytes: int = 0
+    """Quota of each node; 0: none."""
+    disk_bytes: int = 0
+    """Bytes of state at which a disk is low on space; 0: never."""
+    history_seconds: float = 0.0
+    """Seconds of history that the leader keeps; 0: the default."""
+    value_bytes: int = 100
+    """Length of the application's values."""
+    disasters: tuple[Disaster, ...] = ()
+    founds_anew: bool = False
+    """Whether a voter loses its disk at the end, and starts with the command of a first node."""
+
+    @property
+    def space_bytes(self) -> int:
+        """Bytes of state at which the cluster refuses puts; 0: it never does."""
+        return self.quota_bytes or self.disk_bytes
+
+    @classmethod
+    def draw(cls, random: Random) -> Self:
+        """Draw each condition apart from the others, so that all combinations occur."""
+        space_bytes = random.choice([150_000, 400_000])
+        quota_bytes, disk_bytes = random.choice([(0, 0), (0, 0), (0, 0), *2 * [(space_bytes, 0)], (0, space_bytes)])
+        return cls(
+            token_seconds=random.choice([0.0, 0.0, 0.0, 2.0, 4.0]),
+            quota_bytes=quota_bytes,
+            disk_bytes=disk_bytes,
+            history_seconds=random.choice([0.0, 0.0, 1.0, 5.0]),
+            value_bytes=random.choice([900, 5_000, 30_000, 200_000]),
+            disasters=tuple(random.choices(list(Disaster), k=random.choice([0, 0, 0, 1, 2]))),
+            founds_anew=random.random() < 0.3,
+        )

@@ -1,0 +1,157 @@
+"""Faults that begin another history: a restore, a recovery, and a member that loses its disk and founds anew.
+
+Each history is a `Cluster` with its own invariants. All of them share the network and the addresses.
+"""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from meteora.errors import DataDirectoryError, StorageError
+from meteora.node.backup import backup_pieces
+from meteora.storage.data_directory import read_identity
+from meteora.testing.api import node_of
+from meteora.testing.cluster import Cluster, Machine
+from meteora.testing.conditions import Disaster
+from meteora.testing.disk import PowerLost
+from meteora.testing.invariants import Violation
+from meteora.testing.offline_tools import recover, restore
+from meteora.testing.operators import CALL_SECONDS, Operator
+from meteora.testing.outages import Outages
+from meteora.testing.replay import Replay
+
+CALLED_SECONDS: Final = 5.0
+"""Seconds in which a running member calls each of its peers: the timeout of one attempt, and the longest pause."""
+
+OPERATOR_SECONDS: Final = 3_600.0
+"""Seconds of the wall clock before each restore or recovery: both assume that no history is ahead of the clock."""
+
+
+class _Backup(NamedTuple):
+    content: bytes
+    keyspace: Replay
+    """The model of the history that the backup is from."""
+
+
+class Disasters:
+    """The backups of a run, and the clusters that replace lost ones."""
+
+    def __init__(self) -> None:
+        self._backups: list[_Backup] = []
+
+    async def back_up(self, cluster: Cluster, machine: Machine) -> None:
+        """Try once to take a backup."""
+
+        async def back_up(machine: Machine) -> None:
+            scans, deadline = node_of(machine).scans, cluster.loop.time() + CALL_SECONDS
+            with suppress(StorageError):
+                async with scans.everything(deadline, serializable=False) as scan:
+                    pieces = [each.data async for each in backup_pieces(scan, cluster.cluster_id, machine.node_id)]
+                self._backups.append(_Backup(b"".join(pieces), cluster.keyspace))
+
+        await Operator(cluster).ask(machine, back_up)
+
+    async def replace(self, old: Cluster, disaster: Disaster) -> Cluster:
+        """Return a new cluster of one running node, and stop all machines of the old one."""
+        outages = Outages(old)
+        survivor = outages.any_machine()
+        # It falls behind, or takes entries that are never committed.
+        await outages.cut_off(survivor, outages.some_seconds())
+        survivor.kill()
+        old.loop.epoch_seconds += OPERATOR_SECONDS
+        new = old.another_history()
+        first = new.machines[survivor.node_id]
+        if disaster is Disaster.RESTORE or not _recover(old, new, first):
+            self._restore(new, first)
+        _begin(new, first)
+        # The other members of the old cluster call it, which must not stop it.
+        await asyncio.sleep(old.random.uniform(0.5, CALLED_SECONDS))
+        for machine in old.machines.values():
+            machine.kill()
+        if first.node is None:
+            raise Violation(f"a restored or recovered node runs: {first.name} is {first.describe()}")
+        return new
+
+    def _restore(self, new: Cluster, first: Machine) -> None:
+        backup = new.random.choice(self._backups)
+
+        def attempt() -> None:
+            new.keyspace = backup.keyspace
+            restore(new, first, backup.content)
+
+        first.replace_disk()
+        while not _is_finished(new, first, attempt) and read_identity(first.disk.root) is None:
+            first.replace_disk()
+        new.faults["restore"] += 1
+
+
+def _recover(old: Cluster, new: Cluster, first: Machine) -> bool:
+    """Recover from the old machine's disk. Return False if the tool refuses it, as it does that of a lone member."""
+    survivor = old.machines[first.node_id]
+    if survivor.directory.is_removed:
+        return False
+    first.take_disk_of(survivor)
+    new.keyspace = old.keyspace
+    while True:
+        before = read_identity(first.disk.root)
+        if before is not None and before.cluster_id not in (0, old.cluster_id) and not before.recovering:
+            break
+        try:
+            if _is_finished(new, first, lambda: recover(new, first)):
+                break
+        except DataDirectoryError:
+            if before is not None and before.recovering:
+                raise
+            return False
+    new.faults["recover"] += 1
+    return True
+
+
+def _is_finished(cluster: Cluster, machine: Machine, tool: Callable[[], None]) -> bool:
+    """Run a tool, and return whether it came to its end. The machine crashes within it, or right after it."""
+    machine.disk.mend()
+    machine.disk.lose_power_after(cluster.random.choice([0, cluster.random.randint(1, 50)]), of_snapshots_only=False)
+    try:
+        tool()
+    except PowerLost:
+        cluster.faults["crash in a tool"] += 1
+        return False
+    finally:
+        machine.crash_disk()
+    return True
+
+
+def _begin(new: Cluster, first: Machine) -> None:
+    """Check the result of a tool, and start the node."""
+    identity = read_identity(first.disk.root)
+    earlier = [each for each in new.histories if each is not new]
+    if identity is None or identity.cluster_id in {0, *(each.cluster_id for each in earlier)}:
+        raise Violation(f"a restored or recovered node runs: {first.name} has the identity {identity}")
+    new.cluster_id = first.directory.cluster_id = identity.cluster_id
+    first.directory.instance_id = identity.instance_id
+    model, highest = new.keyspace.model, max(each.keyspace.revision for each in earlier)
+    oldest = 0 if model is None else model.compacted
+    if not highest < oldest < 2**53:
+        raise Violation(f"revisions and fences rise: a history begins at {oldest}, and another one came to {highest}")
+    new.invariants.begin_after(first.disk.base)
+    first.start()
+
+
+async def found_anew(cluster: Cluster, lost: Machine) -> None:
+    """Start a member that has lost its disk as a first node. It must stop when the others call it, and stay down."""
+    cluster.faults["founds anew"] += 1
+    outages = Outages(cluster)
+    founder = cluster.another_history().machines[lost.node_id]
+    founder.start(joins=False)
+    await outages.cut_off(founder, outages.some_seconds())
+    if cluster.random.random() < 0.5:
+        founder.kill()
+        founder.start(joins=False)
+    await asyncio.sleep(CALLED_SECONDS)
+    if founder.is_up:
+        raise Violation(f"one cluster, one history: {founder.name} serves a second one at {founder.raft_address}")
+    founder.start(joins=False)
+    await outages.cut_off(founder, 0.5)
+    if founder.is_up:
+        raise Violation(f"one cluster, one history: {founder.name} serves its own again after a restart")

@@ -1,0 +1,74 @@
+"""The users of a run with auth, and the logins of clients of etcd's API."""
+
+import asyncio
+from typing import Final
+
+from meteora.client import AsyncClient, Permission
+from meteora.client.etcd_methods import ETCD_AUTHENTICATE, RANGE
+from meteora.client.fate import Failure
+from meteora.errors import Unauthenticated
+from meteora.http2 import Header
+from meteora.pb.etcd import rpc_pb2
+from meteora.state.users import ROOT
+from meteora.testing.api import Apis
+from meteora.testing.api_clients import SimulatedWire
+from meteora.testing.cluster import Machine
+from meteora.testing.invariants import Violation
+from meteora.testing.requests import ALL
+
+USER: Final = "user"
+"""The name of a user who is not root, and of its role, which has all keys."""
+
+PASSWORD: Final = "simulated"
+CALL_SECONDS: Final = 3.0
+
+
+async def enable_auth(client: AsyncClient) -> None:
+    """Add root and `USER`, and enable auth."""
+    await client.add_role(USER)
+    await client.grant_permission(USER, Permission("readwrite", ALL, ALL))
+    for name in (ROOT, USER):
+        await client.add_user(name, PASSWORD)
+        await client.grant_role(name, name)
+    await client.enable_users()
+
+
+def lacks_login(result: object) -> bool:
+    """Return whether a node has refused a request for lack of a valid token."""
+    return isinstance(result, Failure) and result.error is Unauthenticated
+
+
+class EtcdLogin:
+    """The token of one client of etcd's API."""
+
+    def __init__(self, wire: SimulatedWire, name: str = USER) -> None:
+        self._wire = wire
+        self._request = rpc_pb2.AuthenticateRequest(name=name, password=PASSWORD)
+        self.headers: tuple[Header, ...] = ()
+
+    async def log_in(self, machine: Machine) -> None:
+        """Try once to get a new token."""
+        response = await self._wire.send(machine.kv_address, ETCD_AUTHENTICATE, lambda: self._request, CALL_SECONDS)
+        if not isinstance(response, Failure):
+            self.headers = ((b"token", response.token.encode()),)
+
+
+async def check_tokens(apis: Apis) -> None:
+    """Raise `Violation` unless a used token lives on all nodes, and an unused one ends. Needs a healthy cluster."""
+    cluster = apis.cluster
+    wire = SimulatedWire(apis, cluster.loop.outside)
+    used, unused = EtcdLogin(wire), EtcdLogin(wire)
+
+    async def is_refused(login: EtcdLogin) -> bool:
+        endpoint, request = cluster.random.choice(cluster.running()).kv_address, rpc_pb2.RangeRequest(key=ALL)
+        return lacks_login(await wire.send(endpoint, RANGE, lambda: request, CALL_SECONDS, lambda: login.headers))
+
+    for login in (unused, used):
+        while not login.headers:
+            await login.log_in(cluster.random.choice(cluster.running()))
+    for _ in range(4):
+        await asyncio.sleep(cluster.conditions.token_seconds / 2)
+        if await is_refused(used):
+            raise Violation("a token lives while it is used: a node has refused it")
+    if not await is_refused(unused):
+        raise Violation("an unused token ends: a node accepts it after twice its time")

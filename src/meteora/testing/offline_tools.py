@@ -1,0 +1,99 @@
+"""Runs the product's `restore` and `recover` on the disk of a simulated machine, in no simulated time."""
+
+import asyncio
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from io import BytesIO
+from pathlib import Path
+from typing import Any
+from unittest.mock import patch
+
+from meteora.offline.recover import opened
+from meteora.offline.restore import restore_backup
+from meteora.raft.entry import Entry
+from meteora.state.database import StateDatabase
+from meteora.state.machine import StateMachine
+from meteora.state.records import new_database, new_table
+from meteora.state.result import Applied
+from meteora.storage.disk_thread import DiskThread
+from meteora.storage.durable_files import make_directory
+from meteora.storage.raft_log import RaftLog
+from meteora.storage.segment_files import SegmentFolder, has_segments
+from meteora.testing.cluster import Cluster, Machine
+from meteora.testing.databases import SimulatedBatch, SimulatedDatabase, SimulatedTable, open_simulated_log
+from meteora.testing.disk import SimulatedThread
+from meteora.testing.system import replaced
+
+
+def restore(cluster: Cluster, machine: Machine, backup: bytes) -> None:
+    """Restore a backup to an empty disk. Raises `PowerLost`."""
+    with _on_disk_of(cluster, machine):
+        restore_backup(
+            BytesIO(backup),
+            machine.disk.root,
+            node_id=machine.node_id,
+            kv_address=machine.kv_address,
+            raft_address=machine.raft_address,
+            tell=lambda _: None,
+        )
+
+
+def recover(cluster: Cluster, machine: Machine) -> None:
+    """Make a new cluster of a member's disk. Raises `PowerLost`, or `DataDirectoryError` if the tool refuses."""
+    with _on_disk_of(cluster, machine), opened(machine.disk.root) as new_cluster:
+        new_cluster.make()
+
+
+class _InstantThread(SimulatedThread):
+    """A disk thread that runs each function at once."""
+
+    def _handed_over(self, function: Callable[[], Any]) -> "asyncio.Future[Any]":
+        answer = asyncio.get_running_loop().create_future()
+        answer.set_result(function())
+        return answer
+
+
+class _FollowedStateMachine(StateMachine):
+    """A state machine that takes the cluster's model back to its own index, and leads it on from there."""
+
+    def __init__(self, database: StateDatabase, cluster: Cluster) -> None:
+        super().__init__(database)
+        self._sessions.max_sessions = cluster.max_sessions
+        self._replay = cluster.keyspace = cluster.keyspace.until(self.applied_index, cluster.invariants.fail)
+
+    def apply(self, entries: Sequence[Entry], *, leaves_long: bool = False) -> list[Applied]:
+        results = super().apply(entries, leaves_long=leaves_long)
+        self._replay.follow(entries, results)
+        return results
+
+
+@contextmanager
+def _on_disk_of(cluster: Cluster, machine: Machine) -> Iterator[None]:
+    """Let a tool find the simulated log and databases, and run its own event loops."""
+    disk, random = machine.disk, cluster.random
+    thread = _InstantThread(disk, random)
+
+    def open_log(path: Path, _: DiskThread, applied_index: int = 0) -> RaftLog:
+        make_directory(path)
+        return open_simulated_log(disk, random, applied_index, new_thread=_InstantThread)
+
+    def open_database(path: Path) -> SimulatedDatabase:
+        return SimulatedDatabase(disk, path, lambda: 0.0)
+
+    def open_state(path: Path) -> StateMachine:
+        database = StateDatabase(path, open_database(path), new_thread=lambda _: thread, new_batch=SimulatedBatch)
+        return _FollowedStateMachine(database, cluster)
+
+    with (
+        replaced(
+            (new_database, open_database),
+            (new_table, lambda _: SimulatedTable(disk, machine.table_bytes)),
+            (has_segments, lambda path: path.is_dir() and bool(disk.log_files.numbers())),
+            (SegmentFolder, lambda *_, **__: disk.log_files),
+            (DiskThread, lambda _: thread),
+        ),
+        patch.object(RaftLog, "open", open_log),
+        patch.object(StateMachine, "open", open_state),
+        cluster.loop.set_aside(),
+    ):
+        yield

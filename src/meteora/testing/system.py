@@ -1,0 +1,68 @@
+"""The operating system as the product sees it in a simulation: wall clock, random secrets, renames and fsyncs.
+
+The product calls these directly, so the simulation replaces them in the product's modules while a run lasts.
+"""
+
+import secrets
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from datetime import datetime, tzinfo
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Final, Self
+from unittest.mock import patch
+
+from meteora.storage.durable_files import sync_directory
+from meteora.testing.cluster import Cluster
+from meteora.testing.disk import Disk
+
+_PACKAGES: Final = tuple(f"meteora.{name}." for name in ("node", "offline", "server", "state", "storage"))
+
+
+@contextmanager
+def replaced(*pairs: tuple[object, object]) -> Iterator[None]:
+    """Replace the first object of each pair by the second, in all modules of a node that have it."""
+    replacements = {id(original): replacement for original, replacement in pairs}
+    with ExitStack() as patches:
+        for module in [module for name, module in sys.modules.items() if name.startswith(_PACKAGES)]:
+            for name in [name for name, value in vars(module).items() if id(value) in replacements]:
+                patches.enter_context(patch.object(module, name, replacements[id(getattr(module, name))]))
+        yield
+
+
+@contextmanager
+def simulated_system(cluster: Cluster) -> Iterator[None]:
+    """Give the product the time, the random numbers and the disks of a simulated cluster."""
+    random, wall_clock = cluster.random, cluster.loop.wall_clock
+
+    def disk_of(path: Path) -> Disk:
+        return cluster.disks[path.relative_to(cluster.files).parts[0]]
+
+    def rename(source: Path, target: Path) -> None:
+        disk_of(target).renames.rename(source, target)
+
+    def sync(directory: Path) -> None:
+        if cluster.files in directory.parents:
+            disk_of(directory).renames.sync(directory)
+
+    class Calendar(datetime):
+        @classmethod
+        def now(cls, tz: tzinfo | None = None) -> Self:
+            return cls.fromtimestamp(wall_clock(), tz)
+
+    seeded = SimpleNamespace(
+        randbits=random.getrandbits,
+        randbelow=random.randrange,
+        token_bytes=random.randbytes,
+        token_urlsafe=lambda size_bytes: random.randbytes(size_bytes).hex(),
+    )
+    clocks = SimpleNamespace(**{**vars(time), "time": wall_clock})
+    with (
+        replaced(
+            (secrets, seeded), (time, clocks), (time.time, wall_clock), (datetime, Calendar), (sync_directory, sync)
+        ),
+        patch.multiple(Path, rename=rename, replace=rename),
+    ):
+        yield
