@@ -69,7 +69,7 @@ CORE_LIBRARIES = {"bisect", "collections", "contextlib", "dataclasses", "enum", 
 """Allowed imports of the core: none with a time, a chance, a thread, a file or a socket."""
 
 LIBRARIES: dict[str, set[str]] = {
-    "argon2": {"server"},
+    "argon2": {"server", "testing"},
     "asyncio": {
         "cli",
         "client",

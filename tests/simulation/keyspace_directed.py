@@ -3,6 +3,7 @@
 import asyncio
 from contextlib import suppress
 from functools import partial
+from unittest.mock import patch
 
 from meteora.client import AsyncClient, LockLost
 from meteora.client.conversation import Conversation
@@ -11,6 +12,7 @@ from meteora.features import FIRST_RELEASE, SUPPORTED_LEVEL
 from meteora.node.watch_stream import MAX_STREAM_BYTES
 from meteora.pb.etcd import rpc_pb2
 from meteora.state.command import CommandKind
+from meteora.state.keyspace import conversion
 from meteora.state.keyspace.effects import Effect
 from meteora.state.keyspace.reads import Query, read_range
 from meteora.state.keyspace.records import INLINE_BYTES
@@ -110,9 +112,11 @@ async def key_that_is_deleted_before_its_conversion_is_gone(cluster: Cluster) ->
     machine = cluster.machines[1]
     keys = [b"%04d" % number for number in range(1_000)]
     await asyncio.gather(*(ask(cluster, machine, partial(write, CommandKind.PUT, key)) for key in keys))
-    machine.upgrade()
-    await until(lambda: machine.node is not None and node_of(machine).feature_level.current == SUPPORTED_LEVEL, "level")
-    await ask(cluster, machine, partial(write, CommandKind.DELETE, keys[-1]))
+    # An idle leader converts page after page: these must last until the key is deleted.
+    with patch.object(conversion, "PAGE_KEYS", 1):
+        machine.upgrade()
+        await until(lambda: machine.node is not None and machine.state_machine.level == SUPPORTED_LEVEL, "level")
+        await ask(cluster, machine, partial(write, CommandKind.DELETE, keys[-1]))
     # A range is read from the disk, and a single key from memory.
     last_two = Query(keys[-2], FROM_KEY)
     left = await ask(

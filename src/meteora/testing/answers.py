@@ -25,9 +25,9 @@ Response = rpc_pb2.RangeResponse | rpc_pb2.PutResponse | rpc_pb2.DeleteRangeResp
 class Answers:
     """All that the clients of a run were answered."""
 
-    def __init__(self, replay: Replay) -> None:
+    def __init__(self, replay: Replay, first_revision: int = 0) -> None:
         self._replay = replay
-        self._first_revision = replay.revision
+        self._first_revision = first_revision
         """Earlier revisions are those of other clients, before a restore or a recovery."""
         self._writers: dict[int, Request] = {}
         """Which acknowledged write made a revision."""

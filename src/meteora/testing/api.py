@@ -110,7 +110,12 @@ class Api:
         replies = Replies(node)
         limits = Limits(DEFAULT_MAX_REQUEST_BYTES)
         policy = Policy(
-            node, Gate(node, cluster.loop.wall_clock), limits, timeout_seconds=REQUEST_SECONDS, forwards=True
+            node,
+            Gate(node, cluster.loop.wall_clock),
+            limits,
+            timeout_seconds=REQUEST_SECONDS,
+            forwards=True,
+            cluster_id=cluster.cluster_id,
         )
         port = PolicyServer(self, policy, takes_members=False)  # type: ignore[arg-type]  # it registers handlers alone
         port.serve(add_RaftServiceServicer_to_server, RaftService(node, machine.membership(), replies))
@@ -170,7 +175,7 @@ class Apis:
         node = node_of(machine)
         api = self._apis.get(node)
         if api is None:
-            api = self._apis[node] = Api(machine, node, self.cluster)
+            api = self._apis[node] = Api(machine, node, machine.cluster)
         return api
 
 

@@ -80,7 +80,7 @@ class _Calls(AsyncCalls):
         cluster = apis.cluster
         endpoints = tuple(machine.kv_address for machine in cluster.machines.values())
         super().__init__(Target(endpoints, None, None), login, timeout_seconds)
-        self.wire = SimulatedWire(apis, process, login)
+        self.wire = SimulatedWire(apis, process, login, lambda: self.routes.cluster_id)
         self.request_ids = RequestIds(lambda: cluster.random.getrandbits(63) + 1)
         self.chance = cluster.random.random
         self.clock = process.local_time
@@ -90,18 +90,17 @@ class _Calls(AsyncCalls):
 class SimulatedWire(AsyncWire):
     """The way of single requests, and of streams, from a simulated process to the machines."""
 
-    def __init__(self, apis: Apis, process: Process, login: Login | None = None) -> None:
-        super().__init__(Target((), None, None), login or Login(None, None), lambda: None)
+    def __init__(
+        self, apis: Apis, process: Process, login: Login | None = None, cluster_id: Callable[[], int] = lambda: 0
+    ) -> None:
+        super().__init__(Target((), None, None), login or Login(None, None), lambda: None, cluster_id)
         self._apis = apis
         self._process = process
-        self._credentials = login or Login(None, None)
 
-    @property
-    def _cluster(self) -> Cluster:
-        return self._apis.cluster
-
-    def _metadata(self, headers: Sequence[Header]) -> Metadata:
-        return [*((key.decode(), value.decode()) for key, value in headers), *(self._credentials.metadata or ())]
+    def _metadata(self, method: Method[Any, Any], headers: Sequence[Header]) -> Metadata:
+        if method.names_cluster and self._cluster_id():
+            headers = (*headers, (b"meteora-cluster", b"%016x" % self._cluster_id()))
+        return [*((key.decode(), value.decode()) for key, value in headers), *(self._login.metadata or ())]
 
     async def send(
         self,
@@ -116,7 +115,7 @@ class SimulatedWire(AsyncWire):
         if isinstance(message, Failure):
             return message
         self._apis.requests += 1
-        sent, path = self._metadata(metadata() if metadata else ()), method.path
+        sent, path = self._metadata(method, metadata() if metadata else ()), method.path
 
         async def answer(machine: Machine) -> bytes | CallFailed:
             deadline = asyncio.get_running_loop().time() + timeout_seconds
@@ -127,7 +126,7 @@ class SimulatedWire(AsyncWire):
 
         machine = self._machine_at(endpoint)
         try:
-            reply = await self._cluster.call(
+            reply = await machine.cluster.call(
                 self._process, self._process.name, machine.raft_address, answer, timeout_seconds
             )
         except ConnectionRefused:
@@ -152,12 +151,15 @@ class SimulatedWire(AsyncWire):
         machine = self._machine_at(endpoint)
         if machine.process is None or machine.node is None:
             return Failure(Fate.UNSERVED, "nobody listens there")
-        call = _Stream(self._apis, self._process, machine, method.path, Context(self._metadata(metadata), None))
+        call = _Stream(self._apis, self._process, machine, method.path, Context(self._metadata(method, metadata), None))
         call.send(request.SerializeToString(), has_more=True)
         return Conversation(cast(Any, call), cast(Any, call), method, lambda: self.is_closed)
 
     def _machine_at(self, endpoint: str) -> Machine:
-        return next(each for each in self._cluster.machines.values() if each.kv_address == endpoint)
+        cluster = self._apis.cluster
+        # Only a client that knows its cluster is safe from a rival, so no other one meets it.
+        rivals = cluster.rival.running() if cluster.rival is not None and self._cluster_id() else []
+        return next(each for each in (*rivals, *cluster.machines.values()) if each.kv_address == endpoint)
 
 
 class _Way:

@@ -180,6 +180,11 @@ class Machine:
     # From outside
 
     @property
+    def cluster(self) -> "Cluster":
+        """The history that the machine is part of."""
+        return self._cluster
+
+    @property
     def is_up(self) -> bool:
         """Whether its process is alive, paused or not."""
         return self.process is not None
@@ -361,7 +366,8 @@ class _Membership(Membership):
     """The real one; what a leader that is to be removed asks its successor goes over the simulated network."""
 
     def __init__(self, machine: Machine, cluster: "Cluster", node: Node) -> None:
-        super().__init__(node, cluster.cluster_id, Dialler())
+        # As with peer certificates: with auth enabled, a node can join without an announcement.
+        super().__init__(node, cluster.cluster_id, Dialler(), has_proven_peers=True)
         self._machine = machine
         self._cluster = cluster
 
@@ -430,6 +436,8 @@ class Cluster:
         """As `NodeSettings` has it."""
         self.histories = [self]
         """All clusters of the run, in the order in which they began."""
+        self.rival: Cluster | None = None
+        """The cluster that a member has founded after it lost its disk."""
         self.conditions = Conditions()
         self.installed_snapshots = 0
         self.disks: dict[str, Disk] = {}

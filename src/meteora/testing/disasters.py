@@ -66,7 +66,7 @@ class Disasters:
             self._restore(new, first)
         _begin(new, first)
         # The other members of the old cluster call it, which must not stop it.
-        await asyncio.sleep(old.random.uniform(0.5, CALLED_SECONDS))
+        await asyncio.sleep(old.random.uniform(0.5, 2.0))
         for machine in old.machines.values():
             machine.kill()
         if first.node is None:
@@ -142,13 +142,18 @@ async def found_anew(cluster: Cluster, lost: Machine) -> None:
     """Start a member that has lost its disk as a first node. It must stop when the others call it, and stay down."""
     cluster.faults["founds anew"] += 1
     outages = Outages(cluster)
-    founder = cluster.another_history().machines[lost.node_id]
+    rival = cluster.rival = cluster.another_history()
+    founder = rival.machines[lost.node_id]
     founder.start(joins=False)
     await outages.cut_off(founder, outages.some_seconds())
     if cluster.random.random() < 0.5:
         founder.kill()
         founder.start(joins=False)
-    await asyncio.sleep(CALLED_SECONDS)
+    give_up_at = cluster.loop.now + CALLED_SECONDS
+    while founder.is_up and cluster.loop.now < give_up_at:  # noqa: ASYNC110  time is simulated
+        await asyncio.sleep(0.1)
+    if rival.keyspace.revision > 1:
+        raise Violation(f"one cluster, one history: the application has written to that of {founder.name}")
     if founder.is_up:
         raise Violation(f"one cluster, one history: {founder.name} serves a second one at {founder.raft_address}")
     founder.start(joins=False)

@@ -17,7 +17,7 @@ class EtcdUsers:
         """Begin to work."""
         self._cluster = cluster = apis.cluster
         choose = cluster.random.choice
-        self._answers = Answers(cluster.keyspace)
+        self._answers = Answers(cluster.keyspace, cluster.keyspace.revision)
         self._clients = [EtcdClient(apis, number, self._answers) for number in range(choose((2, 3, 5)))]
         self._watchers = [Watcher(apis, number) for number in range(choose((1, 2, 4)))]
         for client in self._clients:

@@ -142,7 +142,9 @@ class NodeProcess:
         machine, directory, stored = self._machine, self._machine.directory, self._stored
         guarded = machine.disk.guarded
         ensure_usable(NodeConfig(data_directory=stored.path), stored)
-        identity = stored.identity or await guarded(stored.create_identity, machine.node_id, directory.instance_id)
+        identity = stored.identity
+        if identity is None:
+            identity = await guarded(stored.create_identity, machine.node_id, directory.instance_id)
         if directory.cluster_id not in (0, identity.cluster_id):
             self._cluster.invariants.fail("a member keeps its identity", f"{machine.name} has {identity}")
         if not identity.cluster_id:

@@ -45,11 +45,8 @@ CROWDED_SESSIONS = 50
 """Clients that the state machines remember in the runs that have a crowd."""
 
 USES = (
-    (FIRST_RELEASE, False),
-    (OWN_RELEASE, False),
-    (Release(LEVEL_OF_USERS), True),
-    (Release(LEVEL_OF_REVISIONS), True),
-    (OWN_RELEASE, True),
+    *((release, False) for release in (FIRST_RELEASE, Release(LEVEL_OF_REVISIONS), OWN_RELEASE)),
+    *((release, True) for release in (Release(LEVEL_OF_USERS), Release(LEVEL_OF_REVISIONS), OWN_RELEASE)),
 )
 """The release that machines run at first, and whether clients and watchers use etcd's API: one of these."""
 
@@ -180,7 +177,7 @@ class Simulation:
         for disaster in self.cluster.conditions.disasters:
             seconds = min(left_seconds, self._random.uniform(*DISASTER_SECONDS))
             await self._live_until(disaster, seconds, disasters, apis)
-            left_seconds -= seconds
+            left_seconds = max(self._seconds - self._loop.now, 0.0)
         self._start_clients(apis)
         upgrading = asyncio.ensure_future(self._upgrade())
         nemesis = await self._break_things(left_seconds)
@@ -204,11 +201,11 @@ class Simulation:
         machines = random.choice([1, 3, 3, 3, 5])
         if self._story is not None:
             machines, cluster.snapshot_catchup_entries = self._story.machines, self._story.snapshot_catchup_entries
-        cluster.trace(str(cluster.conditions))
         for number in range(machines):
             machine = cluster.add_machine()
             machine.start(joins=number > 0)
         await until(cluster, lambda: cluster.leader() is not None, "first leader")
+        cluster.trace(str(cluster.conditions))
 
     async def _break_things(self, seconds: float) -> Nemesis:
         nemesis = Nemesis(self.cluster)
