@@ -192,6 +192,9 @@ class _Way:
 class _Stream:
     """A call with streams both ways, as `Conversation` uses it, and the connection that it has for itself."""
 
+    announced_bytes = 0
+    """As `Call`: messages arrive whole here."""
+
     def __init__(self, apis: Apis, process: Process, machine: Machine, path: str, context: Context) -> None:
         assert machine.process is not None
         self._apis = apis
