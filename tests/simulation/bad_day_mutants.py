@@ -4,12 +4,13 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
-from meteora.client import async_calls, watch
+from meteora.client import watch
 from meteora.node.disk_space import SpaceMonitor
 from meteora.node.inbox import PeerInbox
 from meteora.node.leases import Leases
 from meteora.node.loop import MainLoop
 from meteora.node.reclaiming import Reclaiming
+from meteora.server.requests import call
 from meteora.server.requests.token_renewals import TokenRenewals
 from meteora.state.keyspace import store
 from meteora.state.renewal import MIN_DISTANCE, Bump
@@ -32,10 +33,6 @@ def _replaces_without_fsync(path: Path, content: bytes) -> None:
         durable_files.replace_file(path, content)
 
 
-def _the_first_that_answers(_: object, survey: Any) -> int:
-    return next(iter(survey.values())).cluster_id
-
-
 BAD_DAY_MUTANTS: dict[str, Mutant] = {
     "keeps the values that the compacted revision replaced": instead(store, "LEVEL_OF_FULL_COMPACTION", 99),
     "sweeps only while clients write": instead(MainLoop, "_is_idle_leader", lambda loop: False),
@@ -43,7 +40,7 @@ BAD_DAY_MUTANTS: dict[str, Mutant] = {
     "never merges the tables of a full store": instead(Reclaiming, "check", _nothing),
     "serves a second cluster after losing its disk": instead(PeerInbox, "called_by_other_cluster", _nothing),
     "forgets in a restart that another cluster has called": instead(DataDirectory, "mark_claimed", _nothing),
-    "follows any cluster that answers": instead(async_calls, "choose_cluster", _the_first_that_answers),
+    "serves the clients of another cluster": instead(call, "CLUSTER_KEY", "ignored"),
     "raises the revision by the same step in each restore": instead(Bump, "above", lambda _, old: old + MIN_DISTANCE),
     "continues the old revisions in a new cluster": instead(Bump, "above", lambda _, old: old + 1),
     "does not fsync the rename of a segment": instead(SegmentFolder, "reuse", _reuses_without_fsync),

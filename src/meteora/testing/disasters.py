@@ -145,7 +145,7 @@ async def found_anew(cluster: Cluster, lost: Machine) -> None:
     rival = cluster.rival = cluster.another_history()
     founder = rival.machines[lost.node_id]
     founder.start(joins=False)
-    await outages.cut_off(founder, outages.some_seconds())
+    await outages.cut_off(founder, cluster.random.uniform(0, 4))
     if cluster.random.random() < 0.5:
         founder.kill()
         founder.start(joins=False)

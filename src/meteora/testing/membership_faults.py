@@ -58,6 +58,9 @@ class MembershipFaults:
         most = (len(voters) - 1) // 2
         founds_anew = self._cluster.conditions.founds_anew and most > 0
         lost = self._random.sample(voters, self._random.randint(founds_anew, most))
+        leader = self._cluster.leader()
+        if founds_anew and leader is not None and leader not in lost and self._random.random() < 0.5:
+            lost[0] = leader  # The application asks there first.
         for machine in lost:
             self._cluster.faults["lost for good"] += 1
             machine.lose()
