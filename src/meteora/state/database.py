@@ -9,6 +9,7 @@ The threads read, flush, copy, scan and merge while the state machine writes. Lo
 
 import time
 from collections.abc import Callable, Sequence
+from functools import cache
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Final, Self, TypeVar, TypeVarTuple
@@ -462,19 +463,21 @@ def _result(rocks: Rocks, query: Callable[[View, Revisions], T], step: Callable[
 
 
 def _table_bytes(rocks: Rocks) -> int:
-    return rocks.property_value("live-sst-files-size") or 0
+    """Return the bytes of all tables on the disk. A backup or a scan keeps the tables that merges have replaced."""
+    return rocks.property_value("total-sst-files-size") or 0
 
 
 def _merge(rocks: Rocks, pace: Pace, free_bytes: float, history_bytes: int) -> int:
     # The database is open unless this raises: `discard` abandons the work first, and then waits for the threads.
     pace.pause()
     tables = rocks.tables()
-    parts = list(parts_to_merge(tables))
-    needed_bytes = merging_bytes(tables, rocks.property_value("base-level") or 0) if parts else 0
-    if needed_bytes > free_bytes and not live_data_fit(rocks, free_bytes - history_bytes, pace.step):
-        return needed_bytes
-    for lower, upper in parts:
+    needed_bytes = merging_bytes(tables, rocks.property_value("base-level") or 0)
+    max_table_bytes = _table_bytes(rocks) + free_bytes
+    all_parts_fit = cache(lambda: live_data_fit(rocks, free_bytes - history_bytes, pace.step))
+    for lower, upper in parts_to_merge(tables):
         pace.pause()
+        if _table_bytes(rocks) + needed_bytes > max_table_bytes and not all_parts_fit():
+            return needed_bytes
         rocks.merge(lower, upper)
     return 0
 

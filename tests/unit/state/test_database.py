@@ -4,6 +4,7 @@ import asyncio
 import math
 import random
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -106,6 +107,27 @@ def test_nothing_is_merged_for_which_there_is_no_room_on_the_disk(tmp_path: Path
         before = machine.database.stored_bytes
         machine.apply([entry_of(41, *[delete(b"key%d" % number) for number in range(1, 31)])])
         assert reclaimed(machine, free_bytes=before / 5) >= before * 0.99
+
+
+def test_merge_beside_a_backup_does_not_fill_the_disk(
+    machine: StateMachine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def disk_bytes() -> int:
+        return sum(table.stat().st_size for table in tmp_path.rglob("*.sst"))
+
+    rocks, free_bytes = machine.database.rocks, 1_500_000
+    monkeypatch.setattr("meteora.state.reclaiming.MERGE_BYTES", 600_000)
+    small = {"target_file_size_base": "200000", "max_compaction_bytes": "400000", "max_bytes_for_level_base": "800000"}
+    rocks._database.set_options(small | {"disable_auto_compactions": "true"})
+    large(machine, 100)
+    machine.apply([entry_of(101, delete(b"key1"))])
+    before = reclaimed(machine)
+    machine.apply([entry_of(102, *[delete(b"key%d" % number) for number in range(2, 100, 4)])])
+    with closing(rocks.scan(b"k", b"l")) as backup:
+        next(backup)
+        reclaimed(machine, free_bytes=free_bytes)
+        assert disk_bytes() < before + free_bytes
+    assert reclaimed(machine, free_bytes=free_bytes) < before * 0.8
 
 
 def test_what_is_abandoned_while_it_flushes_gives_back_no_more(tmp_path: Path) -> None:
