@@ -19,4 +19,4 @@ def test_history_is_cut_while_it_takes_a_quarter_of_the_quota(tmp_path, free_por
         wait_until(lambda: node.load.history_seconds < history.KEPT_SECONDS, "the history is cut")
         wait_until(lambda: node.load.history_bytes < QUOTA_BYTES / history.QUOTA_SHARE, "it takes less")
         assert store.range(b"a").count == 1
-    assert "the quota has no room for ten minutes of history" in caplog.text
+    assert "the leader shortens the history to save space" in caplog.text

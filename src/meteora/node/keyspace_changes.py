@@ -2,11 +2,10 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from meteora.errors import OutcomeUnknown
+from meteora.errors import NotApplied, OutcomeUnknown, Overloaded
 from meteora.features import LEVEL_OF_REVISIONS
 from meteora.node.disk_space import SpaceMonitor, size_text
 from meteora.node.releases import FeatureLevel
@@ -41,12 +40,17 @@ class KeyspaceChanges:
         pending: PendingWrites,
         feature_level: FeatureLevel,
         *,
+        read: Callable[[Callable[..., Any], float], Awaitable[Any]],
         space: SpaceMonitor,
     ) -> None:
-        """`write_own` applies a command under a request id of the node, `report` reads what applying it gave."""
+        """`write_own` applies a command under a request id of the node, `report` reads what applying it gave.
+
+        `read` runs a query on this node's state before a write.
+        """
         self._write = write
         self._write_own = write_own
         self._report = report
+        self._read = read
         self._pending = pending
         self._feature_level = feature_level
         self._space = space
@@ -70,12 +74,15 @@ class KeyspaceChanges:
         free_bytes, member = fullest
         limit_bytes = max(free_bytes // 2, SMALL_DELETION_BYTES)
         ranges = [each for each in ranges_of(transaction) if isinstance(each, Delete)]
-        why = f"the node could not check in time that this delete fits the disk of node {member}"
-        with suppress(OutcomeUnknown):
-            if await self._report(lambda view, _: deletion_fits(view, ranges, limit_bytes), deadline):
-                return
-            why = f"the history of this delete needs over {size_text(limit_bytes)} on the disk of node {member}"
         is_retry = request_id is not None and request_id.retry
+        try:
+            if not ranges or await self._read(lambda view, _: deletion_fits(view, ranges, limit_bytes), deadline):
+                return
+        except (NotApplied, Overloaded) as cause:
+            if is_retry:
+                raise OutcomeUnknown(f"{cause}; an earlier attempt may have been applied") from None
+            raise
+        why = f"the history of this delete needs over {size_text(limit_bytes)} on the disk of node {member}"
         raise self._pending.no_room(f"{why}: delete fewer keys at a time", is_retry=is_retry)
 
     def begin(

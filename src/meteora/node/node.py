@@ -7,6 +7,7 @@ itself, by the attributes of `Node`. `meteora.node.loop` has the order in which 
 import asyncio
 import math
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import TypeVar
 
 from meteora.errors import ChangeRefused, NotApplied, NotReported, OutcomeUnknown, Overloaded, RequestError, TooCostly
@@ -125,8 +126,9 @@ class Node:
         self.stale_reads = StaleReads(self._reads, self._state_machine, self._lifecycle, clock=settings.clock)
         self.staleness = self.stale_reads.staleness
         self._space = SpaceMonitor(settings.node_id, settings.quota_bytes, settings.min_free_bytes)
+        read = partial(self.read_keyspace, serializable=True)
         self.keyspace = KeyspaceChanges(
-            self.write, self._write_own, self.report, self._writes, self.feature_level, space=self._space
+            self.write, self._write_own, self.report, self._writes, self.feature_level, read=read, space=self._space
         )
         self.leases = Leases(
             self._raw,

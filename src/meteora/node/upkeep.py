@@ -182,9 +182,9 @@ class Upkeep:
         is_cut = self.raw.leads and self.history.kept_seconds < KEPT_SECONDS
         if is_cut and not self._is_history_cut:
             seconds = round(self.history.kept_seconds)
-            _log.warning("the quota has no room for ten minutes of history", kept_seconds=seconds, size=size.kept_bytes)
-        elif self._is_history_cut and not is_cut:
-            _log.info("the quota has room for ten minutes of history again")
+            _log.warning("the leader shortens the history to save space", kept_seconds=seconds, size=size.kept_bytes)
+        elif self._is_history_cut and not is_cut and self.raw.leads:
+            _log.info("the history covers ten minutes again")
         self._is_history_cut = is_cut
 
     def _compare_states(self, now: float) -> None:

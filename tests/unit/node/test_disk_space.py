@@ -7,10 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from meteora.errors import NO_ROOM, DiskFailure, NoRoom
+from meteora.errors import NO_ROOM, DiskFailure, NoRoom, NotApplied, OutcomeUnknown
 from meteora.features import OWN_RELEASE
 from meteora.node import disk_space as module
 from meteora.node.disk_space import CHECK_SECONDS, FORGOTTEN_SECONDS, Shortage, SpaceMonitor, size_text
+from meteora.state.command import RequestId
 from meteora.state.keyspace.transaction import Delete, Transaction
 from meteora.storage.disk_space import DiskSpace
 from meteora.transport.interface import DiskUsage
@@ -348,3 +349,30 @@ def test_delete_whose_history_would_fill_the_disk_is_refused(tmp_path: Path) -> 
             assert [await delete(b"0", b"06"), await delete(b"0", b"2")] == [600, 600]
 
     asyncio.run(story())
+
+
+@pytest.mark.parametrize("is_retry", [False, True])
+def test_stopped_node_does_not_blame_the_disk_for_a_delete(tmp_path: Path, is_retry: bool) -> None:
+    """Clients ask another node after `NotApplied`, and give up after `NoRoom`."""
+
+    async def story() -> None:
+        async with running(tmp_path, Network(), disk_space=Gauge().look, min_free_bytes=1, release=OWN_RELEASE) as one:
+            await until(lambda: one.node.revision and one.node.disk_space.usage.free_bytes)
+        deletion = Transaction((), (Delete(b"a", b"b"),), ())
+        with pytest.raises(OutcomeUnknown if is_retry else NotApplied, match="stopping"):
+            await one.node.keyspace.transact(deletion, soon(), RequestId(7, 1, 1, is_retry))
+
+    asyncio.run(story())
+
+
+def test_log_does_not_blame_the_quota_for_a_full_disk(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr("meteora.node.history.SHORTAGE_SECONDS", 0.0)
+
+    async def story() -> None:
+        async with running(tmp_path, Network(), disk_space=Gauge().look, min_free_bytes=2000, release=OWN_RELEASE):
+            await until(lambda: "history" in caplog.text)
+
+    asyncio.run(story())
+    assert "quota" not in caplog.text
