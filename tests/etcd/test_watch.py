@@ -133,7 +133,7 @@ def test_w8_previous_pair_is_on_every_event_but_creations(store, watcher, value,
     assert deleted.prev_kv.value == b"2"
     store.compact(kept)
     watcher.create(b"a", prev_kv=True, start_revision=kept)
-    assert watcher.events(1)[0].prev_kv.value == value
+    assert [each.HasField("prev_kv") for each in watcher.events(2)] == [False, True]
 
 
 def test_w9_all_events_of_a_revision_are_in_one_response(store, watcher):
