@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from meteora.client import AsyncClient, Client, Permission
+from meteora.client import AsyncClient, Client, LeaseLost, Permission
 from meteora.errors import PermissionDenied, Unauthenticated
 from tests.client.conftest import PATIENT_SECONDS
 from tests.server.served import served_cluster
@@ -63,3 +63,13 @@ def test_watch_goes_on_with_another_login(as_alice):
 def test_nobody_can_watch(endpoint):
     with Client(endpoint) as nobody, pytest.raises(Unauthenticated), nobody.watch("a"):
         pass
+
+
+def test_lost_lease_names_a_denied_renewal(as_alice, endpoint):
+    async def scenario(her):
+        async with AsyncClient(endpoint, username="root", password="root's") as root, her.lease(ttl_seconds=3) as lease:
+            await root.put("foreign", "", lease=lease)
+            await asyncio.Event().wait()
+
+    with pytest.raises(LeaseLost, match="permission denied"):
+        as_alice(scenario)

@@ -21,7 +21,7 @@ from meteora.client.blocks import async_block
 from meteora.client.errors import LeaseLost, LockLost
 from meteora.client.etcd_methods import LEASE_GRANT, LEASE_KEEP_ALIVE, LEASE_REVOKE
 from meteora.client.processes import FORKED, Home
-from meteora.errors import NotApplied, RequestError
+from meteora.errors import NotApplied, PermissionDenied, RequestError, Unauthenticated
 from meteora.pb.etcd import rpc_pb2
 
 MARGIN: Final = 0.1
@@ -71,6 +71,8 @@ class HeldLease(AsyncLease):
         self._home = Home()
         self._ends_at = 0.0
         self._why_lost = ""
+        self._refusal = ""
+        """Why a node has refused a renewal since the last one that succeeded."""
         self._scope: asyncio.Timeout | None = None
         """Cancels the block."""
         self._next_check: asyncio.TimerHandle
@@ -88,7 +90,7 @@ class HeldLease(AsyncLease):
 
     def _lost(self) -> LeaseLost:
         silence = f"{self.ttl_seconds} s without contact: no node answered, or this process stood still"
-        why = self._why_lost or silence if self._home.is_here else FORKED
+        why = self._why_lost or self._refusal or silence if self._home.is_here else FORKED
         if self.lock_name:
             return LockLost(f"lock {self.lock_name} is lost: {why}", self.lease_id)
         return LeaseLost(f"lease {self.lease_id:x} is lost: {why}", self.lease_id)
@@ -99,6 +101,7 @@ class HeldLease(AsyncLease):
         self._reschedule()
 
     def _extend(self, sent_at: float, ttl_seconds: int) -> None:
+        self._refusal = ""
         self._ends_at = sent_at + ttl_seconds * (1 - MARGIN)
         self._reschedule()
 
@@ -144,7 +147,9 @@ class HeldLease(AsyncLease):
             try:
                 await self._pause(pause_seconds)
                 await self._renew()
-            except RequestError:
+            except RequestError as error:
+                if isinstance(error, PermissionDenied | Unauthenticated):
+                    self._refusal = str(error)
                 if self._calls.wire.is_closed:
                     self.lose("the client was closed")
                 # Another attempt may do better, as long as there is time.
