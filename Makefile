@@ -45,7 +45,7 @@ sim_workers ?= 2
 # How long `make fuzz` takes, all targets together.
 fuzz_seconds ?= 600
 
-.PHONY: help start cluster test test-compiled faults fuzz fuzz-corpus cover sim sim-mutants bench bench-quick soak endure check docs fix proto
+.PHONY: help start cluster test test-compiled test-secured faults fuzz fuzz-corpus cover sim sim-mutants bench bench-quick soak endure check docs fix proto
 .PHONY: lock screenshots clean
 .DELETE_ON_ERROR:
 
@@ -70,6 +70,9 @@ test-compiled: $(develop_ready) ## the tests of the modules that wheels have com
 	@$(MAKE) --no-print-directory $(compiled_ready)
 	PYTHONPATH=$(compiled) $(python) -m pytest -p tests.compiled $(side_by_side) $(compiled_tests)
 	PYTHONPATH=$(compiled) $(python) -m meteora.testing --seeds 2
+
+test-secured: $(develop_ready) ## the tests of clients, commands and etcd's API with TLS, auth, short tokens and history
+	$(python) -m pytest -p tests.secured.plugin $(or $(ARGS),$(side_by_side) tests/client tests/etcd)
 
 faults: $(develop_ready) ## real nodes whose cables are cut, whose disks fill up or lose bits, and that fall far behind
 	$(python) -m pytest -m faults $(ARGS)

@@ -2,7 +2,6 @@
 
 import gc
 from contextlib import closing
-from http.client import HTTPConnection
 
 import grpc
 import pytest
@@ -15,7 +14,7 @@ from meteora.server.services.etcd import answers
 from meteora.server.services.etcd.budget import Budget
 from meteora.state.keyspace import compares, events, reads
 from tests.etcd.test_kv import ALL, compare, keys, op_delete, op_put, op_range, op_txn
-from tests.server.served import CALL_SECONDS, served_cluster
+from tests.server.served import CALL_SECONDS, Protection, served_cluster
 
 BUFFERED_BYTES = 2 << 20
 VALUE = bytes(100_000)
@@ -181,8 +180,10 @@ def test_too_long_revision_reaches_watches_without_values(full, watcher, monkeyp
 
 
 def post(cluster, path, request):
-    with closing(HTTPConnection(cluster.nodes[0].config.kv_address, timeout=CALL_SECONDS)) as connection:
-        connection.request("POST", path, json_format.MessageToJson(request), {"content-type": "application/json"})
+    address = cluster.nodes[0].config.kv_address
+    headers = {"content-type": "application/json", **Protection.current.headers(address)}
+    with closing(Protection.current.http(address, CALL_SECONDS)) as connection:
+        connection.request("POST", path, json_format.MessageToJson(request), headers)
         response = connection.getresponse()
         return response.status, response.read()
 

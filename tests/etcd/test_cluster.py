@@ -13,7 +13,7 @@ from meteora.pb import common_pb2, peer_pb2
 from meteora.pb.etcd import rpc_pb2 as pb
 from meteora.pb.etcd.rpc_pb2_grpc import ClusterStub
 from tests.etcd.test_kv import refusal
-from tests.server.served import CALL_SECONDS, config_of, served_cluster, served_node, wait_until
+from tests.server.served import CALL_SECONDS, Protection, config_of, served_cluster, served_node, wait_until
 
 NO_MEMBER = ("NOT_FOUND", "etcdserver: member not found")
 BAD_URLS = ("INVALID_ARGUMENT", "etcdserver: given member URLs are invalid")
@@ -51,10 +51,14 @@ def members(cluster):
             members.remove(each.ID)
 
 
+def url_of(address):
+    return f"{Protection.current.scheme}://{address}"
+
+
 def test_m1_members_are_listed_where_clients_reach_them(members, cluster):
     response = members.list()
     assert [(each.ID, list(each.clientURLs), list(each.peerURLs), each.isLearner) for each in response.members] == [
-        (each.config.node_id, [f"http://{each.config.kv_address}"], [f"http://{each.config.raft_address}"], False)
+        (each.config.node_id, [url_of(each.config.kv_address)], [url_of(each.config.raft_address)], False)
         for each in cluster.nodes
     ]
     assert all(each.name for each in response.members)
@@ -83,7 +87,7 @@ def test_m7_added_member_is_announced_until_it_starts(members):
     response = members.add("http://127.0.0.1:22399", isLearner=True)
     assert response.member in response.members
     assert (response.member.name, list(response.member.clientURLs), response.member.isLearner) == ("", [], True)
-    assert list(response.member.peerURLs) == ["http://127.0.0.1:22399"]
+    assert list(response.member.peerURLs) == [url_of("127.0.0.1:22399")]
     assert members.list().members == response.members
 
 
@@ -130,7 +134,7 @@ def test_learner_is_promoted_only_once_it_has_started(members):
 def test_address_of_an_announced_member_can_change(members):
     node_id = members.add("http://127.0.0.1:22399").member.ID
     response = members.update(node_id, "http://127.0.0.1:22398")
-    assert [list(each.peerURLs) for each in response.members if node_id == each.ID] == [["http://127.0.0.1:22398"]]
+    assert [list(each.peerURLs) for each in response.members if node_id == each.ID] == [[url_of("127.0.0.1:22398")]]
     assert members.list().members == response.members
 
 
@@ -184,7 +188,7 @@ def test_address_of_a_running_member_is_not_updated(members, node_id, free_port)
 
 
 def test_address_of_a_member_that_is_down_can_change(members, silent, free_port):
-    url = f"http://127.0.0.1:{free_port()}"
+    url = url_of(f"127.0.0.1:{free_port()}")
     members.update(silent, url)
     assert members.list().members[-1].peerURLs == [url]
 

@@ -30,16 +30,25 @@ from meteora.pb.etcd import rpc_pb2 as pb
 from meteora.pb.etcd.rpc_pb2_grpc import AuthStub
 from tests.etcd.conftest import Store, Watcher
 from tests.etcd.real_etcd import running_etcd
-from tests.server.served import CALL_SECONDS, CHANNEL_OPTIONS, served_cluster, wait_until
+from tests.server.served import CALL_SECONDS, CHANNEL_OPTIONS, Protection, served_cluster, wait_until
 
 ROOT = ("root", "secret")
 LEASES = (7, -7, 1 << 40)
 KEYS = [f"{letter}{number}".encode() for letter in "abc" for number in range(200)]
 
 
+def channel_to(address: str) -> grpc.Channel:
+    return Protection.at(address).channel(address, ("grpc.max_receive_message_length", -1))
+
+
+def etcd_store_at(address: str, login, warn: Callable[[str], object] = lambda _: None) -> EtcdStore:
+    protection = Protection.at(address)
+    return EtcdStore(target_of(address, protection.tls), Login(*(protection.root or login)), warn)
+
+
 @contextmanager
 def store_at(address: str):
-    with grpc.insecure_channel(address, (*CHANNEL_OPTIONS, ("grpc.max_receive_message_length", -1))) as channel:
+    with channel_to(address) as channel:
         yield Store(channel)
 
 
@@ -92,7 +101,7 @@ def with_stores(work: Callable, *addresses: str, login=(None, None)):
     """Return the result of a coroutine function that gets a store for each address."""
 
     async def run_work():
-        stores = [EtcdStore(target_of(each, None), Login(*login)) for each in addresses]
+        stores = [etcd_store_at(each, login) for each in addresses]
         try:
             return await work(*stores)
         finally:
@@ -134,8 +143,8 @@ def copied(
 
     async def copy() -> int:
         stores = (
-            EtcdStore(target_of(source, None), Login(*login), warn),
-            EtcdStore(target_of(target, None), Login(*target_login), warn),
+            etcd_store_at(source, login, warn),
+            etcd_store_at(target, target_login, warn),
         )
         stopped = asyncio.Event()
         changing = None
@@ -215,8 +224,7 @@ def test_copy_rejects_arguments_that_it_would_ignore(words, cluster):
 
 
 def events_of(address: str, revision: int, count: int):
-    options = (*CHANNEL_OPTIONS, ("grpc.max_receive_message_length", -1))
-    with grpc.insecure_channel(address, options) as channel, Watcher(channel) as watcher:
+    with channel_to(address) as channel, Watcher(channel) as watcher:
         watcher.create(b"\x00", b"\x00", start_revision=revision)
         return watcher.events(count)
 

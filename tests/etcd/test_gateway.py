@@ -1,7 +1,6 @@
 """etcd's API in JSON over HTTP. Names begin with the rules of its gateway, G1 to G10, and its transport, X1 to X8."""
 
 import base64
-import http.client
 import json
 from contextlib import closing, contextmanager
 from typing import Any, NamedTuple
@@ -14,7 +13,7 @@ from meteora.pb.etcd import rpc_pb2
 from meteora.pb.kv_pb2_grpc import KvServiceStub
 from meteora.server.services.etcd.routes import ROUTES
 from tests.etcd.conftest import STREAM_SECONDS
-from tests.server.served import CALL_SECONDS, served_cluster, wait_until
+from tests.server.served import CALL_SECONDS, Protection, served_cluster, wait_until
 
 
 def b64(text: str) -> str:
@@ -35,8 +34,8 @@ class Http:
     @contextmanager
     def open(self, path: str, body: str = "", method: str = "POST", **headers: str):
         """A response whose body has still to be read."""
-        with closing(http.client.HTTPConnection(self._address, timeout=STREAM_SECONDS)) as connection:
-            connection.request(method, path, body, headers)
+        with closing(Protection.current.http(self._address, STREAM_SECONDS)) as connection:
+            connection.request(method, path, body, {**Protection.current.headers(self._address), **headers})
             with connection.getresponse() as response:
                 yield response
 
@@ -199,6 +198,6 @@ def test_x1_second_port_serves_the_same(tmp_path, free_port, kind):
     port = free_port()
     with served_cluster(tmp_path, free_port, 1, kind, etcd_port=port) as cluster:
         (served,) = cluster.nodes
-        with grpc.insecure_channel(f"127.0.0.1:{port}") as channel:
+        with Protection.current.channel(f"127.0.0.1:{port}") as channel:
             KvServiceStub(channel).Put(kv_pb2.PutReq(key=b"a", value=b"1"), timeout=CALL_SECONDS)
         assert served.get(b"a").value == b"1"

@@ -1,7 +1,6 @@
 """Watches and waiting locks leave places for keepalives and short calls."""
 
 from contextlib import ExitStack, closing, suppress
-from http.client import HTTPConnection
 
 import grpc
 import pytest
@@ -11,7 +10,7 @@ from meteora.pb.etcd import rpc_pb2 as pb
 from meteora.rpc import places
 from tests.etcd.conftest import Store, Watcher
 from tests.etcd.test_bounds import failure, post
-from tests.server.served import CALL_SECONDS, served_cluster, wait_until
+from tests.server.served import CALL_SECONDS, Protection, served_cluster, wait_until
 
 PLACES, WATCHES = 32, 28
 
@@ -40,11 +39,12 @@ def test_watches_leave_places_by_grpc(tmp_path, free_port, monkeypatch, kind, sc
 
 def test_watches_and_locks_leave_places_by_http(cluster, store, monkeypatch):
     monkeypatch.setattr(places, "MAX_CONNECTIONS", PLACES)
+    address = cluster.nodes[0].config.kv_address
     with ExitStack() as stack:
 
         def begin(path, body):
-            connection = HTTPConnection(cluster.nodes[0].config.kv_address, timeout=CALL_SECONDS)
-            stack.enter_context(closing(connection)).request("POST", path, body)
+            connection = Protection.current.http(address, CALL_SECONDS)
+            stack.enter_context(closing(connection)).request("POST", path, body, Protection.current.headers(address))
             return connection
 
         watches = [begin("/v3/watch", '{"create_request": {}}').getresponse() for _ in range(WATCHES + 1)]

@@ -4,16 +4,18 @@ Tests can read the internals of such a node, which separate processes don't allo
 """
 
 import asyncio
+import http.client
 import threading
 import time
 from collections.abc import Callable, Coroutine, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from pathlib import Path
-from typing import Any, Self, TypeVar
+from typing import Any, ClassVar, Self, TypeVar
 
 import grpc
 import uvloop
 
+from meteora.client import TlsConfig
 from meteora.config import NodeConfig, RpcServerKind
 from meteora.node import Member, Node
 from meteora.node.members import encode_context
@@ -56,6 +58,40 @@ def wait_until(condition: Callable[[], object], what: str) -> None:
         time.sleep(0.01)  # Between looks at a condition: nothing depends on how long.
 
 
+class Protection:
+    """The protection of served nodes, and the ways to reach them: none, unless `make test-secured` sets another."""
+
+    current: ClassVar["Protection"]
+
+    def __init__(self) -> None:
+        self.scheme = "http"
+        self.tls: TlsConfig | None = None
+        self.root: tuple[str, str] | None = None
+        """Root's name and password."""
+        self.settings: dict[str, Any] = {}
+
+    @staticmethod
+    def at(address: str) -> "Protection":
+        """Return the protection of a running store, which may be a real etcd."""
+        return Protection.current if Protection.current.headers(address) else Protection()
+
+    def applied(self, cluster: "ServedCluster") -> AbstractContextManager[None]:
+        return nullcontext()
+
+    def channel(self, address: str, *options: tuple[str, int]) -> grpc.Channel:
+        return grpc.insecure_channel(address, (*CHANNEL_OPTIONS, *options))
+
+    def http(self, address: str, timeout_seconds: float) -> http.client.HTTPConnection:
+        return http.client.HTTPConnection(address, timeout=timeout_seconds)
+
+    def headers(self, address: str) -> dict[str, str]:
+        """Return the login for a request by HTTP."""
+        return {}
+
+
+Protection.current = Protection()
+
+
 class LoopThread:
     """A loop in a thread of its own, from `with` to its end."""
 
@@ -93,8 +129,8 @@ class ServedNode:
         self.thread = thread
         self._server = Server(config)
         self._is_running = False
-        self._kv_channel = grpc.insecure_channel(config.kv_address, CHANNEL_OPTIONS)
-        self._raft_channel = grpc.insecure_channel(config.raft_address, CHANNEL_OPTIONS)
+        self._kv_channel = Protection.current.channel(config.kv_address)
+        self._raft_channel = Protection.current.channel(config.raft_address)
         self.kv = KvServiceStub(self._kv_channel)
         self.raft = RaftServiceStub(self._raft_channel)
         self.peer = PeerServiceStub(self._raft_channel)
@@ -233,7 +269,8 @@ def served_cluster(
                 peer = config.raft_address
             cluster = ServedCluster(nodes)
             wait_until(cluster.is_whole, "all nodes are voters and know their leader")
-            yield cluster
+            with Protection.current.applied(cluster):
+                yield cluster
         finally:
             for node in nodes:
                 node.end()
@@ -249,7 +286,7 @@ def config_of(
         kv_port=free_port(),
         data_directory=folder / str(node_id),
         rpc_server=kind,
-        **{"tick_seconds": TICK_SECONDS, **settings},
+        **{"tick_seconds": TICK_SECONDS, **Protection.current.settings, **settings},
     )
 
 

@@ -1,0 +1,47 @@
+"""The tests that `make test-secured` treats differently. Each pattern is the beginning of a test's id, below tests/."""
+
+EXCLUDED = {
+    "it enables auth itself, with users of its own": (
+        "*users.py",
+        "etcd/test_auth.py",
+        "etcd/test_etcdctl.py",
+        "etcd/test_copying.py::test_import_warns",
+    ),
+    "it needs a cluster of an earlier feature level": ("client/test_entries.py::test_cluster_without_revisions",),
+    "no certificate is valid for a wildcard address": ("etcd/test_cluster.py::test_m1_no_member_is_listed_at_a_wild",),
+    "it writes frames to a plain socket": ("etcd/test_transport.py::test_x3",),
+    "its command names the source by http://": ("etcd/test_copying.py::test_import_follows_an_etcd",),
+    "it counts streams, and the logins hold two": ("etcd/test_long_calls.py::test_watches_leave_places_by_grpc",),
+}
+"""By the reason."""
+
+AS_ROOT = (
+    "*compact",
+    "client/test_mirror.py::test_mirror_that_missed_changes",
+    "etcd/test_cluster.py",
+    "etcd/test_kv.py::test_r7",
+    "etcd/test_lease.py::test_l6_new_leader",
+    "etcd/test_maintenance.py",
+    "etcd/test_retries.py::test_retry_whose_history_is_gone",
+    "etcd/test_same_as_etcd.py",
+    "etcd/test_short_ways.py",
+    "etcd/test_watch.py::test_w[58]",
+)
+"""These compact the history, or administer the cluster."""
+
+WITH_WHOLE_HISTORY = (
+    "*compact",
+    "client/test_commands.py::test_watch_prints_each_change",
+    "client/test_mirror.py::test_mirror_that_missed_changes",
+    "etcd/test_bounds.py::test_watch_ends",
+    "etcd/test_copying.py",
+    "etcd/test_history.py",
+    "etcd/test_kv.py::test_r2_count_is_exact_on_each_page",
+    "etcd/test_kv.py::test_r7",
+    "etcd/test_retries.py",
+    "etcd/test_same_as_etcd.py",
+    "etcd/test_short_ways.py",
+    "etcd/test_watch.py::test_w[589]",
+    "etcd/test_watch.py::test_w15",
+)
+"""These ask for past revisions, so a short history would make them depend on the machine's speed."""
