@@ -128,6 +128,12 @@ class Call:
         if self._needs is Needs.ROOT:
             self._policy.gate.ensure_root(self.caller, self._authorization)
 
+    @property
+    def may_have_lost_rights(self) -> bool:
+        """Whether this node is so far behind that the caller's rights count only after a linearizable read."""
+        node = self._policy.node
+        return node.users.is_enabled and node.staleness.is_behind
+
     def ensure_own(self, is_own: Callable[[Caller], bool]) -> None:
         """Raise the same unless the caller may do everything, or asks about what is its own."""
         caller = self.caller

@@ -146,9 +146,7 @@ class LeaseService:
         try:
             async for request in requests:
                 await room.acquire()
-                # A node that is behind may take a user for root who is none. Its check catches up.
-                is_unsure = self._node.users.is_enabled and self._node.staleness.is_behind
-                if standing.caller().may_everything and not is_unsure:
+                if standing.caller().may_everything and not call.may_have_lost_rights:
                     ttl_seconds = self._leases.renew(request.ID, call.next_deadline())
                 else:
                     ttl_seconds = asyncio.create_task(self._renew_checked(request.ID, standing, call.next_deadline()))
