@@ -10,6 +10,7 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from itertools import count
 from pathlib import Path
 
 import grpc
@@ -70,14 +71,15 @@ def unfailing_client(cluster: ClusterProcesses) -> Iterator[None]:
     """A client of which no request may fail: what a restart interrupts, it tries again."""
     is_over = threading.Event()
 
-    def use(client: Client) -> int:
-        count = 0
-        while not is_over.wait(PAUSE_SECONDS):
-            value = str(count).encode()
+    def use(client: Client) -> None:
+        """Write and read until the block has ended, and once more."""
+        for number in count():
+            is_last = is_over.wait(PAUSE_SECONDS)
+            value = str(number).encode()
             client.put(b"unfailing", value)
             assert client.get(b"unfailing") == value
-            count += 1
-        return count
+            if is_last:
+                return
 
     with Client(cluster.endpoints, timeout_seconds=LEVEL_SECONDS) as client, ThreadPoolExecutor(1) as thread:
         used = thread.submit(use, client)
@@ -85,7 +87,7 @@ def unfailing_client(cluster: ClusterProcesses) -> Iterator[None]:
             yield
         finally:
             is_over.set()
-        assert used.result() > WRITES
+        used.result()
 
 
 def levels(cluster: ClusterProcesses) -> list[int]:

@@ -12,7 +12,7 @@ import pytest
 
 from meteora.config import RpcServerKind
 from meteora.errors import DiskFailure, NotApplied, OutcomeUnknown, StateDiverged
-from meteora.pb import kv_pb2, raft_pb2
+from meteora.pb import common_pb2, kv_pb2, raft_pb2
 from meteora.server import assembly
 from meteora.server.assembly import Server
 from meteora.storage.data_directory import read_identity
@@ -78,7 +78,7 @@ def test_a_membership_change_that_a_stopping_node_can_not_finish_is_left_in_doub
         # Its own disk is busy, and so the change is handed to the follower and not committed.
         go_on = threading.Event()
         leader.node._log._disk._jobs.put(go_on.wait)
-        context = leader.address.SerializeToString()
+        context = common_pb2.NodeAddress(raft_address=f"127.0.0.1:{free_port()}").SerializeToString()
         request = raft_pb2.ConfChange(change_type=raft_pb2.AddLearnerNode, node_id=3, context=context)
         changing = leader.raft.ChangeConfig.future(request, timeout=CALL_SECONDS)
         changing.add_done_callback(lambda _: go_on.set())

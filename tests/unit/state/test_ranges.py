@@ -7,6 +7,7 @@ from random import Random
 
 import pytest
 
+from meteora.server.services.etcd.budget import DEFAULT_BUFFERED_BYTES
 from meteora.server.services.etcd.page_counts import PageCounts
 from meteora.server.services.etcd.ranges import range_answer
 from meteora.state.command import CommandKind, raise_level
@@ -42,7 +43,7 @@ def some_query(random):
 
 
 def answered(query, view, revisions):
-    parts, rest = range_answer(query, PageCounts(), view, revisions)
+    parts, rest = range_answer(query, PageCounts(), DEFAULT_BUFFERED_BYTES, view, revisions)
     return b"".join(parts) + rest.SerializeToString()
 
 
