@@ -1,11 +1,15 @@
 """HTTP/2: hostile clients, hostile servers, hostile headers."""
 
+from collections.abc import Callable
 from contextlib import suppress
+
+from hpack import Decoder, HPACKError
 
 from meteora.http2 import ClientConnection, Endpoint, Headers, Route, ServerStream, StreamEnded, encode_headers
 from meteora.http2.connection import CONNECTION_WINDOW_BYTES, Connection
 from meteora.http2.frames import DATA, END_HEADERS, HEAD, PREFACE, ConnectionFault, StreamFault, settings_frame
-from meteora.http2.headers import MAX_HEADERS_BYTES, HeaderDecoder, check_request, content_length_of
+from meteora.http2.header_decoder import HeaderDecoder
+from meteora.http2.headers import MAX_HEADERS_BYTES, check_request, content_length_of, routing_headers
 from meteora.http2.server import MAX_STREAMS, ServerConnection
 from tests.fuzz.choices import Choices
 from tests.fuzz.wire import Wire, judge, run, turns
@@ -180,21 +184,32 @@ def http2_client_frames(data: bytes) -> None:
     run(_ask([SETTINGS, *_pieces(Choices(data))]))
 
 
+def _passes(check: Callable[[Headers], None], headers: Headers) -> bool:
+    try:
+        check(headers)
+    except StreamFault:
+        return False
+    return True
+
+
 def hpack(data: bytes) -> None:
-    """Blocks of headers, one after another, with the table that they leave."""
-    choices, decoder = Choices(data), HeaderDecoder()
+    """Blocks of headers, one after another: the decoder finds in each what the library finds."""
+    choices, decoder, library = Choices(data), HeaderDecoder(), Decoder(MAX_HEADERS_BYTES)
     while choices:
         generation = decoder.generation
         block = choices.chunk()
-        try:
+        headers = expected = None
+        with suppress(ConnectionFault):
             headers = decoder.decode(block)
-        except ConnectionFault:
+        with suppress(HPACKError):
+            expected = [(bytes(name), bytes(value)) for name, value in library.decode(block, raw=True)]
+        assert headers == expected
+        if headers is None:
             return
-        assert sum(len(name) + len(value) + 32 for name, value in headers) <= MAX_HEADERS_BYTES
         if decoder.generation == generation:
             assert decoder.decode(block) == headers, "the same bytes, the same table, other headers"
+        assert _passes(check_request, headers) == _passes(lambda each: check_request(routing_headers(each)), headers)
         with suppress(StreamFault):
-            check_request(headers)
             length = content_length_of(headers)
             assert length is None or length >= 0
         assert HeaderDecoder().decode(encode_headers(headers)) == headers

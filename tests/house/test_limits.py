@@ -149,7 +149,7 @@ ROWS: Final[dict[str, list[str]]] = {
         size(DEFAULTS.max_buffered_bytes + assembly.RAFT_BOUNDS.max_held_bytes)
     ],
     f"requests above {size(admission.LONG_BYTES)} in progress, encoded and decoded": [size(2 * admission.MAX_BYTES)],
-    "remembered headers": [size(known_headers.MAX_KNOWN * KNOWN_BYTES)],
+    "cached headers and routes": [size((known_headers.MAX_KNOWN + known_headers.MAX_ROUTES) * KNOWN_BYTES)],
     f"request ids of the last {number(sessions.MAX_SESSIONS)} clients; usually "
     f"{size(sessions.MAX_SESSIONS * SESSION_BYTES + MEBIBYTE // 2)}": [
         size(sessions.MAX_SESSIONS * (SESSION_BYTES + sessions.MAX_WINDOW // 8))

@@ -165,8 +165,8 @@ def test_the_method_is_told_how_long_the_client_waits() -> None:
 
 @pytest.mark.parametrize(
     ("options", "declines"),
-    [({"timeout": 0.9}, False), ({"compression": grpc.Compression.Gzip}, False), ({}, True)],
-    ids=["a client in a hurry", "a compressed request", "a method that declines"],
+    [({"compression": grpc.Compression.Gzip}, False), ({}, True)],
+    ids=["a compressed request", "a method that declines"],
 )
 def test_what_is_not_for_the_short_way_goes_to_the_handler(options: dict[str, Any], declines: bool) -> None:
     async def story() -> None:
@@ -201,6 +201,17 @@ def test_a_deadline_that_has_passed_is_answered_without_the_method() -> None:
         async with running(probe.server()) as address, http2_client(address) as client:
             assert (await client.request(framed(b""), grpc_timeout="0n")).grpc_status == 4
             assert probe.waiting == []
+
+    run(story())
+
+
+def test_short_deadline_ends_the_call_and_its_future() -> None:
+    async def story() -> None:
+        probe = Probe()
+        async with running(probe.server()) as address, http2_client(address) as client:
+            assert (await client.request(framed(b""), grpc_timeout="5m")).grpc_status == 4
+            assert probe.timeouts == [0.005]
+            assert probe.waiting[0].cancelled()
 
     run(story())
 

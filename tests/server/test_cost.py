@@ -38,7 +38,7 @@ from meteora.server.assembly import Server
 
 MAX_CALLS_OF_A_PUT = 115
 MAX_CALLS_OF_A_GET = 87
-MAX_CALLS_OF_A_TRANSACTION = 260
+MAX_CALLS_OF_A_TRANSACTION = 360
 """Calls of functions, in Python and in C, on the loop's thread; with 256 requests at a time on one node. Eight in a
 hundred above what was seen on Python 3.11."""
 

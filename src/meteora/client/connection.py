@@ -7,7 +7,8 @@ from typing import Final
 
 from meteora.http2 import ClientConnection
 from meteora.http2.frames import PING, ErrorCode, frame
-from meteora.http2.headers import HeaderDecoder, Headers
+from meteora.http2.header_decoder import HeaderDecoder
+from meteora.http2.headers import Headers
 
 KEEPALIVE_SECONDS: Final = 1.5
 """Seconds without data after which a connection is pinged. It ends if the answer takes as long again.

@@ -1,8 +1,8 @@
 """HTTP/2 on asyncio, for both ends of a connection (RFC 9113): it carries all traffic between nodes, and with clients.
 
-`frames` is the form on the wire, and `headers` is header compression. `stream` is one request with its response;
-`connection` is what both ends have in common. `client` and `server` are the two ends, `server_stream` is a request at
-the server, and `endpoint` is the listener. `bounds` limits what all clients together may make a node keep;
+`frames` is the form on the wire; `headers` and `header_decoder` are the headers in it. `stream` is one request with its
+response; `connection` is what both ends have in common. `client` and `server` are the two ends, `server_stream` is a
+request at the server, and `endpoint` is the listener. `bounds` limits what all clients together may make a node keep;
 `unfinished` and `known_headers` are what one connection keeps.
 
 Rules of this package:

@@ -37,7 +37,8 @@ from meteora.http2.frames import (
     Setting,
     StreamFault,
 )
-from meteora.http2.headers import MAX_HEADERS_BYTES, HeaderDecoder
+from meteora.http2.header_decoder import HeaderDecoder
+from meteora.http2.headers import MAX_HEADERS_BYTES
 from meteora.http2.keepalive import Keepalive
 from meteora.http2.sending import Sender
 from meteora.http2.stream import STREAM_WINDOW_BYTES, Stream, StreamEnded, StreamReset

@@ -9,6 +9,7 @@ from meteora.http2 import frames
 from meteora.http2.bounds import Bounds, HeldBytes
 from meteora.http2.frames import PREFACE, ErrorCode
 from meteora.http2.headers import Headers
+from meteora.http2.known_headers import KnownRoutes
 from meteora.http2.server import ServerConnection
 from meteora.http2.server_stream import Route
 from meteora.observability.logs import OnceLog, get_logger
@@ -73,14 +74,14 @@ OpenOther = Callable[[asyncio.Transport, tuple[str, int] | None, PeerCertificate
 class Endpoint:
     """The listeners on the addresses of one host, with all their connections.
 
-    `route` says where the headers of a request lead, or raises `StreamFault`. Its answer is remembered, so it must
-    depend on the headers alone. With `tls`, connections begin with a handshake.
+    `route` gets the `routing_headers` of a request, and returns its route or raises `StreamFault`. The endpoint caches
+    the route, so it must depend on those headers alone. With `tls`, connections begin with a handshake.
     """
 
     def __init__(
         self, route: Callable[[Headers], Route], tls: IncomingTls | None = None, bounds: Bounds | None = None
     ) -> None:
-        self.route = route
+        self.routes = KnownRoutes(route)
         self._tls = tls
         self.bounds = bounds or Bounds()
         self.held = HeldBytes(self.bounds.max_held_bytes)
@@ -91,10 +92,6 @@ class Endpoint:
         """Whether a client was rejected between the last two checks."""
         self._refused = (0, 0)
         """Connections and requests that were rejected before the last check."""
-        self.varying_header = b""
-        """Name of a header with another value in each request. Routes that heed it are found without it."""
-        self.known = 0
-        """Blocks of headers that are remembered on all connections."""
         self.refused_connections = self.refused_requests = 0
         """Connections and requests beyond the limits since the endpoint was made."""
         self.told = OnceLog(_log, again_after_seconds=TOLD_AGAIN_SECONDS)

@@ -1,18 +1,14 @@
-"""Header compression (RFC 7541), and the rules for header fields (RFC 9113, sections 8.2 and 8.3).
+"""The rules for header fields (RFC 9113, sections 8.2 and 8.3), and their encoding (RFC 7541).
 
-Both directions avoid the work of HPACK. Blocks that this end sends never use the dynamic table, so they mean
-the same on every stream of every connection, and are encoded once. A block that comes again means the same as before
-unless the table has changed: `HeaderDecoder.generation` tells.
+Blocks that this end sends never use the dynamic table. So they mean the same on every stream of every connection, and
+are encoded once.
 """
 
 import re
 from collections.abc import Iterable
 from typing import Final
 
-from hpack import Decoder, HPACKError
-
-from meteora.http2.frames import ConnectionFault, ErrorCode, StreamFault
-from meteora.http2.header_table import CountingTable
+from meteora.http2.frames import ErrorCode, StreamFault
 
 Header = tuple[bytes, bytes]
 """Name and value."""
@@ -25,17 +21,11 @@ MAX_HEADERS_BYTES: Final = 64 * 1024
 TABLE_EMPTIED: Final = b"\x20"
 """Prefix of a block: the size of the dynamic table is 0 (section 6.3)."""
 
-SHORT: Final = 127
+_SHORT: Final = 127
 """Lengths below this fit into one byte (section 5.1)."""
-
-_MAX_PLAIN_BYTES: Final = 1024
-"""Length of a block that can't exceed the limit, whatever its content."""
 
 _NAME: Final = re.compile(rb"[!-9;-@\[-~]+")
 """Visible ASCII without capital letters and colons (section 8.2.1)."""
-
-_BAD_VALUE: Final = re.compile(rb"[\0\r\n]|\A[ \t]|[ \t]\Z")
-"""Bytes that no value may have: line ends, and white space around it (section 8.2.1)."""
 
 _METHOD: Final = re.compile(rb"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 _SCHEME: Final = re.compile(rb"[A-Za-z][A-Za-z0-9+.-]*")
@@ -49,55 +39,8 @@ _CONNECT: Final = frozenset([b":method", b":authority"])
 _NONE: Final[frozenset[bytes]] = frozenset()
 _OF_HTTP_1: Final = frozenset([b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade"])
 
-
-class HeaderDecoder:
-    """Decodes the headers of one peer. Each block must be decoded, in order, or be known from the same generation."""
-
-    def __init__(self) -> None:
-        self._table = CountingTable()
-        self._decoder = Decoder(MAX_HEADERS_BYTES)
-        self._decoder.header_table = self._table
-        self._resizes = 0
-
-    @property
-    def generation(self) -> int:
-        """Return a number that changes when the same block may have another meaning."""
-        return self._table.additions + self._resizes
-
-    def decode(self, block: bytes) -> Headers:
-        """Return the headers in a block. Raise `ConnectionFault` if it can't be read: then no later one can be."""
-        if len(block) > MAX_HEADERS_BYTES:
-            raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, f"headers of more than {MAX_HEADERS_BYTES} bytes")
-        plain = decode_plain(block)
-        if plain is not None:
-            return plain
-        # A new size of the table comes first in a block.
-        self._resizes += block[:1] >= b"\x20" and block[:1] < b"\x40"
-        try:
-            return [(bytes(name), bytes(value)) for name, value in self._decoder.decode(block, raw=True)]
-        except HPACKError as error:
-            raise ConnectionFault(ErrorCode.COMPRESSION_ERROR, "headers that can't be read, or are too many") from error
-
-
-def decode_plain(block: bytes) -> Headers | None:
-    """Return the headers in a short block of the form that `encode_headers` gives it; None if it has another form.
-
-    That takes a tenth of the time. Blocks that can't be remembered come often: each write may have an id of its own.
-    """
-    size, position = len(block), 0
-    headers: Headers = []
-    if size > _MAX_PLAIN_BYTES:
-        return None
-    while position < size - 1:
-        length = block[position + 1]
-        name_end = position + 2 + length
-        # A length of 127 has other bytes behind it, and a higher one means Huffman's code.
-        if block[position] or not 0 < length < SHORT or name_end >= size or block[name_end] >= SHORT:
-            return None
-        name = block[position + 2 : name_end]
-        position = name_end + 1 + block[name_end]
-        headers.append((name, block[name_end + 1 : position]))
-    return headers if position == size else None
+_ROUTING: Final = _PSEUDO | frozenset([b"content-length", b"content-type", b"expect", b"host", b"te"])
+"""Names of the headers that select the route of a request."""
 
 
 def encode_headers(headers: Iterable[Header]) -> bytes:
@@ -107,9 +50,9 @@ def encode_headers(headers: Iterable[Header]) -> bytes:
 
 def _string(text: bytes) -> bytes:
     length = len(text)
-    if length < SHORT:
+    if length < _SHORT:
         return bytes((length,)) + text
-    rest, encoded = length - SHORT, bytearray((SHORT,))
+    rest, encoded = length - _SHORT, bytearray((_SHORT,))
     while rest >= 0x80:
         encoded.append(rest & 0x7F | 0x80)
         rest >>= 7
@@ -117,9 +60,20 @@ def _string(text: bytes) -> bytes:
     return bytes(encoded) + text
 
 
-def is_value(text: bytes) -> bool:
-    """Return whether a header may have this value."""
-    return _BAD_VALUE.search(text) is None
+def routing_headers(headers: Headers) -> Headers:
+    """Return the headers that select a request's route, for `check_request`. Check the others: raise `StreamFault`."""
+    routing: Headers = []
+    has_other = False
+    for header in headers:
+        name = header[0]
+        if name not in _ROUTING:
+            _check_regular(name, header[1])
+            has_other = True
+        elif has_other and name in _PSEUDO:
+            raise _malformed(name)
+        else:
+            routing.append(header)
+    return routing
 
 
 def check_request(headers: Headers) -> None:
@@ -158,17 +112,25 @@ def _check_fields(headers: Headers, allowed: frozenset[bytes]) -> set[bytes]:
     pseudo: set[bytes] = set()
     has_regular = False
     for name, value in headers:
-        if not is_value(value):
+        if not name.startswith(b":"):
+            _check_regular(name, value)
+            has_regular = True
+        elif has_regular or name in pseudo or name not in allowed or not _is_value(value):
             raise _malformed(name)
-        if name.startswith(b":"):
-            if has_regular or name in pseudo or name not in allowed:
-                raise _malformed(name)
+        else:
             pseudo.add(name)
-            continue
-        has_regular = True
-        if not _NAME.fullmatch(name) or name in _OF_HTTP_1 or (name == b"te" and value != b"trailers"):
-            raise _malformed(name)
     return pseudo
+
+
+def _check_regular(name: bytes, value: bytes) -> None:
+    is_forbidden = name in _OF_HTTP_1 or (name == b"te" and value != b"trailers")
+    if is_forbidden or not _NAME.fullmatch(name) or not _is_value(value):
+        raise _malformed(name)
+
+
+def _is_value(text: bytes) -> bool:
+    """Return whether a value has no zero, no line end, and no white space around it (section 8.2.1)."""
+    return len(text.translate(None, b"\0\r\n").strip(b" \t")) == len(text)
 
 
 def content_length_of(headers: Headers) -> int | None:

@@ -72,7 +72,7 @@ class ServerConnection(Connection):
         """Streams that the client has passed over, and so never opened: the latest gaps."""
         self._given_up: dict[int, None] = {}
         """The latest streams that this end has ended early, in order. More frames for them may be in transit."""
-        self._known = KnownHeaders(endpoint, self._decoder)
+        self._known = KnownHeaders(endpoint.routes, self._decoder)
         self._is_leaving = False
         """Whether the final GOAWAY was sent."""
         self.heard: asyncio.Future[None] | None = None
@@ -314,7 +314,7 @@ class ServerConnection(Connection):
     # Requests
 
     def _on_headers(self, stream_id: int, block: bytes, *, is_end: bool) -> None:
-        known = self._known.find(block)
+        known = self._known.blocks.get(block)
         headers = None if known is not None else self._known.decode(block)
         if stream_id % 2 == 0:
             raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"a client opened stream {stream_id}")
@@ -378,7 +378,7 @@ class ServerConnection(Connection):
     def _on_data(self, stream: Stream, data: bytes, *, is_end: bool) -> None:
         assert isinstance(stream, ServerStream)
         stream.body_bytes += len(data)
-        route, content_length, _ = stream.known
+        route, content_length = stream.known.route, stream.known.content_length
         if content_length is not None and (
             stream.body_bytes > content_length or (is_end and stream.body_bytes != content_length)
         ):

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from meteora.http2.frames import DATA, END_HEADERS, END_STREAM, HEAD, HEADERS, ErrorCode
-from meteora.http2.headers import Header, Headers, encode_headers
+from meteora.http2.headers import Headers, encode_headers
 from meteora.http2.stream import Stream, StreamEnded
 from meteora.tls import PeerCertificate
 
@@ -28,8 +28,6 @@ class Route(NamedTuple):
     """Rejects a request beyond a limit, with the reason. Without it, the stream is reset."""
     is_reserved: bool = False
     """Whether the request has a limit of its own, so that it is served although there are too many others."""
-    heeds_varying: bool = False
-    """Whether it heeds `Known.varying`. Otherwise it is for requests with the same headers only."""
 
 
 _CONTINUE: Final = encode_headers([(b":status", b"100")])
@@ -48,13 +46,17 @@ def inviting(route: Route) -> Route:
     return route._replace(opened=opened, whole=None)
 
 
-class Known(NamedTuple):
-    """The meaning of a block of headers."""
+class Known:
+    """The meaning of a block of headers. Requests with the same block share it."""
 
-    route: Route
-    content_length: int | None
-    varying: Header | None = None
-    """The last header, if the route was found without it."""
+    __slots__ = ("content_length", "fields", "headers", "route")
+
+    def __init__(self, route: Route, content_length: int | None, headers: Headers) -> None:
+        self.route = route
+        self.content_length = content_length
+        self.headers = headers
+        self.fields = dict(headers)
+        """The last value of each name."""
 
 
 class Taken(NamedTuple):
@@ -115,11 +117,6 @@ class ServerStream(Stream):
     def certificate(self) -> PeerCertificate | None:
         """The client's certificate, verified; None if it has shown none."""
         return self.server_connection.certificate
-
-    def all_headers(self, routed: Headers) -> Headers:
-        """Return the headers of the request, given those by which its route was found."""
-        varying = self.known.varying
-        return routed if varying is None else [*routed, varying]
 
     def respond(self, headers: bytes, body: bytes, trailers: bytes) -> None:
         """Send a whole response, with encoded headers and trailers. Queue the part that exceeds the windows."""

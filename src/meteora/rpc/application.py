@@ -22,9 +22,6 @@ from meteora.rpc.status import CallFailed, number_of, status_headers
 
 _EXHAUSTED: Final = number_of(grpc.StatusCode.RESOURCE_EXHAUSTED)
 
-_OF_ROUTING: Final = {b":method", b":scheme", b":path"}
-"""Headers that a handler does not need."""
-
 _TEXT: Final = (b"content-type", b"text/plain; charset=utf-8")
 
 
@@ -88,12 +85,10 @@ class Application:
         if fields.get(b"te") != b"trailers":
             return _refusal(400, "gRPC calls have the header te: trailers")
         path = fields[b":path"].decode("latin-1")
-        headers = [header for header in request if header[0] not in _OF_ROUTING]
-        opened = partial(self._serve, path, headers)
         direct = self._direct.get(path)
-        route = Route(opened) if direct is None else direct.route(headers, opened)
         is_reserved = path[1:].partition("/")[0] in self._reserved
-        return route._replace(refuse=partial(self._refuse, path), is_reserved=is_reserved, heeds_varying=True)
+        whole = None if direct is None else direct.take
+        return Route(partial(self._serve, path), whole, partial(self._refuse, path), is_reserved)
 
     def _refuse(self, path: str, stream: ServerStream, reason: str) -> None:
         """Reject a call of which nothing was done."""
@@ -101,8 +96,8 @@ class Application:
             self._methods[path].counts.count(_EXHAUSTED)
         send_status(stream, status_headers(_EXHAUSTED, reason, self._refusal_headers))
 
-    def _serve(self, path: str, routed: Headers, stream: ServerStream) -> None:
-        headers = stream.all_headers(routed)
+    def _serve(self, path: str, stream: ServerStream) -> None:
+        headers = stream.known.headers
         try:
             method = self._find(path, headers)
         except CallFailed as failure:

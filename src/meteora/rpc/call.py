@@ -18,7 +18,7 @@ from meteora.http2 import Header, Headers, ServerStream, StreamEnded, encode_hea
 from meteora.observability.histogram import MEASURED_OF
 from meteora.observability.logs import get_logger
 from meteora.rpc.admission import Admission, TurnedAway
-from meteora.rpc.deadline import parse_timeout_seconds
+from meteora.rpc.deadline import expiry, parse_timeout_seconds
 from meteora.rpc.framing import (
     ACCEPTED_ENCODINGS,
     MessageReader,
@@ -168,11 +168,10 @@ class Call:
             counts.begin(self.stream)
 
     def _limit_time(self, timeout_seconds: float) -> None:
-        expiry = CallFailed(grpc.StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded")
         if timeout_seconds <= 0:
-            raise expiry
+            raise expiry()
         self._deadline = self._loop.time() + timeout_seconds
-        self._timer = self._loop.call_at(self._deadline, self.interrupt, expiry)
+        self._timer = self._loop.call_at(self._deadline, self.interrupt, expiry())
 
     def interrupt(self, reason: CallFailed) -> None:
         """Cancel the handler. The call ends with `reason`, whatever the handler does."""

@@ -1,22 +1,26 @@
 """The header `grpc-timeout`: the time for which the client waits."""
 
-import re
 from typing import Final
 
 import grpc
 
 from meteora.rpc.status import CallFailed
 
-_TIMEOUT: Final = re.compile(rb"([0-9]{1,8})([HMSmun])")
+_MAX_DIGITS: Final = 8
 _UNIT_SECONDS: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 
 
 def parse_timeout_seconds(value: bytes) -> float:
     """Return the time-out in seconds. Raise `CallFailed` if it is malformed, so that no call lacks its deadline."""
-    match = _TIMEOUT.fullmatch(value)
-    if match is None:
+    digits, unit_seconds = value[:-1], _UNIT_SECONDS.get(value[-1:])
+    if unit_seconds is None or len(digits) > _MAX_DIGITS or not digits.isdigit():
         raise CallFailed(grpc.StatusCode.INTERNAL, "Error parsing 'grpc-timeout' metadata: invalid value")
-    return int(match[1]) * _UNIT_SECONDS[match[2]]
+    return int(digits) * unit_seconds
+
+
+def expiry() -> CallFailed:
+    """Return the error of a call whose deadline has passed."""
+    return CallFailed(grpc.StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded")
 
 
 def format_timeout(seconds: float) -> bytes:

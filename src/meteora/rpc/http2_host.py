@@ -70,8 +70,6 @@ class Http2Server(RpcServer):
     def add_direct_methods(self, service_name: str, methods: Mapping[str, Direct]) -> None:
         """Give registered methods a short path, before `start`."""
         self._application.add_direct_methods(service_name, methods)
-        for direct in methods.values():
-            self._endpoint.varying_header = direct.varying_header or self._endpoint.varying_header
 
     def serve_web(self, application: WebApplication, routes: Mapping[str, str] | None = None) -> bool:
         """Serve a web application beside gRPC, by HTTP/1.1 and HTTP/2. Call it before `start`."""

@@ -27,7 +27,8 @@ AUTHORITY: Final = b":authority"
 _HTTP_HEADERS: Final = {b"connection", b"content-length", b"content-type", b"host", b"te", b"transfer-encoding"}
 _REQUEST_HEADERS: Final = {b"grpc-accept-encoding", b"grpc-encoding", b"grpc-message-type", b"grpc-timeout"}
 _STATUS_HEADERS: Final = {b"grpc-status", b"grpc-message"}
-_NOT_RECEIVED: Final = {AUTHORITY} | _HTTP_HEADERS | _REQUEST_HEADERS
+_PSEUDO_HEADERS: Final = {AUTHORITY, b":method", b":path", b":scheme"}
+_NOT_RECEIVED: Final = _PSEUDO_HEADERS | _HTTP_HEADERS | _REQUEST_HEADERS
 _NOT_SENT: Final = _NOT_RECEIVED | _STATUS_HEADERS
 
 

@@ -31,10 +31,10 @@ class Http2Gateway:
         if stated.isdigit() and int(stated) > self._application.body_bytes(*asked):
             # Reject the request before the client sends its body.
             return Route(lambda stream: _answer(stream, self._application.too_long(*asked), is_head=asked[0] == "HEAD"))
-        return Route(partial(self._opened, headers), refuse=_refuse)
+        return Route(self._opened, refuse=_refuse)
 
-    def _opened(self, headers: Headers, stream: ServerStream) -> None:
-        task = self._application.run(self._serve(headers, stream))
+    def _opened(self, stream: ServerStream) -> None:
+        task = self._application.run(self._serve(stream.known.headers, stream))
         stream.on_ended = task.cancel
         task.add_done_callback(partial(_let_go, stream))
 

@@ -108,7 +108,7 @@ def reset_of(stream_id: int, code: int = ErrorCode.CANCEL) -> bytes:
 class Application:
     """Answers each whole request with its own body; what is opened is kept, for the test to answer."""
 
-    def __init__(self, *, takes_whole: bool = True, heeds_varying: bool = False) -> None:
+    def __init__(self, *, takes_whole: bool = True) -> None:
         self.route_count = 0
         self.paths: list[bytes] = []
         """Of whole requests."""
@@ -120,7 +120,6 @@ class Application:
         self.headers: list[Headers] = []
         """Of whole requests."""
         self._takes_whole = takes_whole
-        self._heeds_varying = heeds_varying
 
     def route(self, headers: Headers) -> Route:
         self.route_count += 1
@@ -129,11 +128,11 @@ class Application:
         def whole(stream: ServerStream, body: bytes) -> bool:
             self.paths.append(path)
             self.bodies.append(body)
-            self.headers.append(stream.all_headers(headers))
+            self.headers.append(stream.known.headers)
             stream.respond(RESPONSE, body, TRAILERS)
             return True
 
-        return Route(self._open, whole if self._takes_whole else None, heeds_varying=self._heeds_varying)
+        return Route(self._open, whole if self._takes_whole else None)
 
     def _open(self, stream: ServerStream) -> None:
         stream.on_ended = lambda: self.ended.append(stream.id)
@@ -165,7 +164,7 @@ async def serving(
     finally:
         await endpoint.stop(PATIENCE_SECONDS)
         assert not endpoint.connections
-        assert (endpoint.requests, endpoint.known, endpoint.held.total) == ([0, 0], 0, 0)
+        assert (endpoint.requests, endpoint.routes.blocks, endpoint.held.total) == ([0, 0], 0, 0)
 
 
 # Frames made by hand

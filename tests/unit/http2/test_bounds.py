@@ -910,6 +910,6 @@ def test_blocks_of_headers_are_remembered_up_to_a_bound_for_all(monkeypatch: pyt
                 block = encode_headers([(b":method", b"POST"), (b":scheme", b"http"), (b":path", b"/%d" % number)])
                 peer.send(request_frames(2 * number + 1, b"body", block))
                 assert await peer.response(2 * number + 1) == b"body"
-            assert endpoint.known == 2
+            assert endpoint.routes.blocks == 2
 
     run(story())

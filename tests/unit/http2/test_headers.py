@@ -6,11 +6,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from meteora.http2.frames import ConnectionFault, ErrorCode, StreamFault
+from meteora.http2.header_decoder import HeaderDecoder
 from meteora.http2.headers import (
     MAX_HEADERS_BYTES,
     TABLE_EMPTIED,
     Header,
-    HeaderDecoder,
     Headers,
     check_request,
     content_length_of,
@@ -75,18 +75,24 @@ def test_headers_are_what_the_library_finds_in_them(
         assert ours.decode(block) == plain(reference.decode(block, raw=True)) == headers
 
 
-@given(header_lists, st.integers(min_value=0), st.integers(0, 255), st.integers(0, 3))
-def test_plain_block_means_what_the_library_says(headers: Headers, place: int, byte: int, cut: int) -> None:
-    block = bytearray(encode_headers([*REQUEST, *headers]))
+@given(header_lists, header_lists, st.booleans(), st.tuples(st.integers(0), st.integers(0, 255), st.integers(0, 3)))
+def test_damaged_block_means_what_the_library_says(
+    earlier: Headers, headers: Headers, huffman: bool, damage: tuple[int, int, int]
+) -> None:
+    place, byte, cut = damage
+    encoder, reference, ours = hpack.Encoder(), hpack.Decoder(MAX_HEADERS_BYTES), HeaderDecoder()
+    first = encoder.encode(earlier)
+    assert ours.decode(first) == plain(reference.decode(first, raw=True))
+    block = bytearray(encoder.encode([*REQUEST, *headers], huffman=huffman))
     block[place % len(block)] = byte
     data = bytes(block[: len(block) - cut])
     try:
-        expected = plain(hpack.Decoder(MAX_HEADERS_BYTES).decode(data, raw=True))
+        expected = plain(reference.decode(data, raw=True))
     except hpack.HPACKError:
         with pytest.raises(ConnectionFault):
-            HeaderDecoder().decode(data)
+            ours.decode(data)
     else:
-        assert HeaderDecoder().decode(data) == expected
+        assert ours.decode(data) == expected
 
 
 @given(

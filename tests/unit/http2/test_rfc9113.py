@@ -34,7 +34,8 @@ from meteora.http2.frames import (
     frame,
     settings_frame,
 )
-from meteora.http2.headers import Header, HeaderDecoder
+from meteora.http2.header_decoder import HeaderDecoder
+from meteora.http2.headers import Header
 from meteora.http2.server import MAX_STREAMS, ServerConnection
 from meteora.http2.stream import STREAM_WINDOW_BYTES
 from tests.fuzz.wire import Frame, Wire, frames_in, judge, run, turns

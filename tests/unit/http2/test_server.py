@@ -8,7 +8,7 @@ import h2.events
 import hpack
 import pytest
 
-from meteora.http2 import Endpoint, Headers, Route, ServerStream, encode_headers
+from meteora.http2 import Endpoint, Header, Headers, Route, ServerStream, encode_headers
 from meteora.http2 import endpoint as endpoint_module
 from meteora.http2 import server as server_module
 from meteora.http2.connection import CONNECTION_WINDOW_BYTES
@@ -32,7 +32,7 @@ from meteora.http2.frames import (
     frame,
     settings_frame,
 )
-from meteora.http2.known_headers import MAX_BLOCK_BYTES, MAX_BLOCKS
+from meteora.http2.known_headers import MAX_BLOCK_BYTES, MAX_BLOCKS, MAX_ROUTES, KnownRoutes
 from meteora.http2.server import MAX_RESETS, MAX_STREAMS, WHOLE_BYTES
 from tests.unit.http2.peers import (
     HOST,
@@ -459,78 +459,44 @@ def test_a_block_that_changes_the_table_does_so_each_time_it_comes() -> None:
     run(story())
 
 
-ID = b"id"
-"""The varying header."""
-
-
 def headers_of_requests(application: Application, *blocks: bytes) -> list[Headers]:
     """Send requests one after another, and return the headers that the application got."""
 
     async def story() -> None:
-        async with serving(application) as (endpoint, port):
-            endpoint.varying_header = ID
-            async with peer_of(port) as peer:
-                for number, block in enumerate(blocks):
-                    peer.send(request_frames(2 * number + 1, b"body", block))
-                await peer.response(2 * len(blocks) - 1)
+        async with serving(application) as (_, port), peer_of(port) as peer:
+            for number, block in enumerate(blocks):
+                peer.send(request_frames(2 * number + 1, b"body", block))
+            await peer.response(2 * len(blocks) - 1)
 
     run(story())
     return application.headers
 
 
-def test_headers_before_the_varying_one_are_recognised() -> None:
-    application = Application(heeds_varying=True)
-    ids = [(ID, b"%d" % number) for number in range(9)]
-    headers = headers_of_requests(application, *[with_headers(each) for each in ids], REQUEST_BLOCK)
-    assert headers == [*([*REQUEST, each] for each in ids), REQUEST]
-    # Of the first request, and without its id.
-    assert application.route_count == 2
+@pytest.mark.parametrize("encode", [encode_headers, None], ids=["literal", "indexed"])
+def test_requests_with_other_headers_share_their_route(encode) -> None:
+    application, encode = Application(), encode or hpack.Encoder().encode
+    requests = [[*REQUEST, (b"timeout", b"%d" % number), (b"id", b"%d" % -number)] for number in range(200)]
+    assert headers_of_requests(application, *map(encode, requests)) == requests
+    assert application.route_count == 1
 
 
-@pytest.mark.parametrize(
-    "more",
-    [
-        [(ID, b"7"), (b"other", b"x")],
-        [(b"other", b"x"), (ID, b"7")],
-        [(ID, b"7"), (ID, b"8")],
-        [(ID, b"")],
-        [(ID, b"x" * 126)],
-        [(ID, b"x" * 127)],
-        [(ID, b"x" * 300)],
-        [(b"other", b"x"), (b"idle", b"7")],
-    ],
-)
-def test_headers_behind_known_ones_mean_what_they_say(more: Headers) -> None:
-    first = with_headers((ID, b"1"))
-    headers = headers_of_requests(Application(heeds_varying=True), first, with_headers(*more), with_headers(*more))
-    assert headers[1:] == [[*REQUEST, *more]] * 2
-
-
-def test_route_that_heeds_no_varying_header_is_found_each_time() -> None:
-    application = Application()
-    blocks = [with_headers((ID, b"%d" % number)) for number in range(3)]
-    assert headers_of_requests(application, *blocks) == [[*REQUEST, (ID, b"%d" % number)] for number in range(3)]
-
-
-@pytest.mark.parametrize("value", [b"a\nb", b" a", b"a\0"])
-def test_malformed_varying_header_ends_its_request(value: bytes) -> None:
+@pytest.mark.parametrize("header", [(b"id", b"a\nb"), (b"id", b" a"), (b"id", b"a\0"), (b"Id", b"a"), (b":id", b"a")])
+def test_malformed_header_ends_a_request_of_a_known_route(header: Header) -> None:
     async def story() -> None:
-        async with serving(Application(heeds_varying=True)) as (endpoint, port):
-            endpoint.varying_header = ID
-            async with peer_of(port) as peer:
-                peer.send(request_frames(1, b"body", with_headers((ID, b"1"))))
-                peer.send(request_frames(3, b"body", with_headers((ID, value))))
-                assert await reset_code(peer, 3) is ErrorCode.PROTOCOL_ERROR
+        async with serving(Application()) as (_, port), peer_of(port) as peer:
+            peer.send(request_frames(1, b"body", with_headers((b"id", b"1"))))
+            peer.send(request_frames(3, b"body", with_headers(header)))
+            assert await reset_code(peer, 3) is ErrorCode.PROTOCOL_ERROR
 
     run(story())
 
 
-def test_varying_header_behind_a_changed_table_is_decoded() -> None:
-    encoder = hpack.Encoder()
-    blocks = [path_of(encoder, path) + encode_headers([(ID, b"7")]) for path in (b"/one", b"/one", b"/two", b"/two")]
-    assert blocks[1] == blocks[3], "the same bytes"
-    headers = headers_of_requests(Application(heeds_varying=True), *blocks)
-    assert [dict(each)[b":path"] for each in headers] == [b"/one", b"/one", b"/two", b"/two"]
+def test_endpoint_caches_few_routes_and_no_long_one() -> None:
+    routes = KnownRoutes(Application().route)
+    for path in (*(b"/%d" % number for number in range(3 * MAX_ROUTES)), b"/" * MAX_BLOCK_BYTES):
+        routes.meaning([(b":method", b"POST"), (b":scheme", b"http"), (b":path", path)])
+    assert 0 < len(routes._routes) <= MAX_ROUTES
+    assert all(len(dict(key)[b":path"]) < MAX_BLOCK_BYTES for key in routes._routes)
 
 
 def test_no_more_than_some_headers_are_remembered() -> None:

@@ -1,0 +1,151 @@
+"""Decoding of compressed headers (RFC 7541).
+
+Go's gRPC adds each call's timeout to the dynamic table, so the node decodes the headers of nearly every call. The
+library `hpack` needs more CPU for that than the node needs for a put. This decoder takes its constant tables from the
+library, and the tests compare the two.
+"""
+
+from typing import Final
+
+from hpack.huffman_table import HUFFMAN_COMPLETE, HUFFMAN_EMIT_SYMBOL, HUFFMAN_FAIL, HUFFMAN_TABLE
+from hpack.table import HeaderTable
+
+from meteora.http2.frames import DEFAULT_TABLE_BYTES, ConnectionFault, ErrorCode
+from meteora.http2.headers import MAX_HEADERS_BYTES, Header, Headers
+
+_OVERHEAD_BYTES: Final = 32
+"""Bytes that each header counts beside its name and its value (section 4.1)."""
+
+_MAX_NUMBER_BITS: Final = 35
+"""Bits of a number behind its prefix. The limit keeps a number without end from taking quadratic time."""
+
+_STATIC: Final[Headers] = list(HeaderTable.STATIC_TABLE)
+
+_STEPS: Final[list[tuple[int, int, int]]] = list(HUFFMAN_TABLE)
+"""The automaton of Huffman's code. Each state has 16 steps, one for each nibble: next state, flags and symbol."""
+
+_IS_COMPLETE: Final[int] = HUFFMAN_COMPLETE
+_HAS_SYMBOL: Final[int] = HUFFMAN_EMIT_SYMBOL
+_FAILS: Final[int] = HUFFMAN_FAIL
+
+
+class HeaderDecoder:
+    """The decoder for one peer. It gets each block in order, unless the block is known from the same generation."""
+
+    def __init__(self) -> None:
+        self.generation = 0
+        """Number of changes of the table. After each, the same block may have another meaning."""
+        self._table: Headers = []
+        """The dynamic table, oldest entry first."""
+        self._table_bytes = 0
+        self._max_table_bytes = DEFAULT_TABLE_BYTES
+        self._at = 0
+        """Position in the block that is being decoded."""
+
+    def decode(self, block: bytes) -> Headers:
+        """Return the headers in a block. Raise `ConnectionFault` if it is malformed: then no later one can be read."""
+        if len(block) > MAX_HEADERS_BYTES:
+            raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, f"headers of more than {MAX_HEADERS_BYTES} bytes")
+        headers: Headers = []
+        size_bytes = self._at = 0
+        while self._at < len(block):
+            first = block[self._at]
+            if first >= 0x80:
+                header = self._entry(self._number(block, 0x7F))
+            elif first >= 0x40:
+                header = self._literal(block, 0x3F)
+                self._add(header)
+            elif first < 0x20:
+                header = self._literal(block, 0x0F)
+            elif headers:
+                raise _malformed()  # A new size of the table comes before the headers (section 4.2).
+            else:
+                self._resize(self._number(block, 0x1F))
+                continue
+            size_bytes += len(header[0]) + len(header[1]) + _OVERHEAD_BYTES
+            if size_bytes > MAX_HEADERS_BYTES:
+                raise _malformed()
+            headers.append(header)
+        return headers
+
+    # The block
+
+    def _literal(self, block: bytes, mask: int) -> Header:
+        """Read a header whose name is a string or in a table (section 6.2)."""
+        index = self._number(block, mask)
+        name = self._entry(index)[0] if index else self._string(block)
+        return name, self._string(block)
+
+    def _string(self, block: bytes) -> bytes:
+        """Read a string (section 5.2)."""
+        first_at = self._at
+        if first_at >= len(block):
+            raise _malformed()
+        length = self._number(block, 0x7F)
+        start = self._at
+        end = self._at = start + length
+        if end > len(block):
+            raise _malformed()
+        return _from_huffman(block, start, end) if block[first_at] >= 0x80 else block[start:end]
+
+    def _number(self, block: bytes, mask: int) -> int:
+        """Read a number that begins in the bits of `mask` (section 5.1)."""
+        number = block[self._at] & mask
+        self._at += 1
+        if number < mask:
+            return number
+        for shift in range(0, _MAX_NUMBER_BITS, 7):
+            if self._at >= len(block):
+                break
+            byte = block[self._at]
+            self._at += 1
+            number += (byte & 0x7F) << shift
+            if byte < 0x80:
+                return number
+        raise _malformed()
+
+    # The tables
+
+    def _entry(self, index: int) -> Header:
+        """Return an entry of the static table or, behind it, of the dynamic one (section 2.3.3)."""
+        age = index - len(_STATIC)
+        if not index or age > len(self._table):
+            raise _malformed()
+        return self._table[-age] if age > 0 else _STATIC[index - 1]
+
+    def _add(self, header: Header) -> None:
+        self._table.append(header)
+        self._table_bytes += len(header[0]) + len(header[1]) + _OVERHEAD_BYTES
+        self._evict()
+
+    def _resize(self, max_bytes: int) -> None:
+        if max_bytes > DEFAULT_TABLE_BYTES:
+            raise _malformed()
+        self._max_table_bytes = max_bytes
+        self._evict()
+
+    def _evict(self) -> None:
+        """Begin a generation, and drop the oldest entries until the table fits (section 4.4)."""
+        self.generation += 1
+        while self._table_bytes > self._max_table_bytes:
+            name, value = self._table.pop(0)
+            self._table_bytes -= len(name) + len(value) + _OVERHEAD_BYTES
+
+
+def _from_huffman(block: bytes, start: int, end: int) -> bytes:
+    symbols: list[int] = []
+    state, flags = 0, _IS_COMPLETE
+    for half in range(2 * start, 2 * end):
+        byte = block[half >> 1]
+        state, flags, symbol = _STEPS[state << 4 | (byte & 0x0F if half & 1 else byte >> 4)]
+        if flags & _FAILS:
+            raise _malformed()
+        if flags & _HAS_SYMBOL:
+            symbols.append(symbol)
+    if not flags & _IS_COMPLETE:
+        raise _malformed()
+    return bytes(symbols)
+
+
+def _malformed() -> ConnectionFault:
+    return ConnectionFault(ErrorCode.COMPRESSION_ERROR, "headers that can't be read, or are too many")
