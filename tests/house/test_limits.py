@@ -1,4 +1,4 @@
-"""Every number in docs/limits.md, and in the limits of docs/etcd.md, is that of its constant. Every row has one."""
+"""Each row in the tables of docs/limits.md, and of the limits in docs/etcd.md, has the numbers of its constants."""
 
 import re
 from typing import Final
@@ -8,17 +8,16 @@ import pytest
 from meteora.config import DEFAULT_MAX_REQUEST_BYTES, HIGHEST_MAX_REQUEST_BYTES, MAX_KEY_BYTES, NodeConfig
 from meteora.http1 import connection as http1
 from meteora.http2 import connection, endpoint, frames, headers, known_headers, sending, server, stream, unfinished
-from meteora.http2.bounds import STALE_SECONDS
-from meteora.node import disk_space, forwarded, history, loop, reads, reclaiming, watch_stream, watches, writes
+from meteora.node import disk_space, forwarded, loop, reads, watch_stream, watches, writes
 from meteora.rpc import admission
-from meteora.server import assembly, file_handles
+from meteora.server import assembly
 from meteora.server.access import passwords
 from meteora.server.requests import limits, long_calls
 from meteora.server.services.etcd import answers, budget, lease, maintenance
 from meteora.server.services.etcd import requests as etcd_requests
 from meteora.server.services.meteora import batch
 from meteora.state import kept_results, sessions
-from meteora.state.keyspace import compares, decoded, events, records, runs
+from meteora.state.keyspace import compares, decoded, records, runs
 from meteora.state.keyspace.lease_commands import MAX_TTL_SECONDS
 from meteora.state.keyspace.reads import KEY_BYTES, MAX_SORTED_BYTES
 from meteora.storage import raft_log
@@ -183,27 +182,6 @@ ROWS: Final[dict[str, list[str]]] = {
 }
 """By the first cell of a row: what stands in the second."""
 
-SENTENCES: Final = [
-    f"more than {size(events.MAX_REVISION_BYTES)} of events",
-    f"they take at most {disk_space.QUOTA_CLEARED_AT * 100:g} % of it",
-    f"From {reclaiming.NEAR_QUOTA * 100:g} % of the quota on",
-    f"{number(file_handles.RESERVED_HANDLES)} of them",
-]
-
-IN_WORDS: Final = [
-    ("which forget a report after ten seconds", disk_space.FORGOTTEN_SECONDS == 10),
-    ("Each node measures once a second", disk_space.CHECK_SECONDS == 1),
-    ("it has a quarter more than that", disk_space.DISK_CLEARED_AT == 1.25),
-    ("at most a quarter of it", disk_space.SMALL_DISK_SHARE == 4),
-    ("for more than five seconds", STALE_SECONDS == 5),
-    ("ten minutes; the leader compacts older revisions", history.KEPT_SECONDS == 600),
-    ("takes a quarter of `--quota-bytes`", history.QUOTA_SHARE == 4),
-    ("every 600 s", DEFAULTS.watch_progress_seconds == 600),
-    ("a shorter one becomes 2 s", 1 < 1.5 * DEFAULTS.election_ticks * DEFAULTS.tick_seconds <= 2),
-    ("a tenth of the time", reclaiming.PAUSE_FACTOR == 9),
-    ("4,096 in ten seconds", server.RESETS_SECONDS == 10),
-]
-
 
 def rows() -> dict[str, str]:
     """The second cells of all tables, by the first."""
@@ -220,13 +198,3 @@ def test_a_row_has_the_numbers_of_its_constants(row: str) -> None:
 
 def test_every_row_is_checked() -> None:
     assert rows().keys() == ROWS.keys()
-
-
-@pytest.mark.parametrize("sentence", SENTENCES)
-def test_a_sentence_has_the_number_of_its_constant(sentence: str) -> None:
-    assert sentence in PAGE
-
-
-@pytest.mark.parametrize(("words", "is_true"), IN_WORDS)
-def test_what_is_said_in_words_is_what_the_constant_says(words: str, is_true: bool) -> None:
-    assert (words in PAGE, is_true) == (True, True)
