@@ -11,7 +11,7 @@ heard from every member, so that all replicas are at the new level from the same
 | 2     | 0.3.0 | revisions, transactions, history, watches and leases |
 | 3     | 0.4.0 | a compaction also removes the values that the compacted revision replaced |
 | 3     | 0.4.0 | a transaction that compares or keeps too much is refused |
-| 3     | 0.4.0 | the command that raises the revision; `founder` and `claimed` in a directory's identity |
+| 3     | 0.4.0 | the command that raises the revision; `founder`, `claimed`, `committed_revision` in an identity |
 
 Rules for whoever adds to what nodes write for one another, be it in the log, the state, a snapshot or a message:
 

@@ -32,7 +32,7 @@ with_bump_revision: Final[Callable[[Callable[..., Any]], Callable[..., Any]]] = 
     "--bump-revision",
     metavar="NUMBER",
     type=click.IntRange(min=1),
-    help="Raise the revision by exactly this much, and not by the clock. It must pass all that clients have seen.",
+    help="Raise the revision by this much, and not by the clock. It must pass all that clients have seen.",
 )
 
 

@@ -27,6 +27,7 @@ from meteora.node.members import Member, Members
 from meteora.node.new_history import begin_history, first_revision
 from meteora.node.recovery import members_at_end, replay
 from meteora.state.installation import current_state_path
+from meteora.state.keyspace.conversion import FIRST_REVISION
 from meteora.state.machine import StateMachine
 from meteora.state.renewal import REVISIONS_PER_SECOND, Bump
 from meteora.storage.data_directory import DataDirectory, Identity, read_identity
@@ -110,12 +111,16 @@ class NewCluster:
     def _mark(self) -> None:
         if not self._identity.recovering:
             # It may be that the old log removes the node as it was.
-            self._identity = self._directory.begin_recovery(secrets.randbits(63) + 1, secrets.randbits(63) + 1)
+            cluster_id, instance_id = secrets.randbits(63) + 1, secrets.randbits(63) + 1
+            revisions = self._state_machine.revisions()
+            committed = FIRST_REVISION if revisions is None else revisions.latest
+            self._identity = self._directory.begin_recovery(cluster_id, instance_id, committed)
 
     def _renew(self) -> None:
         node_id, bump = self._identity.node_id, Bump(time.time(), self._bump_revision)
         member = self._member._replace(instance_id=self._identity.instance_id, promote=False)
-        self.revision = asyncio.run(begin_history(self._log, self._state_machine, node_id, member, bump))
+        committed = self._identity.committed_revision
+        self.revision = asyncio.run(begin_history(self._log, self._state_machine, node_id, member, bump, committed))
         self._directory.note_level(self._state_machine.level)
 
     def _unmark(self) -> None:

@@ -80,6 +80,8 @@ class Identity:
     """The node founded its cluster from an empty directory. Since feature level 3."""
     claimed: str = ""
     """The error of a founder that another cluster called as its member: it must not start. Since feature level 3."""
+    committed_revision: int = 0
+    """While `recovering`: the last revision that was known to be committed before. Since feature level 3."""
 
 
 class DataDirectory:
@@ -171,18 +173,20 @@ class DataDirectory:
         identity = self._known_identity()
         return self._store(identity, FORMAT_WITH_LEVELS if identity.level else FIRST_FORMAT)
 
-    def begin_recovery(self, cluster_id: int, instance_id: int) -> Identity:
+    def begin_recovery(self, cluster_id: int, instance_id: int, committed_revision: int = 0) -> Identity:
         """Note, durably, that this becomes another node, in a new cluster of its own, and that this is not done yet.
 
         Both ids are random and not 0.
         """
         ensure(cluster_id != 0 and instance_id != 0, "id 0")
-        return self._update(cluster_id=cluster_id, instance_id=instance_id, recovering=True)
+        return self._update(
+            cluster_id=cluster_id, instance_id=instance_id, recovering=True, committed_revision=committed_revision
+        )
 
     def end_recovery(self) -> Identity:
         """Note, durably, that the node is in its new cluster."""
         # In a cluster of one there is nobody to differ from. Until then, whoever goes on with it is told.
-        return self._update(recovering=False, diverged="", founder=False, claimed="")
+        return self._update(recovering=False, diverged="", founder=False, claimed="", committed_revision=0)
 
     def set_aside(self, now: datetime) -> Path:
         """Move the state of a removed node to a directory named for `now`, and return that; nothing is deleted.
@@ -401,6 +405,8 @@ def _encode(identity: Identity, version: int) -> bytes:
     # Earlier releases reject unknown fields, and must be able to start a member whose cluster is still at their level.
     if not (identity.founder or identity.claimed) or version < FORMAT_VERSION:
         del fields["founder"], fields["claimed"]
+    if not identity.committed_revision:
+        del fields["committed_revision"]
     return json.dumps({**fields, "checksum": _checksum(fields)}, indent=2).encode() + b"\n"
 
 

@@ -4,21 +4,26 @@ import asyncio
 import shutil
 import time
 from collections.abc import Sequence
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from meteora.config import NodeConfig
 from meteora.errors import ConfigurationError, Corruption, DataDirectoryError
+from meteora.features import LEVEL_OF_REVISIONS
 from meteora.node.members import Member, Members, encode_context
 from meteora.node.recovery import replay
 from meteora.offline.recover import opened
 from meteora.offline.verify import verify
 from meteora.raft import Change, ChangeKind, ConfChange, Configuration, Entry, EntryKind, HardState
 from meteora.server.assembly import Server
-from meteora.state.command import Command, CommandKind, encode_batch
+from meteora.state.command import Command, CommandKind, encode_batch, raise_level
 from meteora.state.installation import current_state_path
+from meteora.state.keyspace.reads import Query, read_range
+from meteora.state.keyspace.transaction import FROM_KEY
 from meteora.state.machine import StateMachine
+from meteora.state.records import viewed
 from meteora.storage.data_directory import DataDirectory, Identity, read_identity
 from meteora.storage.disk_thread import DiskThread
 from meteora.storage.log_frames import BLOCK_BYTES
@@ -50,8 +55,8 @@ def key(index: int) -> bytes:
 FOUNDING = [changing((ADD, 1)), changing((ADD, 2)), changing((ADD, 3))]
 
 
-def stopped(root: Path, committed: Sequence[ConfChange | None], tail: Sequence[ConfChange | None]) -> None:
-    """The directory of a node that was stopped. Its log: changes of the members, or each a key (None)."""
+def stopped(root: Path, committed: Sequence[ConfChange | Command | None], tail: Sequence[ConfChange | None]) -> None:
+    """The directory of a node that was stopped. Its log: changes of the members, commands, or each a key (None)."""
     directory = DataDirectory.open(root, NODE_ID)
     directory.create_identity(NODE_ID, 10 * NODE_ID)
     directory.set_cluster(OLD_CLUSTER_ID)
@@ -64,7 +69,9 @@ def stopped(root: Path, committed: Sequence[ConfChange | None], tail: Sequence[C
     directory.close()
 
 
-def entry(index: int, change: ConfChange | None) -> Entry:
+def entry(index: int, change: ConfChange | Command | None) -> Entry:
+    if isinstance(change, Command):
+        return Entry(TERM, index, encode_batch([change]))
     if change is not None:
         return Entry(TERM, index, change.encode(), EntryKind.CONF_CHANGE)
     return Entry(TERM, index, encode_batch([Command(CommandKind.PUT, 0, 0, 0, False, key(index), b"value")]))
@@ -206,6 +213,24 @@ def test_revision_jumps_to_the_clock_and_is_compacted(root: Path) -> None:
         new_cluster.make()
     assert before <= new_cluster.revision < 2**53
     assert Found(root).revisions == (new_cluster.revision, new_cluster.revision)
+
+
+@pytest.mark.parametrize("crashes", [False, True])
+def test_uncommitted_writes_get_no_revision_of_the_old_cluster(tmp_path: Path, crashes: bool) -> None:
+    root, before = tmp_path / "data", time.time_ns() // 1000
+    stopped(root, [*FOUNDING, raise_level(LEVEL_OF_REVISIONS), None], [None])
+    if crashes:
+        with opened(root) as new_cluster, pytest.MonkeyPatch.context() as patch:
+            new_cluster.steps[0]()
+            # The log is committed when this clock fails the second step.
+            patch.setattr(time, "time", lambda: 2.0**53)
+            with pytest.raises(ConfigurationError):
+                new_cluster.steps[1]()
+    make(root)
+    with closing(StateMachine.open(current_state_path(root))) as state, viewed(state.database.rocks) as (view, at):
+        committed, uncommitted = read_range(view, Query(FROM_KEY, FROM_KEY)).pairs
+    assert (committed.version.mod_revision, uncommitted.value) == (2, b"value")
+    assert before < uncommitted.version.mod_revision <= at.compacted
 
 
 def test_no_entry_of_the_old_history_is_left_to_replay(root: Path) -> None:
