@@ -62,6 +62,15 @@ def test_no_client_is_served_by_a_second_founder(cluster, tmp_path, free_port, l
         runner.run(on_asyncio.close())
 
 
+def test_auth_of_another_cluster_fails_no_request(cluster, tmp_path, free_port):
+    with Client(endpoints_of(cluster), timeout_seconds=30) as client:
+        client.put("key", "kept")
+        with first_node_founds_again(cluster, tmp_path, free_port) as founder:
+            with Client(founder.config.kv_address, timeout_seconds=30) as other:
+                enable_auth(other)
+            assert client.get("key") == b"kept"
+
+
 def test_first_backup_comes_from_the_named_node(cluster):
     config = cluster.followers[0].config
     with Client(config.kv_address, timeout_seconds=30) as client:

@@ -120,7 +120,11 @@ class AsyncCalls:
     async def _probe(self, attempt: Attempt) -> raft_pb2.NodeStatusReply | Failure:
         """Return the status of a node. If it is not of the client's cluster, choose the cluster again."""
         routes, deadline_seconds = self.routes, self.clock() + attempt.timeout_seconds
-        status = await self._send(attempt, PROBE, common_pb2.Null)
+        status = await self._send(attempt, NODE_STATUS, common_pb2.Null)
+        if isinstance(status, Failure) and status.is_foreign:
+            # Another cluster may refuse the login, which must not end the request.
+            found = await self._send(attempt, PROBE, common_pb2.Null)
+            status = status if isinstance(found, Failure) else found
         if not isinstance(status, Failure) and status.cluster_id != routes.cluster_id:
             seconds = min(max(deadline_seconds - self.clock(), MIN_ATTEMPT_SECONDS), STATUS_SECONDS)
             others = await self.survey(PROBE, endpoints_to_compare(routes, attempt.endpoint, status), seconds)

@@ -10,6 +10,8 @@ Time and chance are arguments; this module does no I/O. Rules:
   unreachable node never causes an unknown outcome, and the first write already goes to the leader.
 - The same holds for requests that need revisions: the status says whether the cluster has them.
 - Reads ask for the status before the first request, and at an endpoint that has failed: it names the cluster.
+- If a node of another cluster rejects a request, the client asks it for its status at once: it may be the restored one,
+  and the other endpoints may use up the time.
 - If the outcome of a write is unknown after one attempt, it stays unknown until an attempt gets an answer.
 - Certificates that don't fit are a lasting failure. If every endpoint has one, the request ends at once.
 """
@@ -93,8 +95,9 @@ class Attempts:
         self._deadline_seconds = now_seconds + timeout_seconds
         self._chance = chance
         self._asked_this_round: set[str] = set()
-        self._probed = ""
-        """The endpoint whose status a read has just got. The read goes there, too: it may be meant for that node."""
+        self._next_endpoint = ""
+        """The endpoint of the next attempt, if the last attempt has decided it."""
+        self._has_met_other_cluster = False
         self._is_begun = False
         self._pauses = 0
         self._must_pause = False
@@ -123,7 +126,7 @@ class Attempts:
         if left_seconds < MIN_ATTEMPT_SECONDS and self._is_begun:
             raise self._given_up(f"within {self._timeout_seconds:g} s")
         self._is_begun = True
-        endpoint, self._probed = self._probed or candidates[0], ""
+        endpoint, self._next_endpoint = self._next_endpoint or candidates[0], ""
         timeout_seconds = min(max(left_seconds / len(candidates), MIN_ATTEMPT_SECONDS), left_seconds)
         is_guarded = self._is_guarded or (self._names_cluster and self._routes.is_doubtful(endpoint))
         is_probe = is_guarded and not self._routes.is_answering(endpoint)
@@ -158,7 +161,8 @@ class Attempts:
         if not isinstance(result, Failure):
             self._is_reached = True
             self._routes.learn(attempt.endpoint, kv_addresses(result), result.leader_id)
-            self._probed = "" if self._is_guarded else attempt.endpoint
+            # A read may be meant for this node.
+            self._next_endpoint = "" if self._is_guarded else attempt.endpoint
             self._routes.level = max(self._routes.level, result.level)
             if self._needs_revisions and result.level < LEVEL_OF_REVISIONS:
                 self._note_missing_revisions(attempt, result, now_seconds)
@@ -198,6 +202,10 @@ class Attempts:
         (self._unusable.add if failure.is_lasting else self._unusable.discard)(attempt.endpoint)
         if failure.fate in {Fate.UNSERVED, Fate.UNKNOWN}:
             self._routes.distrust(attempt.endpoint, now_seconds)
+        if failure.is_foreign and not (attempt.is_probe or self._has_met_other_cluster):
+            # Only once: a balancer may lead to two clusters in turn.
+            self._has_met_other_cluster, self._next_endpoint = True, attempt.endpoint
+            self._asked_this_round.discard(attempt.endpoint)
         if failure.fate is not Fate.UNSERVED:
             self._is_reached = True
             self._is_overloaded = self._must_pause = failure.fate is Fate.OVERLOADED

@@ -14,7 +14,7 @@ from meteora.client.attempts import (
 )
 from meteora.client.errors import NotSupported
 from meteora.client.etcd_methods import RANGE
-from meteora.client.fate import Failure, Fate
+from meteora.client.fate import Failure, Fate, of_other_cluster
 from meteora.client.methods import GET, NODE_STATUS, PUT, SERIALIZABLE_GET
 from meteora.client.routing import Routes
 from meteora.errors import ChangeRefused, InvalidRequest, NotApplied, OutcomeUnknown, Overloaded, RequestError
@@ -71,6 +71,23 @@ def final_error(operation: Attempts) -> RequestError:
 
 
 # Whom to ask, and when.
+
+
+def test_node_of_another_cluster_is_probed_at_once() -> None:
+    operation = put(routes())
+    fail(operation, of_other_cluster(8))
+    probe = fail(operation, of_other_cluster(8))
+    assert (probe.endpoint, probe.is_probe, operation.next_attempt(0.0).endpoint) == ("a:1", True, "b:1")
+
+
+def test_balancer_over_two_clusters_causes_no_spinning() -> None:
+    operation, pauses = put(routes("a:1")), 0.0
+    for _ in range(2):
+        fail(operation, of_other_cluster(8))
+        probe = operation.next_attempt(0.0)
+        operation.probed(probe, node_status(1, 1, {1: "a:1"}), 0.0)
+        pauses += probe.pause_seconds
+    assert pauses > 0
 
 
 def test_certificates_that_fit_nowhere_end_an_operation_at_once() -> None:
