@@ -3,23 +3,26 @@
 A client names its cluster in each request, and nodes of other clusters reject the request. The client chooses before
 its first request, and again when a node of another cluster answers. This module does no I/O. Rules:
 
-- A cluster is alive if one of its nodes knows a leader, or a majority of its voters answers.
+- A cluster is alive if one of its nodes knows a leader, or a majority of its voters answers. A busy node answers, but
+  without its status: with auth, a node needs a leader to check a token that it does not know.
 - A client stays with its cluster while that is alive. Otherwise it follows the only live one, such as a restored one.
-- A lone founder may be a member that has lost its data. The client ignores it if another cluster lists it, or if
-  members of the client's cluster are silent.
+- A lone founder may be a member that has lost its data. The client ignores it if another cluster lists it, if a
+  node is busy, or if members of the client's cluster are silent.
 """
 
 from collections.abc import Mapping, Sequence
 from typing import Final
 
 from meteora.addresses import reachable_endpoint
-from meteora.client.fate import Failure
+from meteora.client.fate import Failure, Fate
 from meteora.client.routing import Routes
 from meteora.errors import NotApplied, Unauthenticated
 from meteora.pb.raft_pb2 import NodeStatusReply
 
 STATUS_SECONDS: Final = 1.0
 """Seconds for a node to return its status, for which it needs no other node. One without an answer is unreachable."""
+
+_BUSY: Final = frozenset({Fate.NOT_APPLIED, Fate.OVERLOADED})
 
 Survey = Mapping[str, NodeStatusReply | Failure]
 """The results of status requests, by endpoint."""
@@ -42,7 +45,12 @@ def choose_cluster(routes: Routes, survey: Survey) -> int:
     if any(isinstance(each, Failure) and each.error is Unauthenticated for each in survey.values()):
         return routes.cluster_id  # The client logs in there with its next attempt, and chooses then.
     answers = {endpoint: each for endpoint, each in survey.items() if not isinstance(each, Failure)}
-    misses_members = len(routes.members) > 1 and not answers.keys() >= set(routes.members.values())
+    busy = {endpoint for endpoint, each in survey.items() if isinstance(each, Failure) and each.fate in _BUSY}
+    members = set(routes.members.values())
+    own = {endpoint for endpoint, each in answers.items() if each.cluster_id == routes.cluster_id}
+    if busy and 2 * len(members & (busy | own)) > len(members):
+        return routes.cluster_id
+    misses_members = bool(busy) or (len(members) > 1 and not answers.keys() >= members)
     clusters: dict[int, list[NodeStatusReply]] = {}
     for each in answers.values():
         if not (each.is_lone_founder and (misses_members or any(_claims(other, each) for other in answers.values()))):

@@ -10,6 +10,7 @@ from tests.unit.client.remote import node_status
 MEMBERS = {1: "a:1", 2: "b:1", 3: "c:1"}
 OLD, NEW = 7, 8
 SILENT = Failure(Fate.UNSERVED, "no answer")
+BUSY = Failure(Fate.NOT_APPLIED, "no leader to check the token")
 LOGIN = Failure(Fate.REFUSED, "log in", Unauthenticated)
 
 
@@ -49,6 +50,10 @@ def routes(cluster_id: int) -> Routes:
         pytest.param(OLD, (RESTORED, old(2), SILENT), NEW, id="restore, old member is back"),
         pytest.param(OLD, (RESTORED, old(2), old(3)), OLD, id="restore beside an election"),
         pytest.param(OLD, (RESTORED, LOGIN, LOGIN), OLD, id="restore beside a cluster with auth"),
+        pytest.param(OLD, (RESTORED, BUSY, BUSY), OLD, id="restore beside an election with auth"),
+        pytest.param(OLD, (RESTORED, old(2), BUSY), OLD, id="restore beside a busy member"),
+        pytest.param(OLD, (RESTORED, BUSY, SILENT), NEW, id="restore, old member with auth is back"),
+        pytest.param(0, (FOUNDER, BUSY, SILENT), 0, id="new client, lost disk, busy member"),
     ],
 )
 def test_client_chooses_the_right_cluster(before: int, answers: tuple[NodeStatusReply, ...], after: int) -> None:
