@@ -180,6 +180,11 @@ def test_newcomer_waits_while_a_member_has_its_address(cluster):
     assert "meteora leave -i 2" in details
 
 
+def test_announced_member_takes_no_address_of_another(members, cluster, free_port):
+    node_id = members.add(f"http://127.0.0.1:{free_port()}").member.ID
+    assert "meteora leave -i 2" in refusal(join, cluster, node_id, cluster.nodes[1].config.raft_address)[1]
+
+
 @pytest.mark.parametrize("node_id", [1, 2, 3])
 def test_address_of_a_running_member_is_not_updated(members, node_id, free_port):
     code, details = refusal(members.update, node_id, f"http://127.0.0.1:{free_port()}")

@@ -108,10 +108,10 @@ class Cluster:
             nonlocal is_new
             self._ensure_new_enough(release)
             known = self._known_as(node_id, newcomer.instance_id)
-            if known is None:
+            is_new = known is None or known.instance_id == 0
+            if is_new and (known is None or known.raft_address != newcomer.raft_address):
                 self._ensure_vacant(newcomer.raft_address)
             self._ensure_expected(node_id, known)
-            is_new = known is None or known.instance_id == 0
             # If it has joined before, the promise to promote it stands as it was made; its address may be new.
             member = newcomer if known is None else newcomer._replace(promote=known.promote)
             return None if member == known else _change_of(self._kind_of(node_id), node_id, member)
