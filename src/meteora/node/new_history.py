@@ -24,7 +24,7 @@ PUTS_IN_ENTRY: Final = 16
 
 
 async def begin_history(
-    log: RaftLog, state_machine: StateMachine, node_id: int, member: Member, bump: Bump, committed_revision: int = 0
+    log: RaftLog, state_machine: StateMachine, node_id: int, member: Member, bump: Bump, *, committed_revision: int = 0
 ) -> int:
     """Commit the whole log, make this node the only member, and raise the revision; durably. Return that revision.
 

@@ -120,7 +120,9 @@ class NewCluster:
         node_id, bump = self._identity.node_id, Bump(time.time(), self._bump_revision)
         member = self._member._replace(instance_id=self._identity.instance_id, promote=False)
         committed = self._identity.committed_revision
-        self.revision = asyncio.run(begin_history(self._log, self._state_machine, node_id, member, bump, committed))
+        self.revision = asyncio.run(
+            begin_history(self._log, self._state_machine, node_id, member, bump, committed_revision=committed)
+        )
         self._directory.note_level(self._state_machine.level)
 
     def _unmark(self) -> None:
