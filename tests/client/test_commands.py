@@ -151,12 +151,10 @@ def test_command_is_ended_with_its_lock(begin, client):
 def test_second_signal_ends_a_command_before_its_lock(begin):
     script = "trap 'echo goes on' TERM; echo; while :; do sleep 0.01; done"
     holder = begin("lock", "command/stubborn", "sh", "-c", script)
-    for line in ("\n", "goes on\n"):
-        assert holder.stdout.readline() == line
-        holder.terminate()
+    holder.stdout.readline()
+    until(lambda: holder.terminate() or holder.poll() is not None)
     # The command has the same pipe, so this waits for its end, too.
-    holder.communicate(timeout=PATIENT_SECONDS)
-    assert holder.returncode == 128 + signal.SIGTERM
+    assert "goes on" in holder.communicate(timeout=PATIENT_SECONDS)[0]
 
 
 def test_next_process_is_elected_when_the_leader_is_stopped(begin, run, client):

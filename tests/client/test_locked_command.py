@@ -57,6 +57,26 @@ def test_lock_is_held_until_the_last_process_has_stopped(begin, client):
     assert holder.returncode == 128 + signal.SIGTERM
 
 
+def test_signal_that_comes_twice_kills_nothing(endpoints):
+    program = "from meteora.cli import locked_command, main; locked_command.REPEAT_SECONDS = 60; main()"
+    script = "trap 'echo stops; read id; kill $id; sleep 0.3; echo clean; exit' TERM; echo; sleep 60 & wait"
+    words = [sys.executable, "-c", program, "lock", "-a", endpoints, "work/twice", "sh", "-c", script]
+    with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as holder:
+        holder.stdout.readline()
+        holder.terminate()
+        assert holder.communicate(f"{holder.pid}\n", PATIENT_SECONDS)[0] == "stops\nclean\n"
+
+
+def test_sigint_without_a_terminal_ends_all_work(endpoints):
+    command = "import os, subprocess; subprocess.Popen(['sleep', '60']); os.kill(os.getpid(), 2)"
+    words = [METEORA, "lock", "-a", endpoints, "work/interrupted", "env", "--default-signal", sys.executable]
+    # The work has the same pipes, so this waits for its end, too.
+    ended = subprocess.run(
+        [*words, "-c", command], capture_output=True, start_new_session=True, timeout=PATIENT_SECONDS, check=False
+    )
+    assert ended.returncode == 128 + signal.SIGINT
+
+
 @pytest.mark.parametrize(("ending", "survives"), [("exit 0", True), ("exit 3", True), ("kill -9 $$", False)])
 def test_background_job_survives_only_a_normal_exit(run, ending, survives):
     job = int(run("lock", "work/job", "sh", "-c", f"sleep 60 & echo $!; {ending}")[1])
@@ -117,14 +137,23 @@ def test_command_that_handles_ctrl_c_goes_on(terminal):
     terminal.expect("status 7")
 
 
-def test_ctrl_c_ends_the_script_and_all_work(terminal, client):
-    terminal.type("""J='echo $$ runs; exec sleep 60' C='sh -c "$J" & wait' """)
+@pytest.mark.parametrize("script", ['sh -c "$J" & wait', 'setsid -f sh -c "$J"; read line'])
+def test_ctrl_c_ends_the_script_and_all_work(terminal, client, script):
+    terminal.type(f"J='echo $$ runs; exec sleep 60' C='{script}' ")
     terminal.type("""bash -c 'meteora lock tty/script sh -c "$C"; echo goes on'\n""")
     job = int(terminal.expect("runs"))
     terminal.type("\x03")
     assert terminal.expect("prompt>").strip() == ""
     assert not is_alive(job)
     until(lambda: client.leader("tty/script") is None)
+
+
+def test_ctrl_c_lets_the_children_clean_up(terminal):
+    terminal.type("""J='trap "sleep 0.3; echo clean; exit" INT; echo runs; read line' """)
+    terminal.type("""meteora lock tty/clean sh -c 'env --default-signal sh -c "$J" </dev/tty & wait'\n""")
+    terminal.expect("runs")
+    terminal.type("\x03")
+    assert terminal.expect("prompt>").strip() == "clean"
 
 
 def test_ctrl_z_stops_the_command_until_fg(terminal):

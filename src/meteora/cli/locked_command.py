@@ -22,6 +22,9 @@ from meteora.client import AsyncClient, AsyncLock, LockLost
 KILL_SHARE: Final = 0.05
 """The fraction of a lock's time between SIGTERM and SIGKILL for a command that has lost it: half of what is left."""
 
+REPEAT_SECONDS: Final = 0.25
+"""Seconds for which further signals count as the first one. `timeout` and a closed terminal each send two."""
+
 _SIGNAL_STATUS: Final = 128
 """Shells add this to the number of the signal that has ended a command."""
 
@@ -41,12 +44,15 @@ class LockedCommand:
         task = asyncio.create_task(work)
         stops: list[int] = []
         typed: set[int] = set()
+        deaf_until = 0.0
 
         def receive(number: int, is_typed: bool) -> None:
+            nonlocal deaf_until
             if is_typed:
                 typed.add(number)
             # A running command gets Ctrl-C from the terminal, and decides what it means.
-            if not (is_typed and self._is_running):
+            if not (is_typed and self._is_running) and supervisor.now() >= deaf_until:
+                deaf_until = supervisor.now() + REPEAT_SECONDS
                 stops.append(number)
                 task.cancel()
 

@@ -52,14 +52,14 @@ def _prctl(option: int, value: int) -> None:
         ctypes.CDLL(None).prctl(option, ctypes.c_ulong(value))
 
 
-def descendants(without: Collection[int] = ()) -> dict[int, int]:
-    """Return the ids of this process's descendants, parents first, with their masks of ignored signals."""
-    children: dict[int, list[tuple[int, int]]] = {}
+def descendants(without: Collection[int] = ()) -> dict[int, list[bytes]]:
+    """Return the ids of this process's descendants, parents first, with the fields of their `stat` after the name."""
+    children: dict[int, list[tuple[int, list[bytes]]]] = {}
     with suppress(FileNotFoundError):
         for name in filter(str.isdigit, os.listdir("/proc")):  # noqa: PTH208  pathlib is slow to import
             with suppress(OSError, IndexError), open(f"/proc/{name}/stat", "rb") as stat:  # noqa: PTH123  likewise
                 fields = stat.read().rpartition(b")")[2].split()
-                children.setdefault(int(fields[1]), []).append((int(name), int(fields[30])))
+                children.setdefault(int(fields[1]), []).append((int(name), fields))
     found = [child for child in children.pop(os.getpid(), ()) if child[0] not in without]
     for pid, _ in found:
         found.extend(children.pop(pid, ()))
@@ -75,6 +75,12 @@ def halt_descendants(number: int, without: Collection[int] = ()) -> list[int]:
     while reached := _send((pid for pid in descendants(without) if pid not in halted), number):
         halted |= dict.fromkeys(reached)
     return list(halted)
+
+
+def _hears(fields: Sequence[bytes], group: int, number: int) -> bool:
+    """Return whether a process gets a signal that a terminal sends to `group`."""
+    own_group, terminal, ignored = (int(fields[index]) for index in (2, 4, 30))
+    return own_group == group and terminal != 0 and not ignored >> (number - 1) & 1
 
 
 def _send(pids: Iterable[int], *numbers: int) -> list[int]:
@@ -95,6 +101,7 @@ class _Supervisor:
         self._channel = channel
         self._held_until = held_until
         self._grace_seconds = grace_seconds
+        self._group = os.getpgrp()
         self._is_stopping = False
         self._is_lost = False
         self._command: subprocess.Popen[bytes]
@@ -142,8 +149,9 @@ class _Supervisor:
         """Send SIGTERM, and SIGKILL when the time is over. Return when all processes have ended."""
         number = -(self._command.returncode or 0)
         if number in KEYBOARD:
-            # The others got the same signal, and may be cleaning up. But a script's background jobs ignore it.
-            _send((pid for pid, ignored in descendants().items() if ignored >> (number - 1) & 1), signal.SIGTERM)
+            # The others got the same signal, and may be cleaning up. But daemons and background jobs miss it.
+            deaf = (pid for pid, fields in descendants().items() if not _hears(fields, self._group, number))
+            _send(deaf, signal.SIGTERM)
             while self._reap() and not self._must_end():
                 self._wait(self._held_until - now())
         grace_seconds = self._grace_seconds if self._is_lost else 0.0
