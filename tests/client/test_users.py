@@ -12,7 +12,7 @@ from tests.server.served import served_cluster
 
 @pytest.fixture(scope="module")
 def endpoint(tmp_path_factory, free_port):
-    """A node that knows alice, who may read and write what begins with a, and read the key c."""
+    """A node that knows alice, who may read and write what begins with a, read the key c, and write the key d."""
     with served_cluster(tmp_path_factory.mktemp("users"), free_port, 1, "http2") as cluster:
         (node,) = cluster.nodes
         with Client(node.config.kv_address) as anybody:
@@ -22,6 +22,7 @@ def endpoint(tmp_path_factory, free_port):
             anybody.add_role("hers")
             anybody.grant_permission("hers", Permission("readwrite", b"a", b"b"))
             anybody.grant_permission("hers", Permission("read", b"c"))
+            anybody.grant_permission("hers", Permission("write", b"d"))
             anybody.grant_role("alice", "hers")
             anybody.enable_users()
         yield node.config.kv_address
@@ -56,6 +57,19 @@ def test_watch_goes_on_with_another_login(as_alice):
             her._login.token = "expired"
             await her.put("a", "")
             assert (await anext(changes)).key == "a"
+
+    as_alice(scenario)
+
+
+def test_announced_key_stays_without_the_right_to_read(as_alice, endpoint):
+    async def scenario(her):
+        async with (
+            AsyncClient(endpoint, username="root", password="root's") as root,
+            root.watch("d", wait_seconds=0.5) as changes,
+            her.announce("d"),
+        ):
+            await anext(changes)
+            assert await anext(changes, None) is None
 
     as_alice(scenario)
 

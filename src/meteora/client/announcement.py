@@ -21,7 +21,7 @@ from meteora.client.etcd_methods import TRANSACTION
 from meteora.client.lease import HeldLease, grant
 from meteora.client.patience import RETRY_SECONDS, TRANSIENT
 from meteora.client.watch import watching
-from meteora.errors import RequestError
+from meteora.errors import PermissionDenied, RequestError
 
 REFUSED_SECONDS: Final = 2.0
 """Seconds before another attempt after a refusal, such as a missing permission."""
@@ -87,6 +87,9 @@ class _Keeper(AsyncAnnouncement):
                             await self._put(lease)
             except HistoryGone:
                 revision = await self._put(lease)
+            except PermissionDenied:
+                # A user who may only write can't watch the key. It must stay nevertheless.
+                await self._calls.wire.pause(REFUSED_SECONDS)
 
     async def until_put(self) -> None:
         """Wait until the key is there."""
