@@ -156,6 +156,18 @@ def test_mirror_follows_for_all_threads(client):
             settings.until(lambda state: len(state) == 2, wait_seconds=0.05)
 
 
+@pytest.mark.parametrize("view", ["items", "values"])
+def test_iteration_of_a_mirror_outlasts_a_delete(client, view):
+    for key in "ab":
+        client.put(f"threads/view/{key}", "")
+    with client.mirror("threads/view/") as mirror:
+        found = iter(getattr(mirror, view)())
+        next(found)
+        client.delete("threads/view/b")
+        mirror.until(lambda state: "b" not in state)
+        assert len(list(found)) == 1
+
+
 def test_announced_key_is_there_while_the_block_runs(client):
     with client.announce("threads/alive", "1") as announcement:
         announcement.set("2")

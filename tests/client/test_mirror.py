@@ -44,6 +44,24 @@ def test_state_is_that_of_one_revision_and_stays(run):
     run(scenario)
 
 
+def test_large_revision_leaves_turns_to_other_tasks(run, monkeypatch):
+    monkeypatch.setattr("meteora.client.mirror.CHANGES_AT_ONCE", 2)
+
+    async def scenario(client):
+        revision = await client.transaction(*(Put(f"large/{key}", "") for key in range(6)))
+        async with client.mirror("large/") as mirror:
+            deleting = asyncio.create_task(client.delete_prefix("large/"))
+            turns = []
+            while mirror:
+                if mirror._changes.revision > revision:
+                    turns.append(len(mirror))
+                await asyncio.sleep(0)
+            await deleting
+            assert turns == [6, 6]
+
+    run(scenario)
+
+
 def test_reader_waits_for_a_condition(run):
     async def scenario(client):
         async with client.mirror("members/") as members:

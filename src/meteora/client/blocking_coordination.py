@@ -5,7 +5,7 @@ counterparts.
 """
 
 import threading
-from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import AbstractContextManager
 from functools import cached_property, partial
 from time import monotonic
@@ -16,12 +16,12 @@ from meteora.client.background import Background
 from meteora.client.blocking_calls import Calls
 from meteora.client.blocking_fence import FencedWriter
 from meteora.client.blocks import block
-from meteora.client.entries import Change, Condition, Entry, Write
+from meteora.client.entries import Change, Condition, Write
 from meteora.client.errors import LockLost
 from meteora.client.jobs import AsyncJob, taking
 from meteora.client.lease import AsyncLease, leasing
 from meteora.client.lock import AsyncLock, Reminder, locking
-from meteora.client.mirror import AsyncMirror, State, mirroring
+from meteora.client.mirror import AsyncMirror, LiveMapping, State, mirroring
 from meteora.client.processes import Home
 from meteora.client.watch import ChangeStream, watching
 
@@ -110,7 +110,7 @@ class Changes(Iterator[Change]):
         return change
 
 
-class Mirror(Mapping[str, Entry]):
+class Mirror(LiveMapping):
     """The entries under a prefix, by their keys without it, kept up to date."""
 
     def __init__(self, background: Background, mirror: AsyncMirror) -> None:
@@ -123,15 +123,6 @@ class Mirror(Mapping[str, Entry]):
         """Return all entries at one revision. Later changes make another state."""
         self._home.ensure_here("mirror")
         return self._mirror.now
-
-    def __getitem__(self, key: str) -> Entry:
-        return self.now[key]
-
-    def __iter__(self) -> Iterator[str]:
-        return iter(self.now)
-
-    def __len__(self) -> int:
-        return len(self.now)
 
     @property
     def age_seconds(self) -> float:

@@ -8,8 +8,10 @@ Rules:
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Mapping
+from abc import abstractmethod
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, ItemsView, Iterator, Mapping, ValuesView
 from contextlib import suppress
+from itertools import islice
 from types import MappingProxyType
 from typing import Final
 
@@ -17,7 +19,7 @@ from meteora.client.arguments import as_bytes, key_text
 from meteora.client.async_calls import AsyncCalls
 from meteora.client.async_reader import read_entries
 from meteora.client.blocks import async_block
-from meteora.client.entries import Change, Entry
+from meteora.client.entries import Change, Entry, change_of
 from meteora.client.errors import HistoryGone
 from meteora.client.mirror_state import MirrorState
 from meteora.client.patience import persist
@@ -25,14 +27,54 @@ from meteora.client.users import end_of_prefix
 from meteora.client.watch import ChangeStream
 from meteora.errors import RequestError
 
-LOADED_AT_ONCE: Final = 5_000
-"""Entries that a mirror loads in one turn of the event loop, which also renews leases."""
+CHANGES_AT_ONCE: Final = 5_000
+"""Entries that a mirror loads or changes in one turn of the event loop, which also renews leases."""
 
 State = Mapping[str, Entry]
 """Entries by their keys without the prefix, as they were at one revision."""
 
 
-class AsyncMirror(Mapping[str, Entry]):
+class LiveMapping(Mapping[str, Entry]):
+    """A mapping that shows the latest state. An iteration stays with the state that it began with."""
+
+    @property
+    @abstractmethod
+    def now(self) -> State:
+        """Return the latest state."""
+
+    def __getitem__(self, key: str) -> Entry:
+        return self.now[key]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self.now)
+
+    def __len__(self) -> int:
+        return len(self.now)
+
+    def items(self) -> ItemsView[str, Entry]:
+        """Return a view of the keys with their entries."""
+        return _Items(self)
+
+    def values(self) -> ValuesView[Entry]:
+        """Return a view of the entries."""
+        return _Values(self)
+
+
+class _Items(ItemsView[str, Entry]):
+    _mapping: LiveMapping
+
+    def __iter__(self) -> Iterator[tuple[str, Entry]]:
+        return iter(self._mapping.now.items())
+
+
+class _Values(ValuesView[Entry]):
+    _mapping: LiveMapping
+
+    def __iter__(self) -> Iterator[Entry]:
+        return iter(self._mapping.now.values())
+
+
+class AsyncMirror(LiveMapping):
     """The entries under a prefix, by their keys without it, kept up to date."""
 
     def __init__(self, calls: AsyncCalls) -> None:
@@ -52,15 +94,6 @@ class AsyncMirror(Mapping[str, Entry]):
         if self._error is not None:
             raise self._error
         return self._state
-
-    def __getitem__(self, key: str) -> Entry:
-        return self.now[key]
-
-    def __iter__(self) -> Iterator[str]:
-        return iter(self.now)
-
-    def __len__(self) -> int:
-        return len(self.now)
 
     @property
     def age_seconds(self) -> float:
@@ -122,10 +155,7 @@ class _Follower(AsyncMirror):
         """Read all entries, and begin to watch from there."""
         listed_at = self._calls.lease_clock()
         entries, revision = await read_entries(self._calls, self._prefix)
-        state = MirrorState()
-        for first in range(0, len(entries), LOADED_AT_ONCE):
-            state = state.changed((self._name(entry.key), entry) for entry in entries[first : first + LOADED_AT_ONCE])
-            await asyncio.sleep(0)
+        state = await self._changed_by(MirrorState(), (Change(entry.key, entry, revision) for entry in entries))
         self._complete_until = listed_at
         self._changes = ChangeStream(self._calls, self._prefix or b"\x00", end_of_prefix(self._prefix), revision)
         self._changes.on_progress = self._note_progress
@@ -136,7 +166,8 @@ class _Follower(AsyncMirror):
         try:
             while True:
                 try:
-                    self._take(await self._changes.next_batch())
+                    events = await self._changes.next_batch()
+                    self._show(await self._changed_by(self._entries, map(change_of, events)))
                 except HistoryGone:
                     # If the listing is compacted, too, the old watch fails again.
                     with suppress(HistoryGone):
@@ -147,8 +178,14 @@ class _Follower(AsyncMirror):
         finally:
             self._changes.close()
 
-    def _take(self, changes: list[Change]) -> None:
-        self._show(self._entries.changed((self._name(change.key), change.entry) for change in changes))
+    async def _changed_by(self, state: MirrorState, changes: Iterator[Change]) -> MirrorState:
+        """Return the state after all `changes`. Other tasks run between the parts."""
+        named = ((self._name(change.key), change.entry) for change in changes)
+        for number, part in enumerate(iter(lambda: list(islice(named, CHANGES_AT_ONCE)), [])):
+            if number:
+                await asyncio.sleep(0)
+            state = state.changed(part)
+        return state
 
     def _note_progress(self, complete_until: float) -> None:
         self._complete_until = complete_until

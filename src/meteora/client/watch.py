@@ -12,7 +12,7 @@ Rules:
 import asyncio
 from abc import abstractmethod
 from collections import deque
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Final, Self
 
 from meteora.client.arguments import as_bytes, checked_int
@@ -30,7 +30,7 @@ from meteora.client.status import StatusCode
 from meteora.client.users import end_of_prefix
 from meteora.errors import Unauthenticated
 from meteora.features import LEVEL_OF_REVISIONS
-from meteora.pb.etcd import rpc_pb2
+from meteora.pb.etcd import kv_pb2, rpc_pb2
 
 PROGRESS_SECONDS: Final = 10.0
 """Seconds between requests for the node's progress. The cluster keeps changes for ten minutes."""
@@ -62,7 +62,8 @@ class ChangeStream(AsyncChanges):
         self._create = rpc_pb2.WatchCreateRequest(key=key, range_end=end)
         self._revision = revision
         self._wait_seconds = wait_seconds
-        self._buffer: deque[Change] = deque()
+        self._buffer: deque[kv_pb2.Event] = deque()
+        """Events become changes one by one: a revision can have a million, and the loop also renews leases."""
         self._reading = asyncio.Lock()
         """Held by the task that waits for the next response."""
         self._endpoint = ""
@@ -81,7 +82,7 @@ class ChangeStream(AsyncChanges):
     @property
     def revision(self) -> int:
         """As `AsyncChanges` has it."""
-        return self._buffer[0].revision - 1 if self._buffer else self._revision
+        return self._buffer[0].kv.mod_revision - 1 if self._buffer else self._revision
 
     def __aiter__(self) -> Self:
         return self
@@ -95,7 +96,7 @@ class ChangeStream(AsyncChanges):
     def pop(self) -> Change | None:
         """Return the next change if it is here. Safe for threads."""
         try:
-            return self._buffer.popleft()
+            return change_of(self._buffer.popleft())
         except IndexError:
             return None
 
@@ -110,8 +111,8 @@ class ChangeStream(AsyncChanges):
                     return False
         return True
 
-    async def next_batch(self) -> list[Change]:
-        """Return the next changes together. All changes of a revision come at once."""
+    async def next_batch(self) -> Sequence[kv_pb2.Event]:
+        """Return the next events together. All events of a revision come at once."""
         while True:
             conversation = self._conversation or await self._open()
             response = await conversation.next(max(self._next_question - self._calls.clock(), 0.0))
@@ -119,14 +120,15 @@ class ChangeStream(AsyncChanges):
             is_due = response is None or self._calls.clock() >= self._next_question
             if isinstance(response, rpc_pb2.WatchResponse):
                 self._failures = 0
-                if changes := self._take(response):
-                    return changes
+                self._take(response)
+                if response.events:
+                    return response.events
             elif response is not None or conversation.is_over:
                 self._failed(response or Failure(Fate.NOT_APPLIED, "the node has ended the watch"))
             if self._conversation is not None and is_due:
                 self._ask_progress()
 
-    def _take(self, response: rpc_pb2.WatchResponse) -> list[Change]:
+    def _take(self, response: rpc_pb2.WatchResponse) -> None:
         cluster_id = response.header.cluster_id
         if self._cluster_id and cluster_id != self._cluster_id:
             self.close()
@@ -141,7 +143,6 @@ class ChangeStream(AsyncChanges):
             if self._asked_at is not None:
                 self.on_progress(self._asked_at)
                 self._asked_at = None
-        return [change_of(event) for event in response.events]
 
     def _cancelled(self, response: rpc_pb2.WatchResponse) -> None:
         """Raise why the node has ended the watch, unless another login may help."""
