@@ -1,27 +1,21 @@
 """Do something in one of many processes. If that one stops or dies, another goes on."""
 
-import asyncio
 import os
 import signal
-from contextlib import suppress
+import sys
 
-from meteora.client import AsyncClient, AsyncLock
+from meteora.client import Client, Lock
 
 
-async def schedule(term: AsyncLock) -> None:
+def schedule(term: Lock) -> None:
     print(f"Process {os.getpid()} leads.", flush=True)
-    while True:
-        await term.update("ticks", lambda old: str(int(old or 0) + 1))
-        await asyncio.sleep(0.1)
+    while not term.lost.wait(0.1):
+        term.update("ticks", lambda old: str(int(old or 0) + 1))
 
 
-async def main() -> None:
-    async with AsyncClient("127.0.0.1:5000") as client:
-        leading = asyncio.create_task(client.lead("scheduler", schedule, value=str(os.getpid())))
-        # Without this, the others wait until the time of the lease is over.
-        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, leading.cancel)
-        with suppress(asyncio.CancelledError):
-            await leading
+# Without this, the others wait until the time of the lease is over.
+signal.signal(signal.SIGTERM, lambda *_: sys.exit())
 
-
-asyncio.run(main())
+# The timeout is longer than the lease, so an outage ends the term and not the program.
+with Client("127.0.0.1:5000", timeout_seconds=60) as client:
+    client.lead("scheduler", schedule, value=str(os.getpid()))
