@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple, Self, TypeVar
 
 from meteora.errors import Corruption
-from meteora.features import LEVEL_OF_BOUNDED_TRANSACTIONS, LEVEL_OF_REVISIONS, ensure_supported
+from meteora.features import LEVEL_OF_BOUNDED_TRANSACTIONS, LEVEL_OF_RENEWALS, LEVEL_OF_REVISIONS, ensure_supported
 from meteora.raft.entry import Entry, EntryKind
 from meteora.raft.errors import InvariantViolation, ensure
 from meteora.state.alarms import ALARMS_KEY, decode_alarm_change, encode_alarms
@@ -420,7 +420,10 @@ class StateMachine:
             self.alarms = self.alarms | {member} if is_raised else self.alarms - {member}
             batch.put(ALARMS_KEY, encode_alarms(self.alarms))
             return Outcome.APPLIED
-        records = self.users.apply(Change.decode(command.value))
+        change = Change.decode(command.value)
+        if self.level >= LEVEL_OF_RENEWALS:
+            change = self.users.without_late_renewals(change)
+        records = self.users.apply(change)
         for key, record in records or ():
             if record is None:
                 batch.delete(key)

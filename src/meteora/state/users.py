@@ -178,6 +178,15 @@ class Users:
         self.revision += not change.is_of_tokens_alone
         return list(self._records(change))
 
+    def without_late_renewals(self, change: Change) -> Change:
+        """Return a change that shortens no token. A node that was cut off does not know the renewals of others."""
+        tokens = {
+            digest: token
+            for digest, token in change.tokens.items()
+            if token is None or token.expires_at_ms >= self.tokens.get(digest, token).expires_at_ms
+        }
+        return change._replace(tokens=tokens)
+
     def _ending(self, change: Change) -> dict[bytes, Token | None]:
         """The tokens that end with a change, whether or not it names them."""
         if change.enabled is False:

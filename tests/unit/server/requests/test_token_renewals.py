@@ -87,6 +87,19 @@ def test_token_in_use_outlasts_a_partition(run):
     run(story)
 
 
+def test_late_renewal_shortens_no_token(run):
+    async def story(cluster):
+        cluster.cut_off.add(cluster.follower.node_id)
+        assert cluster.accepts(cluster.follower, 1)
+        assert cluster.accepts(cluster.leader, 1.125)
+        await cluster.until_expiry_is(2_375)
+        cluster.cut_off.clear()
+        await until(lambda: not cluster.follower.load.writes_pending)
+        assert cluster.accepts(cluster.leader, 2.3)
+
+    run(story)
+
+
 def test_late_renewal_revives_no_token_of_an_old_password(run):
     async def story(cluster):
         cluster.cut_off.add(cluster.follower.node_id)
