@@ -127,6 +127,8 @@ class Call:
         """Raise `Unauthenticated` or `PermissionDenied` unless the caller is still what the method needs."""
         if self._needs is Needs.ROOT:
             self._policy.gate.ensure_root(self.caller, self._authorization)
+        elif self._needs is Needs.LOGIN and (caller := self.caller).kind is Kind.NOBODY:
+            raise self._policy.gate.refusal(caller, self._authorization, "is not logged in")
 
     @property
     def may_have_lost_rights(self) -> bool:
@@ -237,10 +239,11 @@ class Call:
     async def take_write(self) -> RequestId | None:
         """Wait until this node may take a write that names itself in the metadata, if at all. Return that name.
 
-        Raises as `is_written_here`, and `InvalidRequest`.
+        Raises as `is_written_here` and `ensure_allowed`, and `InvalidRequest`.
         """
         request_id = request_id_of(self.context)
         await self.is_written_here(is_retry=request_id is not None and request_id.retry)
+        self.ensure_allowed()
         return request_id
 
     def unserved(self, cause: NotApplied | Overloaded, *, may_be_applied: bool) -> RequestError:

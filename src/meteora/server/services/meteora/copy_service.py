@@ -19,7 +19,6 @@ class CopyService:
         """Take over keys or events of another store."""
         copied = copied_of(request)
         request_id = await call.take_write()
-        call.ensure_allowed()
         result = await self._node.keyspace.copy(copied, call.deadline, request_id)
         if isinstance(result.effect, Refusal):
             raise refused(result.effect, result.revision)

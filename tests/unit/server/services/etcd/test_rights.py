@@ -1,23 +1,26 @@
-"""Requests that show keys, while this node has yet to apply that auth was enabled."""
+"""Requests, while this node has yet to apply that auth was enabled."""
 
 import asyncio
 from functools import partial
 
+import grpc
 import pytest
 
 from meteora.errors import OutcomeUnknown, Unauthenticated
 from meteora.features import OWN_RELEASE, SUPPORTED_LEVEL
-from meteora.pb.etcd import rpc_pb2
+from meteora.pb.etcd import rpc_pb2, rpc_pb2_grpc
 from meteora.rpc import Encoded
+from meteora.server.leases import LeaseRequests
 from meteora.server.requests.call import Call
 from meteora.server.requests.gate import digest_of
 from meteora.server.requests.methods import SERVICES, Needs
 from meteora.server.requests.short_way import direct_way
 from meteora.server.services.etcd.kv import KvService
+from meteora.server.services.etcd.lease import LeaseService
 from meteora.server.services.etcd.short_ways import ShortWays
 from meteora.state.users import Access, Change, Permission, Role, Token, User
 from tests.unit.node.nodes import Network, running, soon, until
-from tests.unit.server.strangers import Stranger, policy_of
+from tests.unit.server.strangers import Served, Stranger, code_of, out_of_touch, policy_of
 
 SERVICE = SERVICES["etcdserverpb.KV"]
 READ = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=b"a"))
@@ -91,3 +94,24 @@ def test_waiting_write_shows_nothing_without_a_login(tmp_path, way):
 @pytest.mark.parametrize("way", WRITES)
 def test_waiting_write_shows_keys_to_their_user(tmp_path, way):
     assert b"secret" in read_while_auth_is_enabled(tmp_path, way, authorization="Bearer alice")
+
+
+def compact(node):
+    served = Served(node, rpc_pb2_grpc.add_KVServicer_to_server, KvService(node, 1, 1_024))
+    return served.Compact(rpc_pb2.CompactionRequest(revision=2), Stranger(token="unknown"))
+
+
+def grant(node):
+    served = Served(node, rpc_pb2_grpc.add_LeaseServicer_to_server, LeaseService(node, 1, LeaseRequests(node, None)))
+    return served.LeaseGrant(rpc_pb2.LeaseGrantRequest(TTL=60), Stranger(token="unknown"))
+
+
+@pytest.mark.parametrize("write", [compact, grant])
+def test_write_without_keys_is_judged_after_catching_up(monkeypatch, tmp_path, write):
+    async def story(trio, one):
+        call = asyncio.create_task(code_of(write(one.node)))
+        await asyncio.sleep(0)
+        trio.network.cut_off.clear()
+        assert await call is grpc.StatusCode.UNAUTHENTICATED
+
+    out_of_touch(monkeypatch, tmp_path, story)
