@@ -220,6 +220,11 @@ def test_copy_rejects_arguments_that_it_would_ignore(words, cluster):
     assert run([*words.split(), address, "-a", address]) == 2
 
 
+@pytest.mark.parametrize("words", ["export --to-etcd", "import /dev/null --from-etcd"])
+def test_copy_rejects_an_empty_address(words, cluster):
+    assert run([*words.split(), "", "-a", cluster.nodes[0].config.kv_address]) == 2
+
+
 # Sizes
 
 

@@ -54,6 +54,10 @@ def with_etcd(option: str, meaning: str) -> Callable[[Callable[..., Any]], Calla
         @functools.wraps(command)
         def with_options(*arguments: Any, **options: Any) -> Any:
             etcd = Etcd(**{name: options.pop(f"etcd_{name}") for name in Etcd._fields})
+            source = click.get_current_context().get_parameter_source("etcd_endpoints")
+            if not etcd.endpoints and source is click.core.ParameterSource.COMMANDLINE:
+                # It comes from an unset variable of a script, which must not take success for a copy.
+                raise click.UsageError(f"{option} is empty: give the etcd's HOST:PORT")
             return command(*arguments, etcd=etcd if etcd.endpoints else None, **options)
 
         file = Location(path_type=Path, dir_okay=False)
