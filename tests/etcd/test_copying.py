@@ -354,6 +354,14 @@ def test_lease_with_another_time_to_live_is_named(etcd, etcd_address, new_meteor
         with_stores(work, etcd_address, new_meteora)
 
 
+def test_export_rejects_another_lease_with_the_same_id(new_meteora, etcd, etcd_address):
+    etcd.grant(500, 7)
+    with store_at(new_meteora) as source:
+        source.grant(1000, 7)
+    with pytest.raises(ChangeRefused, match="lease 7 with another time to live"):
+        copied(new_meteora, etcd_address, EtcdTarget)
+
+
 # Auth
 
 
