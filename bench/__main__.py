@@ -17,6 +17,8 @@ from bench import (
     python_client,
     recovery,
     report,
+    request_shapes,
+    shapes,
     steady,
     throughput,
     transactions,
@@ -24,6 +26,7 @@ from bench import (
 )
 from bench.h2load import LoadFailed
 from bench.load import LoadGenerator
+from bench.meteora_system import MeteoraCluster
 from bench.plan import DEFAULT, FULL, QUICK, Bench, Plan
 from bench.processes import NotReady
 from bench.results import Results, from_json, save
@@ -35,6 +38,7 @@ PARTS: Final[Mapping[str, Callable[[Bench], None]]] = {
     "half-load": half_load.run,
     "python": python_client.run,
     "transactions": transactions.run,
+    "shapes": shapes.run,
     "watches": watches.run,
     "leases": leases.run,
     "keys": growth.run_keys,
@@ -51,6 +55,7 @@ MEASURED: Final[Mapping[str, str]] = {
     "half-load": "latency of puts at half the peak of the slower system",
     "python": "a Python program with Meteora's client, aetcd and PySyncObj: puts, gets, transactions, watches, locks",
     "transactions": "transactions of a compare and a put, ranges of 10 to 1,000 keys",
+    "shapes": "the server's CPU for each shape of request and for their mix, with deadlines and tokens; 1 node",
     "watches": "events to 1 to 10,000 watchers of one key, and when the last one has them",
     "leases": "grants and keepalives of 100,000 leases",
     "keys": "throughput with 10,000 to 1,000,000 keys",
@@ -88,6 +93,11 @@ def parser() -> argparse.ArgumentParser:
     made.add_argument("--nodes", type=_numbers, metavar="N,...", help="the sizes of the clusters")
     made.add_argument("--tasks", type=_numbers, metavar="N,...", help="of the Python program")
     made.add_argument("--steady-seconds", type=float, help="of the steady load")
+    made.add_argument("--calls", type=int, help="of each shape in each turn")
+    made.add_argument("--shapes", type=_shapes, metavar="NAME,...", help=f"any of {', '.join(request_shapes.NAMES)}")
+    made.add_argument(
+        "--baseline", type=_package_folder, metavar="FOLDER", help="holds another meteora package, for the part shapes"
+    )
     made.add_argument(
         "--data", type=Path, default=ROOT / ".bench", help="where the systems keep their data: a real disk"
     )
@@ -104,6 +114,20 @@ def _numbers(text: str) -> tuple[int, ...]:
     return tuple(int(number) for number in text.split(","))
 
 
+def _shapes(text: str) -> tuple[str, ...]:
+    try:
+        return tuple(request_shapes.chosen(text.split(",")))
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from error
+
+
+def _package_folder(text: str) -> Path:
+    """Reject a folder without the package, because Python would silently run the installed one."""
+    if not Path(text, "meteora", "__init__.py").is_file():
+        raise argparse.ArgumentTypeError(f"{text} has no package meteora: name the folder of `pip install --target`")
+    return Path(text).resolve()
+
+
 def chosen_plan(options: argparse.Namespace) -> Plan:
     """The plan that the options name, with the sizes that they change."""
     plan = QUICK if options.quick else FULL if options.full else DEFAULT
@@ -116,6 +140,9 @@ def chosen_plan(options: argparse.Namespace) -> Plan:
         "nodes": options.nodes,
         "tasks": options.tasks,
         "steady_seconds": options.steady_seconds,
+        "calls": options.calls,
+        "shapes": options.shapes,
+        "baseline": options.baseline,
     }
     return replace(plan, **{name: value for name, value in given.items() if value is not None})
 
@@ -138,7 +165,10 @@ def run(parts: Sequence[str], plan: Plan, data: Path, output: Path) -> int:
     failed = False
     with TemporaryDirectory(dir=data) as folder:
         settings = {**machine.settings(), **plan.described()}
-        results = Results(machine.machine(Path(folder)), machine.versions(), settings)
+        versions = machine.versions()
+        if plan.baseline is not None:
+            versions[shapes.BASELINE] = MeteoraCluster.version(plan.baseline)
+        results = Results(machine.machine(Path(folder)), versions, settings)
         bench = Bench(plan, Path(folder), LoadGenerator(Path(folder)), results)
         for part in parts:
             try:

@@ -18,14 +18,20 @@ ASK_SECONDS: Final = 2.0
 SETTINGS: Final = "all as by default"
 
 
+def _command(package_folder: Path | None) -> list[str]:
+    environment = [] if package_folder is None else ["env", f"PYTHONPATH={package_folder}"]
+    return [*environment, sys.executable, "-m", "meteora"]
+
+
 class MeteoraCluster:
     """Nodes of Meteora on the loopback interface."""
 
     put_path = "/meteora.kv.KvService/Put"
     get_path = "/meteora.kv.KvService/Get"
 
-    def __init__(self, nodes: int, folder: Path) -> None:
-        """Starts nothing yet."""
+    def __init__(self, nodes: int, folder: Path, package_folder: Path | None = None) -> None:
+        """Start nothing. `package_folder` holds another `meteora` package, which the nodes then run."""
+        self._command = _command(package_folder)
         self._folder = folder
         self._raft_ports: list[int] = []
         self.nodes: list[ServerProcess] = []
@@ -34,9 +40,9 @@ class MeteoraCluster:
             self._prepare_node()
 
     @staticmethod
-    def version() -> str:
+    def version(package_folder: Path | None = None) -> str:
         """That of the package at hand, and whether its hot modules are compiled."""
-        line = [sys.executable, "-m", "meteora", "--version"]
+        line = [*_command(package_folder), "--version"]
         done = subprocess.run(line, capture_output=True, text=True, check=True)
         return done.stdout.strip().removeprefix("meteora ")
 
@@ -96,7 +102,7 @@ class MeteoraCluster:
         ports = ["-r", str(raft_port), "-k", str(kv_port)]
         data = ["-d", str(self._folder / str(place + 1) / "data")]
         join = ["-p", f"127.0.0.1:{self._raft_ports[0]}"] if place else []
-        start = [sys.executable, "-m", "meteora", "start", "-i", str(place + 1), "-a", "127.0.0.1"]
+        start = [*self._command, "start", "-i", str(place + 1), "-a", "127.0.0.1"]
         self.nodes.append(ServerProcess([*start, *ports, *data, *join], self._folder / f"{place + 1}.log"))
         self._raft_ports.append(raft_port)
         self.addresses.append(f"127.0.0.1:{kv_port}")

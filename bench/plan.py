@@ -37,12 +37,19 @@ class Plan:
     restart_keys: int = 1_000_000
     catch_up_bytes: int = 1 << 30
     steady_seconds: float = 300.0
+    calls: int = 4_000
+    """Measured calls of each shape in each turn."""
+    shapes: tuple[str, ...] = ()
+    """The names of the shapes to measure; empty for all."""
+    baseline: Path | None = None
+    """A folder with another `meteora` package, which the part `shapes` measures too."""
 
     def described(self) -> dict[str, str]:
         """As it stands in the results."""
         return {
             "rounds": f"{self.rounds}; {self.long_rounds} of growth, restart, catch-up, longer values; steady 1",
             "each load": f"{self.seconds:g} s after {self.warm_up_seconds:g} s of warm-up",
+            "each shape": f"{self.calls} calls in each of {self.long_rounds} rounds",
             "keys": f"{self.keys} of 16 bytes, each written before, picked at random; values are random bytes",
         }
 
@@ -66,6 +73,7 @@ QUICK: Final = Plan(
     restart_keys=2_000,
     catch_up_bytes=4 << 20,
     steady_seconds=4.0,
+    calls=100,
 )
 """To see whether every part works. Its numbers mean nothing."""
 

@@ -59,6 +59,12 @@ class ServerProcess:
         """The files and sockets that it has open now. Raises `NotReady` if it does not run."""
         return len(list((self._proc() / "fd").iterdir()))
 
+    @property
+    def cpu_seconds(self) -> float:
+        """Return the user and system time of all its threads, past ones too. Raise `NotReady` if it does not run."""
+        # The clock that clock_getcpuclockid(3) returns. It counts nanoseconds; /proc/PID/stat counts ticks of 10 ms.
+        return time.clock_gettime(~int(self._proc().name) << 3 | 2)
+
     def _proc(self) -> Path:
         if self._process is None or not self.is_running:
             raise NotReady(f"{self.command[0]} is not running:\n{self.last_words()}")

@@ -9,6 +9,7 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from shutil import which
 from typing import Final
 
 from bench.processes import ServerProcess, free_port, stop_all, wait_until
@@ -24,7 +25,9 @@ _OPTIONS: Final = ["--appendonly", "yes", "--appendfsync", "always", "--save", "
 
 
 def version() -> str:
-    """As it says itself."""
+    """As it says itself. Most parts run without it."""
+    if which("redis-server") is None:
+        return "not installed"
     return subprocess.run(["redis-server", "--version"], capture_output=True, text=True, check=True).stdout.strip()
 
 

@@ -5,9 +5,11 @@ those of the rounds in brackets. Nothing is left out, whoever is ahead.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from statistics import fmean
 
+from bench import request_shapes, shapes
 from bench.figures import Summary, ratio, summary
-from bench.results import Measure, Results, Series
+from bench.results import CPU, Measure, Results, Series
 from bench.targets import TARGETS
 
 OURS, PEER = "meteora", "etcd"
@@ -31,11 +33,42 @@ def _targets_section(results: Results) -> str:
 
 
 def _section(results: Results, part: str) -> str:
+    if part == shapes.PART:
+        return _shapes_section(results)
     ours = [each for each in results.series if each.part == part]
     systems = list(dict.fromkeys(each.system for each in ours))
     rows = [_row(load, what, by_system, systems) for (load, what), by_system in _side_by_side(ours).items()]
     titles = ("", "", *systems, f"{OURS} / {PEER}", "ahead")
     return f"### {part[0].upper()}{part[1:]}\n\n{table(titles, rows)}"
+
+
+def _shapes_section(results: Results) -> str:
+    measured = _side_by_side(each for each in results.series if each.part == shapes.PART)
+    peers = [PEER, shapes.BASELINE] if any(shapes.BASELINE in each for each in measured.values()) else [PEER]
+    rows = []
+    for name in request_shapes.NAMES:
+        for load in (shapes.load_name(name, has_token=has_token) for has_token in (False, True)):
+            if by_system := measured.get((load, CPU)):
+                of_peers = [ratio(by_system[OURS], by_system[peer]).median for peer in peers]
+                of_plain = ratio(by_system[OURS], _plain_form(results, name) or by_system[OURS]).median
+                cells = [_cell(summary(by_system[system])) for system in (OURS, *peers)]
+                ratios = [f"{each:.2f}" for each in (*of_peers, of_plain)]
+                rows.append((load, *cells, *ratios, _verdict(name, of_peers[0], of_plain)))
+    titles = ("", OURS, *peers, *(f"{OURS} / {other}" for other in (*peers, "plain form")), "targets")
+    targets = f"at most {shapes.MOST_OF_ETCD:g} x {PEER} and {shapes.MOST_OF_PLAIN:g} x the plain form"
+    return f"### Shapes\n\n{CPU.name}, {CPU.unit}. Targets for small requests: {targets}.\n\n{table(titles, rows)}"
+
+
+def _plain_form(results: Results, name: str) -> list[float]:
+    """Return the CPU of a load's plain form in each round; for the mix, the mean over its shapes."""
+    forms = [results.values(shapes.PART, each.plain, OURS, CPU) for each in request_shapes.drawn_from(name)]
+    return [fmean(of_round) for of_round in zip(*forms, strict=True)]
+
+
+def _verdict(name: str, of_etcd: float, of_plain: float) -> str:
+    if all(each.is_large for each in request_shapes.drawn_from(name)):
+        return ""
+    return "met" if of_etcd <= shapes.MOST_OF_ETCD and of_plain <= shapes.MOST_OF_PLAIN else "**missed**"
 
 
 def _side_by_side(series: Iterable[Series]) -> Mapping[tuple[str, Measure], Mapping[str, Sequence[float]]]:

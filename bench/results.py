@@ -31,8 +31,9 @@ MEMORY: Final = Measure("memory of the largest node", "MiB")
 EVENTS: Final = Measure("events", "events/s", higher_is_better=True)
 DURATION: Final = Measure("time", "s")
 ELECTIONS: Final = Measure("elections", "")
+CPU: Final = Measure("server CPU", "µs/request")
 
-MEASURES: Final = {each.name: each for each in (THROUGHPUT, EVENTS, P50, P99, P999, MEMORY, DURATION, ELECTIONS)}
+MEASURES: Final = {each.name: each for each in (THROUGHPUT, EVENTS, P50, P99, P999, MEMORY, DURATION, ELECTIONS, CPU)}
 
 Sample = Mapping[tuple[str, Measure], float]
 """The results of one turn of one system: by workload and measure."""

@@ -1,7 +1,7 @@
 """The interface of systems that the benchmark loads by gRPC, and the systems by name."""
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from shutil import rmtree
 from tempfile import mkdtemp
@@ -78,11 +78,16 @@ def new_folder(folder: Path) -> Iterator[Path]:
         rmtree(made)
 
 
+def running(system: str, nodes: int, folder: Path) -> AbstractContextManager[Cluster]:
+    """Return `started` for the system with this name."""
+    return started(SYSTEMS[system], nodes, folder)
+
+
 @contextmanager
-def running(system: str, nodes: int, folder: Path) -> Iterator[Cluster]:
+def started(make: Callable[[int, Path], Cluster], nodes: int, folder: Path) -> Iterator[Cluster]:
     """A fresh cluster that serves; afterwards it is stopped and its data are gone."""
     with new_folder(folder) as data:
-        cluster = SYSTEMS[system](nodes, data)
+        cluster = make(nodes, data)
         try:
             cluster.start()
             yield cluster

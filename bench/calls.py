@@ -1,0 +1,259 @@
+"""Unary gRPC calls on plain sockets, each with headers of its own, encoded as Go's gRPC encodes them.
+
+h2load repeats one method with the same headers. Here every call is encoded before the load, and every answer is decoded
+after it. So the load itself takes little CPU.
+"""
+
+import socket
+from collections import deque
+from collections.abc import Iterable, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass, field
+from functools import lru_cache
+from selectors import EVENT_READ, DefaultSelector
+from typing import Final, NamedTuple, Self
+
+from hpack.huffman import HuffmanEncoder
+from hpack.huffman_constants import REQUEST_CODES, REQUEST_CODES_LENGTH
+from hpack.table import HeaderTable
+
+from bench.h2load import LoadFailed, Shape
+from bench.payloads import FRAME_BYTES, framed
+from bench.streams import RECEIVE_BYTES, WINDOW_BYTES
+from meteora.http2 import frames
+from meteora.http2.header_decoder import HeaderDecoder
+
+Header = tuple[bytes, bytes]
+
+SILENCE_SECONDS: Final = 30.0
+ENTRY_OVERHEAD_BYTES: Final = 32
+"""Bytes that an entry of the dynamic table takes beside its name and value (RFC 7541, section 4.1)."""
+
+_HUFFMAN: Final = HuffmanEncoder(REQUEST_CODES, REQUEST_CODES_LENGTH)
+_STATIC: Final = {header: index for index, header in enumerate(HeaderTable.STATIC_TABLE, 1)}
+_STATIC_NAMES: Final = {name: index for (name, _), index in _STATIC.items()}
+
+
+class Call(NamedTuple):
+    """One request."""
+
+    path: str
+    message: bytes
+    metadata: tuple[Header, ...] = ()
+
+
+def timeout_header(microseconds: int) -> Header:
+    """Return the header of a deadline that is 0.1 to 100 seconds away: Go writes those in microseconds."""
+    return b"grpc-timeout", b"%du" % microseconds
+
+
+class IndexingEncoder:
+    """An HPACK encoder that adds every new header to the dynamic table, as Go's does. `hpack`'s is too slow."""
+
+    def __init__(self) -> None:
+        self._entries: dict[Header, int] = {}
+        """The table, oldest first. Each entry has the number of entries that were added before it."""
+        self._names: dict[bytes, Header] = {}
+        """The newest entry with each name. It may have been evicted."""
+        self._added = 0
+        self._table_bytes = 0
+
+    def encode(self, headers: Iterable[Header]) -> bytes:
+        """Return the header block."""
+        return b"".join([self._field(header) for header in headers])
+
+    def _field(self, header: Header) -> bytes:
+        if index := self._index(header):
+            return _integer(index, 0x80, 0x7F)
+        name, value = header
+        index = _STATIC_NAMES.get(name) or self._index(self._names.get(name, header))
+        self._add(header)
+        return _integer(index, 0x40, 0x3F) + (b"" if index else _string(name)) + _string(value)
+
+    def _index(self, header: Header) -> int:
+        number = self._entries.get(header)
+        return _STATIC.get(header, 0) if number is None else len(_STATIC) + self._added - number
+
+    def _add(self, header: Header) -> None:
+        self._entries[header], self._names[header[0]] = self._added, header
+        self._added += 1
+        self._table_bytes += sum(map(len, header)) + ENTRY_OVERHEAD_BYTES
+        while self._table_bytes > frames.DEFAULT_TABLE_BYTES:
+            oldest = next(iter(self._entries))
+            del self._entries[oldest]
+            self._table_bytes -= sum(map(len, oldest)) + ENTRY_OVERHEAD_BYTES
+
+
+@lru_cache(maxsize=1 << 10)
+def _integer(number: int, flags: int, limit: int) -> bytes:
+    if number < limit:
+        return bytes([flags | number])
+    encoded, number = [flags | limit], number - limit
+    while number > 0x7F:
+        encoded.append(number & 0x7F | 0x80)
+        number >>= 7
+    return bytes([*encoded, number])
+
+
+@lru_cache(maxsize=1 << 16)
+def _string(text: bytes) -> bytes:
+    coded = _HUFFMAN.encode(text)
+    flags, shorter = (0x80, coded) if len(coded) < len(text) else (0, text)
+    return _integer(len(shorter), flags, 0x7F) + shorter
+
+
+@dataclass(slots=True)
+class _Answer:
+    body: bytes = b""
+    headers: dict[bytes, bytes] = field(default_factory=dict)
+
+
+class _Connection:
+    def __init__(self, connected: socket.socket, address: str, streams: int) -> None:
+        self.socket = connected
+        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        settings = frames.settings_frame({frames.Setting.INITIAL_WINDOW_SIZE: WINDOW_BYTES})
+        self.socket.sendall(frames.PREFACE + settings + frames.window_update_frame(0, WINDOW_BYTES))
+        self._authority = address.encode()
+        self._encoder = IndexingEncoder()
+        self._free_streams = streams
+        self._window_bytes = frames.DEFAULT_WINDOW_BYTES
+        self._next_stream_id = 1
+        self._unsent: deque[tuple[bytes, int]] = deque()
+        """The frames of each call, and the bytes of the window that they take."""
+        self._received = b""
+        self._answer_frames: list[tuple[int, int, bytes]] = []
+
+    def queue(self, call: Call) -> int:
+        """Encode a call whose message fits into one frame, and return its stream id."""
+        stream_id, body = self._next_stream_id, framed(call.message)
+        self._next_stream_id += 2
+        headers = (
+            (b":method", b"POST"),
+            (b":scheme", b"http"),
+            (b":path", call.path.encode()),
+            (b":authority", self._authority),
+            (b"content-type", b"application/grpc"),
+            (b"user-agent", b"grpc-go/1.71.1"),
+            (b"te", b"trailers"),
+            *call.metadata,
+        )
+        head = frames.frame(frames.HEADERS, frames.END_HEADERS, stream_id, self._encoder.encode(headers))
+        self._unsent.append((head + frames.frame(frames.DATA, frames.END_STREAM, stream_id, body), len(body)))
+        return stream_id
+
+    def send(self, most: int) -> int:
+        """Send as many calls as streams and window allow, and return their number."""
+        pieces: list[bytes] = []
+        for _ in range(min(most, self._free_streams, len(self._unsent))):
+            if self._unsent[0][1] > self._window_bytes:
+                break
+            piece, body_bytes = self._unsent.popleft()
+            self._window_bytes -= body_bytes
+            pieces.append(piece)
+        if pieces:
+            self._free_streams -= len(pieces)
+            self.socket.sendall(b"".join(pieces))
+        return len(pieces)
+
+    def receive(self) -> int:
+        """Read from the socket, and return the number of calls that have ended."""
+        received = self.socket.recv(RECEIVE_BYTES)
+        if not received:
+            raise LoadFailed("the server closed the connection")
+        data, at, ended = self._received + received, 0, 0
+        while at + frames.HEAD_BYTES <= len(data):
+            high, low, kind, flags, stream_id = frames.HEAD.unpack_from(data, at)
+            end = at + frames.HEAD_BYTES + (high << 16 | low)
+            if end > len(data):
+                break
+            payload, at = data[at + frames.HEAD_BYTES : end], end
+            if kind in (frames.DATA, frames.HEADERS):
+                self._answer_frames.append((kind, stream_id, payload))
+                ended += flags & frames.END_STREAM
+            else:
+                self._control(kind, flags, stream_id, payload)
+        self._received = data[at:]
+        self._free_streams += ended
+        return ended
+
+    def _control(self, kind: int, flags: int, stream_id: int, payload: bytes) -> None:
+        if kind == frames.WINDOW_UPDATE and not stream_id:
+            self._window_bytes += frames.word_of(payload)
+        elif kind in (frames.PING, frames.SETTINGS) and not flags & frames.ACK:
+            self.socket.sendall(frames.frame(kind, frames.ACK, 0, payload if kind == frames.PING else b""))
+        elif kind == frames.GOAWAY or (kind == frames.RST_STREAM and frames.code_of(payload)):
+            raise LoadFailed(f"the server ended a call without an answer: frame {kind}, {payload!r}")
+
+    def answers(self) -> dict[int, _Answer]:
+        """Return the answers by stream id."""
+        decoder = HeaderDecoder()
+        answers = {stream_id: _Answer() for stream_id in range(1, self._next_stream_id, 2)}
+        for kind, stream_id, payload in self._answer_frames:
+            if kind == frames.DATA:
+                answers[stream_id].body += payload
+            else:
+                answers[stream_id].headers.update(decoder.decode(payload))
+        return answers
+
+
+class Caller:
+    """Connections that make a list of calls. Call number n takes connection n modulo their number."""
+
+    def __init__(self, address: str, shape: Shape, calls: Sequence[Call]) -> None:
+        """Connect, and encode the calls."""
+        host, _, port = address.rpartition(":")
+        self._calls = calls
+        self._connections: list[_Connection] = []
+        with ExitStack() as opened:
+            self._selector = opened.enter_context(DefaultSelector())
+            for _ in range(shape.connections):
+                connected = opened.enter_context(socket.create_connection((host, int(port)), SILENCE_SECONDS))
+                self._connections.append(_Connection(connected, address, shape.streams))
+                self._selector.register(connected, EVENT_READ, self._connections[-1])
+            self._stream_ids = [self._connections[n % shape.connections].queue(call) for n, call in enumerate(calls)]
+            self._opened = opened.pop_all()
+        self._made = 0
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self._opened.close()
+
+    def make(self, count: int) -> None:
+        """Make the next calls, and wait for their answers. Raises `LoadFailed`."""
+        unsent = dict.fromkeys(self._connections, 0)
+        for number in range(self._made, self._made + count):
+            unsent[self._connections[number % len(unsent)]] += 1
+        self._made += count
+        try:
+            for connection in self._connections:
+                unsent[connection] -= connection.send(unsent[connection])
+            while count:
+                if not (ready := self._selector.select(SILENCE_SECONDS)):
+                    raise LoadFailed(f"no answer came for {SILENCE_SECONDS:g} s")
+                for key, _ in ready:
+                    count -= key.data.receive()
+                    unsent[key.data] -= key.data.send(unsent[key.data])
+        except OSError as error:
+            raise LoadFailed(f"a connection broke: {error}") from error
+
+    def replies(self) -> list[bytes]:
+        """Return the message of each call's answer. Raises `LoadFailed` unless every status is OK."""
+        answers = [connection.answers() for connection in self._connections]
+        replies = []
+        for number, (call, stream_id) in enumerate(zip(self._calls, self._stream_ids, strict=True)):
+            answer = answers[number % len(answers)][stream_id]
+            if (status := answer.headers.get(b"grpc-status", b"none")) != b"0":
+                reason = answer.headers.get(b"grpc-message", b"").decode(errors="replace")
+                raise LoadFailed(f"{call.path} failed with status {status.decode()}: {reason}")
+            replies.append(answer.body[FRAME_BYTES:])
+        return replies
+
+
+def call_all(address: str, shape: Shape, calls: Sequence[Call]) -> list[bytes]:
+    """Make the calls, and return their replies. Raises `LoadFailed`."""
+    with Caller(address, shape, calls) as caller:
+        caller.make(len(calls))
+        return caller.replies()

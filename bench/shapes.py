@@ -1,0 +1,126 @@
+"""The server's CPU for a request of each ordinary shape and of their mix: one node, with and without a token."""
+
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+from bench import payloads, request_shapes
+from bench.calls import Call, Caller, call_all
+from bench.h2load import LoadFailed
+from bench.meteora_system import MeteoraCluster
+from bench.plan import LONE, PEAK, Bench, Plan
+from bench.request_shapes import PLAIN, PREPARED_VALUE, PUT, Draw
+from bench.results import CPU, Measure, Sample
+from bench.systems import SYSTEMS, Cluster, started
+from bench.turns import take_turns
+from meteora.pb.etcd import auth_pb2
+from meteora.pb.etcd import rpc_pb2 as etcd
+
+PART: Final = "shapes"
+BASELINE: Final = "baseline"
+"""The name of the other Meteora in the results."""
+
+MOST_OF_PLAIN: Final = 1.5
+MOST_OF_ETCD: Final = 0.7
+"""The targets for small requests."""
+
+WARM_UP_SHARE: Final = 0.2
+LEASE_SECONDS: Final = 3_600
+USER: Final = "bench"
+PASSWORD: Final = "only for the benchmark"
+
+
+def run(bench: Bench) -> None:
+    """Measure Meteora, etcd, and the baseline if the plan names one."""
+    systems = dict(SYSTEMS)
+    if bench.plan.baseline is not None:
+        systems[BASELINE] = partial(MeteoraCluster, package_folder=bench.plan.baseline)
+    bench.say(f"{PART}: {bench.plan.calls:,} calls of each")
+    turns = {system: partial(_turn, bench, make, is_etcd=system == "etcd") for system, make in systems.items()}
+    bench.results.add(PART, take_turns(turns, bench.plan.long_rounds, bench.say))
+
+
+def load_name(shape: str, *, has_token: bool) -> str:
+    """Return the name of a load in the results."""
+    return f"{shape}, token" if has_token else shape
+
+
+def _turn(bench: Bench, make: Callable[[int, Path], Cluster], *, is_etcd: bool) -> Sample:
+    sample: dict[tuple[str, Measure], float] = {}
+    names = request_shapes.chosen(bench.plan.shapes)
+    for has_token, loads in ((False, names), (True, [name for name in names if name not in PLAIN])):
+        with started(make, 1, bench.folder) as cluster:
+            fill(cluster.addresses[0], bench.plan.keys)
+            token = enable_auth(cluster.addresses[0]) if has_token else b""
+            for name in loads:
+                load = load_name(name, has_token=has_token)
+                try:
+                    sample[load, CPU] = measure(cluster, name, bench.plan, token, is_etcd=is_etcd)
+                except LoadFailed as error:
+                    raise LoadFailed(f"{load}: {error}") from error
+    return sample
+
+
+def fill(address: str, keys: int) -> None:
+    """Write the shared keys, and grant the leases."""
+    call_all(address, PEAK, [_prepared(payloads.key(number), b"") for number in range(keys)])
+    grants = [etcd.LeaseGrantRequest(ID=each, TTL=LEASE_SECONDS) for each in request_shapes.lease_ids(keys)]
+    call_all(address, PEAK, [_call("/etcdserverpb.Lease/LeaseGrant", grant) for grant in grants])
+
+
+def enable_auth(address: str) -> bytes:
+    """Enable auth, and return the token of a user who is not root and may use the keys of the loads."""
+    permission = auth_pb2.Permission(permType=auth_pb2.Permission.READWRITE, key=b"0", range_end=b"p")
+    steps = [
+        ("UserAdd", etcd.AuthUserAddRequest(name="root", password=PASSWORD)),
+        ("UserGrantRole", etcd.AuthUserGrantRoleRequest(user="root", role="root")),
+        ("RoleAdd", etcd.AuthRoleAddRequest(name=USER)),
+        ("RoleGrantPermission", etcd.AuthRoleGrantPermissionRequest(name=USER, perm=permission)),
+        ("UserAdd", etcd.AuthUserAddRequest(name=USER, password=PASSWORD)),
+        ("UserGrantRole", etcd.AuthUserGrantRoleRequest(user=USER, role=USER)),
+        ("AuthEnable", etcd.AuthEnableRequest()),
+        ("Authenticate", etcd.AuthenticateRequest(name=USER, password=PASSWORD)),
+    ]
+    replies = call_all(address, LONE, [_call(f"/etcdserverpb.Auth/{method}", request) for method, request in steps])
+    return etcd.AuthenticateResponse.FromString(replies[-1]).token.encode()
+
+
+def measure(cluster: Cluster, name: str, plan: Plan, token: bytes, *, is_etcd: bool) -> float:
+    """Return the node's microseconds of CPU for a request of this load. Raises `LoadFailed` for any wrong answer."""
+    address, node, warm_up = cluster.addresses[0], cluster.nodes[0], int(plan.calls * WARM_UP_SHARE)
+    draws = request_shapes.draw(name, warm_up + plan.calls, plan.keys)
+    if is_etcd:
+        draws = [request_shapes.for_etcd(each) for each in draws]
+    revisions = _write_own_keys(address, draws, token)
+    calls = [request_shapes.call(each, revisions.get(each.own_key, 0), token) for each in draws]
+    with Caller(address, PEAK, calls) as caller:
+        caller.make(warm_up)
+        before = node.cpu_seconds
+        caller.make(plan.calls)
+        seconds = node.cpu_seconds - before
+        check(draws, caller.replies())
+    return seconds * 1e6 / plan.calls
+
+
+def check(draws: Sequence[Draw], replies: Sequence[bytes]) -> None:
+    """Raise `LoadFailed` unless each reply shows the work that its request was meant to cause."""
+    for each, message in zip(draws, replies, strict=True):
+        reply = each.shape.method.reply.FromString(message)
+        if not each.shape.is_right(reply):
+            raise LoadFailed(f"{each.shape.method.path} gave an unexpected reply: {reply}")
+
+
+def _write_own_keys(address: str, draws: Sequence[Draw], token: bytes) -> Mapping[bytes, int]:
+    """Write the keys that requests will update or delete, and return their revisions."""
+    keys = [each.own_key for each in draws if each.shape.needs_own_key]
+    replies = call_all(address, PEAK, [_prepared(key, token) for key in keys])
+    return {key: PUT.reply.FromString(reply).header.revision for key, reply in zip(keys, replies, strict=True)}
+
+
+def _prepared(key: bytes, token: bytes) -> Call:
+    return _call(PUT.path, etcd.PutRequest(key=key, value=PREPARED_VALUE), token)
+
+
+def _call(path: str, request: Any, token: bytes = b"") -> Call:
+    return Call(path, request.SerializeToString(), ((b"token", token),) if token else ())

@@ -1,0 +1,67 @@
+"""The benchmark's own gRPC caller: its headers against `hpack`, its calls against a real gRPC server."""
+
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+
+import grpc
+import hpack
+import pytest
+
+from bench.calls import Call, Header, IndexingEncoder, call_all, timeout_header
+from bench.h2load import LoadFailed, Shape
+
+PATH = "/test.Echo/Echo"
+SHAPE = Shape(connections=2, streams=8)
+
+
+def headers(number: int) -> list[Header]:
+    path = b"/test.Echo/Method%d" % (number % 3)
+    return [(b":method", b"POST"), (b":path", path), timeout_header(999_999 - number), (b"token", b"~" * 200)]
+
+
+def echo(message: bytes, context: grpc.ServicerContext) -> bytes:
+    if message == b"fail":
+        context.abort(grpc.StatusCode.PERMISSION_DENIED, "not for you")
+    return message
+
+
+@pytest.fixture
+def address() -> Iterator[str]:
+    with ThreadPoolExecutor(2) as threads:
+        server = grpc.server(threads, options=(("grpc.so_reuseport", 0),))
+        handler = grpc.unary_unary_rpc_method_handler(echo)
+        server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("test.Echo", {"Echo": handler})])
+        port = server.add_insecure_port("127.0.0.1:0")
+        server.start()
+        try:
+            yield f"127.0.0.1:{port}"
+        finally:
+            server.stop(grace=None).wait()
+
+
+def test_hpack_decodes_headers_through_many_evictions() -> None:
+    encoder, decoder = IndexingEncoder(), hpack.Decoder()
+    sent = [headers(number) for number in range(500)]
+    assert [decoder.decode(encoder.encode(each), raw=True) for each in sent] == sent
+
+
+def test_new_deadline_is_indexed_and_huffman_coded() -> None:
+    ours, theirs = IndexingEncoder(), hpack.Encoder()
+    sent = [[timeout_header(999_999 - number)] for number in range(100)]
+    assert [ours.encode(each) for each in sent] == [theirs.encode(each, huffman=True) for each in sent]
+
+
+def test_repeated_headers_take_one_byte_each() -> None:
+    encoder = IndexingEncoder()
+    encoder.encode(headers(0))
+    assert len(encoder.encode(headers(0))) == len(headers(0))
+
+
+def test_replies_keep_the_order_of_calls_beyond_a_window(address: str) -> None:
+    messages = [bytes([number]) * 10_000 for number in range(51)]
+    assert call_all(address, SHAPE, [Call(PATH, message) for message in messages]) == messages
+
+
+def test_one_failed_call_fails_the_load(address: str) -> None:
+    with pytest.raises(LoadFailed, match="status 7: not for you"):
+        call_all(address, SHAPE, [Call(PATH, message) for message in (b"a", b"fail", b"b")])
