@@ -26,7 +26,7 @@ from meteora.errors import DataDirectoryError, RequestError
 from meteora.offline.restore import restore_backup
 from meteora.state.backup import BackupReader
 from meteora.state.keyspace.reads import value_of
-from meteora.state.keyspace.records import LATEST, decode_version
+from meteora.state.keyspace.records import LATEST
 from tests.cluster.processes import START_SECONDS, ClusterProcesses, NodeProcess, meteora, node_status, put, wait_until
 
 WRITERS = 8
@@ -178,11 +178,7 @@ def assert_survivor_gives_all(three: ClusterProcesses, writes: NumberedWrites) -
     with Client(three.endpoints[2]) as client:
         content = b"".join(part.data for part in client.backup(serializable=True))
     records = dict(BackupReader(io.BytesIO(content)).records())
-    found = {
-        key[1:]: value_of(records, key[1:], record, decode_version(record))
-        for key, record in records.items()
-        if key.startswith(LATEST)
-    }
+    found = {key[1:]: value_of(records, key[1:], record) for key, record in records.items() if key.startswith(LATEST)}
     assert_of_one_instant(found, writes, inf, inf)
 
 

@@ -26,16 +26,15 @@ ENDS = [b"", b"", b"\x00", b"b", b"c1", b"d"]
 class Subject:
     """A server with etcd's API."""
 
-    def __init__(self, channel: grpc.Channel, metadata: tuple[tuple[str, str], ...] = ()) -> None:
+    def __init__(self, channel: grpc.Channel) -> None:
         self.channel = channel
-        self._metadata = metadata
         self._stubs = KVStub(channel), LeaseStub(channel)
 
     def answer(self, method: str, request):
         """The response without what differs between servers, and in an order where etcd has none; or the status."""
         try:
             call = getattr(self._stubs[method.startswith("Lease")], method)
-            response = call(request, timeout=CALL_SECONDS, metadata=self._metadata)
+            response = call(request, timeout=CALL_SECONDS)
         except grpc.RpcError as error:
             return error.code(), error.details()
         for field in ("cluster_id", "member_id", "raft_term"):

@@ -254,7 +254,6 @@ class Served:
         port.serve(add_MaintenanceServiceServicer_to_server, MaintenanceService(node, CLUSTER))
         self.peer_service = PeerService(identity, node.inbox, cluster, node.leases)
         port.serve(add_PeerServiceServicer_to_server, self.peer_service)
-        port.add_short_ways("meteora.kv.KvService", kv_service.short_ways)
         port.serve(add_HealthServicer_to_server, health.aio.HealthServicer())
         port.serve(add_ServerReflectionServicer_to_server, reflection_of(["meteora.kv.KvService"]))
         self._connect()

@@ -17,7 +17,7 @@ from meteora.server.services.etcd import answers, budget, lease, maintenance
 from meteora.server.services.etcd import requests as etcd_requests
 from meteora.server.services.meteora import batch
 from meteora.state import kept_results, sessions
-from meteora.state.keyspace import compares, decoded, records, runs
+from meteora.state.keyspace import compares, records, runs
 from meteora.state.keyspace.lease_commands import MAX_TTL_SECONDS
 from meteora.state.keyspace.reads import KEY_BYTES, MAX_SORTED_BYTES
 from meteora.storage import raft_log
@@ -73,7 +73,7 @@ ROWS: Final[dict[str, list[str]]] = {
         number(etcd_requests.MAX_RANGES),
     ],
     "response to `Range`, or to `DeleteRange` with `prev_kv`": [size(DEFAULTS.max_buffered_bytes)],
-    "response to `Txn`": [WHOLE, f"{KEY_BYTES} bytes"],
+    "response to `Txn`": [WHOLE],
     "response to `LeaseTimeToLive` and `LeaseLeases`": [WHOLE, f"{lease.ITEM_BYTES} bytes"],
     "keys that a range sorts or filters": [size(MAX_SORTED_BYTES), f"{KEY_BYTES} bytes"],
     "ranges that a transaction reads": [f"{answers.MAX_READ_SECONDS:g} s"],
@@ -138,10 +138,6 @@ ROWS: Final[dict[str, list[str]]] = {
             + runs.MAX_RUNS * runs.MAX_PLACE_BYTES
             + runs.MAX_PARTS // 3 * (MAX_KEY_BYTES + 2 * records.INLINE_BYTES)
         )
-    ],
-    f"latest transactions of up to {size(decoded.MAX_BYTES)}, encoded and decoded": [
-        # Short ones and the others.
-        size(2 * 2 * decoded.MAX_TRANSACTIONS * decoded.MAX_BYTES)
     ],
     "messages to each peer": [size(queue.MAX_QUEUED_BYTES)],
     "incomplete requests and unread answers of clients and peers": [

@@ -26,7 +26,7 @@ QUESTIONS = {
 }
 """Attributes that answer what the policy answers: who calls, until when, whether and where it is served, errors."""
 
-REGISTERING = {"add_direct_methods", "add_generic_rpc_handlers", "add_registered_method_handlers"}
+REGISTERING = {"add_fast_methods", "add_generic_rpc_handlers", "add_registered_method_handlers"}
 
 
 def attributes_in(path: Path) -> Iterator[str]:

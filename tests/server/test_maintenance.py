@@ -16,7 +16,7 @@ from meteora.pb.maintenance_pb2_grpc import MaintenanceServiceStub
 from meteora.server.services.meteora import maintenance_service
 from meteora.state.backup import BackupReader
 from meteora.state.keyspace.reads import value_of
-from meteora.state.keyspace.records import decode_version, latest_key
+from meteora.state.keyspace.records import latest_key
 from tests.server.served import ServedCluster, ServedNode, refusal_of, served_cluster, wait_until
 
 CALL_SECONDS = 30.0
@@ -63,7 +63,7 @@ def export(stub: MaintenanceServiceStub, **fields: bytes | bool) -> list[tuple[b
 def value_in(records: Mapping[bytes, bytes], key: bytes) -> bytes:
     """Return the value that a key has in a backup."""
     record = records[latest_key(key)]
-    return value_of(records, key, record, decode_version(record))
+    return value_of(records, key, record)
 
 
 def test_a_backup_has_what_was_acknowledged_and_says_where_it_is_from(

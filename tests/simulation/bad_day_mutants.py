@@ -10,7 +10,7 @@ from meteora.node.inbox import PeerInbox
 from meteora.node.leases import Leases
 from meteora.node.loop import MainLoop
 from meteora.node.reclaiming import Reclaiming
-from meteora.server.requests import call
+from meteora.server.requests import request
 from meteora.server.requests.token_renewals import TokenRenewals
 from meteora.state.keyspace import store
 from meteora.state.renewal import MIN_DISTANCE, Bump
@@ -40,7 +40,7 @@ BAD_DAY_MUTANTS: dict[str, Mutant] = {
     "never merges the tables of a full store": instead(Reclaiming, "check", _nothing),
     "serves a second cluster after losing its disk": instead(PeerInbox, "called_by_other_cluster", _nothing),
     "forgets in a restart that another cluster has called": instead(DataDirectory, "mark_claimed", _nothing),
-    "serves the clients of another cluster": instead(call, "CLUSTER_KEY", "ignored"),
+    "serves the clients of another cluster": instead(request, "CLUSTER_KEY", b"ignored"),
     "raises the revision by the same step in each restore": instead(Bump, "above", lambda _, old: old + MIN_DISTANCE),
     "continues the old revisions in a new cluster": instead(Bump, "above", lambda _, old: old + 1),
     "does not fsync the rename of a segment": instead(SegmentFolder, "reuse", _reuses_without_fsync),

@@ -14,7 +14,8 @@ from meteora.pb.etcd import rpc_pb2
 from meteora.state.command import CommandKind
 from meteora.state.keyspace import conversion
 from meteora.state.keyspace.effects import Effect
-from meteora.state.keyspace.reads import Query, read_range
+from meteora.state.keyspace.query import Query
+from meteora.state.keyspace.reads import read_range
 from meteora.state.keyspace.records import INLINE_BYTES
 from meteora.state.keyspace.transaction import FROM_KEY, Compare, Put, Relation, Target, Transaction
 from meteora.testing.api import Apis, node_of

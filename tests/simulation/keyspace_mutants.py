@@ -17,12 +17,12 @@ from meteora.state.machine import StateMachine
 from tests.simulation.patches import Mutant, instead
 
 
-def _skips_a_revision(keyspace: Keyspace, operation: Put, number: int) -> int:
-    keyspace.revision += 1
-    return _put_in_full(keyspace, operation, number)
+def _skips_a_revision(keyspace: Keyspace, key: bytes, value: bytes) -> int:
+    keyspace.revision += len(value) > 100
+    return _plain_put(keyspace, key, value)
 
 
-_put_in_full = Keyspace._put_in_full
+_plain_put = Keyspace.put
 
 
 def _sees_its_own_writes(keyspace: Keyspace, transaction: Transaction) -> Effect | Refusal:
@@ -30,18 +30,20 @@ def _sees_its_own_writes(keyspace: Keyspace, transaction: Transaction) -> Effect
     recent = keyspace.versions.recent
     before = dict(recent)
 
-    def taken(*arguments: Any) -> Iterator[Any]:
-        for operation in _taken(*arguments):
+    def taken(each: Transaction, succeeds: Any) -> list[Any]:
+        operations = []
+        for operation in each.success if succeeds(each) else each.failure:
             if isinstance(operation, Put):
                 recent[operation.key] = Version(keyspace.revision, keyspace.revision, 1, 0, 0, False).encode()
-            yield operation
-        recent.update(before)
+            operations += taken(operation, succeeds) if isinstance(operation, Transaction) else [operation]
+        if each is transaction:
+            recent.update(before)
+        return operations
 
     with patch.object(changes, "taken", taken):
         return _transact(keyspace, transaction)
 
 
-_taken = changes.taken
 _transact = Keyspace.transact
 
 
@@ -85,16 +87,16 @@ def _promises_at_once(watches: Watches, stream: WatchStream) -> None:
         stream.push(Progress(None, watches.revision))
 
 
-def _keeps_the_old_lease(keyspace: Keyspace, operation: Put) -> None:
+def _keeps_the_old_lease(keyspace: Keyspace, key: bytes, value: bytes, lease: int) -> None:
     with patch.object(keyspace.leases, "detach", lambda key, lease: None):
-        _put(keyspace, operation)
+        _put(keyspace, key, value, lease)
 
 
 _put = Keyspace._put
 
 
 KEYSPACE_MUTANTS: dict[str, Mutant] = {
-    "skips a revision for some puts": instead(Keyspace, "_put_in_full", _skips_a_revision),
+    "skips a revision for some puts": instead(Keyspace, "put", _skips_a_revision),
     "compares with what the transaction itself has put": instead(Keyspace, "transact", _sees_its_own_writes),
     "reads a range at two revisions": instead(reads, "versions", _goes_on_at_the_latest),
     "misses changes of ranges in memory": instead(Runs, "note", lambda runs, changes: None),

@@ -59,6 +59,7 @@ from tests.simulation.bad_day_mutants import BAD_DAY_MUTANTS
 from tests.simulation.directed import DIRECTED
 from tests.simulation.keyspace_mutants import KEYSPACE_MUTANTS
 from tests.simulation.patches import Mutant, instead
+from tests.simulation.request_mutants import REQUEST_MUTANTS
 from tests.simulation.telling import tell
 
 MAX_SEEDS = 200
@@ -468,6 +469,7 @@ MUTANTS: dict[str, Mutant] = {
     "answers by its leader's lease while it hands over": instead(Leader, "_has_lease", property(_has_lease_for_ever)),
     "forgets in a restart what it has promised a leader": instead(Raft, "__init__", _forgets_its_promise),
     **KEYSPACE_MUTANTS,
+    **REQUEST_MUTANTS,
     **BAD_DAY_MUTANTS,
 }
 """Each by what it does wrong."""

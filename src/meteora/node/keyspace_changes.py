@@ -15,7 +15,7 @@ from meteora.state.kept_results import read_result
 from meteora.state.keyspace.copying import CopiedKeys, CopiedRevisions
 from meteora.state.keyspace.lease_commands import Grant, encode_revocation
 from meteora.state.keyspace.records import encode_revision
-from meteora.state.keyspace.transaction import Delete, Transaction, encode, has_puts, has_ranges, ranges_of
+from meteora.state.keyspace.transaction import Reach, Transaction, encode
 from meteora.state.reclaiming import deletion_fits
 from meteora.state.result import WriteResult
 
@@ -35,7 +35,7 @@ class KeyspaceChanges:
     def __init__(
         self,
         write: Callable[[Command, float], Written],
-        write_own: Callable[[CommandKind, bytes, bytes, float], Written],
+        write_own: Callable[[CommandKind, bytes, bytes, float, Transaction | None], Written],
         report: Callable[[Callable[..., Any], float], Awaitable[Any]],
         pending: PendingWrites,
         feature_level: FeatureLevel,
@@ -55,17 +55,33 @@ class KeyspaceChanges:
         self._feature_level = feature_level
         self._space = space
 
-    async def transact(
-        self, transaction: Transaction, deadline: float, request_id: RequestId | None = None
-    ) -> WriteResult:
-        """Apply a transaction. Its result says what it did, or why it did nothing."""
-        kind, needs_room = kind_of(transaction), has_puts(transaction)
-        if kind is CommandKind.RANGE_TRANSACTION:
-            await self._ensure_history_fits(transaction, deadline, request_id)
-        return await self.write(kind, encode(transaction), deadline, request_id, needs_room=needs_room)
+    def transact(
+        self, transaction: Transaction, deadline: float, request_id: RequestId | None = None, reach: Reach | None = None
+    ) -> Written:
+        """Apply a transaction. The future ends as that of `Node.write`; if its result is None, that may be `kept`."""
+        reach = reach or Reach(transaction)
+        if reach.deleted_ranges:
+            return asyncio.ensure_future(self._delete_ranges(transaction, reach, deadline, request_id))
+        return self._begin_transaction(transaction, reach, deadline, request_id)
+
+    def kept(self, transaction: Transaction, deadline: float, request_id: RequestId) -> Awaitable[WriteResult]:
+        """Read the result of a transaction that was applied before, under its request id."""
+        return self._kept(_kind_of(Reach(transaction)), encode(transaction), deadline, request_id)
+
+    def _begin_transaction(
+        self, transaction: Transaction, reach: Reach, deadline: float, request_id: RequestId | None
+    ) -> Written:
+        self._ensure_taken(request_id, needs_room=reach.has_puts)
+        return self._begin(_kind_of(reach), encode(transaction), deadline, request_id, transaction)
+
+    async def _delete_ranges(
+        self, transaction: Transaction, reach: Reach, deadline: float, request_id: RequestId | None
+    ) -> WriteResult | None:
+        await self._ensure_history_fits(reach.deleted_ranges, deadline, request_id)
+        return await self._begin_transaction(transaction, reach, deadline, request_id)
 
     async def _ensure_history_fits(
-        self, transaction: Transaction, deadline: float, request_id: RequestId | None
+        self, ranges: list[tuple[bytes, bytes]], deadline: float, request_id: RequestId | None
     ) -> None:
         """Refuse a delete whose history would fill a disk: its node would stop, and again at each start."""
         fullest = self._space.fullest_disk()
@@ -73,29 +89,26 @@ class KeyspaceChanges:
             return
         free_bytes, member = fullest
         limit_bytes = max(free_bytes // 2, SMALL_DELETION_BYTES)
-        ranges = [each for each in ranges_of(transaction) if isinstance(each, Delete)]
         is_retry = request_id is not None and request_id.retry
-        try:
-            if not ranges or await self._read(lambda view, _: deletion_fits(view, ranges, limit_bytes), deadline):
-                return
-        except (NotApplied, Overloaded) as cause:
-            if is_retry:
-                raise OutcomeUnknown(f"{cause}; an earlier attempt may have been applied") from None
-            raise
+        read = partial(self._read, lambda view, _: deletion_fits(view, ranges, limit_bytes), deadline)
+        if await (before_retry(read) if is_retry else read()):
+            return
         why = f"the history of this delete needs over {size_text(limit_bytes)} on the disk of node {member}"
         raise self._pending.no_room(f"{why}: delete fewer keys at a time", is_retry=is_retry)
 
-    def begin(
-        self, kind: CommandKind, value: bytes, deadline: float, request_id: RequestId | None, *, needs_room: bool
+    def _begin(
+        self,
+        kind: CommandKind,
+        value: bytes,
+        deadline: float,
+        request_id: RequestId | None,
+        transaction: Transaction | None = None,
     ) -> Written:
-        """Apply a command. The future ends as that of `Node.write`; its result may be `kept` if it is None."""
-        self._ensure_taken(request_id, needs_room=needs_room)
         if request_id is None:
-            return self._write_own(kind, b"", value, deadline)
-        return self._write(_named(kind, value, request_id), deadline)
+            return self._write_own(kind, b"", value, deadline, transaction)
+        return self._write(_named(kind, value, request_id, transaction), deadline)
 
-    def kept(self, kind: CommandKind, value: bytes, deadline: float, request_id: RequestId) -> Awaitable[WriteResult]:
-        """Read the result of a command that was applied before, under its request id."""
+    def _kept(self, kind: CommandKind, value: bytes, deadline: float, request_id: RequestId) -> Awaitable[WriteResult]:
         return self._report(partial(read_result, command=_named(kind, value, request_id)), deadline)
 
     def _ensure_taken(self, request_id: RequestId | None, *, needs_room: bool) -> None:
@@ -135,19 +148,27 @@ class KeyspaceChanges:
         needs_room: bool = False,
     ) -> WriteResult:
         """Apply any command that has revisions."""
-        result = await self.begin(kind, value, deadline, request_id, needs_room=needs_room)
+        self._ensure_taken(request_id, needs_room=needs_room)
+        result = await self._begin(kind, value, deadline, request_id)
         if result is None and request_id is not None:
-            return await self.kept(kind, value, deadline, request_id)
+            return await self._kept(kind, value, deadline, request_id)
         return seen(result)
 
 
-def _named(kind: CommandKind, value: bytes, request_id: RequestId) -> Command:
-    return Command(kind, *request_id, b"", value, keeps_result=True)
+def _named(kind: CommandKind, value: bytes, request_id: RequestId, transaction: Transaction | None = None) -> Command:
+    return Command(kind, *request_id, b"", value, True, transaction)
 
 
-def kind_of(transaction: Transaction) -> CommandKind:
-    """Return the kind of the command with a transaction."""
-    return CommandKind.RANGE_TRANSACTION if has_ranges(transaction) else CommandKind.TRANSACTION
+def _kind_of(reach: Reach) -> CommandKind:
+    return CommandKind.RANGE_TRANSACTION if reach.ranges else CommandKind.TRANSACTION
+
+
+async def before_retry(read: Callable[[], Awaitable[bool]]) -> bool:
+    """Run a read that checks a retried write. If it fails, the outcome of the write is unknown."""
+    try:
+        return await read()
+    except (NotApplied, Overloaded) as cause:
+        raise OutcomeUnknown(f"{cause}; an earlier attempt may have been applied") from None
 
 
 def seen(result: WriteResult | None) -> WriteResult:

@@ -45,7 +45,9 @@ from meteora.observability.events import RecentEvents
 from meteora.raft import Message, RawNode, Settings, Status
 from meteora.state.command import Command, CommandKind
 from meteora.state.keyspace.reads import View
+from meteora.state.keyspace.remembered import NotRemembered
 from meteora.state.keyspace.store import Revisions
+from meteora.state.keyspace.transaction import Transaction
 from meteora.state.machine import StateMachine
 from meteora.state.result import WriteResult
 from meteora.state.users import Change as UsersChange
@@ -306,10 +308,10 @@ class Node:
         return self._write_own(CommandKind.CHANGE_USERS, b"", encoded, deadline)
 
     def _write_own(
-        self, kind: CommandKind, key: bytes, value: bytes, deadline: float
+        self, kind: CommandKind, key: bytes, value: bytes, deadline: float, transaction: Transaction | None = None
     ) -> asyncio.Future[WriteResult | None]:
         self._lifecycle.ensure_goes_on()
-        result = self._writes.add_own(kind, key, value, deadline)
+        result = self._writes.add_own(kind, key, value, deadline, transaction)
         self._lifecycle.wake()
         return result
 
@@ -372,6 +374,13 @@ class Node:
         """
         self._lifecycle.ensure_goes_on()
         return self._query(query, deadline, Place.KEYSPACE, serializable=serializable)
+
+    def report_now(self, query: Callable[[View, Revisions], T]) -> T | None:
+        """Return what `report` would, if all that the query needs is in memory; else None."""
+        try:
+            return self._state_machine.read_remembered(query)
+        except (NotRemembered, RequestError):
+            return None
 
     async def report(self, query: Callable[[View, Revisions], T], deadline: float) -> T:
         """Run a query for the response to a write that is applied here. Raises `OutcomeUnknown` if it can't run."""

@@ -17,6 +17,7 @@ from collections.abc import Iterable
 from meteora.errors import NO_ROOM, NoRoom, NotApplied, OutcomeUnknown, Overloaded, RequestError
 from meteora.state.command import COMMAND_OVERHEAD_BYTES, Command, CommandKind
 from meteora.state.keyspace.store import ALONE
+from meteora.state.keyspace.transaction import Transaction
 from meteora.state.result import Applied, Outcome, WriteResult
 from meteora.state.sessions import MAX_WINDOW
 
@@ -115,12 +116,12 @@ class PendingWrites:
         return bool(self._queue)
 
     def add_own(
-        self, kind: CommandKind, key: bytes, value: bytes, deadline: float
+        self, kind: CommandKind, key: bytes, value: bytes, deadline: float, transaction: Transaction | None = None
     ) -> asyncio.Future[WriteResult | None]:
         """Queue a write without a request id: it gets one of this node. Else as `add`."""
         sequence = self._last_sequence + 1
         command: Command = _new(
-            Command, (kind, self._session_id, sequence, self._first_outstanding, False, key, value, False)
+            Command, (kind, self._session_id, sequence, self._first_outstanding, False, key, value, False, transaction)
         )
         write = self._queued(command, deadline)
         self._last_sequence = sequence

@@ -1,6 +1,6 @@
 """gRPC: hosts grpcio's servicers on Meteora's own HTTP/2, many times as fast as grpcio's server.
 
-`application` finds the method of a call. `serving` runs its handler, or `direct` takes a shorter path if the method has
+`application` finds the method of a call. `serving` runs its handler, or `fast_path` its function if the method has
 one. `running` has the calls in progress, and `admission` limits their memory. `call` is one call, and `context` the
 handler's view of it. `framing`, `metadata`, `deadline` and `status` are the protocol. `http2_host` connects all this
 with `meteora.http2`. `grpcio_host` serves the same servicers by grpcio itself, and `grpcio_requests` rejects unreadable
@@ -18,7 +18,7 @@ from meteora.config import RpcServerKind
 from meteora.http2 import Bounds
 from meteora.rpc.connect import longest_body_bytes
 from meteora.rpc.context import called_host, each_request
-from meteora.rpc.direct import Begun, Direct, Encoded
+from meteora.rpc.fast_path import FastMethod, Step, Wait, finished
 from meteora.rpc.framing import frame
 from meteora.rpc.grpcio_host import GrpcioServer
 from meteora.rpc.http2_host import Http2Server
@@ -28,18 +28,19 @@ from meteora.rpc.server import Pressure, RpcServer
 from meteora.tls import IncomingTls
 
 __all__ = [
-    "Begun",
     "Bounds",
-    "Direct",
-    "Encoded",
+    "FastMethod",
     "Messages",
     "Parts",
     "Pressure",
     "RpcServer",
+    "Step",
+    "Wait",
     "called_host",
     "create_rpc_server",
     "each_message",
     "each_request",
+    "finished",
     "frame",
     "longest_body_bytes",
     "places_of",

@@ -1,7 +1,6 @@
-"""The memory of long messages whose handlers are running: a request that would exceed the limit is rejected.
+"""The memory of long messages whose calls are running: a request that would exceed the limit is rejected.
 
-A message stays in memory until its call is answered, that is, as long as the node waits for others. The short path of a
-call (`direct`) keeps no message.
+A message stays in memory until its call is answered, that is, as long as the node waits for others.
 """
 
 from typing import Final
@@ -15,7 +14,7 @@ LONG_BYTES: Final = 4 << 10
 """Shorter messages are not counted: the limit of requests bounds their memory."""
 
 MAX_BYTES: Final = 128 << 20
-"""Bytes of all running handlers of a server. The messages are in memory twice: encoded and decoded."""
+"""Bytes of all running calls of a server. The messages are in memory twice: encoded and decoded."""
 
 
 class Admission:

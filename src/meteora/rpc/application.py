@@ -13,7 +13,7 @@ import grpc
 
 from meteora.http2 import Header, Headers, Route, ServerStream, encode_headers
 from meteora.rpc.call import send_status
-from meteora.rpc.direct import Direct, DirectMethod
+from meteora.rpc.fast_path import FastMethod, FastRoute
 from meteora.rpc.metadata import MetadataValue, decode_metadata, encode_metadata
 from meteora.rpc.method import Handler, Method, method_of, methods_of
 from meteora.rpc.running import Running, stopping
@@ -48,7 +48,7 @@ class Application:
         self._refusal_headers = encode_metadata(refusal_metadata)
         self.running = Running(max_message_bytes, self._refusal_headers)
         self._methods: dict[str, Method] = {}
-        self._direct: dict[str, DirectMethod] = {}
+        self._fast: dict[str, FastRoute] = {}
         self._generic_handlers: list[grpc.GenericRpcHandler] = []
         self.route_other: Callable[[Headers], Route] | None = None
         """Returns the route of a request that is not gRPC's. Without it, such requests are rejected."""
@@ -66,11 +66,11 @@ class Application:
         """Register the methods of a service, as `grpc.aio.Server`."""
         self._methods.update(methods_of(service_name, method_handlers))
 
-    def add_direct_methods(self, service_name: str, methods: Mapping[str, Direct]) -> None:
-        """Give registered methods a short path, as `meteora.rpc.server.RpcServer`."""
-        for name, direct in methods.items():
+    def add_fast_methods(self, service_name: str, methods: Mapping[str, FastMethod]) -> None:
+        """Give registered methods a fast path, as `meteora.rpc.server.RpcServer`."""
+        for name, fast in methods.items():
             path = f"/{service_name}/{name}"
-            self._direct[path] = DirectMethod(self._methods[path], direct, self.running)
+            self._fast[path] = FastRoute(self._methods[path], fast, self.running)
 
     def route(self, request: Headers) -> Route:
         """Return the route of a request by its headers, for an `Endpoint`."""
@@ -85,9 +85,9 @@ class Application:
         if fields.get(b"te") != b"trailers":
             return _refusal(400, "gRPC calls have the header te: trailers")
         path = fields[b":path"].decode("latin-1")
-        direct = self._direct.get(path)
+        fast = self._fast.get(path)
         is_reserved = path[1:].partition("/")[0] in self._reserved
-        whole = None if direct is None else direct.take
+        whole = None if fast is None else fast.take
         return Route(partial(self._serve, path), whole, partial(self._refuse, path), is_reserved)
 
     def _refuse(self, path: str, stream: ServerStream, reason: str) -> None:

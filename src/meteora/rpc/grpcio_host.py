@@ -9,7 +9,7 @@ import grpc
 
 from meteora.http2 import Bounds
 from meteora.rpc import listener
-from meteora.rpc.direct import Direct
+from meteora.rpc.fast_path import FastMethod
 from meteora.rpc.grpcio_requests import with_readable_requests
 from meteora.rpc.grpcio_tls import credentials_of, with_allowed_names
 from meteora.rpc.method import Handler
@@ -103,8 +103,8 @@ class GrpcioServer(RpcServer):
         """Register the methods of a service before `start`."""
         self._method_handlers.append((service_name, method_handlers))
 
-    def add_direct_methods(self, service_name: str, methods: Mapping[str, Direct]) -> None:
-        """Do nothing: grpcio has no short path, and the methods' handlers serve them, too."""
+    def add_fast_methods(self, service_name: str, methods: Mapping[str, FastMethod]) -> None:
+        """Do nothing: grpcio has no fast path, and the methods' handlers serve them, too."""
 
     def bind(self) -> None:
         """Reserve the port. Raise `AddressInUse`."""

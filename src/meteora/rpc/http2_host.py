@@ -1,4 +1,4 @@
-"""gRPC on Meteora's own HTTP/2, within the event loop. No call wakes a thread, and only the long path uses tasks."""
+"""gRPC on Meteora's own HTTP/2, within the event loop. No call wakes a thread, and only handlers have tasks."""
 
 import asyncio
 import socket
@@ -14,7 +14,7 @@ from meteora.observability.histogram import CallCounts
 from meteora.rpc import listener
 from meteora.rpc.application import Application
 from meteora.rpc.connect import add_connect_methods
-from meteora.rpc.direct import Direct
+from meteora.rpc.fast_path import FastMethod
 from meteora.rpc.gateway import add_gateway_methods
 from meteora.rpc.method import Handler
 from meteora.rpc.server import Pressure, RpcServer
@@ -67,9 +67,9 @@ class Http2Server(RpcServer):
         """Register the methods of a service before `start`."""
         self._application.add_registered_method_handlers(service_name, method_handlers)
 
-    def add_direct_methods(self, service_name: str, methods: Mapping[str, Direct]) -> None:
-        """Give registered methods a short path, before `start`."""
-        self._application.add_direct_methods(service_name, methods)
+    def add_fast_methods(self, service_name: str, methods: Mapping[str, FastMethod]) -> None:
+        """Give registered methods a fast path, before `start`."""
+        self._application.add_fast_methods(service_name, methods)
 
     def serve_web(self, application: WebApplication, routes: Mapping[str, str] | None = None) -> bool:
         """Serve a web application beside gRPC, by HTTP/1.1 and HTTP/2. Call it before `start`."""

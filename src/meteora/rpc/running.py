@@ -33,7 +33,7 @@ class Running:
         self.loop: asyncio.AbstractEventLoop
         """The event loop, set before the first request. Each call would otherwise look it up several times."""
         self.outcomes: set[asyncio.Future[Any]] = set()
-        """Futures of calls on the short path."""
+        """Futures of calls on the fast path."""
         self.calls: set[Call] = set()
         """Calls with handlers."""
         self._tasks: set[asyncio.Task[None]] = set()
@@ -73,7 +73,7 @@ class Running:
         await asyncio.sleep(0)
         ends = self.loop.time() + grace_seconds
         while waited_for := [*(call.task for call in self.calls if call.task is not None), *self.outcomes]:
-            # A call on the short path may need one outcome after another.
+            # A call on the fast path may need one outcome after another.
             await asyncio.wait(waited_for, timeout=max(ends - self.loop.time(), 0.0))
             if self.loop.time() >= ends:
                 break

@@ -8,7 +8,7 @@ from typing import NoReturn
 import grpc
 
 from meteora.observability.histogram import CallCounts
-from meteora.rpc.direct import Direct
+from meteora.rpc.fast_path import FastMethod
 from meteora.rpc.method import Handler
 from meteora.web import WebApplication
 
@@ -43,8 +43,8 @@ class RpcServer(grpc.aio.Server):
         """Register the methods of a service before `start`."""
 
     @abc.abstractmethod
-    def add_direct_methods(self, service_name: str, methods: Mapping[str, Direct]) -> None:
-        """Give registered methods a short path, before `start`."""
+    def add_fast_methods(self, service_name: str, methods: Mapping[str, FastMethod]) -> None:
+        """Give registered methods a fast path, before `start`."""
 
     @abc.abstractmethod
     def serve_web(self, application: WebApplication, routes: Mapping[str, str] | None = None) -> bool:

@@ -72,7 +72,6 @@ from meteora.server.services.etcd.lock import LockService
 from meteora.server.services.etcd.maintenance import MaintenanceService as EtcdMaintenanceService
 from meteora.server.services.etcd.members import Schemes
 from meteora.server.services.etcd.routes import ROUTES
-from meteora.server.services.etcd.short_ways import ShortWays
 from meteora.server.services.etcd.watch import WatchService
 from meteora.server.services.meteora.auth_service import AuthService
 from meteora.server.services.meteora.copy_service import CopyService
@@ -417,9 +416,7 @@ class Server:
         administration = Administration(node, passwords, token_ttl_seconds=config.auth_token_ttl_seconds)
         peer_service = PeerService(self._identity, node.inbox, cluster, node.leases)
         raft_port.serve(add_PeerServiceServicer_to_server, peer_service)
-        kv_service = KvService(node, replies)
-        kv_port.serve(add_KvServiceServicer_to_server, kv_service)
-        kv_port.add_short_ways(_KV_SERVICE, kv_service.short_ways)
+        kv_port.serve(add_KvServiceServicer_to_server, KvService(node, replies))
         self._register_etcd(kv_port, administration)
         probes = Probes(node, cluster.cluster_id)
         self._parts.push_async_callback(probes.stop)
@@ -452,7 +449,6 @@ class Server:
         node, cluster, cluster_id = self.node, self._cluster, self._cluster.cluster_id
         sizes = self._config.max_request_bytes, self._config.max_buffered_bytes
         port.serve(add_KVServicer_to_server, EtcdKvService(node, cluster_id, *sizes))
-        port.add_short_ways(_ETCD_KV_SERVICE, ShortWays(node, cluster_id, *sizes).methods)
         self._lease_service = LeaseService(node, cluster_id, self._lease_requests(), self._config.max_buffered_bytes)
         port.serve(add_LeaseServicer_to_server, self._lease_service)
         port.serve(add_WatchServicer_to_server, WatchService(node, cluster_id))

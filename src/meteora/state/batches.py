@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from meteora.state.command import Command, decode_batch, encode_batch
+from meteora.state.command import Command, decode_batch, encode_batch, with_transactions
 
 REMEMBERED_BATCHES: Final = 16
 """Batches that are not applied yet. Some never are: another leader has replaced their entries."""
@@ -26,11 +26,11 @@ class Batches:
         return data
 
     def read(self, data: bytes) -> list[Command]:
-        """As `decode_batch`, for data that `decode` gets later."""
+        """As `decode`, for data that `decode` gets later."""
         known = self._known.get(id(data))
         if known is not None:
             return known[1]
-        commands = decode_batch(data)
+        commands = with_transactions(decode_batch(data))
         self._remember(data, commands)
         return commands
 
@@ -42,6 +42,6 @@ class Batches:
             del self._known[next(iter(self._known))]
 
     def decode(self, data: bytes) -> list[Command]:
-        """As `decode_batch`."""
+        """As `decode_batch`, with the transactions of the commands."""
         known = self._known.pop(id(data), None)
-        return decode_batch(data) if known is None else known[1]
+        return with_transactions(decode_batch(data)) if known is None else known[1]

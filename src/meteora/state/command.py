@@ -13,6 +13,7 @@ from enum import IntEnum
 from typing import Final, NamedTuple
 
 from meteora.errors import Corruption
+from meteora.state.keyspace.transaction import Transaction, decode
 
 BATCH_VERSION: Final = 1
 
@@ -75,6 +76,8 @@ class Command(NamedTuple):
     value: bytes = b""
     keeps_result: bool = False
     """Whether the state keeps the result for a retry (see `meteora.state.kept_results`). Since level 2."""
+    transaction: Transaction | None = None
+    """The transaction in the value, if this node has it decoded. It is not encoded again."""
 
 
 _HEADER: Final = struct.Struct(">BBQQQII")
@@ -108,10 +111,24 @@ def compact(revision: int) -> Command:
     return Command(CommandKind.COMPACT, 0, 0, 0, False, b"", revision.to_bytes(8))
 
 
+def transaction_in(command: Command) -> Transaction:
+    """Return the transaction of a command of either such kind. Raises `Corruption`."""
+    return command.transaction or decode(command.value)
+
+
+def with_transactions(commands: list[Command]) -> list[Command]:
+    """Give the commands their decoded transactions, in place, and return them. Raises `Corruption`."""
+    transaction = CommandKind.TRANSACTION
+    for place, command in enumerate(commands):
+        if command[0] is transaction:
+            commands[place] = _new(Command, (*command[:-1], decode(command.value)))
+    return commands
+
+
 def encode_batch(commands: Iterable[Command]) -> bytes:
     """The data of an entry that carries these commands, in this order."""
     parts = [_VERSION]
-    for kind, client_id, sequence, first_outstanding, retry, key, value, keeps_result in commands:
+    for kind, client_id, sequence, first_outstanding, retry, key, value, keeps_result, _ in commands:
         flags = retry | _KEEPS_RESULT if keeps_result else retry
         parts += (
             _pack(kind, flags, client_id, sequence, first_outstanding, len(key), len(value)),
@@ -152,6 +169,7 @@ def decode_batch(data: bytes) -> list[Command]:
                         data[key_offset:value_offset],
                         data[value_offset:offset],
                         flags >= _KEEPS_RESULT,
+                        None,
                     ),
                 )
             )

@@ -34,6 +34,7 @@ from meteora.state.database import StateDatabase
 from meteora.state.kept_results import encode_effect, encode_result
 from meteora.state.keyspace.ahead import Ahead, remove_ahead
 from meteora.state.keyspace.database import Batch
+from meteora.state.keyspace.effects import Effect
 from meteora.state.keyspace.history import Span
 from meteora.state.keyspace.leases import ignore_lease
 from meteora.state.keyspace.reads import View
@@ -333,7 +334,7 @@ class StateMachine:
             result = WriteResult(entry.index)
             # The entry with which a leader opens its term has no data.
             for command in self._commands(entry) if entry.data else ():
-                kind, client_id, sequence, _, _, key, value, _ = command
+                kind, client_id, sequence, _, _, key, value, _, _ = command
                 outcome = judge(command) if client_id else Outcome.APPLIED
                 if outcome is Outcome.APPLIED:
                     if kind is CommandKind.PUT:
@@ -376,11 +377,11 @@ class StateMachine:
             first, index = len(results), entry.index
             effects: list[bytes] = []
             for command in of_entry:
-                kind, client_id, sequence, _, _, key, value, keeps_result = command
+                kind, client_id, sequence, _, _, key, value, keeps_result, _ = command
                 outcome, result = judge(command) if client_id else applied, None
                 if outcome is applied:
                     if kind is plain and not keeps_result:
-                        result = _new(WriteResult, (index, put(key, value), None))
+                        result = _new(WriteResult, (index, put(key, value), None, None))
                     elif kind in RARE:
                         outcome = self._apply_rare(command, batch)
                         result = WriteResult(index, keyspace.revisions.latest)
@@ -401,8 +402,9 @@ class StateMachine:
         revision = keyspace.keyspace.revision
         if command.keeps_result:
             self._sessions.keep_result(command, encode_result(command, revision, effect))
-        result: WriteResult = _new(WriteResult, (entry.index, revision, effect))
-        return result
+        is_transaction = command.kind is CommandKind.TRANSACTION and isinstance(effect, Effect)
+        replaced = keyspace.keyspace.replaced if is_transaction else None
+        return _new(WriteResult, (entry.index, revision, effect, replaced))
 
     def _finish(self, entries: Sequence[Entry], made: _Made) -> list[Applied]:
         """Write what entries come to."""

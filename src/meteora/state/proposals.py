@@ -18,7 +18,7 @@ from meteora.state.keyspace.copying import decode_copied_keys, decode_copied_rev
 from meteora.state.keyspace.lease_commands import decode_grant, decode_revocation
 from meteora.state.keyspace.records import decode_revision
 from meteora.state.keyspace.store import ALONE
-from meteora.state.keyspace.transaction import Transaction, decode, has_ranges, may_change_twice
+from meteora.state.keyspace.transaction import Reach, Transaction, decode, may_change_twice
 from meteora.state.users import Change
 
 MAX_PROPOSAL_BYTES: Final = 1 + COMMAND_OVERHEAD_BYTES + MAX_KEY_BYTES + HIGHEST_MAX_REQUEST_BYTES
@@ -76,7 +76,7 @@ def _ensure_applicable(command: Command, level: int) -> None:
 
 def _ensure_transaction(transaction: Transaction, kind: CommandKind) -> None:
     """Raises `Corruption`."""
-    if kind is CommandKind.TRANSACTION and has_ranges(transaction):
+    if kind is CommandKind.TRANSACTION and Reach(transaction).ranges:
         raise Corruption("a transaction over ranges that does not say so")
     if may_change_twice(transaction):
         raise Corruption("a transaction that changes a key twice")

@@ -32,6 +32,8 @@ class WriteResult(NamedTuple):
     """The revision of the keyspace after it; 0 below the feature level of revisions."""
     effect: Result = None
     """The effect of a command, or why it had none. If a lease was ended before, only its revision is kept."""
+    replaced: list[bytes | None] | None = None
+    """`Keyspace.replaced` of a transaction that this node has just applied. It saves a read of the history."""
 
 
 class Applied(NamedTuple):

@@ -9,7 +9,7 @@ from typing import Final, TypeVar
 from meteora.state.keyspace.ahead import is_ahead
 from meteora.state.keyspace.conversion import UnconvertedView
 from meteora.state.keyspace.reads import value_of, versions
-from meteora.state.keyspace.records import decode_version, encode_revision
+from meteora.state.keyspace.records import encode_revision
 from meteora.state.keyspace.transaction import FROM_KEY
 from meteora.state.records import APPLIED_KEY, END, USER_PREFIX, decode_revisions
 from meteora.storage.disk_thread import DiskThread
@@ -63,7 +63,7 @@ class Values(Iterator[tuple[bytes, bytes]]):
             return
         view = UnconvertedView(self._view)
         for key, record in versions(view, prefix, FROM_KEY if end is None else end, 0):
-            yield key, value_of(view, key, record, decode_version(record))
+            yield key, value_of(view, key, record)
 
     def __next__(self) -> tuple[bytes, bytes]:
         return next(self._pairs)

@@ -151,7 +151,7 @@ class Sessions:
 
     def judge(self, command: Command) -> Outcome:
         """Return how to treat a command with a request id. APPLIED: apply it; it counts as done."""
-        _, client_id, sequence, first_outstanding, retry, _, _, _ = command
+        _, client_id, sequence, first_outstanding, retry, _, _, _, _ = command
         if client_id == self._touched_last_id:
             # Most commands of a batch: their node's own.
             return self._touched_last.judge(sequence, first_outstanding, retry)

@@ -53,7 +53,7 @@ class Answers:
     def check(self, request: Request, response: Response, known_revision: int) -> None:
         """Check an answer. It has to know `known_revision`, which was there before the request."""
         revision, is_write = response.header.revision, _has_changed(response)
-        if _may_be_old(request):
+        if may_be_old(request):
             known_revision = 0
         if not known_revision + is_write <= revision <= self._replay.revision:
             self._fail(f"revision {known_revision} was there before {request}, which is answered from {revision}")
@@ -74,7 +74,7 @@ class Answers:
         if not isinstance(whole, rpc_pb2.TxnRequest):
             whole = rpc_pb2.TxnRequest(success=[_operation(request)])
         before = revision - is_write
-        done = attempt(transaction_of(whole), model.history[before], before)
+        done = attempt(transaction_of(whole.SerializeToString()), model.history[before], before)
         if done.states[-1] != model.history[revision]:
             self._fail(f"{request} does not lead from revision {before} to {revision}")
         response = _Answer(model, done).response(whole)
@@ -129,7 +129,7 @@ class _Answer:
             previous = gone if operation.request_delete_range.prev_kv else []
             delete = rpc_pb2.DeleteRangeResponse(header=header, deleted=len(gone), prev_kvs=previous)
             return rpc_pb2.ResponseOp(response_delete_range=delete)
-        query = query_of(operation.request_range)
+        query = query_of(operation.request_range.SerializeToString())
         found, count, has_more = find(self._model.history[query.revision] if query.revision else after, query)
         pairs = [key_value(key, pair._replace(value=b"") if query.keys_only else pair) for key, pair in found]
         read = rpc_pb2.RangeResponse(header=header, kvs=pairs, count=count, more=has_more)
@@ -159,14 +159,14 @@ def _answer_in(operation: rpc_pb2.ResponseOp) -> Response:
     return answer
 
 
-def _may_be_old(request: Request) -> bool:
+def may_be_old(request: Request) -> bool:
     """Return whether any node may answer by itself."""
     match request:
         case rpc_pb2.RangeRequest():
             return request.serializable
         case rpc_pb2.TxnRequest():
             operations = (*request.success, *request.failure)
-            return all(_may_be_old(getattr(each, each.WhichOneof("request") or "")) for each in operations)
+            return all(may_be_old(getattr(each, each.WhichOneof("request") or "")) for each in operations)
     return False
 
 

@@ -21,7 +21,7 @@ from meteora.pb.etcd.rpc_pb2_grpc import (
 )
 from meteora.pb.kv_pb2_grpc import add_KvServiceServicer_to_server
 from meteora.pb.raft_pb2_grpc import add_RaftServiceServicer_to_server
-from meteora.rpc import Parts, each_message
+from meteora.rpc import FastMethod, Parts, each_message
 from meteora.server.access.administration import Administration
 from meteora.server.access.passwords import Logins, Passwords
 from meteora.server.leases import LeaseRequests
@@ -130,6 +130,9 @@ class Api:
     def add_registered_method_handlers(self, service_name: str, method_handlers: Mapping[str, Any]) -> None:
         """Take the handlers of a service."""
         self._handlers.update({f"/{service_name}/{name}": each for name, each in method_handlers.items()})
+
+    def add_fast_methods(self, service_name: str, methods: Mapping[str, FastMethod]) -> None:
+        """Do nothing: the handlers of these methods call the same functions."""
 
     def add_generic_rpc_handlers(self, generic_rpc_handlers: Iterable[Any]) -> None:
         """Ignore what answers unknown methods: simulated clients call none."""

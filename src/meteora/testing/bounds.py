@@ -12,15 +12,15 @@ from unittest.mock import patch
 
 from meteora.node import history as kept_history
 from meteora.node import upkeep, watches
-from meteora.state.keyspace import changes, compaction, conversion, events, history, latest, reads, store
+from meteora.state.keyspace import changes, compaction, conversion, events, history, latest, reads, records, store
 
 _BOUNDS: Final[tuple[tuple[str, tuple[ModuleType, ...], tuple[int, ...]], ...]] = (
-    ("INLINE_BYTES", (changes, conversion), (50,)),
+    ("INLINE_BYTES", (records, conversion), (50,)),
     ("MAX_CHANGES_BYTES", (history,), (200, 2_000)),
     ("LONG_KEYS", (changes, store), (0, 2, 1_000)),
     ("PAGE_KEYS", (changes,), (1, 3)),
     ("REMEMBERED_KEYS", (latest,), (1, 4)),
-    ("SKIPPED_VERSIONS", (changes,), (2, 8)),
+    ("SKIPPED_VERSIONS", (records,), (2, 8)),
     ("PAGE_RECORDS", (compaction,), (1, 10)),
     ("PAGE_KEYS", (conversion,), (1, 3)),
     ("PAGE_KEYS", (reads,), (1, 3)),

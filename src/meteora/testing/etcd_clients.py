@@ -12,19 +12,20 @@ from typing import Any, Final
 
 from meteora.client.etcd_methods import COMPACT, LEASE_GRANT, LEASE_REVOKE, RANGE, TRANSACTION
 from meteora.client.fate import Failure, Fate
-from meteora.client.methods import Method, path_of
+from meteora.client.methods import GET, PUT, Method, path_of
 from meteora.client.request_ids import request_id_header
 from meteora.errors import RequestError
 from meteora.pb import kv_pb2
 from meteora.pb.etcd import rpc_pb2
 from meteora.state.command import CommandKind
 from meteora.state.users import ROOT
-from meteora.testing.answers import Answers, Request, Response
+from meteora.testing.answers import Answers, Request, Response, may_be_old
 from meteora.testing.api import Apis
 from meteora.testing.api_clients import SimulatedWire
 from meteora.testing.cluster import Machine
-from meteora.testing.logins import USER, EtcdLogin, lacks_login
+from meteora.testing.logins import READER, USER, WRITER, EtcdLogin, lacks_login
 from meteora.testing.network import ConnectionRefused
+from meteora.testing.permissions import forbidden_request
 from meteora.testing.requests import Requests
 
 THINK_SECONDS: Final = (0.1, 0.3, 1.0)
@@ -46,6 +47,8 @@ KEPT_REVISIONS: Final = 20
 """Revisions that a client remembers, to read at them."""
 
 _METHODS: Final[dict[type, Method[Any, Any]]] = {
+    kv_pb2.GetReq: GET,
+    kv_pb2.PutReq: PUT,
     rpc_pb2.RangeRequest: RANGE,
     rpc_pb2.TxnRequest: TRANSACTION,
     rpc_pb2.PutRequest: Method(
@@ -78,6 +81,8 @@ class EtcdClient:
         self._process = self._cluster.loop.new_process(f"etcd{number}")
         self._wire = SimulatedWire(apis, self._process)
         self._login = EtcdLogin(self._wire, USER if number % 2 else ROOT)
+        self._limited_user = READER if number % 2 else WRITER
+        self._limited_login = EtcdLogin(self._wire, self._limited_user)
         self._is_numbering = self._random.random() < 0.5
         """Whether it sends a write again until it knows the outcome, under the same request id."""
         self._client_id = self._random.getrandbits(63) + 1
@@ -88,6 +93,7 @@ class EtcdClient:
             self._transact: 8,
             self._use_lease: 2,
             self._compact: 1,
+            self._overstep: 2 if self._cluster.conditions.token_seconds else 0,
         }
         """How often the client does what."""
         self._is_stopping = False
@@ -167,6 +173,21 @@ class EtcdClient:
             return result
         await self._login.log_in(machine)
         return await send()
+
+    async def _overstep(self) -> None:
+        """Send a request without the permission for it, to a node that knows that auth is enabled."""
+        machine = self._random.choice(list(self._cluster.machines.values()))
+        login, request = self._limited_login, forbidden_request(self._random, self._limited_user)
+        is_stale = isinstance(request, rpc_pb2.RangeRequest | rpc_pb2.TxnRequest) and may_be_old(request)
+        if is_stale or machine.node is None or not machine.node.users.is_enabled:
+            return
+        method, seconds = _METHODS[type(request)], ATTEMPT_SECONDS[1]
+        send = partial(self._wire.send, machine.kv_address, method, lambda: request, seconds, lambda: login.headers)
+        if lacks_login(result := await send()):
+            await login.log_in(machine)
+            result = await send()
+        if not isinstance(result, Failure):
+            self._cluster.invariants.fail("a request needs its permissions", f"{self._limited_user} may {request}")
 
     # Others, whose effects the log shows
 

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from meteora.state.keyspace.effects import Effect, Refusal
-from meteora.state.keyspace.reads import Order, Query
+from meteora.state.keyspace.query import Order, Query
 from meteora.state.keyspace.transaction import (
     FROM_KEY,
     Compare,

@@ -10,9 +10,10 @@ from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
 from meteora.errors import RequestError
+from meteora.node.keyspace_changes import seen
 from meteora.state.keyspace.effects import Refusal
 from meteora.state.keyspace.records import ATTACHED, LATEST, LEASES
-from meteora.state.keyspace.transaction import Put, Transaction
+from meteora.state.keyspace.transaction import Put, alone
 from meteora.testing.api import Apis, node_of
 from meteora.testing.cluster import Cluster, Machine
 from meteora.testing.faults import Nemesis
@@ -195,9 +196,7 @@ class Owners:
 
     async def _put(self, key: bytes, lease: int) -> None:
         async def put(machine: Machine) -> object:
-            return (
-                await node_of(machine).keyspace.transact(Transaction((), (Put(key, b"", lease),), ()), _soon())
-            ).effect
+            return (seen(await node_of(machine).keyspace.transact(alone(Put(key, b"", lease)), _soon()))).effect
 
         if await self._ask(put) is Refusal.NO_LEASE:
             self._ensure_over(lease)

@@ -1,7 +1,7 @@
 """The users of a run with auth, and the logins of clients of etcd's API."""
 
 import asyncio
-from typing import Final
+from typing import Any, Final, cast
 
 from meteora.client import AsyncClient, Permission
 from meteora.client.etcd_methods import ETCD_AUTHENTICATE, RANGE
@@ -19,15 +19,20 @@ from meteora.testing.requests import ALL
 USER: Final = "user"
 """The name of a user who is not root, and of its role, which has all keys."""
 
+READER: Final = "read"
+WRITER: Final = "write"
+"""Two more users and their roles, named for their only access to all keys."""
+
 PASSWORD: Final = "simulated"
 CALL_SECONDS: Final = 3.0
 
 
 async def enable_auth(client: AsyncClient) -> None:
-    """Add root and `USER`, and enable auth."""
-    await client.add_role(USER)
-    await client.grant_permission(USER, Permission("readwrite", ALL, ALL))
-    for name in (ROOT, USER):
+    """Add root and the other users, and enable auth."""
+    for role, access in ((USER, "readwrite"), (READER, "read"), (WRITER, "write")):
+        await client.add_role(role)
+        await client.grant_permission(role, Permission(cast(Any, access), ALL, ALL))
+    for name in (ROOT, USER, READER, WRITER):
         await client.add_user(name, PASSWORD)
         await client.grant_role(name, name)
     await client.enable_users()
@@ -50,7 +55,7 @@ class EtcdLogin:
         """Try once to get a new token."""
         response = await self._wire.send(machine.kv_address, ETCD_AUTHENTICATE, lambda: self._request, CALL_SECONDS)
         if not isinstance(response, Failure):
-            self.headers = ((b"token", response.token.encode()),)
+            self.headers = ((b"authorization", response.token.encode()),)
 
 
 async def check_tokens(apis: Apis) -> None:

@@ -10,7 +10,8 @@ from meteora.errors import NotRead
 from meteora.features import OWN_RELEASE, SUPPORTED_LEVEL
 from meteora.node import loop, reads, upkeep
 from meteora.state.keyspace.events import Selection
-from meteora.state.keyspace.reads import Query, read_range
+from meteora.state.keyspace.query import Query
+from meteora.state.keyspace.reads import read_range
 from meteora.state.keyspace.transaction import Compare, Delete, Put, Relation, Target, Transaction
 from tests.unit.node.nodes import Network, running, soon, until
 

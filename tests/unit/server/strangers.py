@@ -15,7 +15,9 @@ from meteora.rpc.http2_host import Http2Server
 from meteora.server.requests.call import OwnCall
 from meteora.server.requests.gate import Gate
 from meteora.server.requests.limits import Limits
+from meteora.server.requests.methods import SERVICES
 from meteora.server.requests.policy import Policy
+from meteora.server.requests.request import FastEntry
 from meteora.server.requests.server import PolicyServer
 from meteora.state.users import ROOT, Change, User
 from tests.unit.node.nodes import PATIENCE_SECONDS, Running, Trio, soon, three, until
@@ -84,6 +86,12 @@ def own(seconds: float = PATIENCE_SECONDS) -> OwnCall:
 
 def policy_of(node: Node, *, forwards: bool = True) -> Policy:
     return Policy(node, Gate(node), Limits(1024), timeout_seconds=PATIENCE_SECONDS, forwards=forwards)
+
+
+def begin(node: Node, service: str, operation: Any, request: Any, **metadata: str) -> Any:
+    """Begin a call on the fast path, and return its first step."""
+    headers = {key.encode(): value.encode() for key, value in metadata.items()}
+    return FastEntry(policy_of(node), SERVICES[service], operation).begin(request.SerializeToString(), headers, None)
 
 
 class Served:

@@ -12,7 +12,7 @@ from meteora.state.kept_results import KEPT_RESULTS, KeptResults, decode_result,
 from meteora.state.keyspace.effects import Effect, Refusal
 from meteora.state.keyspace.lease_commands import Grant, encode_revocation
 from meteora.state.keyspace.records import encode_revision
-from meteora.state.keyspace.transaction import encode, has_ranges
+from meteora.state.keyspace.transaction import Reach, encode
 from meteora.state.records import viewed
 from meteora.state.result import Outcome
 from meteora.storage.rocks import KEY_VALUE, Rocks, WriteBatch
@@ -41,7 +41,7 @@ def some_write(random, revision):
             [(kind, Grant(lease, 10).encode()), (CommandKind.REVOKE_LEASE, encode_revocation(lease))],
         )
     transaction = some_transaction(random)
-    return (CommandKind.RANGE_TRANSACTION if has_ranges(transaction) else kind), encode(transaction)
+    return (CommandKind.RANGE_TRANSACTION if Reach(transaction).ranges else kind), encode(transaction)
 
 
 class Clients:

@@ -7,13 +7,13 @@ from random import Random
 
 import pytest
 
-from meteora.server.services.etcd.budget import DEFAULT_BUFFERED_BYTES
+from meteora.server.services.etcd.budget import DEFAULT_BUFFERED_BYTES, Budget
 from meteora.server.services.etcd.page_counts import PageCounts
 from meteora.server.services.etcd.ranges import range_answer
 from meteora.state.command import CommandKind, raise_level
 from meteora.state.keyspace import conversion, store
 from meteora.state.keyspace.copying import CopiedKeys, CopiedPair
-from meteora.state.keyspace.reads import Query
+from meteora.state.keyspace.query import Query
 from meteora.state.keyspace.remembered import NotRemembered
 from meteora.state.keyspace.transaction import FROM_KEY
 from meteora.state.records import viewed
@@ -43,8 +43,8 @@ def some_query(random):
 
 
 def answered(query, view, revisions):
-    parts, rest = range_answer(query, PageCounts(), DEFAULT_BUFFERED_BYTES, view, revisions)
-    return b"".join(parts) + rest.SerializeToString()
+    answer = range_answer(query, PageCounts(), Budget(DEFAULT_BUFFERED_BYTES), view, revisions)
+    return b"".join([*answer.parts, answer.rest])
 
 
 @pytest.mark.parametrize("seed", range(8))

@@ -3,9 +3,9 @@
 A request passes these steps, whichever way it comes:
 
 1. `methods` says what each method of each service needs. A method that it does not name is served to nobody.
-2. `server` stands between the services and the host: it makes a `Call` of each request and admits the caller.
-3. `call` answers all other questions of a service: its deadline, access to keys, and whether this node may serve it.
-4. `short_way` answers the same questions for a put, a get or a delete that needs no handler, in one function.
+2. `server` stands between the services and the host, and makes a `Request` of each call.
+3. `request` answers the questions of a service: its deadline, access to keys, and whether this node may serve it.
+4. `call` adds what only handlers need: the host's context, root, and streams that outlast their token.
 5. `errors` turns what a service raises into a status.
 
 Below these, `gate` tells who calls, by the users and roles that are applied on this node, and `limits` holds sizes.

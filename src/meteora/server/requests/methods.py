@@ -32,6 +32,8 @@ class Service(NamedTuple):
     """Methods whose handlers take the host's context and no `Call`: those of other projects, and streams of peers."""
     encoded: frozenset[str] = frozenset()
     """Methods whose handlers may give responses as bytes or `Parts`: long ones, and those that many clients get."""
+    fast: frozenset[str] = frozenset()
+    """Methods on the fast path: functions that take the encoded message and a `Request`, and return a `Step`."""
     explain: Callable[["grpc.aio.ServicerContext[Any, Any]", Exception], Awaitable[None]] = explain
     """Ends a call with the status and the words that clients of this API expect for an error."""
     is_of_etcd: bool = False
@@ -73,6 +75,7 @@ _OF_AUTH: Final = {
 SERVICES: Final[Mapping[str, Service]] = {
     "meteora.kv.KvService": Service(
         {"Get": Needs.KEYS, "Put": Needs.KEYS, "Delete": Needs.KEYS, "Batch": Needs.KEYS},
+        fast=frozenset({"Get", "Put", "Delete"}),
     ),
     "meteora.raft.RaftService": Service(
         {
@@ -109,8 +112,8 @@ SERVICES: Final[Mapping[str, Service]] = {
             "Txn": Needs.KEYS,
             "Compact": Needs.ROOT,
         },
-        encoded=frozenset({"Range", "RangeStream", "DeleteRange"}),
-    ),
+        encoded=frozenset({"RangeStream"}),
+    )._replace(fast=frozenset({"Range", "Put", "DeleteRange", "Txn"})),
     "etcdserverpb.Lease": _of_etcd(
         {
             "LeaseGrant": Needs.LOGIN,

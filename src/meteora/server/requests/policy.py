@@ -25,8 +25,9 @@ class Policy:
     ) -> None:
         """`forwards`: this node serves clients while another one leads; False with `--no-forward`."""
         self.node = node
-        self.cluster = f"{cluster_id:016x}"
+        self.cluster = b"%016x" % cluster_id
         """The id of this node's cluster, as requests name it."""
+        self.users = node.users
         self.gate = gate
         self.limits = limits
         self.timeout_seconds = timeout_seconds
@@ -37,27 +38,31 @@ class Policy:
         """Return when to give a request up, in the loop's time. Its client waits so long; None: for ever."""
         return deadline_after(remaining_seconds, self.timeout_seconds, self._loop.time())
 
-    async def is_served_here(self, deadline: float) -> bool:
+    async def is_served_here(self, deadline: float, *, forwards: bool) -> bool:
         """Wait until this node may serve what needs the leader. False if the client has to ask the leader itself.
 
         A node that was out of touch catches up first: its state may say that a caller has a right that has ended.
         Raises `NotApplied` or `Overloaded`.
         """
         node = self.node
-        if not self.forwards:
+        if not forwards:
             if not await node.leadership.wait_for_leader(deadline):
                 raise _NoLeader(f"{node.leadership.why_unanswered()}: nothing was done")
             if not node.leads:
                 return False
         if node.staleness.is_behind:
             await node.catch_up(deadline)
-        return self.forwards or node.leads
+        return forwards or node.leads
 
     def unserved(self, cause: NotApplied | Overloaded, *, may_be_applied: bool) -> RequestError:
         """Return the error of a write for which `is_served_here` raised `cause`; it may have been sent before."""
         if not isinstance(cause, _NoLeader):
             return self.node.unanswered(cause, may_be_applied=may_be_applied)
-        return OutcomeUnknown(f"{self.node.leadership.why_unanswered()}: a retry is safe") if may_be_applied else cause
+        return (
+            OutcomeUnknown(f"{self.node.leadership.why_unanswered()}: a retry is safe")
+            if may_be_applied
+            else NotApplied(str(cause))
+        )
 
 
 def deadline_after(remaining_seconds: float | None, longest_seconds: float, now: float) -> float:

@@ -4,23 +4,27 @@ Rules:
 
 - A method that `methods` does not name can't be registered.
 - A handler gets a `Call` in place of the host's context, and raises its errors: this module ends the call with them.
+- A method on the fast path is one function. If the node must wait before it can admit the request, it is called again.
 - A method whose callers need access to keys must ask who calls, or its answer is not sent.
 """
 
 import inspect
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import aclosing, nullcontext
+from functools import partial
 from typing import Any, Final
 
 import grpc
+from google.protobuf.message import DecodeError
 
 from meteora.raft.errors import ensure
-from meteora.rpc import Messages, Parts, RpcServer
-from meteora.server.requests.call import Call
+from meteora.rpc import FastMethod, Messages, Parts, RpcServer, finished
+from meteora.server.requests.call import Call, metadata_of
+from meteora.server.requests.errors import OTHER_CLUSTER_METADATA
 from meteora.server.requests.long_calls import SHARES, LongCalls
 from meteora.server.requests.methods import SERVICES, Needs, Service
 from meteora.server.requests.policy import Policy
-from meteora.server.requests.short_way import ShortWay, direct_way
+from meteora.server.requests.request import FastEntry, OtherCluster
 
 
 class PolicyServer:
@@ -44,24 +48,23 @@ class PolicyServer:
     def add_generic_rpc_handlers(self, generic_rpc_handlers: Iterable[grpc.GenericRpcHandler]) -> None:
         """Do nothing: generated code registers the same by `add_registered_method_handlers`, which names it."""
 
-    def add_registered_method_handlers(
-        self, service_name: str, method_handlers: "Mapping[str, grpc.RpcMethodHandler[Any, Any]]"
-    ) -> None:
+    def add_registered_method_handlers(self, service_name: str, method_handlers: Mapping[str, Any]) -> None:
         """Serve these methods to callers that are what the methods need."""
         service = SERVICES.get(service_name, Service({}))
         self._services.add(service_name)
         for name in method_handlers:
             ensure(name in service.methods, f"no rule says what /{service_name}/{name} needs of its callers")
-        judged = {name: self._judged(service, name, handler) for name, handler in method_handlers.items()}
-        self._server.add_registered_method_handlers(service_name, judged)
-
-    def add_short_ways(self, service_name: str, methods: Mapping[str, ShortWay]) -> None:
-        """Serve these methods without their handlers where nothing has to be waited for first."""
-        policy, service = self._policy, SERVICES[service_name]
-        for name in methods:
-            ensure(service.methods.get(name) is Needs.KEYS, f"/{service_name}/{name} needs more than access to one key")
-        direct = {name: direct_way(policy, method, service) for name, method in methods.items()}
-        self._server.add_direct_methods(service_name, direct)
+        fast = {
+            name: FastMethod(FastEntry(self._policy, service, handler.unary_unary).begin, partial(_explain, service))
+            for name, handler in method_handlers.items()
+            if name in service.fast
+        }
+        handlers = {
+            name: _handler_of(fast[name]) if name in fast else self._judged(service, name, handler)
+            for name, handler in method_handlers.items()
+        }
+        self._server.add_registered_method_handlers(service_name, handlers)
+        self._server.add_fast_methods(service_name, fast)
 
     def _judged(self, service: Service, method: str, handler: Any) -> Any:
         needs = service.methods[method]
@@ -88,7 +91,7 @@ class PolicyServer:
                 response = behaviour(request, call)
                 response = await response if inspect.isawaitable(response) else response
             except Exception as error:
-                await service.explain(context, error)
+                await _explain(service, context, error)
                 raise
             ensure_asked(call)
             return response
@@ -102,7 +105,7 @@ class PolicyServer:
                             ensure_asked(call)
                             yield response
             except Exception as error:
-                await service.explain(context, error)
+                await _explain(service, context, error)
                 raise
 
         is_generator = inspect.isasyncgenfunction(behaviour)
@@ -111,6 +114,30 @@ class PolicyServer:
             handler.request_deserializer,
             _kept_encoded(handler.response_serializer) if method in service.encoded else handler.response_serializer,
         )
+
+
+def _handler_of(method: FastMethod) -> "grpc.RpcMethodHandler[Any, Any]":
+    """Return the handler for the requests to a fast method that don't arrive on the fast path."""
+
+    async def answer(request: Any, context: Any) -> bytes | Parts:
+        # Plain HTTP passes a message that it has made from JSON.
+        message = request if isinstance(request, bytes) else request.SerializeToString()
+        try:
+            return await finished(method.begin(message, metadata_of(context), context.time_remaining()))
+        except Exception as error:
+            await method.explain(context, error)
+            raise
+
+    return grpc.unary_unary_rpc_method_handler(answer, bytes, _kept_encoded(bytes))
+
+
+async def _explain(service: Service, context: Any, error: Exception) -> None:
+    """End a call with the status for an error; return if nothing knows the error."""
+    if isinstance(error, OtherCluster):
+        await context.abort(grpc.StatusCode.UNAVAILABLE, str(error), OTHER_CLUSTER_METADATA)
+    if isinstance(error, DecodeError):
+        await context.abort(grpc.StatusCode.INTERNAL, f"Exception deserializing request! {error}")
+    await service.explain(context, error)
 
 
 class _Unknown(grpc.GenericRpcHandler):

@@ -23,11 +23,7 @@ from meteora.state.keyspace.history import History
 from meteora.state.keyspace.latest import LatestVersions
 from meteora.state.keyspace.leases import Leases
 from meteora.state.keyspace.records import (
-    HEADER_BYTES,
-    INLINE_BYTES,
     LATEST,
-    MAX_UNLEASED_HEADER_BYTES,
-    SKIPPED_VERSIONS,
     Lease,
     Version,
     apart_bytes_of,
@@ -39,12 +35,12 @@ from meteora.state.keyspace.records import (
     encode_number,
     encode_revision,
     garbage_key,
+    is_inline,
     large_key,
     latest_key,
-    pack_header,
-    unpack_header,
+    lease_of,
+    next_version,
 )
-from meteora.state.keyspace.short_transactions import ShortTransaction
 from meteora.state.keyspace.transaction import Delete, Put, Read, Transaction, taken
 
 LONG_KEYS: Final = 1_000
@@ -79,6 +75,8 @@ class Keyspace:
         self.leases = Leases(leases or {}, attached or {})
         self.is_bounded = True
         """Whether the feature level limits the work of a transaction."""
+        self.replaced: list[bytes | None] = []
+        """For each operation of the last transaction: the version that it replaced, if it changes a single key."""
         self._batch: Batch
         self._number = 0
         """Of the next change in this revision."""
@@ -102,36 +100,11 @@ class Keyspace:
         if self._is_long:
             self.versions.forget()
 
-    def put(self, key: bytes, value: bytes, number: int = 0) -> int:
-        """Give a key a value, and no lease. Returns the revision that this made.
-
-        `number` is that of the change in its revision: the first one makes the revision.
-        """
-        versions = self.versions
-        old = versions.recent[key]
-        if (old is not None and old[0] != HEADER_BYTES) or len(value) > INLINE_BYTES:
-            return self._put_in_full(Put(key, value), number)
-        revision = self.revision
-        if not number:
-            self.revision = revision = revision + 1
-        if old is None:
-            old = b""
-            new = pack_header(HEADER_BYTES, revision, revision, 1, 0) + value
-        else:
-            _, mod_revision, create_revision, version, skip = unpack_header(old)
-            if not version % SKIPPED_VERSIONS:
-                skip = mod_revision
-            new = pack_header(HEADER_BYTES, revision, create_revision, version + 1, skip) + value
-        versions.recent[key] = new
-        versions.recent_bytes += len(new) - len(old)
-        self._batch.put(LATEST + key, new)
-        self.history.add(revision, number, key, new, old)
-        return revision
-
-    def _put_in_full(self, operation: Put, number: int) -> int:
-        self.revision += not number
-        self._number = number
-        self._put(operation)
+    def put(self, key: bytes, value: bytes) -> int:
+        """Give a key a value, and no lease. Returns the revision that this made."""
+        self.revision += 1
+        self._number = 0
+        self._put(key, value, 0)
         return self.revision
 
     def delete(self, key: bytes) -> int:
@@ -144,53 +117,32 @@ class Keyspace:
         self._delete(key, record)
         return self.revision
 
-    def transact_shortly(self, transaction: ShortTransaction) -> Effect:
-        """Do the same as `transact`, which nothing can refuse."""
-        put, number = self.put, 0
-        succeeds = transaction.succeeds(self.versions.recent)
-        changes_before = []
-        for operation in transaction.success if succeeds else transaction.failure:
-            changes_before.append(number)
-            if operation is not None:
-                put(operation[0], operation[1], number)
-                number += 1
-        effect: Effect = _new(Effect, (self.revision, (succeeds,), number, tuple(changes_before)))
-        return effect
-
     def transact(self, transaction: Transaction) -> Effect | Refusal:
         """Do what a transaction asks for, all of it or nothing."""
-        branches: list[bool] = []
         compares = Compares(self.versions, is_bounded=self.is_bounded)
-
-        def succeeds(each: Transaction) -> bool:
-            branches.append(all(compares.is_true(compare) for compare in each.compares))
-            return branches[-1]
-
-        operations = list(taken(transaction, succeeds))
-        for operation in operations:
-            if isinstance(operation, Put) and operation.keeps_value:
-                compares.count_value(self.versions.recent[operation.key])
-        if compares.is_exceeded:
-            return Refusal.TOO_COSTLY
-        # Like etcd, which looks at all puts first.
-        in_order = sorted(operations, key=lambda each: isinstance(each, Read))
-        refusals = [refusal for each in in_order if (refusal := self._refusal(each)) is not None]
-        if refusals:
-            return refusals[0]
+        operations = taken(transaction, compares.succeeds)
+        refusal = self._refusal(operations, compares)
+        if refusal is not None:
+            return refusal
         self.revision += 1
         self._number = 0
+        self.replaced = []
         changes_before = []
-        deleted = Covered()
+        deleted: Covered | None = None
         for operation in operations:
             changes_before.append(self._number)
-            match operation:
-                case Put():
-                    self._put(operation)
-                case Delete():
-                    self._delete_all(operation, deleted)
+            old = None
+            if isinstance(operation, Put):
+                old = self._put_with_options(operation)
+            elif isinstance(operation, Delete) and operation.end:
+                deleted = deleted or Covered()
+                self._delete_range(operation, deleted)
+            elif isinstance(operation, Delete) and (old := self.versions.recent[operation.key]) is not None:
+                self._delete(operation.key, old)
+            self.replaced.append(old)
         if not self._number:
             self.revision -= 1
-        return Effect(self.revision, tuple(branches), self._number, tuple(changes_before))
+        return _new(Effect, (self.revision, tuple(compares.branches), self._number, tuple(changes_before)))
 
     def copy(self, copied: CopiedKeys) -> None:
         """Take over keys as another store has them, and its revision. There is no history of them.
@@ -210,20 +162,26 @@ class Keyspace:
             self._batch.put(latest_key(key), new)
             self.versions.replace(key, new)
 
-    def _refusal(self, operation: Put | Delete | Read) -> Refusal | None:
-        match operation:
-            case Put(key, _, lease, keeps_value, keeps_lease):
-                has_no_lease = bool(lease) and not keeps_lease and lease not in self.leases.times
-                if (keeps_value or keeps_lease) and self.versions.recent[key] is None:
-                    return Refusal.NO_KEY_NOR_LEASE if has_no_lease else Refusal.NO_KEY
-                if has_no_lease:
-                    return Refusal.NO_LEASE
-            case Read(revision) if revision > 0:
-                if revision > self.revision:
-                    return Refusal.FUTURE
-                if revision < self.compacted_revision:
-                    return Refusal.COMPACTED
-        return None
+    def _refusal(self, operations: list[Put | Delete | Read], compares: Compares) -> Refusal | None:
+        """Return why operations can't take place, if so. As in etcd, the refusal of a put comes before a read's."""
+        of_put = of_read = None
+        for operation in operations:
+            if isinstance(operation, Put):
+                of_put = of_put or self._refusal_of_put(operation)
+                if operation.keeps_value:
+                    compares.count_value(self.versions.recent[operation.key])
+            elif isinstance(operation, Read) and of_read is None:
+                if operation.revision > self.revision:
+                    of_read = Refusal.FUTURE
+                elif 0 < operation.revision < self.compacted_revision:
+                    of_read = Refusal.COMPACTED
+        return Refusal.TOO_COSTLY if compares.is_exceeded else of_put or of_read
+
+    def _refusal_of_put(self, put: Put) -> Refusal | None:
+        has_no_lease = put.lease != 0 and not put.keeps_lease and put.lease not in self.leases.times
+        if (put.keeps_value or put.keeps_lease) and self.versions.recent[put.key] is None:
+            return Refusal.NO_KEY_NOR_LEASE if has_no_lease else Refusal.NO_KEY
+        return Refusal.NO_LEASE if has_no_lease else None
 
     def end_lease(self, lease: int) -> Effect | None:
         """End a lease and delete its keys, all in one revision; None if there is no such lease.
@@ -242,47 +200,40 @@ class Keyspace:
 
     # Single changes
 
-    def _put(self, operation: Put) -> None:
-        key, value, lease, keeps_value, keeps_lease = operation
-        record = self.versions.recent[key]
-        old = None if record is None else decode_version(record)
-        if record is not None and old is not None:
-            value = self.versions.value(key, record) if keeps_value else value
-            lease = old.lease if keeps_lease else lease
-        apart_bytes = apart_bytes_of(value)
-        revision = self.revision
-        if old is None:
-            version = Version(revision, revision, 1, 0, lease, apart_bytes)
-        else:
-            skip = old.mod_revision if not old.version % SKIPPED_VERSIONS else old.skip
-            version = Version(revision, old.create_revision, old.version + 1, skip, lease, apart_bytes)
-        new = version.encode(value)
-        if apart_bytes:
-            self._put_apart(revision, key, value)
-        old_lease = 0 if old is None else old.lease
+    def _put_with_options(self, put: Put) -> bytes | None:
+        """Apply a put, and return the version that it replaced."""
+        key, value, lease, keeps_value, keeps_lease, _ = put
+        old = self.versions.recent[key]
+        if old is not None:
+            value = self.versions.value(key, old) if keeps_value else value
+            lease = lease_of(old) if keeps_lease else lease
+        self._put(key, value, lease)
+        return old
+
+    def _put(self, key: bytes, value: bytes, lease: int) -> None:
+        old = self.versions.recent[key]
+        new = next_version(old, self.revision, lease, value)
+        if not is_inline(new):
+            self._put_apart(self.revision, key, value)
+        old_lease = 0 if old is None else lease_of(old)
         if old_lease != lease:
             if old_lease:
                 self.leases.detach(key, old_lease)
             if lease:
                 self.leases.attach(key, lease)
-        self._batch.put(latest_key(key), new)
+        self._batch.put(LATEST + key, new)
         self.versions.replace(key, new)
-        self._record(key, record, new)
+        self._record(key, old, new)
 
     def _put_apart(self, revision: int, key: bytes, value: bytes) -> None:
         place = large_key(revision, key)
         self._batch.put(place, value)
         self.versions.unwritten_values[place] = value
 
-    def _delete_all(self, operation: Delete, deleted: Covered) -> None:
+    def _delete_range(self, operation: Delete, deleted: Covered) -> None:
         """Delete the keys of a range that are still there after the ranges in `deleted`."""
-        key, end = operation
         recent = self.versions.recent
-        if not end:
-            if (record := recent[key]) is not None:
-                self._delete(key, record)
-            return
-        for lower, upper in deleted.add(key, end):
+        for lower, upper in deleted.add(operation.key, operation.end):
             if self._is_long:
                 self._batch.delete_range(lower, upper)
             for each, found in self.versions.scan(lower, upper):
@@ -317,8 +268,8 @@ class Keyspace:
         """Delete a key, given its latest version, which may be removed already."""
         if not is_removed:
             self._batch.delete(LATEST + key)
-        if record[0] > MAX_UNLEASED_HEADER_BYTES:
-            self.leases.detach(key, decode_version(record).lease)
+        if lease := lease_of(record):
+            self.leases.detach(key, lease)
         self._record_deletion(key, record)
 
     def _record_deletion(self, key: bytes, record: bytes) -> None:
@@ -329,7 +280,7 @@ class Keyspace:
 
     def _record(self, key: bytes, old: bytes | None, new: bytes) -> None:
         """Add a change to the history."""
-        if old is not None and not old[0] & 1:
+        if old is not None and not is_inline(old):
             version = decode_version(old)
             self._batch.put(garbage_key(self.revision, key), encode_revision(version.mod_revision))
             self.history.size_bytes += version.apart_bytes

@@ -8,7 +8,8 @@ import struct
 import zlib
 from typing import Final
 
-from meteora.state.keyspace.reads import Query, Reading, View
+from meteora.state.keyspace.query import Query
+from meteora.state.keyspace.reads import Reading, View
 from meteora.state.keyspace.transaction import FROM_KEY
 
 _PAIR: Final = struct.Struct(">IIQQQq")

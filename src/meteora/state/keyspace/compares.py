@@ -6,8 +6,8 @@ All replicas must agree, so other limits need another feature level.
 from typing import Final, assert_never
 
 from meteora.state.keyspace.latest import LatestVersions
-from meteora.state.keyspace.records import decode_version, latest_range
-from meteora.state.keyspace.transaction import Compare, Relation, Target
+from meteora.state.keyspace.records import decode_version, is_inline, latest_range
+from meteora.state.keyspace.transaction import Compare, Relation, Target, Transaction
 
 MAX_KEYS: Final = 1_000_000
 """Compared keys after which a transaction begins no further range: some seconds. One range may have any number."""
@@ -24,8 +24,16 @@ class Compares:
         self._is_bounded = is_bounded
         self._keys = self._values_bytes = 0
         self.is_exceeded = False
+        self.branches: list[bool] = []
+        """The results of `succeeds`, in order."""
 
-    def is_true(self, compare: Compare) -> bool:
+    def succeeds(self, transaction: Transaction) -> bool:
+        """Return whether all compares of a transaction are true, without those of nested ones."""
+        holds = all(self._is_true(compare) for compare in transaction.compares)
+        self.branches.append(holds)
+        return holds
+
+    def _is_true(self, compare: Compare) -> bool:
         """Return whether a compare holds for its key, or for every key of its range; `recent` has its single key."""
         if not compare.end:
             return self._holds(compare, compare.key, self._versions.recent[compare.key])
@@ -41,7 +49,7 @@ class Compares:
 
     def count_value(self, record: bytes | None) -> None:
         """Count the value of a version before the transaction reads it."""
-        if self._is_bounded and record is not None:
+        if self._is_bounded and record is not None and not is_inline(record):
             self._values_bytes += decode_version(record).apart_bytes
             self.is_exceeded |= self._values_bytes > MAX_VALUES_BYTES
 

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from meteora.state.keyspace.changes import Keyspace
 from meteora.state.keyspace.effects import Effect, Refusal
 from meteora.state.keyspace.reads import View
-from meteora.state.keyspace.transaction import Transaction, keys_of
+from meteora.state.keyspace.transaction import Reach, Transaction
 
 
 class _Seen:
@@ -36,5 +36,5 @@ class _Nowhere:
 def would_do(transaction: Transaction, view: View, revision: int, compacted_revision: int) -> Effect | Refusal:
     """Return the result of a read-only transaction on the state in a view."""
     keyspace = Keyspace(_Seen(view), revision, compacted_revision)
-    keyspace.begin(_Nowhere(), keys_of(transaction))
+    keyspace.begin(_Nowhere(), Reach(transaction).keys)
     return keyspace.transact(transaction)

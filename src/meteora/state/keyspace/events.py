@@ -17,6 +17,7 @@ from meteora.state.keyspace.records import (
     decode_changes,
     decode_version,
     is_deletion,
+    is_inline,
     revision_of,
 )
 from meteora.state.keyspace.store import Revisions
@@ -112,9 +113,9 @@ def long_values_bytes(changes: Iterable[Change], *, has_previous: bool) -> int:
     """Return the bytes that the events of changes have in records of their own, without reading those."""
     size_bytes = 0
     for _, new, old in changes:
-        if not new[0] & 1 and not is_deletion(new):
+        if not is_inline(new):
             size_bytes += decode_version(new).apart_bytes
-        if has_previous and old and not old[0] & 1:
+        if has_previous and old and not is_inline(old):
             size_bytes += decode_version(old).apart_bytes
     return size_bytes
 
@@ -138,7 +139,7 @@ def _event(values: Values, revision: int, change: Change, has_previous: bool) ->
 
 def _pair(values: Values, key: bytes, record: bytes) -> KeyValue:
     version = decode_version(record)
-    return KeyValue(key, version, value_of(values, key, record, version))
+    return KeyValue(key, version, value_of(values, key, record))
 
 
 def read_page(

@@ -17,7 +17,7 @@ from typing import Final
 
 from meteora.errors import Corruption
 from meteora.state.keyspace.database import Records
-from meteora.state.keyspace.records import LATEST, decode_version, large_key
+from meteora.state.keyspace.records import LATEST, inline_value, is_inline, revision_of, value_key
 
 REMEMBERED_KEYS: Final = 16_384
 """Keys of one generation."""
@@ -139,15 +139,14 @@ class LatestVersions:
 
     def value(self, key: bytes, record: bytes) -> bytes:
         """The value of a version. Raises `Corruption` if it is not there."""
-        version = decode_version(record)
-        if not version.is_apart:
-            return record[record[0] :]
-        place = large_key(version.mod_revision, key)
+        if is_inline(record):
+            return inline_value(record)
+        place = value_key(key, record)
         value = self.unwritten_values.get(place)
         if value is None:
             (value,) = self.records.get_many([place])
         if value is None:
-            raise Corruption(f"the value that revision {version.mod_revision} gave to a key is not there")
+            raise Corruption(f"the value that revision {revision_of(record)} gave to a key is not there")
         return value
 
     def end_batch(self) -> None:

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from meteora.errors import Corruption
 from meteora.state.keyspace.conversion import UNCONVERTED, UNCONVERTED_KEY
 from meteora.state.keyspace.database import Records
-from meteora.state.keyspace.records import LATEST, decode_version, large_key
+from meteora.state.keyspace.records import LATEST, inline_value, is_inline, value_key
 
 
 def values_of(records: Records, keys: Sequence[bytes]) -> list[bytes | None]:
@@ -41,9 +41,9 @@ def _look_up(records: Records, keys: Sequence[bytes]) -> tuple[list[bytes | None
     for place, record in enumerate(found):
         if record is None:
             values.append(old[place] if old else None)
-        elif record[0] & 1:
-            values.append(record[record[0] :])
+        elif is_inline(record):
+            values.append(inline_value(record))
         else:
             values.append(None)
-            large[place] = large_key(decode_version(record).mod_revision, keys[place])
+            large[place] = value_key(keys[place], record)
     return values, large

@@ -3,16 +3,9 @@
 Written by hand, because a message of protobuf for each key takes most of the time of a range.
 """
 
-import struct
 from typing import Final
 
-from meteora.errors import Corruption
-
-# As in `meteora.state.keyspace.records`: constants of other modules are slow to reach from compiled code.
-_HEADER: Final = struct.Struct(">BQQQ")
-_LEASE: Final = struct.Struct(">q")
-_HEADER_BYTES: Final = 33
-_LEASED_HEADER_BYTES: Final = 41
+from meteora.state.keyspace.records import decode_version, inline_value, is_inline
 
 _SHORT: Final = 1 << 14
 
@@ -38,19 +31,15 @@ def encode_inline(found: list[tuple[bytes, bytes]]) -> list[bytes] | None:
     """Encode keys, given with their records; None if a value is not in its record. Raises `Corruption`."""
     pairs: list[bytes] = []
     for key, record in found:
-        form = record[0]
-        if not form & 1:
+        if not is_inline(record):
             return None
-        pairs.append(encode_pair(key, record, record[form:]))
+        pairs.append(encode_pair(key, record, inline_value(record)))
     return pairs
 
 
 def encode_pair(key: bytes, record: bytes, value: bytes) -> bytes:
     """Return a key with the version in `record`, and this value. Raises `Corruption`."""
-    try:
-        length, mod_revision, create_revision, version = _HEADER.unpack_from(record)
-    except struct.error as error:
-        raise Corruption(f"{record[:50].hex()} is not a version of a key") from error
+    mod_revision, create_revision, version, _, lease, _ = decode_version(record)
     # Nearly all numbers are short: a call for each would take as long as all the rest.
     last, key_bytes, value_bytes = _LAST, len(key), len(value)
     encoded = b"\x0a%b%b\x10%b\x18%b\x20%b" % (
@@ -62,6 +51,6 @@ def encode_pair(key: bytes, record: bytes, value: bytes) -> bytes:
     )
     if value:
         encoded += b"\x2a%b%b" % (last[value_bytes] if value_bytes < _SHORT else varint(value_bytes), value)
-    if length >= _LEASED_HEADER_BYTES:
-        encoded += b"\x30" + varint(_LEASE.unpack_from(record, _HEADER_BYTES)[0] & 0xFFFF_FFFF_FFFF_FFFF)
+    if lease:
+        encoded += b"\x30" + varint(lease & 0xFFFF_FFFF_FFFF_FFFF)
     return b"\x12%b%b" % (varint(len(encoded)), encoded)

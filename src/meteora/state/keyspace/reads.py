@@ -11,13 +11,13 @@ first mark of a deletion after that revision.
 
 import sys
 from collections.abc import Callable, Container, Iterator
-from enum import IntEnum
 from heapq import merge
 from itertools import islice
 from operator import itemgetter
 from typing import Final, NamedTuple, Protocol
 
 from meteora.errors import Corruption, TooCostly
+from meteora.state.keyspace.query import Order, Query
 from meteora.state.keyspace.records import (
     CHANGES,
     DELETED,
@@ -32,11 +32,13 @@ from meteora.state.keyspace.records import (
     deleted_key,
     deleted_prefix,
     escaped,
-    large_key,
+    inline_value,
+    is_inline,
     latest_key,
     latest_range,
     replaced_in,
     revision_of,
+    value_key,
 )
 from meteora.state.keyspace.runs import Run
 from meteora.state.keyspace.transaction import FROM_KEY
@@ -123,41 +125,6 @@ class SteppedView:
     def count(self, lower: bytes, upper: bytes, _: Callable[[], None] = lambda: None) -> int:
         """As `View`."""
         return self._view.count(lower, upper, self._step)
-
-
-class Order(IntEnum):
-    """Orders of a range."""
-
-    KEY = 0
-    VERSION = 1
-    CREATE_REVISION = 2
-    MOD_REVISION = 3
-    VALUE = 4
-
-
-class Query(NamedTuple):
-    """A read of a range (see `meteora.state.keyspace.transaction`)."""
-
-    key: bytes
-    end: bytes = b""
-    revision: int = 0
-    """The one to read at; 0: the latest."""
-    limit: int = 0
-    """Keys in the answer; 0: all."""
-    order: Order = Order.KEY
-    is_descending: bool = False
-    keys_only: bool = False
-    count_only: bool = False
-    min_mod_revision: int = 0
-    """This and the next three leave keys out; 0: none."""
-    max_mod_revision: int = 0
-    min_create_revision: int = 0
-    max_create_revision: int = 0
-
-    @property
-    def has_filters(self) -> bool:
-        """Whether keys of the range may be left out."""
-        return any(self[-4:])
 
 
 class KeyValue(NamedTuple):
@@ -300,7 +267,7 @@ def read_range(view: View, query: Query, changed_later: Container[bytes] = froze
     return Range(pairs, reading.count, reading.has_more)
 
 
-def read_replaced(view: View, revision: int, numbers: range) -> Iterator[KeyValue]:
+def read_replaced(view: View, revision: int, numbers: range) -> Iterator[Found]:
     """Return the keys that some changes of a revision replaced or deleted, as they were before."""
     if not numbers:
         return
@@ -313,14 +280,8 @@ def read_replaced(view: View, revision: int, numbers: range) -> Iterator[KeyValu
             if revision_of(new) != revision:
                 continue
             if number in numbers and old:
-                yield pair_of(view, (key, old))
+                yield key, old
             number += 1
-
-
-def latest(view: View, key: bytes) -> KeyValue | None:
-    """Return a key as it is; None if it is not there."""
-    record = view.get(latest_key(key))
-    return None if record is None else pair_of(view, (key, record))
 
 
 def versions(
@@ -476,23 +437,16 @@ def _passes(record: bytes, query: Query) -> bool:
 def pair_of(view: View, found: Found, keys_only: bool = False) -> KeyValue:
     """Return a key with what is known of its version, and the value unless `keys_only`."""
     key, record = found
-    version = decode_version(record)
-    if keys_only:
-        value = b""
-    elif version.apart_bytes:
-        value = value_of(view, key, record, version)
-    else:
-        value = record[record[0] :]
-    return _new(KeyValue, (key, version, value))
+    return _new(KeyValue, (key, decode_version(record), b"" if keys_only else value_of(view, key, record)))
 
 
-def value_of(view: Values, key: bytes, record: bytes, version: Version) -> bytes:
-    """The value of a version, wherever it is."""
-    if not version.is_apart:
-        return record[record[0] :]
-    value = view.get(large_key(version.mod_revision, key))
+def value_of(view: Values, key: bytes, record: bytes) -> bytes:
+    """Return the value of a version, wherever it is."""
+    if is_inline(record):
+        return inline_value(record)
+    value = view.get(value_key(key, record))
     if value is None:
-        raise Corruption(f"the value that revision {version.mod_revision} gave to a key is not there")
+        raise Corruption(f"the value that revision {revision_of(record)} gave to a key is not there")
     return value
 
 
@@ -508,4 +462,4 @@ def _rank(view: View, found: Found, order: Order) -> int | bytes:
             return version.create_revision
         case Order.MOD_REVISION:
             return version.mod_revision
-    return value_of(view, key, record, version)
+    return value_of(view, key, record)

@@ -61,15 +61,12 @@ _APART_BYTES: Final = 5
 
 HEADER_BYTES: Final = _HEADER.size
 LEASED_HEADER_BYTES: Final = HEADER_BYTES + _LEASE.size
-MAX_UNLEASED_HEADER_BYTES: Final = HEADER_BYTES + _APART_BYTES
-"""Longest header of a version without a lease."""
 
 # As in `meteora.state.command`: half the time of a class's own constructor.
 _new = tuple.__new__
 
-pack_header: Final = _HEADER.pack
-"""pack_header(length, mod revision, create revision, version, skip)"""
-unpack_header: Final = _HEADER.unpack_from
+_pack_header: Final = _HEADER.pack
+_unpack_header: Final = _HEADER.unpack_from
 
 
 class Version(NamedTuple):
@@ -95,11 +92,47 @@ class Version(NamedTuple):
 
     def encode(self, value: bytes = b"") -> bytes:
         """The version's record, with a value that is not apart."""
-        length = LEASED_HEADER_BYTES if self.lease else HEADER_BYTES
-        record = pack_header(length + _APART_BYTES * self.is_apart, *self[:4])
-        if self.lease:
-            record += _LEASE.pack(self.lease)
-        return record + (self.apart_bytes.to_bytes(_APART_BYTES) if self.is_apart else value)
+        return _header(*self) + (b"" if self.is_apart else value)
+
+
+def _header(mod_revision: int, create_revision: int, version: int, skip: int, lease: int, apart_bytes: int) -> bytes:  # noqa: PLR0917  the fields of `Version`
+    length = (LEASED_HEADER_BYTES if lease else HEADER_BYTES) + (_APART_BYTES if apart_bytes else 0)
+    header = _pack_header(length, mod_revision, create_revision, version, skip)
+    if lease:
+        header += _LEASE.pack(lease)
+    return header + apart_bytes.to_bytes(_APART_BYTES) if apart_bytes else header
+
+
+def next_version(old: bytes | None, revision: int, lease: int, value: bytes) -> bytes:
+    """Return the record of the version that follows `old`, or of a key's first one. A long value is not in it."""
+    create_revision, version, skip = revision, 0, 0
+    if old is not None:
+        _, mod_revision, create_revision, version, skip = _unpack_header(old)
+        if not version % SKIPPED_VERSIONS:
+            skip = mod_revision
+    if len(value) > INLINE_BYTES:
+        return _header(revision, create_revision, version + 1, skip, lease, len(value))
+    return _header(revision, create_revision, version + 1, skip, lease, 0) + value
+
+
+def is_inline(record: bytes) -> bool:
+    """Return whether a version's value is in its record. It is true for a deletion, which has none elsewhere."""
+    return record[0] & 1 == 1
+
+
+def inline_value(record: bytes) -> bytes:
+    """Return the value of a version that `is_inline`."""
+    return record[record[0] :]
+
+
+def value_key(key: bytes, record: bytes) -> bytes:
+    """Return where the value is of a version that is not inline."""
+    return large_key(revision_of(record), key)
+
+
+def lease_of(record: bytes) -> int:
+    """Return the lease of a version; 0 if it has none."""
+    return _LEASE.unpack_from(record, HEADER_BYTES)[0] if record[0] >= LEASED_HEADER_BYTES else 0
 
 
 def apart_bytes_of(value: bytes) -> int:
@@ -110,7 +143,7 @@ def apart_bytes_of(value: bytes) -> int:
 def decode_version(record: bytes) -> Version:
     """The version in a record. Raises `Corruption`."""
     try:
-        length, mod_revision, create_revision, version, skip = unpack_header(record)
+        length, mod_revision, create_revision, version, skip = _unpack_header(record)
     except struct.error as error:
         raise Corruption(f"{record[:50].hex()} is not a version of a key") from error
     if length == HEADER_BYTES:
@@ -120,7 +153,7 @@ def decode_version(record: bytes) -> Version:
         raise Corruption(f"{record[:50].hex()} is not a version of a key")
     lease = _LEASE.unpack_from(record, HEADER_BYTES)[0] if header_bytes == LEASED_HEADER_BYTES else 0
     apart_bytes = int.from_bytes(record[header_bytes:length])
-    return Version(mod_revision, create_revision, version, skip, lease, apart_bytes)
+    return _new(Version, (mod_revision, create_revision, version, skip, lease, apart_bytes))
 
 
 class Lease(NamedTuple):

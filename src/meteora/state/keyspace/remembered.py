@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from meteora.state.keyspace.latest import LatestVersions
-from meteora.state.keyspace.records import LATEST
+from meteora.state.keyspace.records import LATEST, inline_value, is_inline
 from meteora.state.keyspace.runs import Runs
 
 
@@ -30,10 +30,9 @@ class RememberedView:
         record = self._record(key)
         if record is None:
             return None
-        if not record[0] & 1:
-            # It is apart from the record.
+        if not is_inline(record):
             raise NotRemembered
-        return record[record[0] :]
+        return inline_value(record)
 
     def pairs(self, lower: bytes, upper: bytes) -> list[bytes]:
         """Return the keys from one place up to, not including, the other, as `encode_pair` does."""

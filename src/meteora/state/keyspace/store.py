@@ -9,13 +9,12 @@ database, which has nothing of a write before that is done.
 """
 
 from collections.abc import Callable, Iterable, Iterator
-from itertools import chain
 from typing import Final, NamedTuple, Self
 
 from meteora.errors import Corruption
 from meteora.features import LEVEL_OF_FULL_COMPACTION
 from meteora.raft.entry import Entry
-from meteora.state.command import Command, CommandKind
+from meteora.state.command import Command, CommandKind, transaction_in
 from meteora.state.keyspace.changes import LONG_KEYS, Keyspace
 from meteora.state.keyspace.compaction import (
     Sweep,
@@ -55,8 +54,7 @@ from meteora.state.keyspace.records import (
 )
 from meteora.state.keyspace.remembered import RememberedView
 from meteora.state.keyspace.runs import Runs
-from meteora.state.keyspace.short_transactions import short_transaction
-from meteora.state.keyspace.transaction import Put, decode, has_ranges, keys_of, ranges_of
+from meteora.state.keyspace.transaction import Put, Reach
 
 SWEEP_KEY: Final = b"msweep"
 
@@ -72,6 +70,7 @@ ALONE: Final = frozenset(
 """Commands that have an entry of their own."""
 
 _OF_ONE_KEY: Final = frozenset({CommandKind.PUT, CommandKind.DELETE})
+_OF_TRANSACTIONS: Final = frozenset({CommandKind.TRANSACTION, CommandKind.RANGE_TRANSACTION})
 
 
 class Revisions(NamedTuple):
@@ -167,7 +166,7 @@ class KeyspaceStore:
         match command.kind:
             case CommandKind.RANGE_TRANSACTION:
                 left = LONG_KEYS
-                for key, end in ranges_of(decode(command.value)):
+                for key, end in Reach(transaction_in(command)).ranges:
                     for lower, upper in self._places(key, end):
                         left -= self._records.count(lower, upper, left + 1)
                         if left < 0:
@@ -206,38 +205,33 @@ class KeyspaceStore:
 
     def _unknown_keys(self, commands: Iterable[Command]) -> list[bytes]:
         """Return the single keys that these commands name, without those of puts that are remembered."""
-        recent, plain, transaction = self.keyspace.versions.recent, CommandKind.PUT, CommandKind.TRANSACTION
+        recent, plain = self.keyspace.versions.recent, CommandKind.PUT
         keys: list[bytes] = []
         for command in [each for each in commands if each[0] is not plain or each[5] not in recent]:
-            if command[0] is transaction and (short := short_transaction(command[6])) is not None:
-                keys += short.keys()
-            elif command.kind in _OF_ONE_KEY:
+            if command.kind in _OF_ONE_KEY:
                 keys.append(command.key)
-            elif command.kind in {CommandKind.TRANSACTION, CommandKind.RANGE_TRANSACTION}:
-                keys += keys_of(decode(command.value))
+            elif command.kind in _OF_TRANSACTIONS:
+                reach = Reach(transaction_in(command))
+                if reach.ranges and command.kind is CommandKind.TRANSACTION:
+                    raise Corruption("a transaction over ranges is not alone in its entry")
+                keys += reach.keys
             elif command.kind is CommandKind.COPY_KEYS:
                 keys += [each.key for each in decode_copied_keys(command.value).pairs]
             elif command.kind is CommandKind.COPY_REVISIONS:
-                keys += chain.from_iterable(map(keys_of, decode_copied_revisions(command.value).transactions))
+                for transaction in decode_copied_revisions(command.value).transactions:
+                    keys += Reach(transaction).keys
         return keys
 
-    def apply(self, command: Command, entry: Entry) -> Result:  # noqa: C901  one case for each kind of command
+    def apply(self, command: Command, entry: Entry) -> Result:
         """Do what a command in `entry` says. Return its effect, or why it has none."""
         keyspace = self.keyspace
-        if command.kind is CommandKind.TRANSACTION:
-            short = short_transaction(command.value)
-            if short is not None:
-                return keyspace.transact_shortly(short)
+        if command.kind in _OF_TRANSACTIONS:
+            return keyspace.transact(transaction_in(command))
         match command.kind:
             case CommandKind.PUT:
                 keyspace.put(command.key, command.value)
             case CommandKind.DELETE:
                 keyspace.delete(command.key)
-            case CommandKind.TRANSACTION | CommandKind.RANGE_TRANSACTION:
-                transaction = decode(command.value)
-                if command.kind is CommandKind.TRANSACTION and has_ranges(transaction):
-                    raise Corruption("a transaction over ranges is not alone in its entry")
-                return keyspace.transact(transaction)
             case CommandKind.COMPACT:
                 return self._compact(decode_revision(command.value))
             case CommandKind.RAISE_REVISION:

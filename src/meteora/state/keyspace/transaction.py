@@ -4,18 +4,18 @@ Pure. Ranges are etcd's: from `key` up to, not including, `end`; the one key if 
 if it is the byte 0.
 
 The log has of a read only the revision that it asks for, because replicas only have to agree whether that can be read.
-The node that took the request knows the rest.
+The node that took the request knows the rest: `Read.query` and `shows_previous`, which only shape the response.
 """
 
 import struct
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from enum import IntEnum
 from itertools import accumulate, pairwise
-from typing import Final, NamedTuple, assert_never
+from typing import Final, NamedTuple
 
 from meteora.errors import Corruption
-from meteora.state.keyspace.decoded import Decoded
+from meteora.state.keyspace.query import Query
 
 FROM_KEY: Final = b"\x00"
 """The end of a range of all keys from `key` on."""
@@ -63,6 +63,7 @@ class Put(NamedTuple):
     lease: int = 0
     keeps_value: bool = False
     keeps_lease: bool = False
+    shows_previous: bool = False
 
 
 class Delete(NamedTuple):
@@ -70,12 +71,14 @@ class Delete(NamedTuple):
 
     key: bytes
     end: bytes = b""
+    shows_previous: bool = False
 
 
 class Read(NamedTuple):
     """Reads at a revision; 0 or less: as the transaction finds the keys."""
 
     revision: int = 0
+    query: Query | None = None
 
 
 class Transaction(NamedTuple):
@@ -97,24 +100,64 @@ _READ: Final = struct.Struct(">Bq")
 _PUT_KIND, _DELETE_KIND, _READ_KIND, _TRANSACTION_KIND = range(1, 5)
 _KEEPS_VALUE, _KEEPS_LEASE = 1, 2
 
-_decoded: Final[Decoded[Transaction]] = Decoded()
+_TARGETS: Final = list(Target)
+_RELATIONS: Final = list(Relation)
+
+# As in `meteora.state.command`: half the time of a class's own constructor.
+_new = tuple.__new__
 
 
-def has_ranges(transaction: Transaction) -> bool:
-    """Whether it compares or deletes more than single keys, on any branch."""
-    return next(ranges_of(transaction), None) is not None
+def alone(operation: Operation) -> Transaction:
+    """Return the transaction that does one thing."""
+    return _new(Transaction, ((), (operation,), ()))
 
 
-def ranges_of(transaction: Transaction) -> Iterator[tuple[bytes, bytes]]:
-    """The ranges that it may compare or delete, but for single keys."""
-    for compare in transaction.compares:
-        if compare.end:
-            yield compare.key, compare.end
-    for operation in (*transaction.success, *transaction.failure):
+Part = Compare | Put | Delete | Read
+
+
+def parts_of(transaction: Transaction) -> list[Part]:
+    """Return the compares and operations of all branches, with those of nested transactions."""
+    parts: list[Part] = list(transaction.compares)
+    for operation in transaction.success + transaction.failure:
         if isinstance(operation, Transaction):
-            yield from ranges_of(operation)
-        elif isinstance(operation, Delete) and operation.end:
-            yield operation
+            parts += parts_of(operation)
+        else:
+            parts.append(operation)
+    return parts
+
+
+class Reach:
+    """The keys and the leases that a transaction names, on any branch."""
+
+    __slots__ = ("deleted_ranges", "has_puts", "keys", "leases", "ranges")
+
+    def __init__(self, transaction: Transaction) -> None:
+        self.keys: list[bytes] = []
+        """The single keys that it may compare or change, some of them twice."""
+        self.ranges: list[tuple[bytes, bytes]] = []
+        """The ranges that it may compare or delete, but for single keys."""
+        self.deleted_ranges: list[tuple[bytes, bytes]] = []
+        self.leases: list[int] = []
+        """The leases that it may attach keys to."""
+        self.has_puts = False
+        for part in parts_of(transaction):
+            if isinstance(part, Put):
+                self.has_puts = True
+                self.keys.append(part.key)
+                if part.lease:
+                    self.leases.append(part.lease)
+            elif isinstance(part, Compare):
+                self._add(part.key, part.end)
+            elif isinstance(part, Delete):
+                self._add(part.key, part.end)
+                if part.end:
+                    self.deleted_ranges.append((part.key, part.end))
+
+    def _add(self, key: bytes, end: bytes) -> None:
+        if end:
+            self.ranges.append((key, end))
+        else:
+            self.keys.append(key)
 
 
 def is_in_range(key: bytes, start: bytes, end: bytes) -> bool:
@@ -124,29 +167,15 @@ def is_in_range(key: bytes, start: bytes, end: bytes) -> bool:
     return key >= start and (end == FROM_KEY or key < end)
 
 
-def taken(transaction: Transaction, succeeds: Callable[[Transaction], bool]) -> Iterator[Put | Delete | Read]:
-    """The operations that take place. `succeeds` is asked once for each transaction that does, in their order."""
+def taken(transaction: Transaction, succeeds: Callable[[Transaction], bool]) -> list[Put | Delete | Read]:
+    """Return the operations that take place. `succeeds` is asked once for each transaction that does, in order."""
+    operations: list[Put | Delete | Read] = []
     for operation in transaction.success if succeeds(transaction) else transaction.failure:
         if isinstance(operation, Transaction):
-            yield from taken(operation, succeeds)
+            operations += taken(operation, succeeds)
         else:
-            yield operation
-
-
-def only_reads(transaction: Transaction) -> bool:
-    """Whether it can change nothing, on any branch."""
-    for each in (*transaction.success, *transaction.failure):
-        if not (isinstance(each, Read) or (isinstance(each, Transaction) and only_reads(each))):
-            return False
-    return True
-
-
-def has_puts(transaction: Transaction) -> bool:
-    """Whether it may give a key a value, on any branch."""
-    for each in (*transaction.success, *transaction.failure):
-        if isinstance(each, Put) or (isinstance(each, Transaction) and has_puts(each)):
-            return True
-    return False
+            operations.append(operation)
+    return operations
 
 
 def may_change_twice(transaction: Transaction) -> bool:
@@ -191,58 +220,40 @@ def _ensure_apart(puts: dict[bytes, int], deletes: list[tuple[Delete, int]]) -> 
     keys = sorted(puts)
     # Neighbouring keys of one operation are a run, so the ends of a range show whether it has keys of several.
     runs = list(accumulate((puts[one] != puts[other] for one, other in pairwise(keys)), initial=0))
-    for (key, end), place in deletes:
+    for (key, end, _), place in deletes:
         first = bisect_left(keys, key)
         last = (len(keys) if end == FROM_KEY else bisect_left(keys, end or key + b"\x00")) - 1
         if first <= last and (puts[keys[first]] != place or runs[first] != runs[last]):
             raise _ChangedTwiceError
 
 
-def keys_of(transaction: Transaction) -> Iterator[bytes]:
-    """The single keys that it may look at or change, some of them twice."""
-    for compare in transaction.compares:
-        if not compare.end:
-            yield compare.key
-    for operation in (*transaction.success, *transaction.failure):
-        if isinstance(operation, Transaction):
-            yield from keys_of(operation)
-        elif isinstance(operation, Put) or (isinstance(operation, Delete) and not operation.end):
-            yield operation.key
-
-
 def encode(transaction: Transaction) -> bytes:
-    """The value of its command."""
-    data = b"".join(_parts(transaction))
-    _decoded.remember(data, transaction)
-    return data
+    """Return the value of its command."""
+    pieces: list[bytes] = []
+    _encode(transaction, pieces)
+    return b"".join(pieces)
 
 
-def _parts(transaction: Transaction) -> Iterator[bytes]:
-    yield _COUNTS.pack(len(transaction.compares), len(transaction.success), len(transaction.failure))
+def _encode(transaction: Transaction, pieces: list[bytes]) -> None:
+    pieces.append(_COUNTS.pack(len(transaction.compares), len(transaction.success), len(transaction.failure)))
     for target, relation, key, end, number, value in transaction.compares:
-        yield _COMPARE.pack(target, relation, len(key), len(end), len(value), number) + key + end + value
-    for operation in (*transaction.success, *transaction.failure):
-        match operation:
-            case Put(key, value, lease, keeps_value, keeps_lease):
-                flags = keeps_value * _KEEPS_VALUE | keeps_lease * _KEEPS_LEASE
-                yield _PUT.pack(_PUT_KIND, flags, lease, len(key), len(value)) + key
-                yield value
-            case Delete(key, end):
-                yield _DELETE.pack(_DELETE_KIND, len(key), len(end)) + key + end
-            case Read(revision):
-                yield _READ.pack(_READ_KIND, revision)
-            case Transaction():
-                yield bytes([_TRANSACTION_KIND])
-                yield from _parts(operation)
-            case _:
-                assert_never(operation)
+        pieces += (_COMPARE.pack(target, relation, len(key), len(end), len(value), number), key, end, value)
+    for operation in transaction.success + transaction.failure:
+        if isinstance(operation, Put):
+            key, value, lease, keeps_value, keeps_lease, _ = operation
+            flags = (_KEEPS_VALUE if keeps_value else 0) | (_KEEPS_LEASE if keeps_lease else 0)
+            pieces += (_PUT.pack(_PUT_KIND, flags, lease, len(key), len(value)), key, value)
+        elif isinstance(operation, Read):
+            pieces.append(_READ.pack(_READ_KIND, operation.revision))
+        elif isinstance(operation, Delete):
+            pieces += (_DELETE.pack(_DELETE_KIND, len(operation.key), len(operation.end)), operation.key, operation.end)
+        else:
+            pieces.append(bytes([_TRANSACTION_KIND]))
+            _encode(operation, pieces)
 
 
 def decode(data: bytes) -> Transaction:
-    """The transaction in a command's value. Raises `Corruption` if it is anything but a whole one."""
-    known = _decoded.find(data)
-    if known is not None:
-        return known[1]
+    """Return the transaction in a command's value. Raise `Corruption` if it is anything but a whole one."""
     reader = _Reader(data)
     try:
         transaction = reader.transaction(0)
@@ -250,7 +261,6 @@ def decode(data: bytes) -> Transaction:
         raise Corruption(f"a transaction can't be read: {error}") from error
     if reader.offset != len(data):
         raise Corruption(f"a transaction of {len(data)} bytes ends at {reader.offset}")
-    _decoded.remember(data, transaction)
     return transaction
 
 
@@ -264,19 +274,20 @@ class _Reader:
     def transaction(self, depth: int) -> Transaction:
         if depth > MAX_DEPTH:
             raise ValueError(f"more than {MAX_DEPTH} transactions are within one another")
-        compares, success, failure = self._fields(_COUNTS)
-        if compares + success + failure > len(self._data):
+        counts = self._fields(_COUNTS)
+        if sum(counts) > len(self._data):
             raise ValueError("it has more parts than bytes")
-        return Transaction(
-            tuple(self._compare() for _ in range(compares)),
-            tuple(self._operation(depth) for _ in range(success)),
-            tuple(self._operation(depth) for _ in range(failure)),
-        )
+        compares = tuple([self._compare() for _ in range(counts[0])])
+        success = tuple([self._operation(depth) for _ in range(counts[1])])
+        failure = tuple([self._operation(depth) for _ in range(counts[2])])
+        return _new(Transaction, (compares, success, failure))
 
     def _compare(self) -> Compare:
         target, relation, key_bytes, end_bytes, value_bytes, number = self._fields(_COMPARE)
+        if target >= len(_TARGETS) or relation >= len(_RELATIONS):
+            raise ValueError(f"this release knows no compare of target {target} by relation {relation}")
         key, end, value = self._bytes(key_bytes), self._bytes(end_bytes), self._bytes(value_bytes)
-        return Compare(Target(target), Relation(relation), key, end, number, value)
+        return _new(Compare, (_TARGETS[target], _RELATIONS[relation], key, end, number, value))
 
     def _operation(self, depth: int) -> Operation:
         kind = self._data[self.offset] if self.offset < len(self._data) else 0
@@ -285,12 +296,12 @@ class _Reader:
             if flags & ~(_KEEPS_VALUE | _KEEPS_LEASE):
                 raise ValueError(f"a put has the flags {flags}")
             key, value = self._bytes(key_bytes), self._bytes(value_bytes)
-            return Put(key, value, lease, bool(flags & _KEEPS_VALUE), bool(flags & _KEEPS_LEASE))
+            return _new(Put, (key, value, lease, flags & _KEEPS_VALUE != 0, flags & _KEEPS_LEASE != 0, False))
         if kind == _DELETE_KIND:
             _, key_bytes, end_bytes = self._fields(_DELETE)
-            return Delete(self._bytes(key_bytes), self._bytes(end_bytes))
+            return _new(Delete, (self._bytes(key_bytes), self._bytes(end_bytes), False))
         if kind == _READ_KIND:
-            return Read(self._fields(_READ)[1])
+            return _new(Read, (self._fields(_READ)[1], None))
         if kind == _TRANSACTION_KIND:
             self.offset += 1
             return self.transaction(depth + 1)

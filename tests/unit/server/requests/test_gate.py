@@ -9,15 +9,14 @@ from meteora.errors import PermissionDenied, Unauthenticated
 from meteora.features import OWN_RELEASE, SUPPORTED_LEVEL
 from meteora.node.node import Node
 from meteora.pb import kv_pb2
-from meteora.server.requests.call import authorization_of
+from meteora.server.requests.call import metadata_of
 from meteora.server.requests.gate import Gate, digest_of
 from meteora.server.requests.methods import SERVICES
-from meteora.server.requests.short_way import direct_way
 from meteora.server.services.meteora.kv_service import KvService
 from meteora.server.services.meteora.replies import Replies
 from meteora.state.users import ROOT, Access, Change, Permission, Role, Token, User
 from tests.unit.node.nodes import Network, running, soon, until
-from tests.unit.server.strangers import policy_of
+from tests.unit.server.strangers import begin
 
 NOW = 1_000.0
 KV_SERVICE = SERVICES["meteora.kv.KvService"]
@@ -138,7 +137,7 @@ def test_a_member_is_let_in_where_members_are_by_what_only_members_know(tmp_path
         ((("authorization", "Bearer a"), ("x", "1"), ("authorization", "Bearer b")), "Bearer b"),
     ],
 )
-def test_of_two_authorizations_the_last_counts_as_where_a_method_is_served_directly(
+def test_last_authorization_counts_as_on_the_fast_path(
     metadata: tuple[tuple[str, str], ...] | None, authorization: str | None
 ) -> None:
     class Context:
@@ -148,7 +147,7 @@ def test_of_two_authorizations_the_last_counts_as_where_a_method_is_served_direc
             return metadata
 
     context: Any = Context()
-    assert authorization_of(context) == authorization
+    assert metadata_of(context).get(b"authorization") == (authorization and authorization.encode())
 
 
 @pytest.mark.parametrize("authorization", [None, "Bearer alice"])
@@ -158,7 +157,7 @@ def test_read_that_waited_while_auth_was_enabled_needs_a_login(tmp_path: Path, a
             node = one.node
             await until(lambda: node.feature_level.current == SUPPORTED_LEVEL)
             await one.put(b"a", b"secret")
-            get = direct_way(policy_of(node), KvService(node, Replies(node)).short_ways["Get"], KV_SERVICE)
+            await until(lambda: not node.staleness.is_behind)
             # It is acknowledged elsewhere, and this node has yet to apply it.
             is_write_stalled, one.state_machine.database.is_write_stalled = (
                 one.state_machine.database.is_write_stalled,
@@ -168,9 +167,10 @@ def test_read_that_waited_while_auth_was_enabled_needs_a_login(tmp_path: Path, a
             tokens = {digest_of("alice"): Token("alice", 1 << 50)}
             enabling = node.change_users(Change(0, {"alice": alice}, {"hers": role}, tokens, True, b"secret"), soon())
             await until(lambda: node.status().commit_index > node.status().applied_index)
-            begun = get.begin(kv_pb2.GetReq(key=b"a"), None, authorization)
-            assert begun is not None
-            asked, finish = begun
+            metadata = {"authorization": authorization} if authorization else {}
+            get = KvService(node, Replies(node)).Get
+            step = begin(node, "meteora.kv.KvService", get, kv_pb2.GetReq(key=b"a"), **metadata)
+            asked, finish = step.future, step.then
             one.state_machine.database.is_write_stalled = is_write_stalled
             await enabling
             value = await asked

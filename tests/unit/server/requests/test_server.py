@@ -15,7 +15,6 @@ from meteora.rpc.http2_host import Http2Server
 from meteora.server.requests.call import Call
 from meteora.server.requests.methods import SERVICES, Needs
 from meteora.server.requests.server import PolicyServer
-from meteora.server.requests.short_way import ShortRead
 from meteora.state.users import Access, Change
 from tests.house.source import PACKAGE
 from tests.unit.node.nodes import Network, Running, running, soon, until
@@ -104,20 +103,11 @@ def test_a_method_that_no_rule_names_is_served_to_nobody(tmp_path: Path, service
     asyncio.run(run())
 
 
-def test_only_a_method_that_needs_access_to_keys_has_a_short_way(tmp_path: Path) -> None:
+@pytest.mark.parametrize(("method", "serve"), [("Batch", answer), ("Get", lambda message, request: b"")])
+def test_no_answer_about_keys_without_asking_who_calls(tmp_path: Path, method: str, serve: Any) -> None:
     async def run() -> None:
         async with running(tmp_path, Network()) as one:
-            way = ShortRead(one.node.get, lambda _: b"")
-            with pytest.raises(InvariantViolation, match="needs more than access to one key"):
-                Port(one).policed.add_short_ways("meteora.auth.AuthService", {"UserList": way})
-
-    asyncio.run(run())
-
-
-def test_an_answer_about_keys_is_not_sent_unless_the_service_asks_who_calls(tmp_path: Path) -> None:
-    async def run() -> None:
-        async with running(tmp_path, Network()) as one:
-            behaviour = Port(one).register("meteora.kv.KvService", "Get", answer)
+            behaviour = Port(one).register("meteora.kv.KvService", method, serve)
             with pytest.raises(InvariantViolation, match="without asking who calls"):
                 await behaviour(b"", Context())
 

@@ -14,7 +14,8 @@ from meteora.state.keyspace import changes, compaction, conversion, history, rea
 from meteora.state.keyspace.conversion import FIRST_REVISION
 from meteora.state.keyspace.events import Selection, read_page
 from meteora.state.keyspace.lease_commands import Decision, Granted
-from meteora.state.keyspace.reads import Query, read_range
+from meteora.state.keyspace.query import Query
+from meteora.state.keyspace.reads import read_range
 from meteora.state.keyspace.records import encode_revision, large_key
 from meteora.state.keyspace.transaction import FROM_KEY, Delete, Put, Transaction
 from meteora.state.records import viewed

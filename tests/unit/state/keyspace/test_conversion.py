@@ -8,7 +8,7 @@ from meteora.state.keyspace import conversion, reads
 from meteora.state.keyspace.changes import Keyspace
 from meteora.state.keyspace.conversion import UNCONVERTED, Unconverted, UnconvertedView
 from meteora.state.keyspace.reads import read_range
-from meteora.state.keyspace.transaction import Delete, Put, Transaction, has_ranges, keys_of
+from meteora.state.keyspace.transaction import Delete, Put, Reach, Transaction
 from meteora.storage.rocks import KEY_VALUE, Rocks, WriteBatch
 from meteora.testing.keyspace import Model
 from tests.unit.state.keyspace.test_keyspace import KEYS, LEASES, expected, found, some_query, some_transaction
@@ -41,7 +41,7 @@ def test_a_half_converted_keyspace_answers_as_a_converted_one(database, seed):
     for _ in range(25):
         transaction = some_transaction(random)
         batch = WriteBatch()
-        keyspace.begin(records.begin(batch), keys_of(transaction))
+        keyspace.begin(records.begin(batch), Reach(transaction).keys)
         keyspace.transact(transaction)
         keyspace.finish()
         if random.random() < 0.1:
@@ -71,9 +71,9 @@ def test_a_changed_key_has_no_old_record(database):
     records = Unconverted(database, b"")
     keyspace = Keyspace(records, 1, 1)
     change = Transaction((), (Put(b"a", b"x"), Delete(b"b")), ())
-    assert not has_ranges(change)
+    assert not Reach(change).ranges
     batch = WriteBatch()
-    keyspace.begin(records.begin(batch), keys_of(change))
+    keyspace.begin(records.begin(batch), Reach(change).keys)
     keyspace.transact(change)
     keyspace.finish()
     database.write(batch)

@@ -14,7 +14,8 @@ from meteora.state.keyspace.copying import (
     decode_copied_revisions,
 )
 from meteora.state.keyspace.effects import Refusal
-from meteora.state.keyspace.reads import Query, read_range
+from meteora.state.keyspace.query import Query
+from meteora.state.keyspace.reads import read_range
 from meteora.state.keyspace.transaction import Compare, Delete, Put, Relation, Target, Transaction, encode
 from meteora.state.proposals import refusal_of
 from meteora.state.records import viewed

@@ -8,21 +8,21 @@ from meteora.state.keyspace import changes, compaction, history, latest, reads, 
 from meteora.state.keyspace.changes import Keyspace
 from meteora.state.keyspace.compaction import Sweep, decode_sweep, remove_changes, sweep_page
 from meteora.state.keyspace.leases import count_attached
-from meteora.state.keyspace.reads import Order, Query, read_range
+from meteora.state.keyspace.query import Order, Query
+from meteora.state.keyspace.reads import read_range
 from meteora.state.keyspace.records import Lease, decode_attached, decode_lease, decode_lease_key
 from meteora.state.keyspace.transaction import (
     FROM_KEY,
     Compare,
     Delete,
     Put,
+    Reach,
     Read,
     Relation,
     Target,
     Transaction,
     decode,
     encode,
-    has_ranges,
-    keys_of,
 )
 from meteora.storage.rocks import KEY_VALUE, Rocks, WriteBatch
 from meteora.testing.keyspace import Done, Model, Pair, find
@@ -45,7 +45,7 @@ class Store:
     def do(self, transactions):
         """Several in one write, unless one has ranges."""
         batch = WriteBatch()
-        self.keyspace.begin(batch, [key for each in transactions for key in keys_of(each)])
+        self.keyspace.begin(batch, [key for each in transactions for key in Reach(each).keys])
         for transaction in transactions:
             done = self.model.transact(transaction)
             assert self.keyspace.transact(transaction) == (done.effect if isinstance(done, Done) else done)
@@ -216,10 +216,10 @@ def test_any_commands_do_what_they_do_to_a_plain_model(store, seed):
             transactions = [some_transaction(random) for _ in range(random.choice([1, 1, 4]))]
             # A copy of the data is decoded, and the data itself is remembered.
             transactions = [decode(bytes(bytearray(encode(each)))) for each in transactions]
-            plain = [each for each in transactions if not has_ranges(each)]
+            plain = [each for each in transactions if not Reach(each).ranges]
             store.do(plain)
             for transaction in transactions:
-                if has_ranges(transaction):
+                if Reach(transaction).ranges:
                     store.do([transaction])
         if random.random() < 0.1:
             store.end_lease(random.choice(list(LEASES)))

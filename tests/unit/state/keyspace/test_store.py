@@ -12,10 +12,11 @@ from meteora.state.keyspace import compaction, conversion, history
 from meteora.state.keyspace.conversion import UNCONVERTED, UnconvertedView
 from meteora.state.keyspace.effects import Effect, Refusal
 from meteora.state.keyspace.events import Selection, read_page
-from meteora.state.keyspace.reads import Query, read_range
+from meteora.state.keyspace.query import Query
+from meteora.state.keyspace.reads import read_range
 from meteora.state.keyspace.records import encode_revision
 from meteora.state.keyspace.remembered import NotRemembered
-from meteora.state.keyspace.transaction import FROM_KEY, Delete, Put, Transaction, encode, has_ranges
+from meteora.state.keyspace.transaction import FROM_KEY, Delete, Put, Reach, Transaction, encode
 from meteora.state.machine import StateMachine
 from meteora.state.records import viewed
 from meteora.testing.keyspace import Model
@@ -38,7 +39,7 @@ def command(kind, value):
 
 
 def transact(transaction):
-    kind = CommandKind.RANGE_TRANSACTION if has_ranges(transaction) else CommandKind.TRANSACTION
+    kind = CommandKind.RANGE_TRANSACTION if Reach(transaction).ranges else CommandKind.TRANSACTION
     return command(kind, encode(transaction))
 
 

@@ -1,169 +1,88 @@
-"""etcd's responses, from one view of the state.
+"""etcd's responses to writes and transactions, from one view of the state.
 
-Blocks; for the reading thread. A transaction was applied before its answer is made. So its reads take the keys as its
-revision left them, but those that it changed later as they were before: a key changes at most once in a revision.
+A transaction was applied before its answer is made. So its reads take the keys as its revision left them, but those
+that it changed later as they were before: a key changes at most once in a revision.
 
 The history may have been compacted since. An answer that needs it raises `OutcomeUnknown` then.
 """
 
 from bisect import bisect_right
-from collections.abc import Callable, Container, Iterable, Iterator, Sequence
-from functools import cached_property
+from collections.abc import Iterable
 from time import thread_time
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Final
 
 from meteora.errors import OutcomeUnknown, TooCostly
-from meteora.pb.etcd import kv_pb2, rpc_pb2
+from meteora.pb.etcd import kv_pb2
 from meteora.server.services.etcd.budget import Budget
-from meteora.server.services.etcd.errors import REASONS, EtcdError, Reason
-from meteora.server.services.etcd.requests import query_of, transaction_of
+from meteora.server.services.etcd.errors import REASONS, EtcdError
+from meteora.server.services.etcd.page_counts import PageCounts
+from meteora.server.services.etcd.ranges import PART_BYTES, Answer, range_answer
 from meteora.state.keyspace.covered import Covered
 from meteora.state.keyspace.dry_run import would_do
 from meteora.state.keyspace.effects import Effect, Refusal
-from meteora.state.keyspace.reads import KeyValue, Query, Reading, View, read_replaced
-from meteora.state.keyspace.records import latest_key
+from meteora.state.keyspace.pairs import encode_pair, varint
+from meteora.state.keyspace.query import Query
+from meteora.state.keyspace.reads import Found, KeyValue, View, read_replaced, value_of
+from meteora.state.keyspace.records import is_inline, latest_key
+from meteora.state.keyspace.remembered import NotRemembered, RememberedView
 from meteora.state.keyspace.store import Revisions
-from meteora.state.keyspace.transaction import Delete, Read, Transaction, taken
+from meteora.state.keyspace.transaction import Delete, Operation, Put, Read, Transaction, taken
 
 PART_PAIRS: Final = 1_000
-"""Pairs that are encoded at once: some 0.3 ms in which no other thread runs."""
-
-PART_BYTES: Final = 1 << 20
-"""Bytes of their keys and values, and the pair that exceeds them."""
+"""Previous pairs in one part of a response."""
 
 MAX_READ_SECONDS: Final = 3.0
 """CPU time after which a transaction begins no further range. A count of keys would miss the deleted ones."""
 
+MAX_CACHED_RANGES: Final = 4
+"""Ranges of one transaction that the event loop answers from the cache. With more, a thread answers."""
+
 _Changed = tuple[bytes, bytes, int]
 """Lower and upper bound of some keys, and the place of the first operation that can change them."""
 
-_Response = TypeVar("_Response", rpc_pb2.RangeResponse, rpc_pb2.DeleteRangeResponse)
 
+class Report:
+    """A transaction with its effect. Each `answer` goes through the two side by side."""
 
-class Answer(NamedTuple, Generic[_Response]):
-    """A response without a header, which may be long. All of it together is one message in protobuf's encoding."""
+    def __init__(
+        self,
+        transaction: Transaction,
+        effect: Effect,
+        replaced: list[bytes | None] | None,
+        counts: PageCounts,
+        buffered_bytes: int,
+    ) -> None:
+        """`replaced`: see `WriteResult`. `buffered_bytes`: see `Budget`."""
+        self.transaction = transaction
+        self.effect = effect
+        self.replaced = replaced
+        self.counts = counts
+        self.buffered_bytes = buffered_bytes
 
-    parts: list[bytes]
-    rest: _Response
+    def answer(self, view: View, revisions: Revisions) -> Answer:
+        """Return a `TxnResponse`."""
+        budget = Budget(self.buffered_bytes, is_whole=True)
+        return _Answering(self, view, revisions, budget).transaction(self.transaction)
 
-
-def _in_parts(new: Callable[[], _Response], field: str, pairs: Iterable[KeyValue], budget: Budget) -> Answer[_Response]:
-    """Make responses of some pairs each, and encode all but the last: a long one would hold up all threads."""
-    parts: list[bytes] = []
-    remaining = iter(pairs)
-    while True:
-        response = new()
-        if not _is_filled(getattr(response, field), remaining):
-            return Answer(parts, response)
-        parts.append(response.SerializeToString())
-        budget.spend(len(parts[-1]))
-
-
-def _is_filled(field: Any, pairs: Iterator[KeyValue]) -> bool:
-    """Add pairs to a repeated field, and return whether there are as many as a part may have."""
-    add, size_bytes = field.add, 0
-    for count, pair in enumerate(pairs, start=1):
-        fill(add(), pair)
-        size_bytes += len(pair.key) + len(pair.value)
-        if count == PART_PAIRS or size_bytes >= PART_BYTES:
-            return True
-    return False
-
-
-def ensure_kept(revision: int, revisions: Revisions) -> None:
-    """Raise `EtcdError` unless the keys can be read at a revision; 0: the latest."""
-    if revision > revisions.latest:
-        raise EtcdError(Reason.FUTURE_REVISION)
-    if 0 < revision < revisions.compacted:
-        raise EtcdError(Reason.COMPACTED)
-
-
-def fill_range(response: rpc_pb2.RangeResponse, reading: Reading, budget: Budget) -> None:
-    """Give a response the keys of a range."""
-    for pair in budget.counted(reading):
-        fill(response.kvs.add(), pair)
-    response.more, response.count = reading.has_more, reading.count
-
-
-def _ensure_history(revisions: Revisions, revision: int) -> None:
-    if revision < revisions.compacted:
-        raise OutcomeUnknown("the write was applied, and the history that its response needs is gone: read the keys")
-
-
-def _replaced(view: View, revisions: Revisions, revision: int, changes: range) -> Iterator[KeyValue]:
-    """The keys that some changes of a revision replaced or deleted, as they were before."""
-    _ensure_history(revisions, revision - 1)
-    return read_replaced(view, revision, changes)
-
-
-def put_response(view: View, revisions: Revisions, revision: int) -> rpc_pb2.PutResponse:
-    """Return the response to the put that made a revision, with the previous version and without a header."""
-    response = rpc_pb2.PutResponse()
-    for previous in _replaced(view, revisions, revision, range(1)):
-        fill(response.prev_kv, previous)
-    return response
-
-
-def delete_answer(
-    view: View, revisions: Revisions, effect: Effect, buffered_bytes: int
-) -> Answer[rpc_pb2.DeleteRangeResponse]:
-    """Return the answer to a delete, with the previous versions."""
-    previous = _replaced(view, revisions, effect.revision, range(effect.changes)) if effect.changes else ()
-    answer = _in_parts(rpc_pb2.DeleteRangeResponse, "prev_kvs", previous, Budget(buffered_bytes))
-    answer.rest.deleted = effect.changes
-    return answer
-
-
-def transaction_response(
-    view: View, revisions: Revisions, request: rpc_pb2.TxnRequest, effect: Effect, buffered_bytes: int
-) -> rpc_pb2.TxnResponse:
-    """The response to a transaction, without a header."""
-    response = rpc_pb2.TxnResponse()
-    _Transaction(view, revisions, request, effect, Budget(buffered_bytes, is_whole=True)).fill(response, request)
-    return response
+    def answer_alone(self, view: View, revisions: Revisions) -> Answer:
+        """Return the response to a put or a delete that is alone in the transaction."""
+        return _Answering(self, view, revisions, Budget(self.buffered_bytes)).operation(self.transaction.success[0])
 
 
 def read_transaction(
-    request: rpc_pb2.TxnRequest, transaction: Transaction, buffered_bytes: int, view: View, revisions: Revisions
-) -> rpc_pb2.TxnResponse:
-    """The response to a transaction that only reads, without a header. Raises `EtcdError`."""
-    effect = would_do(transaction, view, *revisions)
+    transaction: Transaction, counts: PageCounts, buffered_bytes: int, view: View, revisions: Revisions
+) -> Answer:
+    """Return the response to a transaction that only reads. Raises `EtcdError`."""
+    effect = would_do(transaction, view, revisions.latest, revisions.compacted)
     if isinstance(effect, Refusal):
         raise EtcdError(REASONS[effect])
-    return transaction_response(view, revisions, request, effect, buffered_bytes)
+    return Report(transaction, effect, None, counts, buffered_bytes).answer(view, revisions)
 
 
-def response_without_keys(request: rpc_pb2.TxnRequest, effect: Effect) -> rpc_pb2.TxnResponse:
-    """The same of a transaction that shows no keys, without the state."""
-    nothing: Any = None
-    return transaction_response(nothing, nothing, request, effect, 0)
-
-
-def may_show_keys(request: rpc_pb2.TxnRequest) -> bool:
-    """Whether the response to a transaction has keys, on any branch."""
-    return any(map(_may_show_keys, request.success)) or any(map(_may_show_keys, request.failure))
-
-
-def shows_keys(request: rpc_pb2.TxnRequest, effect: Effect) -> bool:
-    """Whether the response to a transaction that came to `effect` may have keys."""
-    return any(map(_may_show_keys, request.success if effect.branches[0] else request.failure))
-
-
-def _may_show_keys(operation: rpc_pb2.RequestOp) -> bool:
-    match operation.WhichOneof("request"):
-        case "request_put":
-            return operation.request_put.prev_kv
-        case "request_delete_range":
-            return operation.request_delete_range.prev_kv
-        case "request_txn":
-            return may_show_keys(operation.request_txn)
-    return True
-
-
-class _ChangedLater(Container[bytes]):
+class _ChangedLater:
     """The keys that a transaction has changed after one of its operations."""
 
-    def __init__(self, changed: Sequence[_Changed], place: int) -> None:
+    def __init__(self, changed: list[_Changed], place: int) -> None:
         self._changed = changed
         self._place = place
 
@@ -176,79 +95,124 @@ class _ChangedLater(Container[bytes]):
         return latest_key(key) < upper and place > self._place
 
 
-class _Transaction:
-    """Goes through a request and what it came to, side by side."""
+class _Answering:
+    """One pass through a report. Its answers have no header."""
 
-    def __init__(
-        self, view: View, revisions: Revisions, request: rpc_pb2.TxnRequest, effect: Effect, budget: Budget
-    ) -> None:
+    def __init__(self, report: Report, view: View, revisions: Revisions, budget: Budget) -> None:
+        self._report = report
+        self._effect = report.effect
         self._view = view
-        self._budget = budget
-        self._read_until = 0.0
         self._revisions = revisions
-        self._effect = effect
-        self._request = request
-        self._branches: Iterator[bool] = iter(effect.branches)
-        self._operation = 0
-        """The next operation that took place."""
+        self._budget = budget
+        self._branch = self._place = 0
+        """The next transaction, and the next operation, that took place."""
+        self._ranges = 0
+        self._read_until = 0.0
+        self._changed: list[_Changed] | None = None
 
-    @cached_property
-    def _changed(self) -> list[_Changed]:
-        """The keys that the operations may change, ascending. The first operation that can change a key does."""
-        branches, covered = iter(self._effect.branches), Covered()
-        return sorted(
-            (lower, upper, place)
-            for place, each in enumerate(taken(transaction_of(self._request), lambda _: next(branches)))
-            if not isinstance(each, Read)
-            for lower, upper in covered.add(each.key, each.end if isinstance(each, Delete) else b"")
-        )
+    def transaction(self, transaction: Transaction) -> Answer:
+        succeeds = self._effect.branches[self._branch]
+        self._branch += 1
+        parts = [self._response(each) for each in (transaction.success if succeeds else transaction.failure)]
+        return Answer(parts, b"\x10\x01" if succeeds else b"", self._effect.revision)
 
-    def fill(self, response: rpc_pb2.TxnResponse, request: rpc_pb2.TxnRequest) -> None:
-        response.succeeded = next(self._branches)
-        for operation in request.success if response.succeeded else request.failure:
-            self._answer(response.responses.add(), operation)
+    def _response(self, operation: Operation) -> bytes:
+        """Return an element of a transaction's `responses`."""
+        answer = self.operation(operation)
+        if isinstance(operation, Transaction):
+            tag, header = b"\x22", b"\x0a\x00"
+        else:
+            tag = b"\x12" if isinstance(operation, Put) else b"\x0a" if isinstance(operation, Read) else b"\x1a"
+            revision = varint(answer.revision)
+            header = b"\x0a" + varint(len(revision) + 1) + b"\x18" + revision
+        size_bytes = len(header) + answer.size_bytes()
+        opening = tag + varint(size_bytes)
+        return b"".join([b"\x1a", varint(len(opening) + size_bytes), opening, header, *answer.parts, answer.rest])
 
-    def _answer(self, response: rpc_pb2.ResponseOp, request: rpc_pb2.RequestOp) -> None:
-        kind = request.WhichOneof("request")
-        if kind == "request_txn":
-            response.response_txn.header.SetInParent()
-            self.fill(response.response_txn, request.request_txn)
-            return
+    def operation(self, operation: Operation) -> Answer:
+        if isinstance(operation, Transaction):
+            return self.transaction(operation)
         revision, _, changes, changes_before = self._effect
-        place = self._operation
-        self._operation += 1
+        place = self._place
+        self._place += 1
         before = changes_before[place]
         after = changes_before[place + 1] if place + 1 < len(changes_before) else changes
         # The one that the store had once this operation was done.
         found_revision = revision if after or not changes else revision - 1
-        if kind == "request_put":
-            response.response_put.header.revision = found_revision
-            if request.request_put.prev_kv:
-                for previous in self._previous(before, after):
-                    fill(response.response_put.prev_kv, previous)
-        elif kind == "request_delete_range":
-            delete = response.response_delete_range
-            delete.header.revision, delete.deleted = found_revision, after - before
-            if request.request_delete_range.prev_kv and after > before:
-                for previous in self._previous(before, after):
-                    fill(delete.prev_kvs.add(), previous)
-        else:
-            response.response_range.header.revision = found_revision
-            query = query_of(request.request_range)
-            is_changed = after < changes and not query.revision
-            self._read(response.response_range, query, _ChangedLater(self._changed, place) if is_changed else ())
+        if isinstance(operation, Read):
+            assert operation.query is not None
+            found = self._read(operation.query, place, after < changes)
+            return Answer(found.parts, found.rest, found_revision)
+        is_put = isinstance(operation, Put)
+        parts: list[bytes] = []
+        if operation.shows_previous and after > before:
+            parts = self._encoded(self._previous(operation, place, before, after), b"\x12" if is_put else b"\x1a")
+        return Answer(parts, b"" if is_put or after == before else b"\x10" + varint(after - before), found_revision)
 
-    def _previous(self, first: int, end: int) -> Iterator[KeyValue]:
-        return self._budget.counted(_replaced(self._view, self._revisions, self._effect.revision, range(first, end)))
+    def _previous(self, operation: Put | Delete, place: int, first: int, end: int) -> Iterable[Found]:
+        """Return the versions that an operation replaced, by its changes from `first` up to `end`."""
+        replaced = self._report.replaced
+        if replaced is not None:
+            record = replaced[place]
+            if record is None or is_inline(record):
+                return [] if record is None else [(operation.key, record)]
+            self._ensure_history(self._effect.revision - 1)
+            return [(operation.key, record)]
+        self._ensure_history(self._effect.revision - 1)
+        return read_replaced(self._view, self._effect.revision, range(first, end))
 
-    def _read(self, response: rpc_pb2.RangeResponse, query: Query, changed_later: Container[bytes]) -> None:
+    def _encoded(self, versions: Iterable[Found], tag: bytes) -> list[bytes]:
+        """Encode versions as the field with this tag, in parts."""
+        parts: list[bytes] = []
+        pairs: list[bytes] = []
+        size_bytes = 0
+        for key, record in versions:
+            pairs.append(tag + encode_pair(key, record, value_of(self._view, key, record))[1:])
+            self._budget.spend(len(pairs[-1]))
+            size_bytes += len(pairs[-1])
+            if len(pairs) == PART_PAIRS or size_bytes >= PART_BYTES:
+                parts.append(b"".join(pairs))
+                pairs, size_bytes = [], 0
+        return [*parts, b"".join(pairs)]
+
+    def _read(self, query: Query, place: int, has_later_changes: bool) -> Answer:
+        self._count_range(query)
+        changed_later = None
+        revision = query.revision or self._effect.revision
+        if has_later_changes and not query.revision:
+            changed_later = _ChangedLater(self._changed_keys(), place)
+        self._ensure_history(revision if changed_later is None else revision - 1)
+        if changed_later is not None or revision != self._revisions.latest:
+            query = query._replace(revision=revision)
+        return range_answer(query, self._report.counts, self._budget, self._view, self._revisions, changed_later)
+
+    def _count_range(self, query: Query) -> None:
+        if isinstance(self._view, RememberedView):
+            self._ranges += bool(query.end)
+            if self._ranges > MAX_CACHED_RANGES:
+                raise NotRemembered
+            return
         now = thread_time()
         self._read_until = self._read_until or now + MAX_READ_SECONDS
         if now > self._read_until:
             raise TooCostly(f"a transaction reads no further range after {MAX_READ_SECONDS:g} s of work: split it")
-        query = query._replace(revision=query.revision or self._effect.revision)
-        _ensure_history(self._revisions, query.revision - isinstance(changed_later, _ChangedLater))
-        fill_range(response, Reading(self._view, query, changed_later), self._budget)
+
+    def _changed_keys(self) -> list[_Changed]:
+        """Return the keys that the operations may change, ascending. The first operation that can change a key does."""
+        if self._changed is None:
+            branches, covered = list(reversed(self._effect.branches)), Covered()
+            self._changed = sorted(
+                (lower, upper, place)
+                for place, each in enumerate(taken(self._report.transaction, lambda _: branches.pop()))
+                if not isinstance(each, Read)
+                for lower, upper in covered.add(each.key, each.end if isinstance(each, Delete) else b"")
+            )
+        return self._changed
+
+    def _ensure_history(self, revision: int) -> None:
+        if revision < self._revisions.compacted:
+            gone = "the write was applied, and the history that its response needs is gone: read the keys"
+            raise OutcomeUnknown(gone)
 
 
 def fill(target: kv_pb2.KeyValue, pair: KeyValue) -> None:

@@ -1,16 +1,14 @@
 """The memory of one response, counted while the node reads its keys, so that a read ends at the limit."""
 
-from collections.abc import Iterable, Iterator
 from typing import Final
 
 from meteora.config import NodeConfig
 from meteora.errors import TooCostly
-from meteora.state.keyspace.reads import KEY_BYTES, KeyValue
 
 DEFAULT_BUFFERED_BYTES: Final = NodeConfig().max_buffered_bytes
 
 WHOLE_SHARE: Final = 4
-"""A response that is not encoded in parts has a quarter of the limit, because the event loop copies it."""
+"""A response that is not sent in small parts has a quarter of the limit, because the node copies it."""
 
 
 class Budget:
@@ -26,9 +24,3 @@ class Budget:
         self._bytes += count
         if self._bytes > self._max_bytes:
             raise TooCostly(f"the response exceeds {self._max_bytes} bytes (see --max-buffered-bytes): read fewer keys")
-
-    def counted(self, pairs: Iterable[KeyValue]) -> Iterator[KeyValue]:
-        """Yield pairs, and count their memory in a message."""
-        for pair in pairs:
-            self.spend(KEY_BYTES + len(pair.key) + len(pair.value))
-            yield pair

@@ -21,7 +21,8 @@ from meteora.server.services.etcd.errors import REASONS, EtcdError, Reason, effe
 from meteora.server.services.etcd.lease_access import ensure_may_write_keys_of
 from meteora.state.keyspace.effects import Effect, Refusal
 from meteora.state.keyspace.events import Event, Selection
-from meteora.state.keyspace.reads import KeyValue, Order, Query, View, read_range
+from meteora.state.keyspace.query import Order, Query
+from meteora.state.keyspace.reads import KeyValue, View, read_range
 from meteora.state.keyspace.store import Revisions
 from meteora.state.keyspace.transaction import Compare, Operation, Put, Relation, Target, Transaction
 from meteora.state.users import Access

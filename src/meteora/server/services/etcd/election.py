@@ -6,7 +6,7 @@ from typing import Any, Final
 from meteora.node.node import Node
 from meteora.node.watch_stream import Events, WatchStream
 from meteora.pb.etcd import election_pb2, kv_pb2, rpc_pb2
-from meteora.server.requests.call import NEEDS_LEADER, Call
+from meteora.server.requests.call import Call
 from meteora.server.services.etcd.answers import fill
 from meteora.server.services.etcd.claims import Claim, Claims, if_made_in, next_item, range_of
 from meteora.server.services.etcd.errors import EtcdError, Reason
@@ -88,7 +88,7 @@ class ElectionService:
         while True:
             leader, revision = await self._claims.oldest(name, call)
             standing.ensure_may(Access.READ, *name)
-            async with self._claims.watching(needs_leader=call.has_metadata(*NEEDS_LEADER)) as stream:
+            async with self._claims.watching(needs_leader=call.wants_leader) as stream:
                 if leader is None:
                     stream.watch(Selection(encode_event, *name, has_deletes=False), revision + 1)
                     await next_item(stream)

@@ -17,6 +17,7 @@ from meteora.errors import (
     TooCostly,
     Unauthenticated,
 )
+from meteora.node.keyspace_changes import seen
 from meteora.server.requests.errors import OUTCOME_KEY, abort, outcome_of
 from meteora.server.requests.gate import AUTHORIZATION_KEY, TOKEN_KEY
 from meteora.server.requests.request_ids import REQUEST_ID_KEY
@@ -141,12 +142,13 @@ _NOT_APPLIED: Final = {
 """etcd's text for a `NotApplied` by a phrase in its message, which may be another node's. Others keep their message."""
 
 
-def effect_of(result: WriteResult, reasons: Mapping[Refusal, Reason] = REASONS) -> Effect:
-    """Return what a transaction did. Raises `EtcdError` if the state refused it."""
-    if isinstance(result.effect, Refusal):
-        raise EtcdError(reasons[result.effect])
-    assert isinstance(result.effect, Effect)
-    return result.effect
+def effect_of(result: WriteResult | None, reasons: Mapping[Refusal, Reason] = REASONS) -> Effect:
+    """Return what a transaction did. Raises `EtcdError` if the state refused it, and as `seen`."""
+    effect = seen(result).effect
+    if isinstance(effect, Refusal):
+        raise EtcdError(reasons[effect])
+    assert isinstance(effect, Effect)
+    return effect
 
 
 def _has_any(context: "grpc.aio.ServicerContext[Any, Any]", keys: Set[str]) -> bool:

@@ -1,11 +1,14 @@
 """The header that each of etcd's responses begins with."""
 
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 from meteora.node.node import Node
 from meteora.rpc import Parts
-from meteora.server.services.etcd.answers import Answer
+from meteora.server.services.etcd.ranges import Answer
 from meteora.state.keyspace.pairs import varint
+
+JOINED_BYTES: Final = 64 << 10
+"""Longest response whose parts the event loop joins."""
 
 _Response = TypeVar("_Response", bound=Any)
 
@@ -27,10 +30,12 @@ class Headers:
 
     def alone(self, revision: int) -> bytes:
         """Return the encoding of a header, as the field 1 of a response."""
-        numbers = b"%b\x18%b\x20%b" % (self._ids, varint(revision), varint(self._node.term))
-        return b"\x0a%b%b" % (varint(len(numbers)), numbers)
+        numbers = b"".join([self._ids, b"\x18", varint(revision), b"\x20", varint(self._node.term)])
+        return b"\x0a" + varint(len(numbers)) + numbers
 
-    def encoded(self, answer: Answer[Any], revision: int) -> bytes | Parts:
-        """Return an answer with a header in protobuf's encoding: a long one in parts."""
-        parts = Parts((*answer.parts, self.headed(answer.rest, revision).SerializeToString()))
-        return parts if len(answer.parts) > 1 else parts.whole()
+    def encoded(self, answer: Answer) -> bytes | Parts:
+        """Return an answer with its header in protobuf's encoding: a long one in parts."""
+        header = self.alone(answer.revision)
+        if len(answer.parts) > 1 and answer.size_bytes() > JOINED_BYTES:
+            return Parts((*answer.parts, header + answer.rest))
+        return b"".join([header, *answer.parts, answer.rest])

@@ -14,7 +14,7 @@ from meteora.node.leases import GONE
 from meteora.node.node import Node
 from meteora.pb.etcd import rpc_pb2
 from meteora.server.leases import MAX_IN_MESSAGE, LeaseRequests
-from meteora.server.requests.call import NEEDS_LEADER, Call
+from meteora.server.requests.call import Call
 from meteora.server.requests.caller import Caller
 from meteora.server.requests.standing import Standing
 from meteora.server.services.etcd.budget import DEFAULT_BUFFERED_BYTES, Budget
@@ -109,7 +109,7 @@ class LeaseService:
         renewals, room = _Renewals(), asyncio.Semaphore(MAX_AHEAD)
         self._streams[renewals] = None
         work: list[asyncio.Future[Any]] = [asyncio.create_task(self._renew_all(requests, call, renewals, room))]
-        if call.has_metadata(*NEEDS_LEADER):
+        if call.wants_leader:
             work.append(asyncio.create_task(self._end_without_leader(renewals)))
         try:
             while (renewal := await renewals.get()) is not None:

@@ -6,18 +6,23 @@ must be allowed to write every key that hangs on it. A caller sees a lease if it
 Rule: a check reads one key for each of the caller's permissions at most, and none for root.
 """
 
-from collections.abc import Callable, Collection, Iterator
+import asyncio
+from collections.abc import Callable, Collection
 from functools import partial
-from typing import TypeVar
+from typing import Final, TypeVar
 
+from meteora.node.keyspace_changes import before_retry
 from meteora.node.node import Node
+from meteora.rpc import Step, Wait, finished
 from meteora.server.requests.call import Call
 from meteora.server.requests.caller import Caller
+from meteora.server.requests.request import Request
 from meteora.server.requests.standing import Standing
 from meteora.state.keyspace.lease_reads import first_attached
 from meteora.state.keyspace.reads import View
 from meteora.state.keyspace.store import Revisions
-from meteora.state.keyspace.transaction import Put, Transaction
+
+_REFUSAL: Final = "may not use this lease: no role of it permits writing all its keys"
 
 _T = TypeVar("_T")
 
@@ -52,27 +57,35 @@ async def read_as(
             return result
 
 
+def _may_write_all(leases: Collection[int], view: View, caller: Caller) -> bool:
+    return all(may_write(view, caller, lease) for lease in leases)
+
+
 async def ensure_may_decide(node: Node, standing: Standing, leases: Collection[int], deadline: float) -> None:
-    """Raise `Unauthenticated` or `PermissionDenied` unless the caller may write every key of these leases."""
-
-    def read(view: View, caller: Caller) -> bool:
-        return all(may_write(view, caller, lease) for lease in leases)
-
-    is_allowed, _ = await read_as(node, standing, read, deadline)
+    """Raise `Unauthenticated` or `PermissionDenied` unless a stream's caller may write every key of these leases."""
+    is_allowed, _ = await read_as(node, standing, partial(_may_write_all, leases), deadline)
     if not is_allowed:
-        raise standing.refusal("may not use this lease: no role of it permits writing all its keys")
+        raise standing.refusal(_REFUSAL)
+
+
+def after_lease_check(node: Node, request: Request, leases: Collection[int], then: Callable[[], Step]) -> Step:
+    """Do the same for a write, and go on with `then`."""
+    caller, distinct, request_id = request.caller(), set(leases), request.request_id()
+    read = partial(node.read_keyspace, lambda view, _: _may_write_all(distinct, view, caller), request.deadline)
+
+    def judge(is_allowed: bool) -> Step:
+        if request.caller() is not caller:
+            return after_lease_check(node, request, leases, then)
+        if not is_allowed:
+            raise request.refusal(_REFUSAL)
+        return then()
+
+    if request_id is not None and request_id.retry:
+        return Wait(asyncio.ensure_future(before_retry(read)), judge)
+    return Wait(read(), judge)
 
 
 async def ensure_may_write_keys_of(node: Node, call: Call, leases: Collection[int]) -> None:
-    """The same for a write that this node has taken."""
-    if leases and not call.caller.may_everything:
-        await ensure_may_decide(node, call.standing(), leases, call.deadline)
-
-
-def leases_of(transaction: Transaction) -> Iterator[int]:
-    """Return the leases that a transaction may attach keys to."""
-    for operation in (*transaction.success, *transaction.failure):
-        if isinstance(operation, Transaction):
-            yield from leases_of(operation)
-        elif isinstance(operation, Put) and operation.lease:
-            yield operation.lease
+    """Do the same in a handler."""
+    if leases and not call.caller().may_everything:
+        await finished(after_lease_check(node, call, leases, bytes))

@@ -5,8 +5,7 @@ from meteora.pb.etcd import lock_pb2
 from meteora.server.requests.call import Call
 from meteora.server.services.etcd.claims import Claims, range_of
 from meteora.server.services.etcd.headers import Headers
-from meteora.server.services.etcd.requests import alone
-from meteora.state.keyspace.transaction import Delete
+from meteora.state.keyspace.transaction import Delete, alone
 from meteora.state.users import Access
 
 

@@ -14,9 +14,9 @@ from meteora.node.node import Node
 from meteora.pb.etcd import rpc_pb2
 from meteora.server.membership.cluster import Cluster
 from meteora.server.requests.call import Call
-from meteora.server.services.etcd.answers import ensure_kept
 from meteora.server.services.etcd.errors import EtcdError, Reason
 from meteora.server.services.etcd.headers import Headers
+from meteora.server.services.etcd.ranges import ensure_kept
 from meteora.server.services.etcd.version import VERSION
 from meteora.state.alarms import AlarmChange
 from meteora.state.keyspace.checksum import checksum_at

@@ -3,19 +3,22 @@
 Ranges that were read before are in memory (`meteora.state.keyspace.runs`). The others are read by a thread.
 """
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from typing import Final, NamedTuple
 
-from meteora.pb.etcd import rpc_pb2
-from meteora.server.services.etcd.answers import PART_BYTES, Answer, ensure_kept
 from meteora.server.services.etcd.budget import Budget
+from meteora.server.services.etcd.errors import EtcdError, Reason
 from meteora.server.services.etcd.page_counts import PageCounts, Place
-from meteora.state.keyspace.pairs import encode_inline, encode_pair
-from meteora.state.keyspace.reads import Found, Order, Query, Reading, SteppedView, View, value_of
-from meteora.state.keyspace.records import decode_version, latest_key, latest_range
+from meteora.state.keyspace.pairs import encode_inline, encode_pair, varint
+from meteora.state.keyspace.query import Order, Query
+from meteora.state.keyspace.reads import Found, Reading, SteppedView, View, value_of, version_at
+from meteora.state.keyspace.records import latest_key, latest_range
 from meteora.state.keyspace.remembered import NotRemembered, RememberedView
 from meteora.state.keyspace.runs import Run
 from meteora.state.keyspace.store import Revisions
+
+PART_BYTES: Final = 1 << 20
+"""Bytes of the pairs in one part of a response, and the pair that exceeds them."""
 
 JOINED_PAIRS: Final = 1_000
 """Pairs from memory that are joined at once."""
@@ -25,32 +28,86 @@ MAX_RUN_BYTES: Final = 1 << 20
 all at once, they would fill the memory faster than clients read."""
 
 
-def range_answer(
-    query: Query, counts: PageCounts, buffered_bytes: int, view: View, revisions: Revisions
-) -> Answer[rpc_pb2.RangeResponse]:
-    """Return the answer to a range request. Raises `EtcdError` or `TooCostly`."""
+class Answer:
+    """A response without its header, which may be long. All of it together is one message in protobuf's encoding."""
+
+    __slots__ = ("parts", "rest", "revision")
+
+    def __init__(self, parts: list[bytes], rest: bytes, revision: int) -> None:
+        self.parts = parts
+        """The repeated field."""
+        self.rest = rest
+        """The other fields."""
+        self.revision = revision
+        """The revision for the header."""
+
+    def size_bytes(self) -> int:
+        """Return the length of the encoding."""
+        size_bytes = len(self.rest)
+        for part in self.parts:
+            size_bytes += len(part)
+        return size_bytes
+
+
+def ensure_kept(revision: int, revisions: Revisions) -> None:
+    """Raise `EtcdError` unless the keys can be read at a revision; 0: the latest."""
+    if revision > revisions.latest:
+        raise EtcdError(Reason.FUTURE_REVISION)
+    if 0 < revision < revisions.compacted:
+        raise EtcdError(Reason.COMPACTED)
+
+
+def range_answer(  # noqa: PLR0917  the last is for transactions
+    query: Query,
+    counts: PageCounts,
+    budget: Budget,
+    view: View,
+    revisions: Revisions,
+    changed_later: Container[bytes] | None = None,
+) -> Answer:
+    """Return the answer to a range request. `changed_later`: see `Reading`. Raises `EtcdError` or `TooCostly`."""
     ensure_kept(query.revision, revisions)
+    if changed_later is not None:
+        reading = Reading(view, query, changed_later)
+        parts = list(_read(query, reading, view, budget))
+        return Answer(parts, _rest(reading.has_more, reading.count), revisions.latest)
     if query.revision == revisions.latest:
         query = query._replace(revision=0)
+    if not query.end and not query.has_filters:
+        return _single(query, view, budget, revisions.latest)
     if isinstance(view, RememberedView) and _is_plain(query):
-        return _remembered(query, view)
+        return _remembered(query, view, budget, revisions.latest)
     place = Place(query.key, query.end, query.revision or revisions.latest)
     reading = Reading(view, query, known_count=counts.get(place))
-    parts = list(_read(query, reading, view, Budget(buffered_bytes)))
-    return Answer(parts, _rest(query, reading, counts, revisions))
+    parts = list(_read(query, reading, view, budget))
+    _count_next_page(query, reading, counts, revisions)
+    return Answer(parts, _rest(reading.has_more, reading.count), revisions.latest)
+
+
+def _single(query: Query, view: View, budget: Budget, latest: int) -> Answer:
+    key = query.key
+    record = view.get(latest_key(key))
+    if query.revision:
+        record = version_at(view, key, record, query.revision)
+    if record is None or query.count_only:
+        return Answer([], _rest(False, 0 if record is None else 1), latest)
+    pair = encode_pair(key, record, b"" if query.keys_only else value_of(view, key, record))
+    budget.spend(len(pair))
+    return Answer([pair], _rest(False, 1), latest)
 
 
 class Chunk(NamedTuple):
     """The first keys of a range, for one message of a stream."""
 
-    answer: Answer[rpc_pb2.RangeResponse]
+    answer: Answer
     keys: int
+    """Keys in this chunk and those before."""
     following: Query | None
     """The query for the other keys, at the same revision; None if the chunk has the last key."""
 
 
-def range_chunk(query: Query, counts: PageCounts, view: View, revisions: Revisions) -> Chunk:
-    """Return some `PART_BYTES` of a range in the order of its keys. Raises `EtcdError`."""
+def range_chunk(query: Query, counts: PageCounts, sent: int, view: View, revisions: Revisions) -> Chunk:
+    """Return some `PART_BYTES` of a range in the order of its keys, after `sent` others. Raises `EtcdError`."""
     ensure_kept(query.revision, revisions)
     revision = query.revision or revisions.latest
     known_count = counts.get(Place(query.key, query.end, revision))
@@ -66,20 +123,26 @@ def range_chunk(query: Query, counts: PageCounts, view: View, revisions: Revisio
                 if known_count is not None:
                     counts.add(Place(key, query.end, revision), known_count - keys)
                 following = query._replace(key=key, revision=revision, limit=max(query.limit - keys, 0))
-                return Chunk(Answer(parts, rpc_pb2.RangeResponse()), keys, following)
+                return Chunk(Answer(parts, b"", revisions.latest), sent + keys, following)
             pairs = next(encoded)
             parts.append(b"".join(pairs))
             keys += len(pairs)
             size_bytes += len(parts[-1])
-    return Chunk(Answer(parts, _rest(query, reading, counts, revisions)), keys, None)
+    _count_next_page(query, reading, counts, revisions)
+    return Chunk(Answer(parts, _rest(reading.has_more, sent + reading.count), revisions.latest), sent + keys, None)
 
 
-def _rest(query: Query, reading: Reading, counts: PageCounts, revisions: Revisions) -> rpc_pb2.RangeResponse:
-    """Return the fields beside the keys of a finished reading, and remember the count for the next page."""
+def _rest(has_more: bool, count: int) -> bytes:
+    """Encode the fields of a `RangeResponse` beside its keys."""
+    counted = b"\x20" + varint(count) if count else b""
+    return b"\x18\x01" + counted if has_more else counted
+
+
+def _count_next_page(query: Query, reading: Reading, counts: PageCounts, revisions: Revisions) -> None:
+    """Remember the count for the page after a finished reading."""
     # While another store is copied, keys come without a new revision.
     if reading.has_more and reading.next_key is not None and revisions.latest > revisions.compacted:
         counts.add(Place(reading.next_key, query.end, query.revision or revisions.latest), reading.count - query.limit)
-    return rpc_pb2.RangeResponse(more=reading.has_more, count=reading.count)
 
 
 def _is_plain(query: Query) -> bool:
@@ -88,11 +151,11 @@ def _is_plain(query: Query) -> bool:
     return bool(query.end) and not (query.revision or query.keys_only or is_selected)
 
 
-def _remembered(query: Query, view: RememberedView) -> Answer[rpc_pb2.RangeResponse]:
+def _remembered(query: Query, view: RememberedView, budget: Budget, latest: int) -> Answer:
     pairs = view.pairs(*latest_range(query.key, query.end))
     count = len(pairs)
     if query.count_only:
-        return Answer([], rpc_pb2.RangeResponse(count=count))
+        return Answer([], _rest(False, count), latest)
     if query.is_descending:
         pairs.reverse()
     if query.limit:
@@ -104,7 +167,8 @@ def _remembered(query: Query, view: RememberedView) -> Answer[rpc_pb2.RangeRespo
         size_bytes += len(parts[-1])
         if size_bytes > MAX_RUN_BYTES:
             raise NotRemembered
-    return Answer(parts, rpc_pb2.RangeResponse(more=len(pairs) < count, count=count))
+    budget.spend(size_bytes)
+    return Answer(parts, _rest(len(pairs) < count, count), latest)
 
 
 def _read(query: Query, reading: Reading, view: View, budget: Budget) -> Iterator[bytes]:
@@ -140,14 +204,8 @@ def _encoded(view: View, page: list[Found], keys_only: bool) -> Iterator[list[by
     pairs: list[bytes] = []
     size_bytes = 0
     for key, record in page:
-        form = record[0]
-        if keys_only:
-            value = b""
-        elif form & 1:
-            value = record[form:]
-        else:
-            value = value_of(view, key, record, decode_version(record))
-            size_bytes += len(value)
+        value = b"" if keys_only else value_of(view, key, record)
+        size_bytes += len(value)
         pairs.append(encode_pair(key, record, value))
         if size_bytes >= PART_BYTES:
             yield pairs

@@ -1,27 +1,32 @@
-"""etcd's requests as queries and transactions on the keyspace; all checks that need no state.
+"""etcd's requests as queries and transactions on the keyspace, with all checks that need no state.
 
-Pure. Raises `EtcdError` or `TooCostly`.
+Protobuf needs more CPU to hand out the fields of a transaction than the node needs to apply it. So this module reads
+the encoding itself. It knows only the form that encoders write: known fields, each once, numbers in the fewest bytes.
+Protobuf rewrites any other message in that form first.
+
+Pure. Raises `EtcdError`, `TooCostly`, or protobuf's `DecodeError`.
 """
 
-from collections.abc import Iterator
-from itertools import count
-from typing import Final
+from collections.abc import Callable
+from typing import Any, Final, TypeVar
+
+from google.protobuf.message import Message
 
 from meteora.errors import TooCostly
 from meteora.pb.etcd import rpc_pb2
 from meteora.server.services.etcd.errors import EtcdError, Reason
-from meteora.state.keyspace.reads import Order, Query
+from meteora.state.keyspace.query import Order, Query
 from meteora.state.keyspace.transaction import (
     Compare,
     Delete,
     Operation,
     Put,
+    Reach,
     Read,
     Relation,
     Target,
     Transaction,
     may_change_twice,
-    ranges_of,
 )
 
 MAX_OPERATIONS: Final = 128
@@ -35,128 +40,271 @@ MAX_PARTS: Final = 5_000
 MAX_RANGES: Final = 3 * MAX_OPERATIONS
 """Ranges that they compare or delete: as many as without nesting. Each is a scan that later writes wait for."""
 
-_ORDERS: Final = {
-    rpc_pb2.RangeRequest.KEY: Order.KEY,
-    rpc_pb2.RangeRequest.VERSION: Order.VERSION,
-    rpc_pb2.RangeRequest.CREATE: Order.CREATE_REVISION,
-    rpc_pb2.RangeRequest.MOD: Order.MOD_REVISION,
-    rpc_pb2.RangeRequest.VALUE: Order.VALUE,
-}
-_SORT_ORDERS: Final = frozenset(rpc_pb2.RangeRequest.SortOrder.values())
-_TARGETS: Final = {
-    rpc_pb2.Compare.VERSION: (Target.VERSION, "version"),
-    rpc_pb2.Compare.CREATE: (Target.CREATE_REVISION, "create_revision"),
-    rpc_pb2.Compare.MOD: (Target.MOD_REVISION, "mod_revision"),
-    rpc_pb2.Compare.VALUE: (Target.VALUE, "value"),
-    rpc_pb2.Compare.LEASE: (Target.LEASE, "lease"),
-}
-_RELATIONS: Final = {
-    rpc_pb2.Compare.EQUAL: Relation.EQUAL,
-    rpc_pb2.Compare.GREATER: Relation.GREATER,
-    rpc_pb2.Compare.LESS: Relation.LESS,
-    rpc_pb2.Compare.NOT_EQUAL: Relation.NOT_EQUAL,
-}
+# etcd's enums have the numbers of ours.
+_ORDERS: Final = list(Order)
+_TARGETS: Final = list(Target)
+_RELATIONS: Final = list(Relation)
+_DESCEND: Final = 2
+
+_LENGTH_DELIMITED: Final = 2
+"""The wire type of bytes and messages. That of numbers is 0."""
+
+_FIRST_TARGET_FIELD: Final = 4
+"""The field of a compare with the number for target 0. Those of the other targets follow."""
+
+# As in `meteora.state.command`: half the time of a class's own constructor.
+_new = tuple.__new__
+
+_T = TypeVar("_T")
 
 
-def query_of(request: rpc_pb2.RangeRequest) -> Query:
-    """The query of a range request."""
-    _ensure_key(request.key)
-    order = _ORDERS.get(request.sort_target)
-    if order is None or request.sort_order not in _SORT_ORDERS:
+def query_of(message: bytes) -> Query:
+    """Return the query of an encoded `RangeRequest`."""
+    return _parsed(message, _query, rpc_pb2.RangeRequest)
+
+
+def put_of(message: bytes) -> Put:
+    """Return the operation of an encoded `PutRequest`."""
+    return _parsed(message, _put, rpc_pb2.PutRequest)
+
+
+def delete_of(message: bytes) -> Delete:
+    """Return the operation of an encoded `DeleteRangeRequest`."""
+    return _parsed(message, _delete, rpc_pb2.DeleteRangeRequest)
+
+
+def transaction_of(message: bytes) -> Transaction:
+    """Return the transaction of an encoded `TxnRequest`."""
+    return _parsed(message, _whole_transaction, rpc_pb2.TxnRequest)
+
+
+class _Unusual(Exception):
+    """A message is malformed, or not in the form that encoders write."""
+
+
+def _parsed(message: bytes, parse: "Callable[[_Fields], _T]", kind: type[Message]) -> _T:
+    try:
+        return parse(_Fields(message, 0, len(message)))
+    except _Unusual:
+        request: Any = kind.FromString(message)
+    request.DiscardUnknownFields()
+    rewritten = request.SerializeToString()
+    return parse(_Fields(rewritten, 0, len(rewritten)))
+
+
+class _Fields:
+    """The fields of one message, one after another. Raises `_Unusual`."""
+
+    __slots__ = ("_at", "_data", "_end", "_is_delimited", "_number", "_seen")
+
+    def __init__(self, data: bytes, at: int, end: int) -> None:
+        self._data = data
+        self._at = at
+        self._end = end
+        self._number = 0
+        """The value of the current field, or its length."""
+        self._is_delimited = False
+        self._seen = 0
+        """A bit for each field that has come."""
+
+    def next(self) -> int:
+        """Go to the next field, and return its number; 0 at the end."""
+        if self._at == self._end:
+            return 0
+        tag = self._varint()
+        self._is_delimited = tag & 7 == _LENGTH_DELIMITED
+        self._number = self._varint()
+        if self._is_delimited:
+            self._at += self._number
+        if tag < 8 or self._at > self._end or (tag & 7 and not self._is_delimited):
+            raise _Unusual
+        return tag >> 3
+
+    def once(self, field: int) -> None:
+        """Note a field, or a member of a oneof, that may come once: protobuf would merge or replace it."""
+        bit = 1 << min(field, 30)
+        if self._seen & bit:
+            raise _Unusual
+        self._seen |= bit
+
+    def _varint(self) -> int:
+        number = shift = 0
+        while self._at < self._end and shift < 64:
+            byte = self._data[self._at]
+            self._at += 1
+            number |= (byte & 0x7F) << shift
+            if byte < 0x80:
+                if shift and (not byte or (shift == 63 and byte > 1)):
+                    break
+                return number
+            shift += 7
+        raise _Unusual
+
+    def number(self) -> int:
+        """Return the current field as an int64."""
+        if self._is_delimited:
+            raise _Unusual
+        return self._number - (1 << 64) if self._number >> 63 else self._number
+
+    def enum(self) -> int:
+        """Return the current field as an enum, without its sign."""
+        return self.number() & 0xFFFF_FFFF
+
+    def text(self) -> bytes:
+        """Return the current field as bytes."""
+        if not self._is_delimited:
+            raise _Unusual
+        return self._data[self._at - self._number : self._at]
+
+    def message(self) -> "_Fields":
+        """Return the current field as a message."""
+        if not self._is_delimited:
+            raise _Unusual
+        return _Fields(self._data, self._at - self._number, self._at)
+
+
+def _query(fields: _Fields) -> Query:
+    key = end = b""
+    numbers = [0] * 14
+    while field := fields.next():
+        fields.once(field)
+        if field == 1:
+            key = fields.text()
+        elif field == 2:
+            end = fields.text()
+        elif field < len(numbers):
+            numbers[field] = fields.enum() if field in (5, 6) else fields.number()
+        else:
+            raise _Unusual
+    _ensure_key(key)
+    _, _, _, limit, revision, direction, order, serializable, keys_only, count_only, a, b, c, d = numbers
+    if direction > _DESCEND or order >= len(_ORDERS):
         raise EtcdError(Reason.INVALID_SORT_OPTION)
-    return Query(
-        request.key,
-        request.range_end,
-        max(request.revision, 0),
-        max(request.limit, 0),
-        order,
-        request.sort_order == rpc_pb2.RangeRequest.DESCEND,
-        request.keys_only,
-        request.count_only,
-        request.min_mod_revision,
-        request.max_mod_revision,
-        request.min_create_revision,
-        request.max_create_revision,
-    )
+    selection = key, end, max(revision, 0), max(limit, 0), _ORDERS[order], direction == _DESCEND
+    return _new(Query, (*selection, keys_only != 0, count_only != 0, a, b, c, d, serializable != 0))
 
 
-def put_of(request: rpc_pb2.PutRequest) -> Put:
-    """The operation of a put request."""
-    _ensure_key(request.key)
-    if request.ignore_value and request.value:
-        raise EtcdError(Reason.VALUE_PROVIDED)
-    if request.ignore_lease and request.lease:
-        raise EtcdError(Reason.LEASE_PROVIDED)
-    return Put(request.key, request.value, request.lease, request.ignore_value, request.ignore_lease)
+def _put(fields: _Fields) -> Put:
+    key = value = b""
+    lease = 0
+    shows_previous = keeps_value = keeps_lease = False
+    while field := fields.next():
+        fields.once(field)
+        if field == 1:
+            key = fields.text()
+        elif field == 2:
+            value = fields.text()
+        elif field == 3:
+            lease = fields.number()
+        elif field == 4:
+            shows_previous = fields.number() != 0
+        elif field == 5:
+            keeps_value = fields.number() != 0
+        elif field == 6:
+            keeps_lease = fields.number() != 0
+        else:
+            raise _Unusual
+    _ensure_key(key)
+    if (keeps_value and value) or (keeps_lease and lease):
+        raise EtcdError(Reason.VALUE_PROVIDED if keeps_value and value else Reason.LEASE_PROVIDED)
+    return _new(Put, (key, value, lease, keeps_value, keeps_lease, shows_previous))
 
 
-def delete_of(request: rpc_pb2.DeleteRangeRequest) -> Delete:
-    """The operation of a delete request."""
-    _ensure_key(request.key)
-    return Delete(request.key, request.range_end)
+def _delete(fields: _Fields) -> Delete:
+    key = end = b""
+    shows_previous = False
+    while field := fields.next():
+        fields.once(field)
+        if field == 1:
+            key = fields.text()
+        elif field == 2:
+            end = fields.text()
+        elif field == 3:
+            shows_previous = fields.number() != 0
+        else:
+            raise _Unusual
+    _ensure_key(key)
+    return _new(Delete, (key, end, shows_previous))
 
 
-def transaction_of(request: rpc_pb2.TxnRequest) -> Transaction:
-    """The transaction of a request."""
-    parts = count(1)
-    transaction = _transaction(request, MAX_OPERATIONS, parts)
-    if next(parts) > MAX_RANGES and sum(1 for _ in ranges_of(transaction)) > MAX_RANGES:
+def _compare(fields: _Fields) -> Compare:
+    key = end = value = b""
+    relation = target = number = given = 0
+    while field := fields.next():
+        is_given = _FIRST_TARGET_FIELD <= field < _FIRST_TARGET_FIELD + len(_TARGETS)
+        fields.once(_FIRST_TARGET_FIELD if is_given else field)
+        if is_given:
+            given = field - _FIRST_TARGET_FIELD
+            value, number = (fields.text(), 0) if _TARGETS[given] is Target.VALUE else (b"", fields.number())
+        elif field == 1:
+            relation = fields.enum()
+        elif field == 2:
+            target = fields.enum()
+        elif field == 3:
+            key = fields.text()
+        elif field == 64:
+            end = fields.text()
+        else:
+            raise _Unusual
+    _ensure_key(key)
+    # As in etcd, an unknown enum counts as 0, and a value for another target is ignored.
+    target, relation = target if target < len(_TARGETS) else 0, relation if relation < len(_RELATIONS) else 0
+    if given != target:
+        value, number = b"", 0
+    return _new(Compare, (_TARGETS[target], _RELATIONS[relation], key, end, number, value))
+
+
+def _whole_transaction(fields: _Fields) -> Transaction:
+    parser = _TransactionParser()
+    transaction = parser.transaction(fields, MAX_OPERATIONS)
+    if parser.parts > MAX_RANGES and len(Reach(transaction).ranges) > MAX_RANGES:
         raise TooCostly(f"too many operations in txn request: at most {MAX_RANGES} compare or delete a range")
     if may_change_twice(transaction):
         raise EtcdError(Reason.DUPLICATE_KEY)
     return transaction
 
 
-def alone(operation: Operation) -> Transaction:
-    """The transaction that does one thing."""
-    return Transaction((), (operation,), ())
+class _TransactionParser:
+    """Reads one transaction with those within it, and stops at their limits."""
 
+    def __init__(self) -> None:
+        self.parts = 0
 
-def _transaction(request: rpc_pb2.TxnRequest, max_operations: int, parts: Iterator[int]) -> Transaction:
-    longest = max(len(request.compare), len(request.success), len(request.failure))
-    if longest > max_operations:
-        raise EtcdError(Reason.TOO_MANY_OPERATIONS)
-    for _ in range(len(request.compare) + len(request.success) + len(request.failure)):
-        if next(parts) > MAX_PARTS:
+    def transaction(self, fields: _Fields, max_operations: int) -> Transaction:
+        lists: list[list[_Fields]] = [[], [], []]
+        longest = 0
+        while field := fields.next():
+            if field > len(lists):
+                raise _Unusual
+            lists[field - 1].append(fields.message())
+            longest = max(longest, len(lists[field - 1]))
+            if longest > max_operations:
+                raise EtcdError(Reason.TOO_MANY_OPERATIONS)
+            self.parts += 1
+        if self.parts > MAX_PARTS:
             raise TooCostly(f"too many operations in txn request: at most {MAX_PARTS} with nested ones and compares")
-    compares = tuple(map(_compare, request.compare))
-    left = max_operations - longest
-    success, failure = (
-        tuple(_operation(each, left, parts) for each in ops) for ops in (request.success, request.failure)
-    )
-    return Transaction(compares, success, failure)
+        compares = tuple([_compare(each) for each in lists[0]])
+        success = tuple([self._operation(each, max_operations - longest) for each in lists[1]])
+        failure = tuple([self._operation(each, max_operations - longest) for each in lists[2]])
+        return _new(Transaction, (compares, success, failure))
 
-
-def _compare(request: rpc_pb2.Compare) -> Compare:
-    _ensure_key(request.key)
-    target, field = _TARGETS.get(request.target, _TARGETS[rpc_pb2.Compare.VERSION])
-    relation = _RELATIONS.get(request.result, Relation.EQUAL)
-    # A value for another target is ignored.
-    given = getattr(request, field) if request.WhichOneof("target_union") == field else None
-    if target is Target.VALUE:
-        return Compare(target, relation, request.key, request.range_end, value=given or b"")
-    return Compare(target, relation, request.key, request.range_end, number=given or 0)
-
-
-def _operation(request: rpc_pb2.RequestOp, max_operations: int, parts: Iterator[int]) -> Operation:
-    match request.WhichOneof("request"):
-        case "request_range":
-            return Read(query_of(request.request_range).revision)
-        case "request_put":
-            return put_of(request.request_put)
-        case "request_delete_range":
-            return delete_of(request.request_delete_range)
-        case "request_txn":
-            return _transaction(request.request_txn, max_operations, parts)
-    raise EtcdError(Reason.KEY_NOT_FOUND)
-
-
-def is_serializable(request: rpc_pb2.TxnRequest) -> bool:
-    """Return whether every range in a transaction that only reads may be stale."""
-    return all(
-        is_serializable(each.request_txn) if each.HasField("request_txn") else each.request_range.serializable
-        for each in (*request.success, *request.failure)
-    )
+    def _operation(self, fields: _Fields, max_operations: int) -> Operation:
+        field = fields.next()
+        if not field:
+            raise EtcdError(Reason.KEY_NOT_FOUND)
+        inner = fields.message()
+        if fields.next():
+            raise _Unusual
+        if field == 1:
+            query = _query(inner)
+            return _new(Read, (query.revision, query))
+        if field == 2:
+            return _put(inner)
+        if field == 3:
+            return _delete(inner)
+        if field == 4:
+            return self.transaction(inner, max_operations)
+        raise _Unusual
 
 
 def _ensure_key(key: bytes) -> None:

@@ -17,7 +17,7 @@ from meteora.node.node import Node
 from meteora.node.watch_stream import Compacted, Ending, Events, Progress, Watch
 from meteora.pb.etcd import kv_pb2, rpc_pb2
 from meteora.rpc import Messages, Parts
-from meteora.server.requests.call import NEEDS_LEADER, Call
+from meteora.server.requests.call import Call
 from meteora.server.services.etcd.answers import fill
 from meteora.server.services.etcd.errors import EtcdError, Reason, in_words
 from meteora.state.keyspace.events import Event, Selection
@@ -125,7 +125,7 @@ class _Client:
     """The stream of one client."""
 
     def __init__(self, node: Node, call: Call, headers: _Headers) -> None:
-        needs_leader = call.has_metadata(*NEEDS_LEADER)
+        needs_leader = call.wants_leader
         self._call = call
         self._headers = headers
         self._standing = call.standing()

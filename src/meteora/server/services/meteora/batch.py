@@ -8,7 +8,7 @@ Rules:
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
 
@@ -17,10 +17,9 @@ from meteora.node.node import Node
 from meteora.pb import common_pb2, kv_pb2
 from meteora.server.requests.call import Call
 from meteora.server.requests.errors import failure_of
-from meteora.server.services.meteora.kv_writes import KvWrites
+from meteora.server.services.meteora.operations import ensure_may_read, queue_get, queue_write
 from meteora.server.services.meteora.replies import revision_of, tell_age
 from meteora.state.result import WriteResult
-from meteora.state.users import Access
 
 MAX_REPLY_VALUE_BYTES: Final = 3 << 20
 """Bytes of the values in one reply: gRPC clients take messages of 4 MiB by default, which hold names and failures
@@ -32,9 +31,7 @@ _ELSEWHERE: Final = kv_pb2.Result(state=common_pb2.WRONG_LEADER)
 _ASK_ALONE: Final = kv_pb2.Result(ask_alone=True)
 
 
-async def serve_operations(
-    node: Node, writes: KvWrites, operations: Sequence[kv_pb2.Operation], call: Call
-) -> list[kv_pb2.Result]:
+async def serve_operations(node: Node, operations: Sequence[kv_pb2.Operation], call: Call) -> list[kv_pb2.Result]:
     """Return the result of each operation, once the last of them has one.
 
     Raises as `Call.identify`: without knowing the caller, nothing can be said of any operation.
@@ -44,30 +41,14 @@ async def serve_operations(
     except (NotApplied, Overloaded) as cause:
         is_retry = any(_is_retry(each) for each in operations)
         raise call.unserved(cause, may_be_applied=is_retry) from None
-    batch = _Batch(node, writes, call, await _obstacle(operations, call))
+    await call.wait(not all(operation.get.serializable for operation in operations))
+    batch = _Batch(node, call)
     try:
         for operation in operations:
             batch.begin(operation)
         return await batch.results()
     finally:
         batch.abandon()
-
-
-class _Elsewhere(NamedTuple):
-    """The client has to ask the leader itself."""
-
-
-_Obstacle = _Elsewhere | NotApplied | Overloaded
-"""Why this node does not serve what needs the leader."""
-
-
-async def _obstacle(operations: Iterable[kv_pb2.Operation], call: Call) -> _Obstacle | None:
-    if all(operation.get.serializable for operation in operations):
-        return None
-    try:
-        return None if await call.is_served_here() else _Elsewhere()
-    except (NotApplied, Overloaded) as cause:
-        return cause
 
 
 def _is_retry(operation: kv_pb2.Operation) -> bool:
@@ -85,11 +66,9 @@ class _Queued(NamedTuple):
 class _Batch:
     """The operations of one call."""
 
-    def __init__(self, node: Node, writes: KvWrites, call: Call, obstacle: _Obstacle | None) -> None:
+    def __init__(self, node: Node, call: Call) -> None:
         self._node = node
-        self._writes = writes
         self._call = call
-        self._obstacle = obstacle
         self._state = node.stale_reads.state()
         self._begun: list[_Queued | kv_pb2.Result] = []
         self._value_bytes = 0
@@ -104,33 +83,22 @@ class _Batch:
     def _queue(self, operation: kv_pb2.Operation) -> _Queued | kv_pb2.Result:
         match operation.WhichOneof("operation"):
             case "put":
-                return self._queue_write(self._writes.put, operation.put, operation.put.value)
+                return self._queue_write(operation.put)
             case "get":
                 return self._queue_read(operation.get)
             case "delete":
-                return self._queue_write(self._writes.delete, operation.delete, b"")
+                return self._queue_write(operation.delete)
         raise InvalidRequest("an operation is a get, a put or a delete; this one is empty, or of a later release")
 
-    def _queue_write(
-        self, queue: Callable[[Any, float], "asyncio.Future[WriteResult | None]"], request: Any, value: bytes
-    ) -> _Queued | kv_pb2.Result:
-        self._call.ensure_may(Access.WRITE, request.key)
-        self._call.ensure_fits(value)
-        if isinstance(self._obstacle, NotApplied | Overloaded):
-            return _failed(self._call.unserved(self._obstacle, may_be_applied=request.request_id.retry))
-        if self._obstacle is not None:
-            return _ELSEWHERE
-        written = _written_at if request.tell_revision else _written
-        return _Queued(queue(request, self._call.deadline), written)
+    def _queue_write(self, write: kv_pb2.PutReq | kv_pb2.DeleteReq) -> _Queued | kv_pb2.Result:
+        result = queue_write(self._node, self._call, write)
+        return _ELSEWHERE if result is None else _Queued(result, _written_at if write.tell_revision else _written)
 
-    def _queue_read(self, request: kv_pb2.GetReq) -> _Queued | kv_pb2.Result:
-        self._call.ensure_may(Access.READ, request.key)
-        if request.serializable:
-            read = self._node.stale_reads.queue(request.key, self._call.deadline)
-            return _Queued(read, partial(self._read_stale, request.key))
-        if self._obstacle is not None:
-            return _ELSEWHERE if isinstance(self._obstacle, _Elsewhere) else _failed(self._obstacle)
-        return _Queued(self._node.get(request.key, self._call.deadline), partial(self._read, request.key))
+    def _queue_read(self, get: kv_pb2.GetReq) -> _Queued | kv_pb2.Result:
+        key, serializable = get.key, get.serializable
+        value = queue_get(self._node, self._call, key, serializable)
+        read = self._read_stale if serializable else self._read
+        return _ELSEWHERE if value is None else _Queued(value, partial(read, key))
 
     async def results(self) -> list[kv_pb2.Result]:
         """Return what became of each operation, once every one has come to an end."""
@@ -163,8 +131,7 @@ class _Batch:
                 each.future.exception()
 
     def _read(self, key: bytes, value: bytes | None) -> kv_pb2.Result:
-        # The entries that this node has applied for the read may have revoked the permission.
-        self._call.ensure_may(Access.READ, key)
+        ensure_may_read(self._call, key)
         if value is None:
             return _ABSENT
         if self._value_bytes + len(value) > MAX_REPLY_VALUE_BYTES:

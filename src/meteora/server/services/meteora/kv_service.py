@@ -1,99 +1,54 @@
-"""`meteora.kv.KvService`: Get, Put and Delete, with and without handlers; `batch` serves Batch."""
+"""`meteora.kv.KvService`: Get, Put and Delete; `batch` serves Batch."""
 
-from collections.abc import Mapping
-from typing import TypeVar
+from functools import partial
 
 from meteora.node.node import Node
-from meteora.pb import common_pb2, kv_pb2
+from meteora.node.staleness import AppliedState
+from meteora.pb import kv_pb2
+from meteora.rpc import Step, Wait
 from meteora.server.requests.call import Call
-from meteora.server.requests.short_way import ShortRead, ShortWay, ShortWrite
+from meteora.server.requests.request import Request
 from meteora.server.services.meteora.batch import serve_operations
-from meteora.server.services.meteora.kv_writes import KvWrites
-from meteora.server.services.meteora.replies import Replies, revision_of
-from meteora.state.result import WriteResult
-from meteora.state.users import Access
-
-_Reply = TypeVar("_Reply", kv_pb2.GetReply, kv_pb2.PutReply, kv_pb2.DeleteReply)
-_Written = TypeVar("_Written", kv_pb2.PutReply, kv_pb2.DeleteReply)
+from meteora.server.services.meteora.operations import ensure_may_read, queue_get, queue_write
+from meteora.server.services.meteora.replies import Replies
 
 
 class KvService:
-    """Hands to the node what the policy lets pass, and answers."""
+    """Translates between the messages of Meteora's API and its operations."""
 
     def __init__(self, node: Node, replies: Replies) -> None:
         self._node = node
         self._replies = replies
-        self._writes = KvWrites(node)
 
-    @property
-    def short_ways(self) -> Mapping[str, ShortWay]:
-        """The ways past the handlers, for requests that need nothing but a future of this node."""
-        return {
-            "Get": ShortRead(lambda request, deadline: self._node.get(request.key, deadline), self._replies.framed_get),
-            "Put": ShortWrite(
-                self._writes.put, self._replies.framed_put, self._replies.framed_put_with_revision, has_value=True
-            ),
-            "Delete": ShortWrite(
-                self._writes.delete,
-                self._replies.framed_delete,
-                self._replies.framed_delete_with_revision,
-                has_value=False,
-            ),
-        }
-
-    async def Get(self, request: kv_pb2.GetReq, call: Call) -> kv_pb2.GetReply:  # noqa: N802  the name in the proto
+    def Get(self, message: bytes, request: Request) -> Step:  # noqa: N802  this and the others are the proto's names
         """Return the value of a key: linearizable, unless the client asks for the one that this node has."""
-        is_here = await call.is_served_here(needs_leader=not request.serializable)
-        call.ensure_may(Access.READ, request.key)
-        if not is_here:
-            return _elsewhere(self._replies.get(None))
-        if request.serializable:
-            read = await self._node.stale_reads.get(request.key, call.deadline)
-            reply = self._replies.stale(read)
-        else:
-            reply = self._replies.get(await self._node.get(request.key, call.deadline))
-        # The entries that this node has applied for the read may have revoked the permission.
-        call.ensure_may(Access.READ, request.key)
-        return reply
+        get = kv_pb2.GetReq.FromString(message)
+        key, state = get.key, self._node.stale_reads.state() if get.serializable else None
+        value = queue_get(self._node, request, key, state is not None)
+        if value is None:
+            return self._replies.elsewhere(kv_pb2.GetReply())
+        return Wait(value, partial(self._found, request, key, state))
 
-    async def Put(self, request: kv_pb2.PutReq, call: Call) -> kv_pb2.PutReply:  # noqa: N802  the name in the proto
+    def _found(self, request: Request, key: bytes, state: AppliedState | None, value: bytes | None) -> bytes:
+        ensure_may_read(request, key)
+        return self._replies.get(value, None if state is None else self._node.stale_reads.result(value, state))
+
+    def Put(self, message: bytes, request: Request) -> Step:  # noqa: N802
         """Set a key."""
-        is_here = await call.is_written_here(is_retry=request.request_id.retry)
-        call.ensure_may(Access.WRITE, request.key)
-        call.ensure_fits(request.value)
-        if not is_here:
-            return _elsewhere(self._replies.put())
-        result = await self._writes.put(request, call.deadline)
-        return _told(self._replies.put(), result) if request.tell_revision else self._replies.put()
+        return self._write(kv_pb2.PutReq.FromString(message), request)
 
-    async def Delete(  # noqa: N802  the name in the proto
-        self, request: kv_pb2.DeleteReq, call: Call
-    ) -> kv_pb2.DeleteReply:
+    def Delete(self, message: bytes, request: Request) -> Step:  # noqa: N802
         """Remove a key."""
-        is_here = await call.is_written_here(is_retry=request.request_id.retry)
-        call.ensure_may(Access.WRITE, request.key)
-        if not is_here:
-            return _elsewhere(self._replies.delete())
-        result = await self._writes.delete(request, call.deadline)
-        return _told(self._replies.delete(), result) if request.tell_revision else self._replies.delete()
+        return self._write(kv_pb2.DeleteReq.FromString(message), request)
 
-    async def Batch(self, request: kv_pb2.BatchReq, call: Call) -> kv_pb2.BatchReply:  # noqa: N802  likewise
+    def _write(self, write: kv_pb2.PutReq | kv_pb2.DeleteReq, request: Request) -> Step:
+        result, replies = queue_write(self._node, request, write), self._replies
+        if result is None:
+            return replies.elsewhere(kv_pb2.PutReply())
+        return Wait(result, replies.written_at if write.tell_revision else replies.written)
+
+    async def Batch(self, request: kv_pb2.BatchReq, call: Call) -> kv_pb2.BatchReply:  # noqa: N802
         """Serve many operations, each of which stands for itself."""
         call.ensure_count(len(request.operations))
         self._node.counts.batch_operations += len(request.operations)
-        return self._replies.batch(await serve_operations(self._node, self._writes, request.operations, call))
-
-
-def _told(reply: _Written, result: WriteResult | None) -> _Written:
-    """Return a reply with the revision that has the write."""
-    answer = type(reply)(revision=revision_of(result))
-    answer.MergeFrom(reply)
-    return answer
-
-
-def _elsewhere(reply: _Reply) -> _Reply:
-    """Return WRONG_LEADER, with the leader's id and all addresses, so that the client can go there."""
-    answer = type(reply)()
-    answer.CopyFrom(reply)
-    answer.state = common_pb2.WRONG_LEADER
-    return answer
+        return self._replies.batch(await serve_operations(self._node, request.operations, call))

@@ -7,7 +7,6 @@ from meteora.node.members import Members
 from meteora.node.node import Node
 from meteora.node.staleness import StaleRead
 from meteora.pb import common_pb2, kv_pb2, raft_pb2
-from meteora.rpc import frame
 from meteora.state.result import WriteResult
 
 
@@ -25,73 +24,37 @@ class Replies:
             return
         self._members, self._leader_id = node.members, node.leader_id
         state, members, leader_id = common_pb2.OK, address_map(node.members), node.leader_id
-        self._put = kv_pb2.PutReply(state=state, address_map=members, leader_id=leader_id)
-        self._encoded_put = self._put.SerializeToString()
-        self._framed_put = frame(self._encoded_put)
-        self._delete = kv_pb2.DeleteReply(state=state, address_map=members, leader_id=leader_id)
-        self._encoded_delete = self._delete.SerializeToString()
-        self._framed_delete = frame(self._encoded_delete)
-        self._get = kv_pb2.GetReply(state=state, address_map=members, leader_id=leader_id)
-        self._encoded_get = self._get.SerializeToString()
+        self._written = kv_pb2.PutReply(state=state, address_map=members, leader_id=leader_id).SerializeToString()
+        self._found = kv_pb2.GetReply(state=state, address_map=members, leader_id=leader_id).SerializeToString()
         not_found = kv_pb2.GetReply(state=common_pb2.NOT_FOUND, address_map=members, leader_id=leader_id)
-        self._framed_not_found = frame(not_found.SerializeToString())
+        self._not_found = not_found.SerializeToString()
         self._batch = kv_pb2.BatchReply(address_map=members, leader_id=leader_id)
         self._status = raft_pb2.StatusReply(state=state, address_map=members, leader_id=leader_id)
 
-    def put(self) -> kv_pb2.PutReply:
-        """OK."""
+    def written(self, _: object) -> bytes:
+        """Encode OK for a put or a delete, whose replies have the same fields."""
         self._refresh()
-        return self._put
+        return self._written
 
-    def delete(self) -> kv_pb2.DeleteReply:
-        """OK."""
-        self._refresh()
-        return self._delete
-
-    def framed_put(self, _: object) -> bytes:
-        """OK, as it stands in a body."""
-        self._refresh()
-        return self._framed_put
-
-    def framed_delete(self, _: object) -> bytes:
-        """OK, as it stands in a body."""
-        self._refresh()
-        return self._framed_delete
-
-    def framed_put_with_revision(self, result: WriteResult | None) -> bytes:
-        """OK with the revision, as it stands in a body."""
-        self._refresh()
-        return frame(self._encoded_put + kv_pb2.PutReply(revision=revision_of(result)).SerializeToString())
-
-    def framed_delete_with_revision(self, result: WriteResult | None) -> bytes:
-        """OK with the revision, as it stands in a body."""
-        self._refresh()
-        return frame(self._encoded_delete + kv_pb2.DeleteReply(revision=revision_of(result)).SerializeToString())
-
-    def get(self, value: bytes | None) -> kv_pb2.GetReply:
-        """OK with the value, or NOT_FOUND."""
-        self._refresh()
-        reply = kv_pb2.GetReply()
-        reply.CopyFrom(self._get)
-        if value is None:
-            reply.state = common_pb2.NOT_FOUND
-        else:
-            reply.value = value
-        return reply
-
-    def framed_get(self, value: bytes | None) -> bytes:
-        """OK with the value, or NOT_FOUND, as it stands in a body."""
-        self._refresh()
-        if value is None:
-            return self._framed_not_found
+    def written_at(self, result: WriteResult | None) -> bytes:
+        """Encode the same with the revision."""
         # Encoded fields can follow one another in any order, and copying the members' addresses takes long.
-        return frame(self._encoded_get + kv_pb2.GetReply(value=value).SerializeToString())
+        return self.written(result) + kv_pb2.PutReply(revision=revision_of(result)).SerializeToString()
 
-    def stale(self, read: StaleRead) -> kv_pb2.GetReply:
-        """OK with the value, or NOT_FOUND; and how old that may be."""
-        reply = self.get(read.value)
-        tell_age(reply, read)
-        return reply
+    def get(self, value: bytes | None, stale: StaleRead | None) -> bytes:
+        """Encode OK with the value, or NOT_FOUND; and for a stale read how old that may be."""
+        self._refresh()
+        reply = kv_pb2.GetReply(value=value)
+        if stale is not None:
+            tell_age(reply, stale)
+        return (self._not_found if value is None else self._found) + reply.SerializeToString()
+
+    def elsewhere(self, reply: kv_pb2.GetReply | kv_pb2.PutReply) -> bytes:
+        """Encode WRONG_LEADER in an empty reply, with the leader's id and all addresses."""
+        status = self.status()
+        reply.state, reply.leader_id = common_pb2.WRONG_LEADER, status.leader_id
+        reply.address_map.MergeFrom(status.address_map)
+        return reply.SerializeToString()
 
     def batch(self, results: Iterable[kv_pb2.Result]) -> kv_pb2.BatchReply:
         """These results."""

@@ -11,7 +11,7 @@ from meteora.server.services.etcd import answers, ranges
 from meteora.server.services.etcd.budget import Budget
 from meteora.server.services.etcd.page_counts import PageCounts, Place
 from meteora.state.keyspace import reads
-from meteora.state.keyspace.reads import Order, Query
+from meteora.state.keyspace.query import Order, Query
 from meteora.state.keyspace.records import Version, apart_bytes_of, large_key, latest_key
 from meteora.state.keyspace.store import Revisions
 from meteora.state.keyspace.transaction import FROM_KEY
@@ -50,9 +50,15 @@ def some_query(random):
     )
 
 
+def decoded(*answers):
+    return rpc_pb2.RangeResponse.FromString(b"".join(b"".join([*each.parts, each.rest]) for each in answers))
+
+
 def key_by_key(view, query):
     response = rpc_pb2.RangeResponse()
-    answers.fill_range(response, reads.Reading(view, query), Budget(1 << 20))
+    pairs, response.count, response.more = reads.read_range(view, query)
+    for pair in pairs:
+        answers.fill(response.kvs.add(), pair)
     return response
 
 
@@ -73,8 +79,7 @@ def test_answer_to_a_range_is_the_response_key_by_key(rocks, monkeypatch, seed):
     for _ in range(100):
         query = some_query(random)
         while query is not None:
-            parts, rest = ranges.range_answer(query, counts, 1 << 20, view, REVISIONS)
-            answer = rpc_pb2.RangeResponse.FromString(b"".join(parts) + rest.SerializeToString())
+            answer = decoded(ranges.range_answer(query, counts, Budget(1 << 20), view, REVISIONS))
             assert answer == key_by_key(view, query), query
             # The count of the next page is remembered.
             is_page = answer.more and query.order is Order.KEY and not query.is_descending
@@ -91,13 +96,11 @@ def test_chunks_of_a_range_add_up_to_its_response(rocks, monkeypatch, seed):
     for _ in range(100):
         query = some_query(random)._replace(order=Order.KEY, is_descending=False, min_mod_revision=0)
         while query is not None:
-            chunks = [ranges.range_chunk(query, counts, view, REVISIONS)]
+            chunks = [ranges.range_chunk(query, counts, 0, view, REVISIONS)]
             while chunks[-1].following is not None:
-                chunks.append(ranges.range_chunk(chunks[-1].following, counts, view, REVISIONS))
-                assert chunks[-1].keys
-            whole = chunks[-1].answer.rest
-            whole.count += sum(each.keys for each in chunks[:-1])
-            whole.MergeFromString(b"".join(part for each in chunks for part in each.answer.parts))
+                chunks.append(ranges.range_chunk(chunks[-1].following, counts, chunks[-1].keys, view, REVISIONS))
+                assert chunks[-1].keys > chunks[-2].keys
+            whole = decoded(*(each.answer for each in chunks))
             assert whole == key_by_key(view, query), query
             query = query._replace(key=whole.kvs[-1].key + b"\x00") if whole.more else None
 

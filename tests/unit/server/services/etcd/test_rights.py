@@ -9,39 +9,23 @@ import pytest
 from meteora.errors import OutcomeUnknown, Unauthenticated
 from meteora.features import OWN_RELEASE, SUPPORTED_LEVEL
 from meteora.pb.etcd import rpc_pb2, rpc_pb2_grpc
-from meteora.rpc import Encoded
+from meteora.rpc import finished
 from meteora.server.leases import LeaseRequests
-from meteora.server.requests.call import Call
 from meteora.server.requests.gate import digest_of
-from meteora.server.requests.methods import SERVICES, Needs
-from meteora.server.requests.short_way import direct_way
 from meteora.server.services.etcd.kv import KvService
 from meteora.server.services.etcd.lease import LeaseService
-from meteora.server.services.etcd.short_ways import ShortWays
 from meteora.state.users import Access, Change, Permission, Role, Token, User
 from tests.unit.node.nodes import Network, running, soon, until
-from tests.unit.server.strangers import Served, Stranger, code_of, out_of_touch, policy_of
+from tests.unit.server.strangers import Served, Stranger, begin, code_of, out_of_touch
 
-SERVICE = SERVICES["etcdserverpb.KV"]
 READ = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=b"a"))
 REQUEST = rpc_pb2.TxnRequest(success=[READ])
 PUT = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"a"))
 
 
-async def read_shortly(node, request=REQUEST, **metadata):
-    way = direct_way(policy_of(node), ShortWays(node, 1, 1_024).methods["Txn"], SERVICE)
-    begun = way.begin(Encoded(request.SerializeToString(), None), None, metadata.get("authorization"))
-    if begun is None:
-        return await read(node, request, **metadata)
-    result, finish = begun
-    return finish(await result)
-
-
 async def read(node, request=REQUEST, **metadata):
-    call = Call(policy_of(node), SERVICE, Needs.KEYS, Stranger(**metadata), takes_members=False)
-    method = getattr(KvService(node, 1, 1_024), type(request).__name__.removesuffix("Request"))
-    response = await method(request, call)
-    return response if isinstance(response, bytes) else response.SerializeToString()
+    operation = getattr(KvService(node, 1, 1_024), type(request).__name__.removesuffix("Request"))
+    return await finished(begin(node, "etcdserverpb.KV", operation, request, **metadata))
 
 
 def read_while_auth_is_enabled(folder, way, **metadata):
@@ -65,24 +49,21 @@ def read_while_auth_is_enabled(folder, way, **metadata):
     return asyncio.run(run())
 
 
-@pytest.mark.parametrize("way", [read_shortly, read])
-def test_transaction_that_reads_needs_a_login_by_then(tmp_path, way):
+def test_transaction_that_reads_needs_a_login_by_then(tmp_path):
     with pytest.raises(Unauthenticated):
-        read_while_auth_is_enabled(tmp_path, way)
+        read_while_auth_is_enabled(tmp_path, read)
 
 
-@pytest.mark.parametrize("way", [read_shortly, read])
-def test_transaction_of_a_user_shows_what_may_read(tmp_path, way):
-    assert b"secret" in read_while_auth_is_enabled(tmp_path, way, authorization="Bearer alice")
+def test_transaction_of_a_user_shows_what_may_read(tmp_path):
+    assert b"secret" in read_while_auth_is_enabled(tmp_path, read, authorization="Bearer alice")
 
 
 WRITES = [
-    partial(read_shortly, request=rpc_pb2.TxnRequest(success=[READ, PUT])),
     partial(read, request=rpc_pb2.TxnRequest(success=[READ, PUT])),
     partial(read, request=rpc_pb2.PutRequest(key=b"a", prev_kv=True)),
     partial(read, request=rpc_pb2.DeleteRangeRequest(key=b"a", prev_kv=True)),
 ]
-COMPARE = partial(read_shortly, request=rpc_pb2.TxnRequest(compare=[rpc_pb2.Compare(key=b"a")], success=[PUT]))
+COMPARE = partial(read, request=rpc_pb2.TxnRequest(compare=[rpc_pb2.Compare(key=b"a")], success=[PUT]))
 
 
 @pytest.mark.parametrize("way", [*WRITES, COMPARE])

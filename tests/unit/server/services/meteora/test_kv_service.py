@@ -11,9 +11,6 @@ from meteora.node import reads, staleness
 from meteora.node.node import Node
 from meteora.pb import common_pb2, kv_pb2
 from meteora.pb.kv_pb2_grpc import add_KvServiceServicer_to_server
-from meteora.rpc import Direct
-from meteora.server.requests.methods import SERVICES
-from meteora.server.requests.short_way import direct_way
 from meteora.server.services.meteora.kv_service import KvService
 from meteora.server.services.meteora.replies import Replies
 from tests.unit.node.nodes import Running, Trio, three, until
@@ -29,19 +26,12 @@ def service(node: Node, *, forwards: bool = True) -> Served:
     return Served(node, add_KvServiceServicer_to_server, KvService(node, Replies(node)), forwards=forwards)
 
 
-def direct(node: Node, method: str) -> Direct:
-    """The way of a method past its handler."""
-    way, policy = KvService(node, Replies(node)).short_ways[method], service(node).policy
-    return direct_way(policy, way, SERVICES["meteora.kv.KvService"])
-
-
 @pytest.mark.parametrize(("method", "request_"), [("Put", PUT), ("Delete", DELETE), ("Get", GET)])
 def test_a_node_that_was_out_of_touch_lets_nobody_in_by_what_it_knew_before(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, method: str, request_: Any
 ) -> None:
     async def story(trio: Trio, one: Running) -> None:
         served = service(one.node)
-        assert direct(one.node, method).begin(request_, None, None) is None
         call = asyncio.ensure_future(code_of(getattr(served, method)(request_, Stranger())))
         await asyncio.sleep(0)
         trio.network.cut_off.clear()
@@ -109,8 +99,8 @@ def test_a_node_that_does_not_forward_sends_to_the_leader_however_far_it_is_behi
             await until(lambda: one.node.staleness.is_behind)
             served = service(one.node, forwards=False)
             context: Any = Stranger(0.5)
-            assert (await served.Put(PUT, context)).state == common_pb2.WRONG_LEADER
-            assert (await served.Delete(DELETE, context)).state == common_pb2.WRONG_LEADER
+            assert kv_pb2.PutReply.FromString(await served.Put(PUT, context)).state == common_pb2.WRONG_LEADER
+            assert kv_pb2.DeleteReply.FromString(await served.Delete(DELETE, context)).state == common_pb2.WRONG_LEADER
             batch = kv_pb2.BatchReq(operations=[kv_pb2.Operation(put=PUT)])
             assert [each.state for each in (await served.Batch(batch, context)).results] == [common_pb2.WRONG_LEADER]
 

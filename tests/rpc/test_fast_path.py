@@ -1,4 +1,4 @@
-"""Methods that are served directly: by a future, past the handler."""
+"""Methods that are on the fast path: by a future, past the handler."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -8,7 +8,7 @@ from typing import Any
 import grpc
 import pytest
 
-from meteora.rpc import Begun, Direct, Encoded, Parts, RpcServer, create_rpc_server, frame
+from meteora.rpc import FastMethod, Parts, RpcServer, Step, Wait, admission, create_rpc_server
 from tests.rpc.http2_client import framed, http2_client
 from tests.rpc.probe import (
     MAX_MESSAGE_BYTES,
@@ -48,25 +48,22 @@ class Probe:
     def __init__(self) -> None:
         self.waiting: list[asyncio.Future[bytes]] = []
         self.timeouts: list[float | None] = []
-        self.declines = False
         self.refuses: Exception | None = None
 
-    def begin(self, request: bytes, timeout_seconds: float | None, authorization: str | None) -> Begun | None:
+    def begin(self, request: bytes, headers: dict[bytes, bytes], timeout_seconds: float | None) -> Step:
         if self.refuses is not None:
             raise self.refuses
-        if self.declines:
-            return None
         self.timeouts.append(timeout_seconds)
         self.waiting.append(asyncio.get_running_loop().create_future())
-        return self.waiting[-1], self.finish
+        return Wait(self.waiting[-1], self.finish)
 
     def finish(self, outcome: bytes) -> bytes | Parts:
-        return frame(b"direct " + outcome)
+        return b"direct " + outcome
 
     def server(self) -> RpcServer:
         server = create_rpc_server("http2", "127.0.0.1", 0, max_message_bytes=MAX_MESSAGE_BYTES)
         register(server, unary_unary(handle))
-        server.add_direct_methods(SERVICE, {NAME: Direct(self.begin, explain)})
+        server.add_fast_methods(SERVICE, {NAME: FastMethod(self.begin, explain)})
         return server
 
 
@@ -111,7 +108,7 @@ def test_response_may_need_several_futures() -> None:
         second: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
         server = probe.server()
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(probe, "finish", lambda first: (second, lambda last: frame(first + last)))
+            patch.setattr(probe, "finish", lambda first: Wait(second, lambda last: first + last))
             async with running(server) as address, channel_to(address) as channel:
                 call = called(channel)
                 await until(lambda: probe.waiting)
@@ -127,21 +124,15 @@ def test_response_may_need_several_futures() -> None:
     run(story())
 
 
-@pytest.mark.parametrize("others", [{}, {"other": "x"}], ids=["known headers", "others"])
-def test_method_gets_the_encoded_request_with_its_varying_header(others: dict[str, str]) -> None:
+def test_method_gets_its_headers_and_may_answer_at_once() -> None:
     async def story() -> None:
-        seen: list[Encoded] = []
-
-        def begin(request: Encoded, timeout_seconds: float | None, authorization: str | None) -> None:
-            seen.append(request)
-
         server = create_rpc_server("http2", "127.0.0.1", 0, max_message_bytes=MAX_MESSAGE_BYTES)
         register(server, unary_unary(handle))
-        server.add_direct_methods(SERVICE, {NAME: Direct(begin, explain, varying_header=b"id")})
-        async with running(server) as address, http2_client(address) as client:
-            for number in ("1", "2", None):
-                assert (await client.request(framed(b"request"), id=number, **others)).grpc_status == 0
-        assert seen == [Encoded(b"request", b"1"), Encoded(b"request", b"2"), Encoded(b"request", None)]
+        method = FastMethod(lambda message, headers, _: message + headers.get(b"id", b""), explain)
+        server.add_fast_methods(SERVICE, {NAME: method})
+        async with running(server) as address, channel_to(address) as channel:
+            answers = [await called(channel, metadata=each) for each in ([("id", "1")], [("id", "2")], [])]
+        assert answers == [b"request1", b"request2", b"request"]
 
     run(story())
 
@@ -163,31 +154,41 @@ def test_the_method_is_told_how_long_the_client_waits() -> None:
     run(story())
 
 
-@pytest.mark.parametrize(
-    ("options", "declines"),
-    [({"compression": grpc.Compression.Gzip}, False), ({}, True)],
-    ids=["a compressed request", "a method that declines"],
-)
-def test_what_is_not_for_the_short_way_goes_to_the_handler(options: dict[str, Any], declines: bool) -> None:
+def test_compressed_request_goes_to_the_handler() -> None:
     async def story() -> None:
         probe = Probe()
-        probe.declines = declines
         async with calling(probe) as channel:
-            call = channel.unary_unary(METHOD)(b"request" * 100, **options)
+            call = channel.unary_unary(METHOD)(b"request" * 100, compression=grpc.Compression.Gzip)
             assert (await call, probe.waiting) == (b"handled", [])
 
     run(story())
 
 
-@pytest.mark.parametrize("refuses", [None, Bent("all bent")], ids=["declined", "refused"])
-def test_nothing_is_kept_of_a_call_that_its_client_gives_up_before_its_task_begins(refuses: Exception | None) -> None:
+def test_long_requests_count_until_they_are_answered(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(admission, "MAX_BYTES", 3 * admission.LONG_BYTES)
+
     async def story() -> None:
         probe = Probe()
-        probe.declines, probe.refuses = True, refuses
+        async with calling(probe) as channel:
+            for _ in range(2):
+                first = asyncio.ensure_future(channel.unary_unary(METHOD)(bytes(2 * admission.LONG_BYTES)))
+                await until(lambda: probe.waiting)
+                error = await failure_of(channel.unary_unary(METHOD)(bytes(2 * admission.LONG_BYTES)))
+                assert error.code() is grpc.StatusCode.RESOURCE_EXHAUSTED
+                probe.waiting.pop().set_result(b"")
+                await first
+
+    run(story())
+
+
+def test_nothing_is_kept_of_a_call_that_its_client_gives_up_before_its_task_begins() -> None:
+    async def story() -> None:
+        probe = Probe()
+        probe.refuses = Bent("all bent")
         server = probe.server()
         async with running(server) as address, http2_client(address) as client:
             client.give_up(client.send(framed(b"request")))
-            assert (await client.request(framed(b"request"))).grpc_status == (0 if refuses is None else 15)
+            assert (await client.request(framed(b"request"))).grpc_status == 15
             (counts,) = server.call_counts.values()
             await until(lambda: not server.pressure.requests)
             assert counts.measured == {}

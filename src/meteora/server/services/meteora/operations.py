@@ -1,0 +1,53 @@
+"""Get, put and delete of Meteora's API, alone or in a batch: each is checked and queued here.
+
+Each function returns the future of the node's result, or None if the client has to ask the leader itself. Each raises
+as `Request.admit_write` and `Node.write`, or their twins for reads.
+"""
+
+import asyncio
+
+from meteora.errors import InvalidRequest
+from meteora.node.keyspace_changes import Written
+from meteora.node.node import Node
+from meteora.pb import kv_pb2
+from meteora.server.requests.request import Request
+from meteora.state.command import Command, CommandKind
+from meteora.state.users import Access
+
+
+def queue_get(node: Node, request: Request, key: bytes, serializable: bool) -> asyncio.Future[bytes | None] | None:
+    """Read a value. Call `ensure_may_read` before the caller sees it."""
+    is_here = request.admit_read(serializable)
+    request.ensure_may(Access.READ, key)
+    if not is_here:
+        return None
+    return node.stale_reads.queue(key, request.deadline) if serializable else node.get(key, request.deadline)
+
+
+def ensure_may_read(request: Request, key: bytes) -> None:
+    """Check a read again: the entries that the node has applied for it may have revoked the permission."""
+    if request.have_users_changed:
+        request.ensure_may(Access.READ, key)
+
+
+def queue_write(node: Node, request: Request, write: kv_pb2.PutReq | kv_pb2.DeleteReq) -> Written | None:
+    """Set or remove a key, under the client's request id if it gives one."""
+    request_id = _request_id(write.request_id) if write.HasField("request_id") else None
+    is_here = request.admit_write(request_id is not None and request_id[3])
+    key, value, kind = write.key, b"", CommandKind.DELETE
+    request.ensure_may(Access.WRITE, key)
+    if isinstance(write, kv_pb2.PutReq):
+        value, kind = write.value, CommandKind.PUT
+        request.ensure_fits(value)
+    if not is_here:
+        return None
+    if request_id is not None:
+        return node.write(Command(kind, *request_id, key, value), request.deadline)
+    return node.put(key, value, request.deadline) if kind is CommandKind.PUT else node.delete(key, request.deadline)
+
+
+def _request_id(given: kv_pb2.RequestId) -> tuple[int, int, int, bool]:
+    client_id, sequence = given.client_id, given.sequence
+    if not client_id or not sequence:
+        raise InvalidRequest("a request_id has a client_id and a sequence that are not 0")
+    return client_id, sequence, given.first_outstanding, given.retry
