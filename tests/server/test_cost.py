@@ -5,12 +5,13 @@ Times differ from machine to machine and from hour to hour; this does not. A cha
 
 import asyncio
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from types import FrameType
-from typing import Any
+from typing import Any, NamedTuple
 from unittest.mock import patch
 
+import hpack
 import pytest
 import uvloop
 
@@ -35,15 +36,25 @@ from meteora.pb.etcd import rpc_pb2
 from meteora.rpc import frame as framed
 from meteora.rpc.call import TRAILERS_OK
 from meteora.server.assembly import Server
+from meteora.server.requests.gate import digest_of
+from meteora.state.users import Access, Change, Permission, Role, Token, User
+from tests.unit.node.nodes import soon
 
-MAX_CALLS_OF_A_PUT = 115
-MAX_CALLS_OF_A_GET = 87
-MAX_CALLS_OF_A_TRANSACTION = 360
-"""Calls of functions, in Python and in C, on the loop's thread; with 256 requests at a time on one node. Eight in a
-hundred above what was seen on Python 3.11."""
+OPTION_FACTOR = 1.5
+"""An ordinary option multiplies the cost of a request by this at most."""
 
 AT_A_TIME = 256
-REQUESTS = 5_120
+REQUESTS = 2_048
+
+LEASE, VALUE = 7, b"v" * 64
+ALICE = Change(
+    0,
+    {"alice": User("hash", ("hers",))},
+    {"hers": Role((Permission(Access.READWRITE, b"k", b"l"),))},
+    {digest_of("alice"): Token("alice", 1 << 50)},
+    True,
+    b"secret",
+)
 
 
 class Wire(asyncio.Transport):
@@ -69,10 +80,21 @@ class Wire(asyncio.Transport):
         pass
 
 
+class Shape(NamedTuple):
+    """A kind of request."""
+
+    path: str
+    message: Any
+    timeout: bytes = b""
+    """The value of `grpc-timeout`. With `%d` in it, each call has another one, which changes the header table."""
+    has_token: bool = False
+    has_ids: bool = False
+
+
 class Caller:
     """One client, of which only the bytes are there that it sends."""
 
-    def __init__(self, endpoint: Endpoint, path: str, message: bytes, *, has_ids: bool) -> None:
+    def __init__(self, endpoint: Endpoint, shape: Shape) -> None:
         self._wire = Wire()
         self._connection = ServerConnection(endpoint)
         self._connection.connection_made(self._wire)
@@ -81,20 +103,26 @@ class Caller:
         fields = {
             b":method": b"POST",
             b":scheme": b"http",
-            b":path": path.encode(),
+            b":path": shape.path.encode(),
             b"content-type": b"application/grpc",
             b"te": b"trailers",
         }
-        self._block = encode_headers(fields.items())
-        self._body = framed(message)
+        if shape.has_token:
+            fields[b"authorization"] = b"alice"
+        self._fields = fields
+        self._shape = shape
+        self._encoder = hpack.Encoder()
+        self._body = framed(shape.message.SerializeToString())
         self._next_id = 1
-        self._has_ids = has_ids
 
     def _headers(self, stream_id: int) -> bytes:
-        if not self._has_ids:
-            return self._block
-        request_id = b"7-%d-%d-0" % (stream_id, max(1, stream_id - 2 * AT_A_TIME))
-        return self._block + encode_headers([(b"meteora-request-id", request_id)])
+        headers, timeout = list(self._fields.items()), self._shape.timeout
+        if timeout:
+            headers.append((b"grpc-timeout", timeout.replace(b"%d", b"%04d" % stream_id)))
+        if self._shape.has_ids:
+            headers.append((b"meteora-request-id", b"7-%d-%d-0" % (stream_id, max(1, stream_id - 2 * AT_A_TIME))))
+            return encode_headers(headers)
+        return self._encoder.encode(headers)
 
     def requests(self, count: int) -> bytes:
         """So many, as they come in one read."""
@@ -138,15 +166,24 @@ class Counter:
         sys.setprofile(None)
 
 
-def calls_of_one(config: NodeConfig, path: str, message: bytes, *, has_ids: bool = False) -> float:
-    """The calls that one of many such requests at a time takes."""
+async def calls_of_one(caller: Caller) -> float:
+    warm_up, counted = [caller.requests(AT_A_TIME)], [caller.requests(AT_A_TIME) for _ in range(REQUESTS // AT_A_TIME)]
+    await caller.send(warm_up)
+    with Counter() as counter:
+        await caller.send(counted)
+    caller.leave()
+    return counter.calls / REQUESTS
+
+
+def calls_of_each(config: NodeConfig, shapes: Sequence[Shape]) -> list[float]:
+    """The calls that one of many such requests at a time takes. Shapes with a token come last."""
     endpoints: list[Endpoint] = []
 
     def remembered(*arguments: Any) -> Endpoint:
         endpoints.append(Endpoint(*arguments))
         return endpoints[-1]
 
-    async def story() -> float:
+    async def story() -> list[float]:
         with patch("meteora.rpc.http2_host.Endpoint", remembered):
             server = Server(config)
             await server.start()
@@ -155,14 +192,15 @@ def calls_of_one(config: NodeConfig, path: str, message: bytes, *, has_ids: bool
                 node = server.node
                 while not node.leads or node.staleness.is_behind or node.feature_level.current < LEVEL_OF_REVISIONS:
                     await asyncio.sleep(0.01)
-            # The Raft port's is the first.
-            caller = Caller(endpoints[1], path, message, has_ids=has_ids)
-            warm_up, counted = ([caller.requests(AT_A_TIME) for _ in range(REQUESTS // AT_A_TIME)] for _ in range(2))
-            await caller.send(warm_up)
-            with Counter() as counter:
-                await caller.send(counted)
-            caller.leave()
-            return counter.calls / REQUESTS
+            await node.keyspace.grant_lease(LEASE, 600, soon())
+            await node.put(b"key", VALUE, soon())
+            counts = []
+            for shape in shapes:
+                if shape.has_token and not node.users.is_enabled:
+                    await node.change_users(ALICE, soon())
+                # The Raft port's is the first.
+                counts.append(await calls_of_one(Caller(endpoints[1], shape)))
+            return counts
         finally:
             await server.stop()
 
@@ -181,18 +219,46 @@ def config(tmp_path: Path, free_port: Callable[[], int]) -> NodeConfig:
     )
 
 
-def test_a_put_costs_no_more_than_it_did(config: NodeConfig) -> None:
-    message = kv_pb2.PutReq(key=b"key", value=b"v" * 64).SerializeToString()
-    assert calls_of_one(config, "/meteora.kv.KvService/Put", message) <= MAX_CALLS_OF_A_PUT
+def transaction(**put: Any) -> rpc_pb2.TxnRequest:
+    """Return an update as Kubernetes and `Client.update` send it."""
+    return rpc_pb2.TxnRequest(
+        compare=[{"key": b"key", "target": "MOD", "result": "GREATER", "mod_revision": 0}],
+        success=[{"request_put": {"key": b"key", "value": VALUE, **put}}],
+        failure=[{"request_range": {"key": b"key"}}],
+    )
 
 
-def test_a_get_costs_no_more_than_it_did(config: NodeConfig) -> None:
-    message = kv_pb2.GetReq(key=b"key").SerializeToString()
-    assert calls_of_one(config, "/meteora.kv.KvService/Get", message) <= MAX_CALLS_OF_A_GET
+PUT = Shape("/meteora.kv.KvService/Put", kv_pb2.PutReq(key=b"key", value=VALUE))
+GET = Shape("/meteora.kv.KvService/Get", kv_pb2.GetReq(key=b"key"))
+ETCD_PUT = Shape("/etcdserverpb.KV/Put", rpc_pb2.PutRequest(key=b"key", value=VALUE))
+ETCD_GET = Shape("/etcdserverpb.KV/Range", rpc_pb2.RangeRequest(key=b"key"))
+UPDATE = Shape("/etcdserverpb.KV/Txn", transaction())
 
 
-def test_transaction_with_request_id_costs_little(config: NodeConfig) -> None:
-    put = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"key", value=b"v" * 64))
-    message = rpc_pb2.TxnRequest(success=[put]).SerializeToString()
-    calls = calls_of_one(config, "/etcdserverpb.KV/Txn", message, has_ids=True)
-    assert calls <= MAX_CALLS_OF_A_TRANSACTION
+@pytest.mark.parametrize(
+    ("shape", "max_calls"), [(PUT, 153), (GET, 114), (ETCD_PUT, 197), (ETCD_GET, 167), (UPDATE, 483)]
+)
+def test_plain_request_costs_no_more_than_it_did(config: NodeConfig, shape: Shape, max_calls: int) -> None:
+    """The limits are a tenth above the calls, in Python and in C, on Python 3.11. Compiled, most are native."""
+    assert calls_of_each(config, [shape])[0] <= max_calls
+
+
+@pytest.mark.parametrize(
+    ("plain", "others"),
+    [
+        (GET, [GET._replace(message=kv_pb2.GetReq(key=b"key", serializable=True))]),
+        (ETCD_GET, [ETCD_GET._replace(message=rpc_pb2.RangeRequest(key=b"key", serializable=True))]),
+        (ETCD_PUT, [ETCD_PUT._replace(message=rpc_pb2.PutRequest(key=b"key", value=VALUE, lease=LEASE))]),
+        (UPDATE, [UPDATE._replace(message=transaction(lease=LEASE)), UPDATE._replace(has_ids=True)]),
+    ],
+    ids=["serializable get", "serializable range", "put with a lease", "transaction with a lease or an id"],
+)
+def test_option_costs_little(config: NodeConfig, plain: Shape, others: list[Shape]) -> None:
+    of_plain, *of_others = calls_of_each(config, [plain, *others, plain._replace(has_token=True)])
+    assert max(of_others) <= OPTION_FACTOR * of_plain
+
+
+@pytest.mark.parametrize("timeout", [b"1S", b"499%du"])
+def test_deadline_costs_little(config: NodeConfig, timeout: bytes) -> None:
+    of_plain, of_other = calls_of_each(config, [UPDATE, UPDATE._replace(timeout=timeout)])
+    assert of_other <= OPTION_FACTOR * of_plain

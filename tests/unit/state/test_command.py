@@ -12,6 +12,7 @@ from meteora.state.command import Command, CommandKind, decode_batch, encode_bat
 numbers = st.integers(0, (1 << 64) - 1)
 commands = st.builds(
     Command,
+    transaction=st.none(),
     kind=st.sampled_from(CommandKind),
     client_id=numbers,
     sequence=numbers,
@@ -38,7 +39,7 @@ def test_commands_come_back(several: list[Command]) -> None:
 @pytest.mark.parametrize("command", [PUT, DELETE])
 def test_a_command_comes_back_with_the_types_of_its_fields(command: Command) -> None:
     (decoded,) = decode_batch(batch_of(command))
-    assert [type(field) for field in decoded] == [CommandKind, int, int, int, bool, bytes, bytes, bool]
+    assert [type(field) for field in decoded[:-1]] == [CommandKind, int, int, int, bool, bytes, bytes, bool]
     assert type(decoded) is Command
 
 

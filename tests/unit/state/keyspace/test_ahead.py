@@ -41,7 +41,6 @@ def long_from(keys):
 def small(monkeypatch):
     """Bounds that a few changes reach."""
     monkeypatch.setattr(history, "MAX_CHANGES_BYTES", 200)
-    monkeypatch.setattr(changes, "INLINE_BYTES", 50)
     monkeypatch.setattr(records, "INLINE_BYTES", 50)
     monkeypatch.setattr(changes, "PAGE_KEYS", 2)
     monkeypatch.setattr(conversion, "INLINE_BYTES", 50)

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from meteora.state.keyspace import changes, compaction, history, latest, reads, records
+from meteora.state.keyspace import compaction, history, latest, reads, records
 from meteora.state.keyspace.changes import Keyspace
 from meteora.state.keyspace.compaction import Sweep, decode_sweep, remove_changes, sweep_page
 from meteora.state.keyspace.leases import count_attached
@@ -120,8 +120,7 @@ def small(monkeypatch):
     monkeypatch.setattr(records, "MAX_CHANGES_BYTES", 200)
     monkeypatch.setattr(history, "MAX_CHANGES_BYTES", 200)
     monkeypatch.setattr(latest, "REMEMBERED_KEYS", 4)
-    monkeypatch.setattr(changes, "SKIPPED_VERSIONS", 4)
-    monkeypatch.setattr(changes, "INLINE_BYTES", 50)
+    monkeypatch.setattr(records, "SKIPPED_VERSIONS", 4)
     monkeypatch.setattr(records, "INLINE_BYTES", 50)
     monkeypatch.setattr(reads, "PAGE_KEYS", 2)
     monkeypatch.setattr(reads, "UNDONE_CHANGES", 10)
