@@ -527,7 +527,7 @@ class Rocks:
         """Merge the tables with keys from lower up to upper into one level, so that what was deleted takes no room.
 
         Beside what RocksDB merges by itself. It can't be called off, and may take some seconds; other threads run
-        meanwhile.
+        meanwhile. The records that an open view needs go once it is closed.
         """
         options = CompactOptions()
         options.set_exclusive_manual_compaction(False)
@@ -535,6 +535,13 @@ class Rocks:
             self._database.compact_range(lower, upper, options)
         except Exception as error:
             raise _classified(error, self._path) from error
+        # RocksDB merges such a table again when any view closes, unless the table has the last write. An empty range
+        # counts as a write. The view is for the case that the others have closed during the merge.
+        if not self.write_delay_seconds(1):
+            batch = WriteBatch()
+            batch.delete_range(lower, lower)
+            self.write(batch)
+        self.view().close()
 
     def stored_bytes(self) -> int:
         """Return the bytes of the tables on disk, and of unflushed data in memory. Quick."""

@@ -10,7 +10,7 @@ import sys
 import threading
 from collections import deque
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
@@ -29,6 +29,7 @@ from meteora.storage.rocks import (
     TableWriter,
     WriteBatch,
 )
+from tests.cluster.processes import wait_until
 from tests.unit.storage.failing_fsyncs import make_fsyncs_fail
 
 pytestmark = pytest.mark.usefixtures("no_leaks")
@@ -797,6 +798,18 @@ def test_what_was_deleted_takes_no_room_once_it_is_merged(tmp_path: Path) -> Non
     assert [table.deletions for table in database.tables()] == [0]
     assert database.get(numbered_key(50)) is not None
     assert database.get(numbered_key(49)) is None
+    database.close()
+
+
+def test_idle_database_shrinks_once_an_older_view_closes(tmp_path: Path) -> None:
+    database = overwritten(tmp_path / "db")
+    with closing(database.view()):
+        batch = WriteBatch()
+        batch.delete_range(*EVERYTHING)
+        database.write(batch)
+        database.merge(*EVERYTHING)
+        before = database.stored_bytes()
+    wait_until(lambda: database.stored_bytes() < before / 2, "the database shrinks", 10)
     database.close()
 
 
