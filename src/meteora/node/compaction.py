@@ -2,7 +2,7 @@
 
 The log keeps the last `catchup_entries`, but no more than was applied since the last `KEPT_FLUSHES` flushes of the
 state. It also keeps all entries after a snapshot that is being made or sent, or is kept. A node that is short of
-disk space keeps none for followers that are down.
+disk space keeps none for followers that are down, if it has space for a snapshot.
 """
 
 import asyncio

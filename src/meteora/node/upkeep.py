@@ -154,9 +154,11 @@ class Upkeep:
                 self.raw.transfer_leader(successor)
 
     def _replicated_index(self) -> int:
-        """Return the index up to which no active follower needs this node's log."""
+        """Return the index up to which no follower needs this node's log. One that is down may take a snapshot."""
         status, active = self.raw.status(), self.raw.heard
-        return min([status.applied_index, *(each.match_index for peer, each in status.peers.items() if peer in active)])
+        snapshot_fits = self.space.own.stored_bytes < self.space.own.free_bytes
+        needed = (each.match_index for peer, each in status.peers.items() if peer in active or not snapshot_fits)
+        return min([status.applied_index, *needed])
 
     def _compact_history(self, now: float) -> None:
         """Propose to remove history that is old enough, or takes too much space, if this node leads."""
