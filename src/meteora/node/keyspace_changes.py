@@ -61,7 +61,11 @@ class KeyspaceChanges:
         """Apply a transaction. Its result says what it did, or why it did nothing."""
         kind, needs_room = kind_of(transaction), has_puts(transaction)
         if kind is CommandKind.RANGE_TRANSACTION:
+            now = asyncio.get_running_loop().time
+            left_seconds = deadline - now()
             await self._ensure_history_fits(transaction, deadline, request_id)
+            # The check is a long read, which goes on as long as its caller waits.
+            deadline = now() + left_seconds
         return await self.write(kind, encode(transaction), deadline, request_id, needs_room=needs_room)
 
     async def _ensure_history_fits(

@@ -8,8 +8,9 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, pairwise
 from typing import Final
 
+from meteora.state.keyspace.covered import Covered
 from meteora.state.keyspace.reads import View
-from meteora.state.keyspace.records import GARBAGE, LATEST, decode_version, latest_range
+from meteora.state.keyspace.records import GARBAGE, LATEST, decode_version
 from meteora.state.records import END
 from meteora.storage.rocks import MERGE_BYTES, Rocks, Table
 
@@ -56,7 +57,8 @@ def live_data_fit(rocks: Rocks, limit_bytes: float, step: Callable[[], None]) ->
 
 def deletion_fits(view: View, ranges: Iterable[KeyRange], limit_bytes: int) -> bool:
     """Return whether the history of deleting these ranges of keys fits, without compression. Blocks."""
-    for key, record in chain.from_iterable(view.scan(*latest_range(*each)) for each in ranges):
+    covered = Covered()
+    for key, record in chain.from_iterable(view.scan(*part) for each in ranges for part in covered.add(*each)):
         limit_bytes -= 2 * len(key) + len(record) + DELETION_BYTES
         if limit_bytes < 0:
             return False

@@ -1,6 +1,8 @@
 """When puts are refused for want of room, and when they are taken again; on one node, and on three."""
 
 import asyncio
+import random
+import time
 import errno
 from collections.abc import Awaitable, Callable
 from pathlib import Path
@@ -12,6 +14,7 @@ from meteora.features import OWN_RELEASE
 from meteora.node import disk_space as module
 from meteora.node.disk_space import CHECK_SECONDS, FORGOTTEN_SECONDS, Shortage, SpaceMonitor, size_text
 from meteora.state.command import RequestId
+from meteora.state.keyspace.reads import View
 from meteora.state.keyspace.transaction import Delete, Transaction
 from meteora.storage.disk_space import DiskSpace
 from meteora.transport.interface import DiskUsage
@@ -328,6 +331,60 @@ def test_puts_are_taken_again_once_a_member_without_room_is_silent_for_long(
             trio.network.cut_off.add(silent.node.node_id)
             await until(lambda: not any(each.node.disk_space.alarms for each in others))
             await others[0].put(b"key")
+
+    asyncio.run(story())
+
+
+@pytest.mark.parametrize(("free_bytes", "is_kept"), [(1_000, True), (GIB, False)])
+def test_log_stays_for_a_follower_if_no_snapshot_fits(tmp_path: Path, free_bytes: int, is_kept: bool) -> None:
+    gauge = Gauge()
+    gauge.free_bytes = 4 * GIB
+
+    async def story() -> None:
+        async with three(tmp_path, disk_spaces=dict.fromkeys((1, 2, 3), gauge.look), min_free_bytes=2 * GIB) as trio:
+            leader, down = trio.leader, trio.followers[0]
+            trio.network.cut_off.add(down.node.node_id)
+            await leader.put(b"key", random.randbytes(10_000))
+            await until(lambda: down.node.node_id not in leader.node._raw.heard)
+            gauge.free_bytes = free_bytes
+            await until(lambda: leader.state_machine.database.flushed_index > down.log.last_index())
+            looks = gauge.looks
+            await until(lambda: gauge.looks > looks + 1)
+            assert (leader.log.first_index() <= down.log.last_index() + 1) == is_kept
+
+    asyncio.run(story())
+
+
+def test_delete_that_is_checked_for_long_is_applied(tmp_path: Path) -> None:
+    """A long read outlasts its deadline, and the write after it must not."""
+
+    async def story() -> None:
+        options = {"disk_space": Gauge().look, "min_free_bytes": 1, "release": OWN_RELEASE}
+        async with running(tmp_path, Network(), **options) as one:
+            await until(lambda: one.node.revision and one.node.disk_space.usage.free_bytes)
+            await asyncio.gather(*[one.put(b"%04d" % number, b"") for number in range(3_000)])
+            deadline = soon(2)
+
+            def occupy(view: View, _: object) -> None:
+                while time.monotonic() < deadline + 0.1:
+                    view.get(b"")
+
+            other = one.node.read_keyspace(occupy, soon(), serializable=True)
+            result = await one.node.keyspace.transact(Transaction((), (Delete(b"0", b"4"),), ()), deadline)
+            await other
+            assert result.effect.changes == 3_000
+
+    asyncio.run(story())
+
+
+def test_overlapping_deletes_count_their_keys_once(tmp_path: Path) -> None:
+    async def story() -> None:
+        options = {"disk_space": Gauge().look, "min_free_bytes": 1, "release": OWN_RELEASE}
+        async with running(tmp_path, Network(), **options) as one:
+            await until(lambda: one.node.revision and one.node.disk_space.usage.free_bytes)
+            await asyncio.gather(*[one.put(b"%04d" % number, bytes(1_000)) for number in range(20)])
+            result = await one.node.keyspace.transact(Transaction((), (Delete(b"0", b"1"),) * 128, ()), soon())
+            assert result.effect.changes == 20
 
     asyncio.run(story())
 
