@@ -15,7 +15,7 @@ from meteora.state.kept_results import read_result
 from meteora.state.keyspace.copying import CopiedKeys, CopiedRevisions
 from meteora.state.keyspace.lease_commands import Grant, encode_revocation
 from meteora.state.keyspace.records import encode_revision
-from meteora.state.keyspace.transaction import Delete, Transaction, encode, has_puts, has_ranges, ranges_of
+from meteora.state.keyspace.transaction import Delete, Transaction, encode, has_puts, is_alone, ranges_of
 from meteora.state.reclaiming import deletion_fits
 from meteora.state.result import WriteResult
 
@@ -151,7 +151,7 @@ def _named(kind: CommandKind, value: bytes, request_id: RequestId) -> Command:
 
 def kind_of(transaction: Transaction) -> CommandKind:
     """Return the kind of the command with a transaction."""
-    return CommandKind.RANGE_TRANSACTION if has_ranges(transaction) else CommandKind.TRANSACTION
+    return CommandKind.RANGE_TRANSACTION if is_alone(transaction) else CommandKind.TRANSACTION
 
 
 def seen(result: WriteResult | None) -> WriteResult:

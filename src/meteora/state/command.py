@@ -29,7 +29,7 @@ class CommandKind(IntEnum):
     TRANSACTION = 5
     """The value is a `meteora.state.keyspace.transaction`, of single keys. Since level 2."""
     RANGE_TRANSACTION = 6
-    """The same over ranges: alone in its entry. Since level 2."""
+    """The same over ranges, or with other long work: alone in its entry. Since level 2."""
     COMPACT = 7
     """The value is the oldest revision that can be read from now on: alone in its entry. Since level 2."""
     GRANT_LEASE = 8

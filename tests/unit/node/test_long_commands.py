@@ -10,6 +10,7 @@ from meteora.errors import NotRead
 from meteora.features import OWN_RELEASE, SUPPORTED_LEVEL
 from meteora.node import loop, reads, upkeep
 from meteora.state.keyspace.events import Selection
+from meteora.state.keyspace.history import Span
 from meteora.state.keyspace.reads import Query, read_range
 from meteora.state.keyspace.transaction import Compare, Delete, Put, Relation, Target, Transaction
 from tests.unit.node.nodes import Network, running, soon, until
@@ -60,6 +61,34 @@ def test_node_ticks_and_serves_while_it_deletes_many_keys(tmp_path):
             assert (await result).effect.changes == keys
             await put
             assert await count(one, serializable=False) == 0
+
+    asyncio.run(story())
+
+
+KEEPING = Transaction((), (Put(b"long", keeps_value=True),), ())
+ORDERING = Transaction((Compare(Target.VALUE, Relation.GREATER, b"long"),), (Put(b"other"),), ())
+
+
+@pytest.mark.parametrize("transaction", [KEEPING, Transaction((), (ORDERING,), ())])
+def test_commands_that_read_stored_values_share_no_entry(tmp_path, transaction):
+    async def story():
+        async with with_many_keys(tmp_path, 0) as one:
+            await one.put(b"long", bytes(100_000))
+            results = await asyncio.gather(*[one.node.keyspace.transact(transaction, soon()) for _ in range(3)])
+            assert len({each.index for each in results}) == 3
+
+    asyncio.run(story())
+
+
+@pytest.mark.parametrize(("value_bytes", "is_long"), [(100_000, False), (1_500_000, True)])
+def test_thread_copies_a_very_long_value(tmp_path, value_bytes, is_long):
+    async def story():
+        async with with_many_keys(tmp_path, 0) as one:
+            await one.put(b"long", bytes(value_bytes))
+            threads = []
+            one.state_machine.on_changes = lambda changes, _: threads.append(isinstance(changes, Span))
+            await one.node.keyspace.transact(KEEPING, soon())
+            assert (threads, await one.get(b"long")) == ([is_long], bytes(value_bytes))
 
     asyncio.run(story())
 

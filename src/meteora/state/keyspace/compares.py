@@ -53,7 +53,7 @@ class Compares:
 
 def _holds(compare: Compare, key: bytes, record: bytes | None, versions: LatestVersions) -> bool:
     if compare.target is Target.VALUE:
-        return record is not None and _stands(compare.relation, versions.value(key, record), compare.value)
+        return record is not None and _value_holds(compare, key, record, versions)
     if record is None:
         return _stands(compare.relation, 0, compare.number)
     version = decode_version(record)
@@ -69,6 +69,13 @@ def _holds(compare: Compare, key: bytes, record: bytes | None, versions: LatestV
         case _:
             assert_never(compare.target)
     return _stands(compare.relation, number, compare.number)
+
+
+def _value_holds(compare: Compare, key: bytes, record: bytes, versions: LatestVersions) -> bool:
+    is_other_length = decode_version(record).apart_bytes not in {0, len(compare.value)}
+    if is_other_length and compare.relation in {Relation.EQUAL, Relation.NOT_EQUAL}:
+        return compare.relation is Relation.NOT_EQUAL
+    return _stands(compare.relation, versions.value(key, record), compare.value)
 
 
 def _stands(relation: Relation, found: int | bytes, given: int | bytes) -> bool:

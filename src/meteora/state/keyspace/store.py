@@ -51,12 +51,14 @@ from meteora.state.keyspace.records import (
     decode_lease,
     decode_lease_key,
     decode_revision,
+    decode_version,
+    latest_key,
     latest_range,
 )
 from meteora.state.keyspace.remembered import RememberedView
 from meteora.state.keyspace.runs import Runs
 from meteora.state.keyspace.short_transactions import short_transaction
-from meteora.state.keyspace.transaction import Put, decode, has_ranges, keys_of, ranges_of
+from meteora.state.keyspace.transaction import Put, copied_or_ordered, decode, has_ranges, keys_of, ranges_of
 
 SWEEP_KEY: Final = b"msweep"
 
@@ -70,6 +72,9 @@ ALONE: Final = frozenset(
     }
 )
 """Commands that have an entry of their own."""
+
+LONG_VALUES_BYTES: Final = 1 << 20
+"""Bytes of stored values that a transaction of single keys reads on the event loop at most."""
 
 _OF_ONE_KEY: Final = frozenset({CommandKind.PUT, CommandKind.DELETE})
 
@@ -166,13 +171,14 @@ class KeyspaceStore:
         """Return whether a command that is alone in its entry takes too long for the event loop."""
         match command.kind:
             case CommandKind.RANGE_TRANSACTION:
-                left = LONG_KEYS
-                for key, end in ranges_of(decode(command.value)):
+                transaction, left = decode(command.value), LONG_KEYS
+                for key, end in ranges_of(transaction):
                     for lower, upper in self._places(key, end):
                         left -= self._records.count(lower, upper, left + 1)
                         if left < 0:
                             return True
-                return False
+                found = self._records.get_many([latest_key(key) for key in copied_or_ordered(transaction)])
+                return sum(decode_version(record).apart_bytes for record in found if record) > LONG_VALUES_BYTES
             case CommandKind.REVOKE_LEASE:
                 return self.keyspace.leases.count_keys([decode_revocation(command.value)]) > LONG_KEYS
             case CommandKind.EXPIRE_LEASES:

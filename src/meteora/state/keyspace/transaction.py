@@ -117,6 +117,23 @@ def ranges_of(transaction: Transaction) -> Iterator[tuple[bytes, bytes]]:
             yield operation
 
 
+def is_alone(transaction: Transaction) -> bool:
+    """Return whether it needs an entry of its own, because its work can far exceed its length."""
+    return has_ranges(transaction) or any(copied_or_ordered(transaction))
+
+
+def copied_or_ordered(transaction: Transaction) -> Iterator[bytes]:
+    """Return the keys whose stored values it may read, however long those are."""
+    for compare in transaction.compares:
+        if compare.target is Target.VALUE and compare.relation in {Relation.GREATER, Relation.LESS}:
+            yield compare.key
+    for operation in (*transaction.success, *transaction.failure):
+        if isinstance(operation, Transaction):
+            yield from copied_or_ordered(operation)
+        elif isinstance(operation, Put) and operation.keeps_value:
+            yield operation.key
+
+
 def is_in_range(key: bytes, start: bytes, end: bytes) -> bool:
     """Whether a range has a key."""
     if not end:

@@ -37,7 +37,7 @@ from meteora.state.keyspace.effects import Effect
 from meteora.state.keyspace.reads import KeyValue, View, latest
 from meteora.state.keyspace.short_transactions import ShortTransaction
 from meteora.state.keyspace.store import Revisions
-from meteora.state.keyspace.transaction import encode, has_puts, has_ranges, only_reads
+from meteora.state.keyspace.transaction import encode, has_puts, is_alone, only_reads
 from meteora.state.result import WriteResult
 
 _Response = TypeVar("_Response", rpc_pb2.RangeResponse, rpc_pb2.PutResponse, rpc_pb2.TxnResponse)
@@ -126,8 +126,8 @@ class ShortWays:
                 return read_transaction(request, transaction, self._buffered_bytes, view, revisions), revisions.latest
 
             return self._node.read_keyspace(read, deadline), self._answered
-        if has_ranges(transaction):
-            return None  # The handler checks that the disks have space for its history.
+        if is_alone(transaction):
+            return None  # The handler gives it an entry of its own, and checks that the disks have space for a delete.
         respond, needs_room = partial(self._respond, request, deadline), has_puts(transaction)
         return self._begin(
             CommandKind.TRANSACTION, encode(transaction), deadline, request_id, respond, needs_room=needs_room
