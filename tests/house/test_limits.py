@@ -14,7 +14,7 @@ from meteora.rpc import admission
 from meteora.server import assembly, file_handles
 from meteora.server.access import passwords
 from meteora.server.requests import limits, long_calls
-from meteora.server.services.etcd import answers, budget, lease, maintenance
+from meteora.server.services.etcd import answers, budget, lease, long_events, maintenance, watch
 from meteora.server.services.etcd import requests as etcd_requests
 from meteora.server.services.meteora import batch
 from meteora.state import kept_results, sessions
@@ -118,6 +118,7 @@ ROWS: Final[dict[str, list[str]]] = {
         f"{number(reads.LONG_KEY_BYTES)} bytes",
     ],
     "values that are read from the disk together": [size(assembly.READ_BYTES)],
+    f"watch events above {size(watch.LONG_BYTES)} that are being sent": [size(long_events.MAX_BYTES)],
     "TLS handshakes": [number(incoming.MAX_HANDSHAKES), f"{layer.HANDSHAKE_SECONDS:g} s"],
     "logins that wait for a password check": [number(passwords.MAX_WAITING)],
     "backups and exports": ["1"],

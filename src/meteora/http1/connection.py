@@ -321,6 +321,7 @@ class Http1Connection:
             await self._drained()
             async for piece in response.stream:
                 self._write(h11.Data(data=piece))
+                del piece  # An idle stream must not keep it.
                 await self._drained()
         self._write(h11.EndOfMessage())
         await self._drained()

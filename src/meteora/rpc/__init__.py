@@ -16,8 +16,9 @@ from typing import assert_never
 
 from meteora.config import RpcServerKind
 from meteora.http2 import Bounds
+from meteora.http2.bounds import HeldBytes
 from meteora.rpc.connect import longest_body_bytes
-from meteora.rpc.context import called_host, each_request
+from meteora.rpc.context import called_host, each_request, interrupt
 from meteora.rpc.direct import Begun, Direct, Encoded
 from meteora.rpc.framing import frame
 from meteora.rpc.grpcio_host import GrpcioServer
@@ -32,6 +33,7 @@ __all__ = [
     "Bounds",
     "Direct",
     "Encoded",
+    "HeldBytes",
     "Messages",
     "Parts",
     "Pressure",
@@ -41,6 +43,7 @@ __all__ = [
     "each_message",
     "each_request",
     "frame",
+    "interrupt",
     "longest_body_bytes",
     "places_of",
 ]

@@ -15,7 +15,7 @@ import grpc
 
 from meteora.rpc.call import Call
 from meteora.rpc.metadata import AUTHORITY, MetadataValue, Metadatum, decode_metadata, response_headers
-from meteora.rpc.status import OK, number_of
+from meteora.rpc.status import OK, CallFailed, number_of
 
 _COMMON_NAME: Final = "x509_common_name"
 _ALTERNATIVE_NAMES: Final = "x509_subject_alternative_name"
@@ -255,6 +255,12 @@ def called_host(context: object) -> str:
     authority = context.authority if isinstance(context, CallContext) else ""
     host = authority.rpartition(":")[0] if re.search(r":\d*$", authority) else authority
     return host.strip("[]")
+
+
+def interrupt(context: object, reason: str) -> None:
+    """End a call with `UNAVAILABLE`, even while it waits for its client. grpcio's host has no way to do so."""
+    if isinstance(context, CallContext):
+        context.interrupt(CallFailed(grpc.StatusCode.UNAVAILABLE, reason))
 
 
 # For handlers that check the type of their context.

@@ -96,6 +96,7 @@ class GatewayMethod(PlainMethod):
                 async for response in responses:
                     for each in each_message(response):
                         yield await self.written(each, _line)
+                    response = each = None  # An idle stream must not keep them.
             call.finish()
         except BaseException as error:
             if not call.fail(error):

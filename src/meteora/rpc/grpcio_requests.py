@@ -70,6 +70,7 @@ def _called_with(behaviour: Callable[[Any, Any], Any], readable: _Readable) -> C
             async for response in responses:
                 for each in each_message(response):
                     yield each
+                response = each = None  # An idle stream must not keep them.
 
     return stream if inspect.isasyncgenfunction(behaviour) else call
 

@@ -67,6 +67,7 @@ def _checked(behaviour: Callable[[Any, Any], Any], tls: IncomingTls) -> Callable
         async with aclosing(behaviour(request, context)) as responses:
             async for response in responses:
                 yield response
+                del response  # An idle stream must not keep it.
 
     return stream if inspect.isasyncgenfunction(behaviour) else call
 

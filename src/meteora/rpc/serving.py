@@ -47,3 +47,4 @@ async def _write_all(responses: Any, context: CallContext) -> None:
     async with aclosing(responses):
         async for response in responses:
             await context.write(response)
+            del response  # An idle stream must not keep it.

@@ -50,6 +50,7 @@ class Http2Gateway:
                 if response.stream is not None and not stream.is_local_done:
                     async for piece in response.stream:
                         stream.send(piece)
+                        del piece  # An idle stream must not keep it.
                         await _drained(stream)
                     stream.send(b"", is_end=True)
                     await _drained(stream)

@@ -101,6 +101,7 @@ class PolicyServer:
                         async for response in responses:
                             ensure_asked(call)
                             yield response
+                            del response  # An idle stream must not keep it.
             except Exception as error:
                 await service.explain(context, error)
                 raise

@@ -7,9 +7,9 @@ protobuf's encoding the parts of a message may follow one another in any order.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
-from contextlib import suppress
-from typing import Any, Final, NamedTuple
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Iterator, Sequence
+from contextlib import aclosing, nullcontext, suppress
+from typing import Any, Final, NamedTuple, TypeGuard
 
 from meteora.errors import RequestError, Unauthenticated
 from meteora.features import LEVEL_OF_REVISIONS
@@ -20,6 +20,7 @@ from meteora.rpc import Messages, Parts
 from meteora.server.requests.call import NEEDS_LEADER, Call
 from meteora.server.services.etcd.answers import fill
 from meteora.server.services.etcd.errors import EtcdError, Reason, in_words
+from meteora.server.services.etcd.long_events import LongEvents
 from meteora.state.keyspace.events import Event, Selection
 from meteora.state.keyspace.transaction import FROM_KEY
 from meteora.state.users import Access
@@ -61,6 +62,7 @@ class WatchService:
     def __init__(self, node: Node, cluster_id: int) -> None:
         self._node = node
         self._headers = _Headers(node, cluster_id)
+        self._long_events = LongEvents()
 
     async def Watch(  # noqa: N802  the name in the proto
         self, requests: AsyncIterator[rpc_pb2.WatchRequest], call: Call
@@ -73,8 +75,10 @@ class WatchService:
         client = _Client(self._node, call, self._headers)
         receiving = asyncio.create_task(client.take_all(requests))
         try:
-            async for response in client.responses():
-                yield response
+            async with aclosing(client.responses(self._long_events)) as responses:
+                async for response in responses:
+                    yield response
+                    del response  # An idle stream must not keep it.
             # The requests could not be read.
             await receiving
         finally:
@@ -215,7 +219,7 @@ class _Client:
 
     # Responses
 
-    async def responses(self) -> AsyncIterator[bytes | Parts | Messages]:
+    async def responses(self, long_events: LongEvents) -> AsyncGenerator[bytes | Parts | Messages, None]:
         """Return all responses, until the requests can't be read. Raises `EtcdError` if the stream ends here."""
         while True:
             item = await self._stream.next()
@@ -226,8 +230,11 @@ class _Client:
             if self._standing.has_changed():
                 for refusal in self._judge_again():
                     yield refusal
-            for response in self._translated(item):
-                yield response
+            with long_events.sending(item, self._call.context) if _is_long(item) else nullcontext():
+                for response in self._translated(item):
+                    yield response
+                    del response
+            del item  # An idle stream must not keep it.
 
     def _judge_again(self) -> Iterator[bytes]:
         """End the watches of keys that the caller may no longer read."""
@@ -261,7 +268,7 @@ class _Client:
         known = [by_watch[watch] for watch in item.watches if watch in by_watch]
         for revision, events in item.responses:
             header = self._headers.of(revision)
-            if item.size_bytes > LONG_BYTES:
+            if _is_long(item):
                 for each in known:
                     yield from _long(header + each.encoded_id, events, takes_fragments=each.takes_fragments)
                 continue
@@ -269,6 +276,10 @@ class _Client:
             count = AT_ONCE_BYTES // len(shared) + 1
             for start in range(0, len(known), count):
                 yield Messages(each.encoded_id + shared for each in known[start : start + count])
+
+
+def _is_long(item: object) -> TypeGuard[Events]:
+    return isinstance(item, Events) and item.size_bytes > LONG_BYTES
 
 
 def _long(beginning: bytes, events: Sequence[bytes], *, takes_fragments: bool) -> Iterator[bytes | Parts]:

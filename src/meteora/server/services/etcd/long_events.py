@@ -1,0 +1,54 @@
+"""Bounds the long events that watch streams have taken and not yet sent.
+
+The limits of a port count only the response that is on its way: neither later fragments, nor a response that waits for
+its conversion to JSON.
+"""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+
+from meteora.node.watch_stream import Events
+from meteora.rpc import HeldBytes, interrupt
+from meteora.state.keyspace.events import MAX_REVISION_BYTES
+
+MAX_BYTES: Final = 2 * MAX_REVISION_BYTES
+"""Bytes of all streams together. Events that several streams share count once."""
+
+
+class _Senders:
+    """The calls that send the same events, as a `Holder`."""
+
+    def __init__(self) -> None:
+        self.owner = object()
+        self.contexts: list[object] = []
+
+    def let_go(self) -> None:
+        while self.contexts:
+            interrupt(self.contexts.pop(), f"long events that wait for clients exceed {MAX_BYTES} bytes: watch again")
+
+
+class LongEvents:
+    """The long events of one node."""
+
+    def __init__(self) -> None:
+        self._held = HeldBytes(MAX_BYTES)
+        self._senders: dict[int, _Senders] = {}
+        """By the identity of the shared responses."""
+
+    @contextmanager
+    def sending(self, events: Events, context: object) -> Iterator[None]:
+        """Count events while a call sends them. At the limit this call or others end with `UNAVAILABLE`."""
+        key = id(events.responses)
+        senders = self._senders.setdefault(key, _Senders())
+        senders.contexts.append(context)
+        if len(senders.contexts) == 1:
+            self._held.hold(senders, events.size_bytes)
+        try:
+            yield
+        finally:
+            if context in senders.contexts:
+                senders.contexts.remove(context)
+            if not senders.contexts:
+                self._held.drop(senders)
+                self._senders.pop(key, None)
