@@ -13,6 +13,7 @@ from tests.etcd.test_bounds import failure, post
 from tests.server.served import CALL_SECONDS, Protection, served_cluster, wait_until
 
 PLACES, WATCHES = 32, 28
+WATCH = '{"create_request": {}}'
 
 
 def can_watch(channel):
@@ -37,23 +38,29 @@ def test_watches_leave_places_by_grpc(tmp_path, free_port, monkeypatch, kind, sc
         wait_until(lambda: can_watch(channel), "ended watches have freed their places")
 
 
+def begin(stack, cluster, path, body):
+    address = cluster.nodes[0].config.kv_address
+    connection = Protection.current.http(address, CALL_SECONDS)
+    stack.enter_context(closing(connection)).request("POST", path, body, Protection.current.headers(address))
+    return connection
+
+
 def test_watches_and_locks_leave_places_by_http(cluster, store, monkeypatch):
     monkeypatch.setattr(places, "MAX_CONNECTIONS", PLACES)
-    address = cluster.nodes[0].config.kv_address
     with ExitStack() as stack:
-
-        def begin(path, body):
-            connection = Protection.current.http(address, CALL_SECONDS)
-            stack.enter_context(closing(connection)).request("POST", path, body, Protection.current.headers(address))
-            return connection
-
-        watches = [begin("/v3/watch", '{"create_request": {}}').getresponse() for _ in range(WATCHES + 1)]
+        watches = [begin(stack, cluster, "/v3/watch", WATCH).getresponse() for _ in range(WATCHES + 1)]
         assert [each.status for each in watches] == [200] * WATCHES + [429]
         lock = lock_pb2.LockRequest(name=b"a")
         assert post(cluster, "/v3/lock/lock", lock)[0] == 200
-        waiter = begin("/v3/lock/lock", '{"name": "YQ=="}')
+        waiter = begin(stack, cluster, "/v3/lock/lock", '{"name": "YQ=="}')
         wait_until(lambda: store.range(b"a/", b"a0").count == 2, "the second claim waits")
         assert post(cluster, "/v3/lock/lock", lock)[0] == 429
         assert post(cluster, "/v3/lease/keepalive", pb.LeaseKeepAliveRequest(ID=store.grant(60).ID))[0] == 200
         store.delete(b"a/", b"a0")
         waiter.getresponse()
+
+
+def test_watches_by_http_leave_some_of_few_connections(tmp_path, free_port):
+    with served_cluster(tmp_path, free_port, 1, "http2", max_connections=PLACES) as cluster, ExitStack() as stack:
+        watches = [begin(stack, cluster, "/v3/watch", WATCH).getresponse() for _ in range(WATCHES + 1)]
+        assert [each.status for each in watches] == [200] * WATCHES + [429]

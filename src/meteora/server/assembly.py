@@ -14,7 +14,7 @@ import random
 import secrets
 from collections.abc import AsyncIterator, Coroutine
 from contextlib import AsyncExitStack, asynccontextmanager
-from functools import partial
+from functools import cached_property, partial
 from typing import Any
 
 from grpc_health.v1 import health
@@ -334,7 +334,7 @@ class Server:
             config.kv_port,
             max_message_bytes=kv_bytes,
             tls=self.tls.kv,
-            bounds=self._kv_bounds(),
+            bounds=self._kv_bounds,
             reserved_services=_RESERVED_SERVICES,
             refusal_metadata=NOT_APPLIED_METADATA,
             second_port=config.etcd_port,
@@ -378,6 +378,7 @@ class Server:
         host, port = parse_address(self._config.metrics_address)
         return create_rpc_server("http2", host, port, max_message_bytes=0, bounds=METRICS_BOUNDS)
 
+    @cached_property
     def _kv_bounds(self) -> Bounds:
         config, handles = self._config, file_handles.limit()
         connections = file_handles.connections_within(handles, config.max_connections)
@@ -406,12 +407,8 @@ class Server:
             forwards=not config.no_forward,
             cluster_id=cluster.cluster_id,
         )
-        raft_port = PolicyServer(
-            raft_server, policy, takes_members=True, long_calls=LongCalls(RAFT_BOUNDS.max_requests)
-        )
-        kv_port = PolicyServer(
-            kv_server, policy, takes_members=False, long_calls=LongCalls(config.max_concurrent_requests)
-        )
+        raft_port = PolicyServer(raft_server, policy, takes_members=True, long_calls=LongCalls(RAFT_BOUNDS))
+        kv_port = PolicyServer(kv_server, policy, takes_members=False, long_calls=LongCalls(self._kv_bounds))
         passwords = Passwords()
         self._parts.push_async_callback(passwords.close)
         administration = Administration(node, passwords, token_ttl_seconds=config.auth_token_ttl_seconds)

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import grpc
 
-from meteora.rpc import places_of
+from meteora.rpc import Bounds, places_of
 from meteora.server.requests.errors import NOT_APPLIED_METADATA
 
 WATCHING: Final = 28 / 32
@@ -31,13 +31,13 @@ SHARES: Final = {
 class LongCalls:
     """The long calls of one port."""
 
-    def __init__(self, max_requests: int) -> None:
-        self._max_requests = max_requests
+    def __init__(self, bounds: Bounds) -> None:
+        self._bounds = bounds
         self._counts: Counter[str] = Counter()
 
     async def enter(self, share: float, context: Any) -> None:
         """Count a call until it ends, or end it with `RESOURCE_EXHAUSTED`."""
-        places = places_of(context, self._max_requests)
+        places = places_of(context, self._bounds)
         for where, count in places.items():
             if self._counts[where] >= share * count:
                 reason = f"{self._counts[where]} watches and other long calls {where} are the limit: end some"
