@@ -1,7 +1,8 @@
 """The memory of long events does not grow with the number of watchers."""
 
 import tracemalloc
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
+from http.client import IncompleteRead
 
 import grpc
 import pytest
@@ -14,6 +15,7 @@ from tests.etcd.test_kv import ALL
 from tests.server.served import CALL_SECONDS, Protection, served_cluster, wait_until
 
 VALUE = bytes(1_000_000)
+EVENTS = 40
 
 
 def long_delete(store, count):
@@ -29,14 +31,18 @@ def watch_by_grpc(stack, node, fields):
     watcher.next()
 
 
-def watch_by_http(stack, node, fields):
+def begin_by_http(stack, node, fields):
     address = node.config.kv_address
     request = pb.WatchRequest(create_request={"key": ALL[0], "range_end": ALL[1], **fields})
     connection = stack.enter_context(closing(Protection.current.http(address, CALL_SECONDS)))
     connection.request("POST", "/v3/watch", json_format.MessageToJson(request), Protection.current.headers(address))
     response = stack.enter_context(connection.getresponse())
     response.readline()
-    response.readline()
+    return response
+
+
+def watch_by_http(stack, node, fields):
+    begin_by_http(stack, node, fields).readline()
 
 
 @pytest.mark.parametrize("watch", [watch_by_grpc, watch_by_http])
@@ -50,17 +56,38 @@ def test_idle_watch_keeps_no_sent_events(tmp_path, free_port, watch):
         wait_until(lambda: tracemalloc.get_traced_memory()[0] < 6 * len(VALUE), "the node frees the events")
 
 
-def test_unread_fragments_share_one_limit(tmp_path, free_port, monkeypatch):
+@pytest.fixture
+def tight(tmp_path, free_port, monkeypatch):
+    """A node with memory for one watcher of a long revision, and the fields of a watch that takes it in fragments."""
     monkeypatch.setattr(long_events, "MAX_BYTES", 60 * len(VALUE))
     monkeypatch.setattr("meteora.http2.bounds.STALE_SECONDS", 0)
     with served_cluster(tmp_path, free_port, 1, "http2") as cluster:
-        channel = cluster.nodes[0].channel
-        fields = long_delete(Store(channel), 40)
-        with Watcher(channel) as stalled, Watcher(channel) as reading:
-            stalled.create(*ALL, fragment=True, **fields)
-            stalled.next()
-            reading.create(*ALL, fragment=True, **fields)
-            assert len(reading.events(40)) == 40
-            with pytest.raises(grpc.RpcError) as error:
-                stalled.events(38)
-            assert error.value.code() is grpc.StatusCode.UNAVAILABLE
+        node = cluster.nodes[0]
+        yield node, {"fragment": True, **long_delete(Store(node.channel), EVENTS)}
+
+
+def read_all(node, fields):
+    with Watcher(node.channel) as watcher:
+        watcher.create(*ALL, **fields)
+        watcher.events(EVENTS)
+
+
+def test_unread_fragments_share_one_limit(tight):
+    node, fields = tight
+    with Watcher(node.channel) as stalled:
+        stalled.create(*ALL, **fields)
+        left = EVENTS - len(stalled.next().events)
+        read_all(node, fields)
+        with pytest.raises(grpc.RpcError) as error:
+            stalled.events(left)
+        assert error.value.code() is grpc.StatusCode.UNAVAILABLE
+
+
+def test_stalled_watch_by_http_ends_without_an_error_log(tight, caplog):
+    with ExitStack() as stack:
+        stalled = begin_by_http(stack, *tight)
+        stalled.readline()
+        read_all(*tight)
+        with suppress(IncompleteRead, OSError):
+            stalled.read()
+    assert "got no response" not in caplog.text

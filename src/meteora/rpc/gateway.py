@@ -99,7 +99,8 @@ class GatewayMethod(PlainMethod):
                     response = each = None  # An idle stream must not keep them.
             call.finish()
         except BaseException as error:
-            if not call.fail(error):
+            # A generator that is being closed can't yield the error of an interrupted call.
+            if not call.fail(error) or isinstance(error, GeneratorExit):
                 raise
         finally:
             call.leave()
