@@ -126,6 +126,13 @@ def test_transaction_begins_no_range_after_its_time(full, monkeypatch):
     assert "after 0 s" in refused(full.txn, success=[counting] * 128)
 
 
+def test_read_compares_no_range_after_its_time(store, monkeypatch):
+    monkeypatch.setattr(answers, "MAX_READ_SECONDS", 0)
+    is_empty = compare(ALL[0], "VERSION", "EQUAL", ALL[1], version=0)
+    assert store.txn([is_empty]).succeeded
+    assert "after 0 s" in refused(store.txn, [is_empty] * 128)
+
+
 @pytest.mark.parametrize(
     ("compared", "operations"),
     [

@@ -9,6 +9,7 @@ import pytest
 from meteora.errors import NotRead
 from meteora.features import OWN_RELEASE, SUPPORTED_LEVEL
 from meteora.node import loop, reads, upkeep
+from meteora.state.keyspace.dry_run import would_do
 from meteora.state.keyspace.events import Selection
 from meteora.state.keyspace.history import Span
 from meteora.state.keyspace.reads import Query, read_range
@@ -61,6 +62,19 @@ def test_node_ticks_and_serves_while_it_deletes_many_keys(tmp_path):
             assert (await result).effect.changes == keys
             await put
             assert await count(one, serializable=False) == 0
+
+    asyncio.run(story())
+
+
+@pytest.mark.parametrize(("ranges", "is_brief"), [(3, True), (128, False)])
+def test_compares_of_many_empty_ranges_are_no_brief_read(tmp_path, ranges, is_brief):
+    """Each of them may pass any number of deleted keys."""
+    transaction = Transaction((Compare(Target.VERSION, Relation.EQUAL, *MANY),) * ranges, (), ())
+
+    async def story():
+        async with with_many_keys(tmp_path, 0) as one:
+            results = await one.state_machine.read_keyspace([lambda view, at: would_do(transaction, view, *at)])
+            assert bool(results) == is_brief
 
     asyncio.run(story())
 

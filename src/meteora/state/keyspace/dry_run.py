@@ -1,23 +1,35 @@
 """Finds what a transaction that only reads comes to, without the log."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final
 
 from meteora.state.keyspace.changes import Keyspace
 from meteora.state.keyspace.effects import Effect, Refusal
-from meteora.state.keyspace.reads import View
+from meteora.state.keyspace.latest import go_on
+from meteora.state.keyspace.reads import SteppedView, View
 from meteora.state.keyspace.transaction import Transaction, keys_of
+
+RANGE_STEPS: Final = 200
+"""Steps that a compared range counts for, because its scan may pass any number of deleted keys."""
 
 
 class _Seen:
     """A view as `Records`."""
 
-    def __init__(self, view: View) -> None:
-        self.scan = view.scan
-        self._get = view.get
+    def __init__(self, view: View, begin_range: Callable[[], None]) -> None:
+        self._view = view
+        self._begin_range = begin_range
+
+    def scan(self, lower: bytes, upper: bytes, *, backwards: bool = False) -> Iterator[tuple[bytes, bytes]]:
+        """As `Records`."""
+        self._begin_range()
+        if isinstance(self._view, SteppedView):
+            self._view.take_steps(RANGE_STEPS)
+        return self._view.scan(lower, upper, backwards=backwards)
 
     def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
         """As `Records`."""
-        return list(map(self._get, keys))
+        return list(map(self._view.get, keys))
 
 
 class _Nowhere:
@@ -33,8 +45,14 @@ class _Nowhere:
         """Not called."""
 
 
-def would_do(transaction: Transaction, view: View, revision: int, compacted_revision: int) -> Effect | Refusal:
-    """Return the result of a read-only transaction on the state in a view."""
-    keyspace = Keyspace(_Seen(view), revision, compacted_revision)
+def would_do(
+    transaction: Transaction,
+    view: View,
+    revision: int,
+    compacted_revision: int,
+    begin_range: Callable[[], None] = go_on,
+) -> Effect | Refusal:
+    """Return the result of a read-only transaction on the state in a view. Calls `begin_range` before each scan."""
+    keyspace = Keyspace(_Seen(view, begin_range), revision, compacted_revision)
     keyspace.begin(_Nowhere(), keys_of(transaction))
     return keyspace.transact(transaction)

@@ -133,6 +133,8 @@ class LatestVersions:
     def scan(self, lower: bytes, upper: bytes) -> Iterator[tuple[bytes, bytes]]:
         """The keys between two places with their versions, as of the last write."""
         step = self.step
+        # A scan that finds no key may still pass many deleted ones.
+        step()
         for record_key, record in self.records.scan(lower, upper):
             yield record_key[1:], record
             step()

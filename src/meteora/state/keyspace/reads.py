@@ -116,9 +116,13 @@ class SteppedView:
         """As `View`."""
         found = self._view.page(lower, upper, count)
         size_bytes = sum([len(record) for _, record in found])
-        for _ in range(max(1, len(found) // READ_IN_STEP, size_bytes // BYTES_IN_STEP)):
-            self._step()
+        self.take_steps(max(1, len(found) // READ_IN_STEP, size_bytes // BYTES_IN_STEP))
         return found
+
+    def take_steps(self, count: int) -> None:
+        """Count work as so many records."""
+        for _ in range(count):
+            self._step()
 
     def count(self, lower: bytes, upper: bytes, _: Callable[[], None] = lambda: None) -> int:
         """As `View`."""

@@ -127,7 +127,7 @@ def read_transaction(
     request: rpc_pb2.TxnRequest, transaction: Transaction, buffered_bytes: int, view: View, revisions: Revisions
 ) -> rpc_pb2.TxnResponse:
     """The response to a transaction that only reads, without a header. Raises `EtcdError`."""
-    effect = would_do(transaction, view, *revisions)
+    effect = would_do(transaction, view, *revisions, _ReadTime().begin_range)
     if isinstance(effect, Refusal):
         raise EtcdError(REASONS[effect])
     return transaction_response(view, revisions, request, effect, buffered_bytes)
@@ -160,6 +160,20 @@ def _may_show_keys(operation: rpc_pb2.RequestOp) -> bool:
     return True
 
 
+class _ReadTime:
+    """The CPU time for the ranges of one transaction, from its first range on."""
+
+    def __init__(self) -> None:
+        self._until = 0.0
+
+    def begin_range(self) -> None:
+        """Raise `TooCostly` if the time is over."""
+        now = thread_time()
+        self._until = self._until or now + MAX_READ_SECONDS
+        if now > self._until:
+            raise TooCostly(f"a transaction reads no further range after {MAX_READ_SECONDS:g} s of work: split it")
+
+
 class _ChangedLater(Container[bytes]):
     """The keys that a transaction has changed after one of its operations."""
 
@@ -184,7 +198,7 @@ class _Transaction:
     ) -> None:
         self._view = view
         self._budget = budget
-        self._read_until = 0.0
+        self._time = _ReadTime()
         self._revisions = revisions
         self._effect = effect
         self._request = request
@@ -242,10 +256,7 @@ class _Transaction:
         return self._budget.counted(_replaced(self._view, self._revisions, self._effect.revision, range(first, end)))
 
     def _read(self, response: rpc_pb2.RangeResponse, query: Query, changed_later: Container[bytes]) -> None:
-        now = thread_time()
-        self._read_until = self._read_until or now + MAX_READ_SECONDS
-        if now > self._read_until:
-            raise TooCostly(f"a transaction reads no further range after {MAX_READ_SECONDS:g} s of work: split it")
+        self._time.begin_range()
         query = query._replace(revision=query.revision or self._effect.revision)
         _ensure_history(self._revisions, query.revision - isinstance(changed_later, _ChangedLater))
         fill_range(response, Reading(self._view, query, changed_later), self._budget)
