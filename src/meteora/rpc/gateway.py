@@ -96,7 +96,8 @@ class GatewayMethod(PlainMethod):
                 async for response in responses:
                     for each in each_message(response):
                         yield await self.written(each, _line)
-                    response = each = None  # An idle stream must not keep them.
+                        del each
+                    del response  # An idle stream must not keep it.
             call.finish()
         except BaseException as error:
             # A generator that is being closed can't yield the error of an interrupted call.

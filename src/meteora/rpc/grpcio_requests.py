@@ -70,7 +70,8 @@ def _called_with(behaviour: Callable[[Any, Any], Any], readable: _Readable) -> C
             async for response in responses:
                 for each in each_message(response):
                     yield each
-                response = each = None  # An idle stream must not keep them.
+                    del each
+                del response  # An idle stream must not keep it.
 
     return stream if inspect.isasyncgenfunction(behaviour) else call
 

@@ -1,9 +1,9 @@
 """When puts are refused for want of room, and when they are taken again; on one node, and on three."""
 
 import asyncio
+import errno
 import random
 import time
-import errno
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
