@@ -77,8 +77,11 @@ class KeyspaceChanges:
     async def _delete_ranges(
         self, transaction: Transaction, reach: Reach, deadline: float, request_id: RequestId | None
     ) -> WriteResult | None:
+        now = asyncio.get_running_loop().time
+        left_seconds = deadline - now()
+        # The check is a long read, which goes on as long as its caller waits.
         await self._ensure_history_fits(reach.deleted_ranges, deadline, request_id)
-        return await self._begin_transaction(transaction, reach, deadline, request_id)
+        return await self._begin_transaction(transaction, reach, now() + left_seconds, request_id)
 
     async def _ensure_history_fits(
         self, ranges: list[tuple[bytes, bytes]], deadline: float, request_id: RequestId | None
@@ -160,7 +163,8 @@ def _named(kind: CommandKind, value: bytes, request_id: RequestId, transaction: 
 
 
 def _kind_of(reach: Reach) -> CommandKind:
-    return CommandKind.RANGE_TRANSACTION if reach.ranges else CommandKind.TRANSACTION
+    """Return the kind that has an entry of its own, if the work of a transaction can far exceed its length."""
+    return CommandKind.RANGE_TRANSACTION if reach.ranges or reach.read_values else CommandKind.TRANSACTION
 
 
 async def before_retry(read: Callable[[], Awaitable[bool]]) -> bool:

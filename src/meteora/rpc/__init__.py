@@ -16,8 +16,9 @@ from typing import assert_never
 
 from meteora.config import RpcServerKind
 from meteora.http2 import Bounds
+from meteora.http2.bounds import HeldBytes
 from meteora.rpc.connect import longest_body_bytes
-from meteora.rpc.context import called_host, each_request
+from meteora.rpc.context import called_host, each_request, interrupt
 from meteora.rpc.fast_path import FastMethod, Step, Wait, finished
 from meteora.rpc.framing import frame
 from meteora.rpc.grpcio_host import GrpcioServer
@@ -30,6 +31,7 @@ from meteora.tls import IncomingTls
 __all__ = [
     "Bounds",
     "FastMethod",
+    "HeldBytes",
     "Messages",
     "Parts",
     "Pressure",
@@ -42,6 +44,7 @@ __all__ = [
     "each_request",
     "finished",
     "frame",
+    "interrupt",
     "longest_body_bytes",
     "places_of",
 ]

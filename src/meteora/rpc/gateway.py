@@ -96,9 +96,12 @@ class GatewayMethod(PlainMethod):
                 async for response in responses:
                     for each in each_message(response):
                         yield await self.written(each, _line)
+                        del each
+                    del response  # An idle stream must not keep it.
             call.finish()
         except BaseException as error:
-            if not call.fail(error):
+            # A generator that is being closed can't yield the error of an interrupted call.
+            if not call.fail(error) or isinstance(error, GeneratorExit):
                 raise
         finally:
             call.leave()

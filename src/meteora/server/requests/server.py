@@ -104,6 +104,7 @@ class PolicyServer:
                         async for response in responses:
                             ensure_asked(call)
                             yield response
+                            del response  # An idle stream must not keep it.
             except Exception as error:
                 await _explain(service, context, error)
                 raise

@@ -50,6 +50,8 @@ from meteora.state.keyspace.records import (
     decode_lease,
     decode_lease_key,
     decode_revision,
+    decode_version,
+    latest_key,
     latest_range,
 )
 from meteora.state.keyspace.remembered import RememberedView
@@ -68,6 +70,9 @@ ALONE: Final = frozenset(
     }
 )
 """Commands that have an entry of their own."""
+
+LONG_VALUES_BYTES: Final = 1 << 20
+"""Bytes of stored values that a transaction of single keys reads on the event loop at most."""
 
 _OF_ONE_KEY: Final = frozenset({CommandKind.PUT, CommandKind.DELETE})
 _OF_TRANSACTIONS: Final = frozenset({CommandKind.TRANSACTION, CommandKind.RANGE_TRANSACTION})
@@ -165,13 +170,14 @@ class KeyspaceStore:
         """Return whether a command that is alone in its entry takes too long for the event loop."""
         match command.kind:
             case CommandKind.RANGE_TRANSACTION:
-                left = LONG_KEYS
-                for key, end in Reach(transaction_in(command)).ranges:
+                reach, left = Reach(transaction_in(command)), LONG_KEYS
+                for key, end in reach.ranges:
                     for lower, upper in self._places(key, end):
                         left -= self._records.count(lower, upper, left + 1)
                         if left < 0:
                             return True
-                return False
+                found = self._records.get_many([latest_key(key) for key in reach.read_values])
+                return sum(decode_version(record).apart_bytes for record in found if record) > LONG_VALUES_BYTES
             case CommandKind.REVOKE_LEASE:
                 return self.keyspace.leases.count_keys([decode_revocation(command.value)]) > LONG_KEYS
             case CommandKind.EXPIRE_LEASES:

@@ -129,7 +129,7 @@ def parts_of(transaction: Transaction) -> list[Part]:
 class Reach:
     """The keys and the leases that a transaction names, on any branch."""
 
-    __slots__ = ("deleted_ranges", "has_puts", "keys", "leases", "ranges")
+    __slots__ = ("deleted_ranges", "has_puts", "keys", "leases", "ranges", "read_values")
 
     def __init__(self, transaction: Transaction) -> None:
         self.keys: list[bytes] = []
@@ -139,6 +139,8 @@ class Reach:
         self.deleted_ranges: list[tuple[bytes, bytes]] = []
         self.leases: list[int] = []
         """The leases that it may attach keys to."""
+        self.read_values: list[bytes] = []
+        """The keys whose stored values it may copy or order, however long those are."""
         self.has_puts = False
         for part in parts_of(transaction):
             if isinstance(part, Put):
@@ -146,8 +148,12 @@ class Reach:
                 self.keys.append(part.key)
                 if part.lease:
                     self.leases.append(part.lease)
+                if part.keeps_value:
+                    self.read_values.append(part.key)
             elif isinstance(part, Compare):
                 self._add(part.key, part.end)
+                if part.target is Target.VALUE and part.relation in (Relation.GREATER, Relation.LESS):
+                    self.read_values.append(part.key)
             elif isinstance(part, Delete):
                 self._add(part.key, part.end)
                 if part.end:

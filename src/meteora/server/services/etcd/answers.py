@@ -73,10 +73,24 @@ def read_transaction(
     transaction: Transaction, counts: PageCounts, buffered_bytes: int, view: View, revisions: Revisions
 ) -> Answer:
     """Return the response to a transaction that only reads. Raises `EtcdError`."""
-    effect = would_do(transaction, view, revisions.latest, revisions.compacted)
+    effect = would_do(transaction, view, revisions.latest, revisions.compacted, _ReadTime().begin_range)
     if isinstance(effect, Refusal):
         raise EtcdError(REASONS[effect])
     return Report(transaction, effect, None, counts, buffered_bytes).answer(view, revisions)
+
+
+class _ReadTime:
+    """The CPU time for the ranges of one transaction, from its first range on."""
+
+    def __init__(self) -> None:
+        self._until = 0.0
+
+    def begin_range(self) -> None:
+        """Raise `TooCostly` if the time is over."""
+        now = thread_time()
+        self._until = self._until or now + MAX_READ_SECONDS
+        if now > self._until:
+            raise TooCostly(f"a transaction reads no further range after {MAX_READ_SECONDS:g} s of work: split it")
 
 
 class _ChangedLater:
@@ -107,7 +121,7 @@ class _Answering:
         self._branch = self._place = 0
         """The next transaction, and the next operation, that took place."""
         self._ranges = 0
-        self._read_until = 0.0
+        self._time = _ReadTime()
         self._changed: list[_Changed] | None = None
 
     def transaction(self, transaction: Transaction) -> Answer:
@@ -191,11 +205,8 @@ class _Answering:
             self._ranges += bool(query.end)
             if self._ranges > MAX_CACHED_RANGES:
                 raise NotRemembered
-            return
-        now = thread_time()
-        self._read_until = self._read_until or now + MAX_READ_SECONDS
-        if now > self._read_until:
-            raise TooCostly(f"a transaction reads no further range after {MAX_READ_SECONDS:g} s of work: split it")
+        else:
+            self._time.begin_range()
 
     def _changed_keys(self) -> list[_Changed]:
         """Return the keys that the operations may change, ascending. The first operation that can change a key does."""
