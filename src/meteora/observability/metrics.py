@@ -133,7 +133,7 @@ HISTORY_SECONDS: Final = _gauge(
     "kv_history_seconds",
     "History that this node keeps as the leader: 600, or less if the quota or a disk lacks the space.",
 )
-QUOTA_BYTES: Final = _gauge("server_quota_backend_bytes", "Quota for that (--quota-bytes); 0: none.")
+QUOTA_BYTES: Final = _gauge("server_quota_backend_bytes", "Quota for the stored bytes (--quota-bytes); 0: none.")
 FREE_BYTES: Final = _gauge("disk_free_bytes", "Free space on this node's disk, if the node measures it.")
 MIN_FREE_BYTES: Final = _gauge("disk_min_free_bytes", "Space that must stay free there (--min-free-bytes).")
 ALARM: Final = _gauge(
