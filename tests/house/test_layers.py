@@ -1,5 +1,7 @@
 """Allowed imports between packages: the table in docs/architecture.md."""
 
+from graphlib import TopologicalSorter
+
 import pytest
 
 from tests.house.source import Import, all_imports, imports_in, module_name, room, sources
@@ -133,6 +135,15 @@ def test_only_the_node_drives_the_core() -> None:
     parts = [each for each in all_imports() if each.target.startswith("meteora.raft.")]
     users = [each for each in parts if each.target.split(".")[2] in ENGINE]
     assert [str(each) for each in users if each.importing_room not in {"raft", "node", "testing"}] == []
+
+
+def test_http2_has_no_import_circle() -> None:
+    modules = {module_name(path) for path in sources() if room(module_name(path)) == "http2"}
+    imports: TopologicalSorter[str] = TopologicalSorter()
+    for each in all_imports():
+        if each.module in modules:
+            imports.add(each.module, each.target if each.target in modules else each.target.rpartition(".")[0])
+    imports.prepare()  # Raises `CycleError`, which names the modules.
 
 
 @pytest.mark.parametrize("library", LIBRARIES)

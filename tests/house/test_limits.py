@@ -7,7 +7,17 @@ import pytest
 
 from meteora.config import DEFAULT_MAX_REQUEST_BYTES, HIGHEST_MAX_REQUEST_BYTES, MAX_KEY_BYTES, NodeConfig
 from meteora.http1 import connection as http1
-from meteora.http2 import connection, endpoint, frames, headers, known_headers, sending, server, stream, unfinished
+from meteora.http2 import (
+    connection,
+    endpoint_state,
+    frames,
+    headers,
+    known_headers,
+    sending,
+    server,
+    stream,
+    unfinished,
+)
 from meteora.node import disk_space, forwarded, loop, reads, watch_stream, watches, writes
 from meteora.rpc import admission
 from meteora.server import assembly
@@ -102,7 +112,7 @@ ROWS: Final[dict[str, list[str]]] = {
     "connections to the Raft port": [number(assembly.RAFT_BOUNDS.max_connections)],
     "connections to the metrics port": [number(assembly.METRICS_BOUNDS.max_connections)],
     "requests on the KV port": [f"({number(DEFAULTS.max_concurrent_requests)})"],
-    "health and status requests on the KV port": [number(endpoint.RESERVED_REQUESTS)],
+    "health and status requests on the KV port": [number(endpoint_state.RESERVED_REQUESTS)],
     "requests on the Raft port": [number(assembly.RAFT_BOUNDS.max_requests)],
     "memory for incomplete requests and unread answers": [
         f"({size(DEFAULTS.max_buffered_bytes)})",

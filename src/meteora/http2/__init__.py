@@ -2,12 +2,13 @@
 
 `frames` is the form on the wire; `headers` and `header_decoder` are the headers in it. `stream` is one request with its
 response; `connection` is what both ends have in common. `client` and `server` are the two ends, `server_stream` is a
-request at the server, and `endpoint` is the listener. `bounds` limits what all clients together may make a node keep;
-`unfinished` and `known_headers` are what one connection keeps.
+request at the server, and `endpoint` is the listener. Its connections share an `endpoint_state`. `bounds` limits what
+all clients together may make a node keep; `unfinished` and `known_headers` are what one connection keeps.
 
 Rules of this package:
 
 - It knows nothing of gRPC, nor of anything else that travels in its streams.
+- Imports point one way, also those for types.
 - Each kind of memory that a peer can occupy has a limit, which is a constant with a name. A peer that exceeds it gets
   the reason, and is disconnected.
 - Work that is done for each frame is written for speed, and begins in one place: `Connection._take_frames`.
@@ -19,7 +20,8 @@ package processes frames as they arrive, which serves several times as many requ
 
 from meteora.http2.bounds import Bounds
 from meteora.http2.client import ClientConnection, ClientStream, connect
-from meteora.http2.endpoint import Endpoint, OtherConnection
+from meteora.http2.endpoint import Endpoint
+from meteora.http2.endpoint_state import OtherConnection
 from meteora.http2.headers import Header, Headers, encode_headers
 from meteora.http2.server_stream import Route, ServerStream
 from meteora.http2.stream import StreamEnded, StreamReset

@@ -127,7 +127,13 @@ class Connection(Sender):
 
     def ping_after(self, seconds: float) -> None:
         """Ping a peer after `seconds` of silence. Disconnect it if it does not answer within the same time."""
-        self._keepalive = Keepalive(self, seconds, partial(self._write, frames.frame(PING, 0, 0, bytes(8))))
+        ping = partial(self._write, frames.frame(PING, 0, 0, bytes(8)))
+        self._keepalive = Keepalive(self.loop, seconds, ping, self._drop_silent_peer)
+
+    def _drop_silent_peer(self, reason: str) -> None:
+        self.fail(ErrorCode.NO_ERROR, reason)
+        # The peer reads nothing, so flushing is useless.
+        self.abort()
 
     def reset(self, stream: Stream, code: ErrorCode, reason: str) -> None:
         """End a stream, and tell the peer."""

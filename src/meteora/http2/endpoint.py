@@ -3,75 +3,30 @@
 import asyncio
 import socket
 from collections.abc import Callable
-from typing import Final, Protocol
+from typing import Final
 
 from meteora.http2 import frames
-from meteora.http2.bounds import Bounds, HeldBytes
+from meteora.http2.bounds import Bounds
+from meteora.http2.endpoint_state import EndpointState
 from meteora.http2.frames import PREFACE, ErrorCode
 from meteora.http2.headers import Headers
-from meteora.http2.known_headers import KnownRoutes
 from meteora.http2.server import ServerConnection
 from meteora.http2.server_stream import Route
-from meteora.observability.logs import OnceLog, get_logger
-from meteora.tls import IncomingTls, PeerCertificate
+from meteora.tls import IncomingTls
 
 SWEEP_SECONDS: Final = 2.0
 """Seconds between checks for clients that keep the node waiting. A body that is incomplete at the second check is
 passed on in parts."""
 
-RESERVED_REQUESTS: Final = 4096
-"""Requests of reserved routes at a time on all connections: probes, health and status. They have their own limit, so
-ordinary requests can't displace them."""
-
 IDLE_SHARE: Final = 8
 """At most an eighth of the allowed connections is closed for being idle at a time."""
-
-TOLD_AGAIN_SECONDS: Final = 60.0
-"""Seconds between log lines about rejected clients."""
 
 _BAD_REQUEST: Final = (
     b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain; charset=utf-8\r\nconnection: close\r\n\r\n"
 )
 
-_log = get_logger("http2")
 
-
-class OtherConnection(Protocol):
-    """A connection whose client speaks another protocol than HTTP/2."""
-
-    def data_received(self, data: bytes) -> None:
-        """Take data, as `asyncio.Protocol.data_received`."""
-
-    def eof_received(self) -> bool | None:
-        """Return whether to keep the connection open, as `asyncio.Protocol.eof_received`."""
-
-    def connection_lost(self) -> None:
-        """Note that the client has disconnected."""
-
-    def pause_writing(self) -> None:
-        """Pause, as `asyncio.Protocol.pause_writing`."""
-
-    def resume_writing(self) -> None:
-        """Resume, as `asyncio.Protocol.resume_writing`."""
-
-    def sweep(self, now: float) -> None:
-        """Drop a client that has stopped in the middle of a request. Called every few seconds."""
-
-    def is_idle_again(self) -> bool:
-        """Return whether no request came since the last call, and none is in progress."""
-
-    def drain(self) -> None:
-        """Serve one more request at most, and tell its client that the connection closes then."""
-
-    def leave(self) -> None:
-        """Take no more requests, and close the transport when the last one is answered."""
-
-
-OpenOther = Callable[[asyncio.Transport, tuple[str, int] | None, PeerCertificate | None], OtherConnection]
-"""Takes a transport, the client's host and port, and its certificate."""
-
-
-class Endpoint:
+class Endpoint(EndpointState[ServerConnection]):
     """The listeners on the addresses of one host, with all their connections.
 
     `route` gets the `routing_headers` of a request, and returns its route or raises `StreamFault`. The endpoint caches
@@ -81,24 +36,10 @@ class Endpoint:
     def __init__(
         self, route: Callable[[Headers], Route], tls: IncomingTls | None = None, bounds: Bounds | None = None
     ) -> None:
-        self.routes = KnownRoutes(route)
+        super().__init__(route, bounds or Bounds())
         self._tls = tls
-        self.bounds = bounds or Bounds()
-        self.held = HeldBytes(self.bounds.max_held_bytes)
-        self.requests = [0, 0]
-        """Requests in progress on all connections: ordinary ones, and those of reserved routes."""
-        self.max_requests = (self.bounds.max_requests, RESERVED_REQUESTS)
-        self.is_crowded = False
-        """Whether a client was rejected between the last two checks."""
         self._refused = (0, 0)
         """Connections and requests that were rejected before the last check."""
-        self.refused_connections = self.refused_requests = 0
-        """Connections and requests beyond the limits since the endpoint was made."""
-        self.told = OnceLog(_log, again_after_seconds=TOLD_AGAIN_SECONDS)
-        self.open_other: OpenOther | None = None
-        """Takes over connections whose clients speak another protocol. Without it, they are rejected."""
-        self.connections: set[ServerConnection] = set()
-        self.is_stopping = False
         self._servers: list[asyncio.Server] = []
         self._sweeper: asyncio.TimerHandle | None = None
 

@@ -23,7 +23,7 @@ from meteora.http2.frames import (
     MIN_FRAME_BYTES,
 )
 from meteora.http2.headers import TABLE_EMPTIED
-from meteora.http2.stream import Stream
+from meteora.http2.stream import Stream, StreamOwner
 
 UNREAD_BYTES: Final = 16 << 10
 """Bytes that may wait for the peer in the socket's buffer on every connection, without being counted."""
@@ -46,7 +46,7 @@ _TAKEN: Final = struct.Struct("=120xQ16xI52xQQ")
 """Positions of other facts there: bytes that were acknowledged, not sent, sent, and sent again."""
 
 
-class Sender(asyncio.Protocol):
+class Sender(StreamOwner):
     """The part of a connection that writes."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop | None = None) -> None:
@@ -55,7 +55,6 @@ class Sender(asyncio.Protocol):
         self.streams: dict[int, Stream] = {}
         """Streams that are not over at both ends."""
         self.max_send_bytes = MIN_FRAME_BYTES
-        """The longest payload that the peer accepts."""
         self.is_clear = True
         """Whether data waits only for the windows."""
         self.send_window = frames.DEFAULT_WINDOW_BYTES

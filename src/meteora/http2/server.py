@@ -7,20 +7,17 @@ only the whole body gets it in the callback that read the last frame from the so
 import asyncio
 from collections import deque
 from collections.abc import Collection
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final, cast
 
 from meteora.http2 import frames
 from meteora.http2.bounds import OwnBytes
-from meteora.http2.connection import Connection, opening_frames
+from meteora.http2.connection import opening_frames
+from meteora.http2.endpoint_state import EndpointState, OtherConnection
 from meteora.http2.frames import MAX_STREAM_ID, PING, PREFACE, ConnectionFault, ErrorCode, Setting, StreamFault
 from meteora.http2.headers import Headers, check_trailers
 from meteora.http2.known_headers import KnownHeaders
-from meteora.http2.server_stream import ServerStream, Taken
+from meteora.http2.server_stream import Responder, ServerStream, Taken
 from meteora.http2.stream import Stream, StreamEnded
-from meteora.tls import PeerCertificate
-
-if TYPE_CHECKING:
-    from meteora.http2.endpoint import Endpoint, OtherConnection
 
 MAX_STREAMS: Final = 2048
 """Requests at a time on one connection. Clients with more of them wait."""
@@ -55,12 +52,12 @@ _NO_HTTP_2: Final = (
 )
 
 
-class ServerConnection(Connection):
+class ServerConnection(Responder):
     """The connection of one client."""
 
-    def __init__(self, endpoint: "Endpoint") -> None:
+    def __init__(self, endpoint: "EndpointState[ServerConnection]") -> None:
         own = OwnBytes(endpoint.held, self)
-        super().__init__(own=own)
+        super().__init__(endpoint.held, own)
         self._own_bytes = own
         self._endpoint = endpoint
         self._missing_preface = PREFACE
@@ -86,11 +83,6 @@ class ServerConnection(Connection):
         self._resets = 0
         self._resets_began = 0.0
         self._opening_ends = self.loop.time() + OPENING_SECONDS
-        self.peer: tuple[str, int] | None = None
-        """Host and port of the client."""
-        self.certificate: PeerCertificate | None = None
-        """The client's certificate, verified; None without TLS, or if the client has shown none."""
-        self.held = endpoint.held
         self._other: OtherConnection | None = None
         """Takes the connection over if the client speaks another protocol."""
 
@@ -407,16 +399,6 @@ class ServerConnection(Connection):
             stream.open()
 
     # Responses
-
-    def respond(self, stream: ServerStream, response: bytes) -> None:
-        """Write the frames of a whole response."""
-        self._out.append(response)
-        self.finish_local(stream)
-        if self.streams:
-            self._flush_soon()
-        else:
-            # No other response can join this one.
-            self.flush()
 
     def finish_local(self, stream: Stream) -> None:
         """Note that the response is sent, and tell the client to send no more of the request."""

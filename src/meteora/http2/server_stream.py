@@ -5,15 +5,14 @@ Every byte that only the client can free is counted: an unread body, an incomple
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
+from meteora.http2.bounds import HeldBytes, OwnBytes
+from meteora.http2.connection import Connection
 from meteora.http2.frames import DATA, END_HEADERS, END_STREAM, HEAD, HEADERS, ErrorCode
 from meteora.http2.headers import Headers, encode_headers
 from meteora.http2.stream import Stream, StreamEnded
 from meteora.tls import PeerCertificate
-
-if TYPE_CHECKING:
-    from meteora.http2.server import ServerConnection
 
 
 class Route(NamedTuple):
@@ -76,6 +75,28 @@ class Taken(NamedTuple):
         return self.before < min(self.now, position)
 
 
+class Responder(Connection):
+    """The part of a server's connection that its requests use."""
+
+    def __init__(self, held: HeldBytes, own: OwnBytes) -> None:
+        super().__init__(own=own)
+        self.peer: tuple[str, int] | None = None
+        """Host and port of the client."""
+        self.certificate: PeerCertificate | None = None
+        """The client's certificate, verified; None without TLS, or if the client has shown none."""
+        self.held = held
+
+    def respond(self, stream: Stream, response: bytes) -> None:
+        """Write the frames of a whole response."""
+        self._out.append(response)
+        self.finish_local(stream)
+        if self.streams:
+            self._flush_soon()
+        else:
+            # No other response can join this one.
+            self.flush()
+
+
 class ServerStream(Stream):
     """One request, and its response."""
 
@@ -91,7 +112,7 @@ class ServerStream(Stream):
         "server_connection",
     )
 
-    def __init__(self, connection: "ServerConnection", stream_id: int, send_window: int, known: Known) -> None:
+    def __init__(self, connection: Responder, stream_id: int, send_window: int, known: Known) -> None:
         super().__init__(connection, stream_id, send_window)
         self.server_connection = connection
         self.known = known
@@ -195,7 +216,7 @@ class ServerStream(Stream):
         super().note_drained()
 
     def _hold(self, count: int) -> None:
-        if self.connection.streams.get(self.id) is self:
+        if self.server_connection.streams.get(self.id) is self:
             self.is_holding = True
             self.server_connection.held.hold(self, count)
 
@@ -204,7 +225,7 @@ class ServerStream(Stream):
             self.server_connection.held.release(self, count)
 
     @property
-    def owner(self) -> "ServerConnection":
+    def owner(self) -> Responder:
         """The connection that the held bytes count for."""
         return self.server_connection
 
@@ -265,7 +286,7 @@ class ServerStream(Stream):
         last check. If the body is incomplete at the second check, the request is passed to its route as it is.
         """
         before = self._swept
-        received = self.body_bytes + self.connection.partial_frame.bytes_of(self.id)
+        received = self.body_bytes + self.server_connection.partial_frame.bytes_of(self.id)
         self._swept = received, sum(map(len, self.queue or ()))
         if before != self._swept:
             self._sent_until = taken.at_last

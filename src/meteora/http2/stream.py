@@ -7,12 +7,9 @@ data wait here until they are read, up to a window of them; reading lets the pee
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from meteora.http2.frames import ErrorCode
-
-if TYPE_CHECKING:
-    from meteora.http2.connection import Connection
 
 STREAM_WINDOW_BYTES: Final = 4 << 20
 """Unread bytes that a peer may have sent on one stream: enough for large values over long links."""
@@ -49,6 +46,38 @@ class StreamReset(StreamEnded):
     """One end has reset this stream; the connection continues."""
 
 
+class StreamOwner(asyncio.Protocol):
+    """The part of a connection that its streams use. A base class, because compiled calls of a `Protocol` are slow."""
+
+    loop: asyncio.AbstractEventLoop
+    max_send_bytes: int
+    """The longest payload that the peer accepts."""
+
+    def write_headers(self, stream_id: int, block: bytes, *, is_end: bool) -> None:
+        """Write a block of headers."""
+        raise NotImplementedError
+
+    def pump(self, stream: "Stream") -> None:
+        """Send the stream's queue, as far as the windows allow."""
+        raise NotImplementedError
+
+    def finish_local(self, stream: "Stream") -> None:
+        """Note that this end sends no more on the stream."""
+        raise NotImplementedError
+
+    def reset(self, stream: "Stream", code: ErrorCode, reason: str) -> None:
+        """End a stream, and tell the peer."""
+        raise NotImplementedError
+
+    def return_room(self, count: int) -> None:
+        """Return `count` bytes to the connection's receive window."""
+        raise NotImplementedError
+
+    def grant(self, stream_id: int, count: int) -> None:
+        """Tell the peer that it may send `count` more bytes."""
+        raise NotImplementedError
+
+
 class Stream:
     """One stream of a connection."""
 
@@ -74,7 +103,7 @@ class Stream:
         "send_window",
     )
 
-    def __init__(self, connection: "Connection", stream_id: int, send_window: int) -> None:
+    def __init__(self, connection: StreamOwner, stream_id: int, send_window: int) -> None:
         self.connection = connection
         self.id = stream_id
         self.send_window = send_window

@@ -1,7 +1,7 @@
 """The limits on concurrent requests that a call counts towards, by the way that it came."""
 
 from meteora.http1.connection import MAX_CONNECTIONS
-from meteora.http2.endpoint import RESERVED_REQUESTS
+from meteora.http2.endpoint_state import RESERVED_REQUESTS
 from meteora.http2.server import MAX_STREAMS
 from meteora.rpc.context import CallContext
 from meteora.rpc.plain_call import PlainCall

@@ -8,8 +8,17 @@ from typing import Any
 
 import pytest
 
-from meteora.http2 import Bounds, Endpoint, Route, ServerStream, StreamEnded, bounds, encode_headers, known_headers
-from meteora.http2 import endpoint as endpoint_module
+from meteora.http2 import (
+    Bounds,
+    Endpoint,
+    Route,
+    ServerStream,
+    StreamEnded,
+    bounds,
+    encode_headers,
+    endpoint_state,
+    known_headers,
+)
 from meteora.http2.bounds import STALE_SECONDS, HeldBytes
 from meteora.http2.connection import Connection
 from meteora.http2.frames import (
@@ -315,7 +324,7 @@ def test_who_has_no_room_for_the_refusal_of_a_request_takes_no_place_with_it() -
 
 
 def test_what_is_reserved_has_places_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(endpoint_module, "RESERVED_REQUESTS", 2)
+    monkeypatch.setattr(endpoint_state, "RESERVED_REQUESTS", 2)
     application = refusing_and_hanging()
 
     async def story() -> None:
