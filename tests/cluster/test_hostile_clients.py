@@ -23,7 +23,7 @@ from meteora.http2.frames import (
 )
 from meteora.pb import kv_pb2
 from meteora.pb.kv_pb2_grpc import KvServiceStub
-from meteora.rpc import frame as framed
+from meteora.rpc.host import frame as framed
 from tests.cluster.processes import CHANNEL_OPTIONS, START_SECONDS, ClusterProcesses, NodeProcess
 
 MEBIBYTE = 1 << 20

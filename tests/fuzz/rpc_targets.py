@@ -24,10 +24,10 @@ from meteora.http2.frames import (
 )
 from meteora.http2.server import ServerConnection
 from meteora.rpc.application import Application
-from meteora.rpc.deadline import parse_timeout_seconds
-from meteora.rpc.framing import MessageReader, gunzip, whole_message
-from meteora.rpc.metadata import decode_metadata, encode_metadata
-from meteora.rpc.status import CallFailed
+from meteora.rpc.wire.deadline import parse_timeout_seconds
+from meteora.rpc.wire.framing import MessageReader, gunzip, whole_message
+from meteora.rpc.wire.metadata import decode_metadata, encode_metadata
+from meteora.rpc.wire.status import CallFailed
 from meteora.server.services.meteora.reflection import reflection_of
 from tests.fuzz.choices import Choices
 from tests.fuzz.wire import Wire, judge, run, turns

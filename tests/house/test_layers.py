@@ -39,7 +39,7 @@ ROOMS: dict[str, set[str]] = {
     "web": {"http2", "tls"},
     # The disk of a node that does not run, without its server.
     "offline": {"node", "raft", "state", "storage"},
-    "client": {"clocks", "http2", "pb", "pem", "tls"},
+    "client": {"clocks", "http2", "pb", "pem", "rpc.client.call", "rpc.wire", "tls"},
     "cli": {"client", "offline", "server", "settings", "text_files"},
     "__main__": {"cli"},
     "observability": set(),
@@ -137,6 +137,17 @@ def test_only_the_node_drives_the_core() -> None:
     assert [str(each) for each in users if each.importing_room not in {"raft", "node", "testing"}] == []
 
 
+def test_the_caller_and_the_wire_load_no_grpcio() -> None:
+    shared = ("meteora.rpc.wire", "meteora.rpc.client.call")
+    loaded = [
+        each
+        for each in all_imports()
+        if each.module.startswith(shared) or each.module in {"meteora.rpc", "meteora.rpc.client"}
+    ]
+    others = [each for each in loaded if not each.target.startswith(shared)]
+    assert [str(each) for each in others if each.target.startswith(("grpc", "meteora.rpc"))] == []
+
+
 def test_http2_has_no_import_circle() -> None:
     modules = {module_name(path) for path in sources() if room(module_name(path)) == "http2"}
     imports: TopologicalSorter[str] = TopologicalSorter()
@@ -160,6 +171,7 @@ def test_a_library_is_known_to_its_rooms_only(library: str) -> None:
         ("meteora.raft.core", "from meteora import config"),
         ("meteora.storage.log", "from meteora import node"),
         ("meteora.node.node", "from meteora.transport.link import Link"),
+        ("meteora.client.watch", "from meteora.rpc.client.channel import Http2Channel"),
         ("meteora.cli", "from meteora.testing import Cluster"),
         ("meteora.server.services.meteora.kv_service", "from meteora.state.machine import StateMachine"),
         ("meteora.state.command", "def late():\n    import meteora.node.node"),

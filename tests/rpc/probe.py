@@ -9,7 +9,7 @@ import grpc
 import uvloop
 
 from meteora.config import RpcServerKind
-from meteora.rpc import RpcServer, create_rpc_server
+from meteora.rpc.host import RpcServer, create_rpc_server
 
 KINDS: tuple[RpcServerKind, ...] = ("http2", "grpcio")
 

@@ -9,7 +9,7 @@ import grpc
 
 from meteora.config import RpcServerKind
 from meteora.http2 import ClientConnection, connect
-from meteora.rpc.channel import Http2Channel
+from meteora.rpc.client.channel import Http2Channel
 from tests.rpc.probe import (
     MAX_MESSAGE_BYTES,
     METHOD,

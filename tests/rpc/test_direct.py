@@ -8,7 +8,7 @@ from typing import Any
 import grpc
 import pytest
 
-from meteora.rpc import Begun, Direct, Encoded, Parts, RpcServer, create_rpc_server, frame
+from meteora.rpc.host import Begun, Direct, Encoded, Parts, RpcServer, create_rpc_server, frame
 from tests.rpc.http2_client import framed, http2_client
 from tests.rpc.probe import (
     MAX_MESSAGE_BYTES,

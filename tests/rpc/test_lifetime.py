@@ -12,7 +12,7 @@ import pytest
 
 from meteora.config import RpcServerKind
 from meteora.errors import AddressInUse
-from meteora.rpc import RpcServer, create_rpc_server
+from meteora.rpc.host import RpcServer, create_rpc_server
 from tests.rpc.probe import (
     KINDS,
     METHOD,

@@ -8,7 +8,7 @@ import pytest
 
 from meteora.config import RpcServerKind
 from meteora.pb import kv_pb2
-from meteora.rpc import Parts
+from meteora.rpc.host import Parts
 from tests.rpc.http2_client import Response, framed, http2_client
 from tests.rpc.probe import (
     MAX_MESSAGE_BYTES,

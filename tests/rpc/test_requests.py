@@ -6,7 +6,7 @@ import grpc
 import pytest
 
 from meteora.http2 import Bounds
-from meteora.rpc import create_rpc_server
+from meteora.rpc.host import create_rpc_server
 from tests.rpc.http2_client import CHUNK_BYTES, Response, framed, http2_client
 from tests.rpc.probe import (
     MAX_MESSAGE_BYTES,

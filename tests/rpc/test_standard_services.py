@@ -18,7 +18,7 @@ from grpc_reflection.v1alpha.reflection_pb2_grpc import add_ServerReflectionServ
 from meteora.config import RpcServerKind
 from meteora.pb import common_pb2, kv_pb2
 from meteora.pb.kv_pb2_grpc import KvServiceServicer, add_KvServiceServicer_to_server
-from meteora.rpc import create_rpc_server
+from meteora.rpc.host import create_rpc_server
 from meteora.server.services.meteora.reflection import reflection_of
 from meteora.web import WebApplication
 from tests.rpc.probe import MAX_MESSAGE_BYTES, PATIENCE_SECONDS, Context, channel_to, failure_of, run, running

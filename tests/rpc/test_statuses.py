@@ -11,7 +11,7 @@ import pytest
 from meteora.config import RpcServerKind
 from meteora.pb import kv_pb2
 from meteora.pb.kv_pb2_grpc import KvServiceServicer, KvServiceStub, add_KvServiceServicer_to_server
-from meteora.rpc import create_rpc_server
+from meteora.rpc.host import create_rpc_server
 from tests.rpc.probe import METHOD, Context, calling, channel_to, failure_of, run, running, unary_stream, unary_unary
 
 NOT_ASCII = "Schlüssel „Ö“ 100 % ☃\n\x00"

@@ -8,7 +8,7 @@ import grpc
 import pytest
 
 from meteora.config import RpcServerKind
-from meteora.rpc import create_rpc_server
+from meteora.rpc.host import create_rpc_server
 from meteora.tls import Certificates, IncomingTls, Refusal
 from tests.certificates import LONG_AGO, UNREADABLE_NAMES, YESTERDAY, Authority, Pair, self_signed
 from tests.rpc.probe import MAX_MESSAGE_BYTES, METHOD, Context, Handler, echo, failure_of, register, run, unary_unary

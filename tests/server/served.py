@@ -24,7 +24,7 @@ from meteora.pb.kv_pb2_grpc import KvServiceStub
 from meteora.pb.peer_pb2_grpc import PeerServiceStub
 from meteora.pb.raft_pb2_grpc import RaftServiceStub
 from meteora.raft import Change, ChangeKind, ConfChange, Entry, EntryKind, HardState
-from meteora.rpc import Pressure
+from meteora.rpc.host import Pressure
 from meteora.server.assembly import Server
 from meteora.server.tls import NodeTls
 from meteora.state.command import Command, CommandKind, encode_batch

@@ -32,8 +32,8 @@ from meteora.http2.frames import (
 from meteora.http2.server import ServerConnection
 from meteora.pb import kv_pb2
 from meteora.pb.etcd import rpc_pb2
-from meteora.rpc import frame as framed
 from meteora.rpc.call import TRAILERS_OK
+from meteora.rpc.host import frame as framed
 from meteora.server.assembly import Server
 
 MAX_CALLS_OF_A_PUT = 115

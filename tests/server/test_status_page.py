@@ -16,7 +16,7 @@ from meteora.pb import kv_pb2
 from meteora.pb.peer_pb2_grpc import add_PeerServiceServicer_to_server
 from meteora.pb.raft_pb2 import NodeStatusReply
 from meteora.pb.raft_pb2_grpc import RaftServiceServicer, add_RaftServiceServicer_to_server
-from meteora.rpc import create_rpc_server
+from meteora.rpc.host import create_rpc_server
 from meteora.server.web import status_page
 from meteora.server.web.alarms import LAG_ENTRIES, LAG_SAMPLES, View, alarms
 from meteora.server.web.recent import RecentWork, Sample

@@ -6,7 +6,7 @@ from functools import partial
 from unittest.mock import patch
 
 from meteora.client import AsyncClient, LockLost
-from meteora.client.conversation import Conversation
+from meteora.client.bidi_stream import BidiStream
 from meteora.client.etcd_methods import RANGE, WATCH
 from meteora.features import FIRST_RELEASE, SUPPORTED_LEVEL
 from meteora.node.watch_stream import MAX_STREAM_BYTES
@@ -23,7 +23,7 @@ from meteora.testing.cluster import Cluster, Machine
 from tests.simulation.telling import Story, another_leads, begin, cut_off, grow, leave_behind, process_of
 from tests.simulation.waiting import PATIENCE_SECONDS, ask, until
 
-Watching = Conversation[rpc_pb2.WatchRequest, rpc_pb2.WatchResponse]
+Watching = BidiStream[rpc_pb2.WatchRequest, rpc_pb2.WatchResponse]
 
 LEASE = 7
 TTL_SECONDS = 10
@@ -195,7 +195,7 @@ async def watch(cluster: Cluster, machine: Machine) -> Watching:
     wire = SimulatedWire(Apis(cluster), cluster.loop.outside)
     request = rpc_pb2.WatchCreateRequest(key=b"key", start_revision=1)
     call = await wire.converse(machine.kv_address, WATCH, rpc_pb2.WatchRequest(create_request=request))
-    assert isinstance(call, Conversation)
+    assert isinstance(call, BidiStream)
     return call
 
 

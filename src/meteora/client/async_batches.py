@@ -22,11 +22,10 @@ from typing import Any, Final, NamedTuple, Protocol
 from google.protobuf.message import Message
 
 from meteora.client.batch import MAX_BYTES, MAX_OPERATIONS, OPERATION_OVERHEAD_BYTES, Answer, answers_of, batch_of
-from meteora.client.call import CallFailed
 from meteora.client.fate import CLIENT_CLOSED, CLIENT_CLOSING, Failure, Fate, failure_of
 from meteora.client.methods import BATCH, Method, ReplyT
-from meteora.client.status import StatusCode
 from meteora.pb import kv_pb2
+from meteora.rpc.wire.status import CallFailed, StatusCode
 
 LIKE_TIMEOUTS_SECONDS: Final = 0.1
 """Longest difference in seconds between the time-outs in one batch. A node answers earlier than that before the

@@ -20,9 +20,8 @@ from google.protobuf.message import Message
 from meteora.addresses import parse_address
 from meteora.client.async_batches import Batches
 from meteora.client.attempts import TURN_SECONDS
-from meteora.client.call import Call, CallFailed, request_headers
+from meteora.client.bidi_stream import BidiStream
 from meteora.client.connection import KEEPALIVE_SECONDS, NodeConnection
-from meteora.client.conversation import Conversation
 from meteora.client.dialling import DIAL_SECONDS, connected_socket, in_thread
 from meteora.client.fate import CLIENT_CLOSED, CLIENT_CLOSING, Failure, failure_of, not_connected, not_taken
 from meteora.client.lock_names import LockNames
@@ -34,6 +33,8 @@ from meteora.client.tls import Target
 from meteora.http2 import Header, StreamEnded
 from meteora.http2.dialling import connect_protocol
 from meteora.http2.headers import encode_headers
+from meteora.rpc.client.call import Call, request_headers
+from meteora.rpc.wire.status import CallFailed
 
 STANDSTILL_SECONDS: Final = 4 * KEEPALIVE_SECONDS
 """Seconds of silence after which a connection may be lost. Normally, pings prevent such a silence; so the event loop
@@ -289,17 +290,17 @@ class AsyncWire:
         self, endpoint: str, method: Method[RequestT, ReplyT], request: RequestT
     ) -> AsyncGenerator[ReplyT | Failure, None]:
         """Yield the replies to one attempt as they arrive. The last one is the failure, if there is one."""
-        conversation = await self.converse(endpoint, method, request)
-        if isinstance(conversation, Failure):
-            yield conversation
+        stream = await self.converse(endpoint, method, request)
+        if isinstance(stream, Failure):
+            yield stream
             return
         try:
-            while (reply := await conversation.next()) is not None:
+            while (reply := await stream.next()) is not None:
                 yield reply
                 if isinstance(reply, Failure):
                     return
         finally:
-            conversation.close()
+            stream.close()
 
     async def converse(
         self,
@@ -309,7 +310,7 @@ class AsyncWire:
         metadata: Sequence[Header] = (),
         *,
         has_more: bool = False,
-    ) -> Conversation[RequestT, ReplyT] | Failure:
+    ) -> BidiStream[RequestT, ReplyT] | Failure:
         """Begin a call with several replies, or return its failure.
 
         `has_more`: other requests may follow.
@@ -322,7 +323,7 @@ class AsyncWire:
             call = Call(connection, headers, request.SerializeToString(), has_more=has_more)
         except StreamEnded as ended:
             return not_taken(ended)
-        return Conversation(connection, call, method, self._has_closed)
+        return BidiStream(connection, call, method, self._has_closed)
 
     async def send_each(
         self,

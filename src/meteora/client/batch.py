@@ -11,8 +11,8 @@ from google.protobuf.message import Message
 
 from meteora.client.fate import Failure, Fate, failure_of_state, failure_of_status
 from meteora.client.methods import MemberReply, Method
-from meteora.client.status import status_code
 from meteora.pb import kv_pb2
+from meteora.rpc.wire.status import status_code
 
 MAX_OPERATIONS: Final = 1024
 """Operations that a node accepts in one batch."""

@@ -24,10 +24,11 @@ from functools import partial
 from time import monotonic
 from typing import Any, Final, TypeVar, cast
 
-from meteora.client.call import Call, CallFailed
 from meteora.client.connection import KEEPALIVE_SECONDS, NodeConnection
 from meteora.client.dialling import Selector
 from meteora.http2 import StreamEnded
+from meteora.rpc.client.call import Call
+from meteora.rpc.wire.status import CallFailed
 
 T = TypeVar("T")
 

@@ -11,7 +11,6 @@ from weakref import WeakValueDictionary
 from meteora.addresses import parse_address
 from meteora.client.attempts import TURN_SECONDS
 from meteora.client.blocking_connection import BlockingConnection
-from meteora.client.call import CallFailed, request_headers
 from meteora.client.dialling import DIAL_SECONDS, connected_socket, in_thread, with_tls
 from meteora.client.fate import CLIENT_CLOSED, CLIENT_CLOSING, Failure, failure_of, not_connected, not_taken
 from meteora.client.login import Login
@@ -23,6 +22,8 @@ from meteora.client.tls import Target
 from meteora.http2 import Header, StreamEnded
 from meteora.http2.dialling import ATTEMPT_DELAY_SECONDS
 from meteora.http2.headers import encode_headers
+from meteora.rpc.client.call import request_headers
+from meteora.rpc.wire.status import CallFailed
 
 
 class _Dial:

@@ -16,8 +16,6 @@ KEEPALIVE_SECONDS: Final = 1.5
 The whole check takes three times as long at most, less than the default deadline. So a peer that vanished costs a
 request some time, but does not make it fail."""
 
-MAX_STREAM_ID: Final = (1 << 31) - 1
-
 CONNECTION_WINDOW_BYTES: Final = 1 << 30
 """The program decides how many streams it reads slowly. Each has its own window, so none blocks other calls."""
 
@@ -56,8 +54,6 @@ class NodeConnection(ClientConnection):
     def __init__(self, scheme: bytes, loop: asyncio.AbstractEventLoop | None = None) -> None:
         super().__init__(scheme, loop)
         self._decoder = RememberingDecoder()
-        self.last_seen_id = MAX_STREAM_ID
-        """The last stream that the node has processed. It has not seen the requests of later ones."""
         self.heard_seconds = monotonic()
         """Time at which data arrived last."""
         self.ready: asyncio.Future[None] = self.loop.create_future()
@@ -110,7 +106,6 @@ class NodeConnection(ClientConnection):
             self.ready.set_result(None)
 
     def _on_goaway(self, last_stream_id: int, code: int, reason: bytes) -> None:
-        self.last_seen_id = last_stream_id
         if reason:
             self.why_lost = reason.decode(errors="replace")
         super()._on_goaway(last_stream_id, code, reason)

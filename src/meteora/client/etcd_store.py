@@ -13,8 +13,7 @@ from time import monotonic
 from typing import Final, TypeVar
 
 from meteora.client.async_wire import AsyncWire
-from meteora.client.call import NO_ANSWER
-from meteora.client.conversation import Conversation
+from meteora.client.bidi_stream import BidiStream
 from meteora.client.etcd_methods import ETCD_AUTHENTICATE, RANGE, WATCH
 from meteora.client.fate import Failure, Fate
 from meteora.client.login import Login
@@ -25,6 +24,7 @@ from meteora.config import MAX_KEY_BYTES
 from meteora.errors import ChangeRefused, InvalidRequest, NotApplied, OutcomeUnknown, RequestError, Unauthenticated
 from meteora.http2 import Header
 from meteora.pb.etcd import kv_pb2, rpc_pb2
+from meteora.rpc.client.call import NO_ANSWER
 
 T = TypeVar("T")
 
@@ -50,7 +50,7 @@ NAMED_BYTES: Final = 200
 ALL: Final = b"\x00"
 """The lowest key. As the end of a range, all keys from its start on."""
 
-Watch = Conversation[rpc_pb2.WatchRequest, rpc_pb2.WatchResponse]
+Watch = BidiStream[rpc_pb2.WatchRequest, rpc_pb2.WatchResponse]
 
 Warn = Callable[[str], object]
 """Shows a warning to the user."""

@@ -8,10 +8,8 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Final
 
-from meteora.client.call import NO_ANSWER, CallFailed
 from meteora.client.errors import HistoryGone, LeaseLost
 from meteora.client.reasons import TOO_LONG, is_tls_mistake, why_not_connected
-from meteora.client.status import StatusCode
 from meteora.errors import (
     NO_ROOM,
     ChangeRefused,
@@ -24,6 +22,8 @@ from meteora.errors import (
 )
 from meteora.http2 import StreamEnded
 from meteora.pb import common_pb2
+from meteora.rpc.client.call import NO_ANSWER
+from meteora.rpc.wire.status import CallFailed, StatusCode
 
 OUTCOME_METADATA_KEY: Final = "meteora-outcome"
 """Trailing metadata in which a node reports the outcome of a request that it could not finish in time."""
@@ -115,9 +115,11 @@ def not_taken(ended: StreamEnded) -> Failure:
 
 def failure_of(call: CallFailed) -> Failure:
     """Return the failure that a call ended with."""
+    code = StatusCode.UNAVAILABLE if call.is_cut else call.code
     if not call.is_sent:
-        return Failure(Fate.NOT_APPLIED, f"{_reason(call.code, call.details)} before it had the whole request")
-    return failure_of_status(call.code, call.details, call.outcome)
+        return Failure(Fate.NOT_APPLIED, f"{_reason(code, call.details)} before it had the whole request")
+    outcome = dict(call.metadata).get(OUTCOME_METADATA_KEY)
+    return failure_of_status(code, call.details, None if outcome is None else str(outcome))
 
 
 def failure_of_status(code: StatusCode, details: str, outcome: str | None) -> Failure:

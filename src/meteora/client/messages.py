@@ -8,11 +8,10 @@ from typing import Any, TypeVar
 
 from google.protobuf.message import DecodeError, EncodeError
 
-from meteora.client.call import CallFailed
 from meteora.client.fate import Failure, Fate
 from meteora.client.methods import Method, ReplyT
-from meteora.client.status import StatusCode
 from meteora.errors import InvalidRequest, NotApplied
+from meteora.rpc.wire.status import CallFailed, StatusCode
 
 T = TypeVar("T")
 

@@ -22,12 +22,11 @@ from meteora.client.async_batches import LIKE_TIMEOUTS_SECONDS, MAX_IN_PROGRESS,
 from meteora.client.async_calls import AsyncCalls
 from meteora.client.attempts import MIN_ATTEMPT_SECONDS, FirstAttempt, kv_addresses
 from meteora.client.batch import MAX_BYTES, MAX_OPERATIONS, failure_of_result, miscounted
-from meteora.client.call import CallFailed
 from meteora.client.fate import Failure, failure_of
 from meteora.client.methods import BATCH, DELETE, GET, PUT, Method
 from meteora.client.request_ids import RequestName
-from meteora.client.status import StatusCode
 from meteora.pb import common_pb2, kv_pb2
+from meteora.rpc.wire.status import CallFailed, StatusCode
 
 OVERHEAD_BYTES: Final = 64
 """Bytes of a message per request, beside its key and value: at most its tags, lengths and request id."""

@@ -19,18 +19,18 @@ from meteora.client.arguments import as_bytes, checked_int
 from meteora.client.async_calls import AsyncCalls
 from meteora.client.async_reader import read_revision
 from meteora.client.attempts import pause_seconds
+from meteora.client.bidi_stream import BidiStream
 from meteora.client.blocks import async_block
-from meteora.client.conversation import Conversation
 from meteora.client.entries import Change, change_of
 from meteora.client.errors import HistoryGone
 from meteora.client.etcd_methods import WATCH
 from meteora.client.fate import Failure, Fate, failure_of_status
 from meteora.client.patience import TRANSIENT
-from meteora.client.status import StatusCode
 from meteora.client.users import end_of_prefix
 from meteora.errors import Unauthenticated
 from meteora.features import LEVEL_OF_REVISIONS
 from meteora.pb.etcd import kv_pb2, rpc_pb2
+from meteora.rpc.wire.status import StatusCode
 
 PROGRESS_SECONDS: Final = 10.0
 """Seconds between requests for the node's progress. The cluster keeps changes for ten minutes."""
@@ -67,7 +67,7 @@ class ChangeStream(AsyncChanges):
         self._reading = asyncio.Lock()
         """Held by the task that waits for the next response."""
         self._endpoint = ""
-        self._conversation: Conversation[rpc_pb2.WatchRequest, rpc_pb2.WatchResponse] | None = None
+        self._stream: BidiStream[rpc_pb2.WatchRequest, rpc_pb2.WatchResponse] | None = None
         self._failures = 0
         """Failures since the last response."""
         self._next_question = 0.0
@@ -114,8 +114,8 @@ class ChangeStream(AsyncChanges):
     async def next_batch(self) -> Sequence[kv_pb2.Event]:
         """Return the next events together. All events of a revision come at once."""
         while True:
-            conversation = self._conversation or await self._open()
-            response = await conversation.next(max(self._next_question - self._calls.clock(), 0.0))
+            stream = self._stream or await self._open()
+            response = await stream.next(max(self._next_question - self._calls.clock(), 0.0))
             # Rounding may leave the clock just short of the time that was waited for.
             is_due = response is None or self._calls.clock() >= self._next_question
             if isinstance(response, rpc_pb2.WatchResponse):
@@ -123,9 +123,9 @@ class ChangeStream(AsyncChanges):
                 self._take(response)
                 if response.events:
                     return response.events
-            elif response is not None or conversation.is_over:
+            elif response is not None or stream.is_over:
                 self._failed(response or Failure(Fate.NOT_APPLIED, "the node has ended the watch"))
-            if self._conversation is not None and is_due:
+            if self._stream is not None and is_due:
                 self._ask_progress()
 
     def _take(self, response: rpc_pb2.WatchResponse) -> None:
@@ -159,14 +159,14 @@ class ChangeStream(AsyncChanges):
         self._failures += 1
 
     def _ask_progress(self) -> None:
-        assert self._conversation is not None
+        assert self._stream is not None
         now = self._calls.clock()
         self._next_question = now + PROGRESS_SECONDS
         if self._asked_at is None:
             self._asked_at = self._calls.lease_clock()
-        self._conversation.send(rpc_pb2.WatchRequest(progress_request=rpc_pb2.WatchProgressRequest()))
+        self._stream.send(rpc_pb2.WatchRequest(progress_request=rpc_pb2.WatchProgressRequest()))
 
-    async def _open(self) -> Conversation[rpc_pb2.WatchRequest, rpc_pb2.WatchResponse]:
+    async def _open(self) -> BidiStream[rpc_pb2.WatchRequest, rpc_pb2.WatchResponse]:
         """Begin the watch at a node that serves, however long it takes to find one. Raises `RequestError`."""
         while True:
             if self._failures:
@@ -184,14 +184,14 @@ class ChangeStream(AsyncChanges):
             self._endpoint = routes.order(self._calls.clock())[0]
             self._create.start_revision = self._revision + 1
             request = rpc_pb2.WatchRequest(create_request=self._create)
-            conversation = await self._calls.wire.converse(self._endpoint, WATCH, request, _NEEDS_LEADER, has_more=True)
-            if isinstance(conversation, Failure):
-                self._failed(conversation)
+            stream = await self._calls.wire.converse(self._endpoint, WATCH, request, _NEEDS_LEADER, has_more=True)
+            if isinstance(stream, Failure):
+                self._failed(stream)
                 continue
-            self._conversation, self._asked_at = conversation, None
+            self._stream, self._asked_at = stream, None
             # After an outage, the reader of a mirror waits to know that the state is current.
             self._next_question = self._calls.clock() + (0.0 if self._failures else PROGRESS_SECONDS)
-            return conversation
+            return stream
 
     def _failed(self, failure: Failure) -> None:
         """Take note of a lost connection. Raises a `RequestError` if no other node would serve the watch."""
@@ -203,9 +203,9 @@ class ChangeStream(AsyncChanges):
 
     def close(self) -> None:
         """End the watch. An iteration begins it again, after the last change that was returned."""
-        if self._conversation is not None:
-            self._conversation.close()
-            self._conversation = None
+        if self._stream is not None:
+            self._stream.close()
+            self._stream = None
 
 
 @async_block("client.watch(...) as changes")

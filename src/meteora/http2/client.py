@@ -34,6 +34,8 @@ class ClientConnection(Connection):
         super().__init__(loop)
         self.scheme = scheme
         """Scheme in the requests: https if there is TLS below."""
+        self.last_seen_id = MAX_STREAM_ID
+        """The last stream that the server processes, as its GOAWAY says. It has not seen later requests."""
         self._next_id = 1
         self._max_streams = _DEFAULT_MAX_STREAMS
         self._is_refusing = False
@@ -104,6 +106,7 @@ class ClientConnection(Connection):
 
     def _on_goaway(self, last_stream_id: int, code: int, reason: bytes) -> None:
         self._is_refusing = True
+        self.last_seen_id = last_stream_id
         ending = StreamEnded(reason.decode(errors="replace") or "the server ends the connection", code)
         for stream in [each for each in self.streams.values() if each.id > last_stream_id]:
             self._forget(stream)

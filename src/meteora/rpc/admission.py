@@ -6,10 +6,8 @@ call (`direct`) keeps no message.
 
 from typing import Final
 
-import grpc
-
 from meteora.http2 import Headers
-from meteora.rpc.status import CallFailed
+from meteora.rpc.wire.status import CallFailed, StatusCode
 
 LONG_BYTES: Final = 4 << 10
 """Shorter messages are not counted: the limit of requests bounds their memory."""
@@ -43,4 +41,4 @@ class TurnedAway(CallFailed):
     """There are too many long requests. Nothing was done."""
 
     def __init__(self) -> None:
-        super().__init__(grpc.StatusCode.RESOURCE_EXHAUSTED, "too many long requests: try again later")
+        super().__init__(StatusCode.RESOURCE_EXHAUSTED, "too many long requests: try again later")

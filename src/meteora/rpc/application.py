@@ -14,11 +14,11 @@ import grpc
 from meteora.http2 import Header, Headers, Route, ServerStream, encode_headers
 from meteora.rpc.call import send_status
 from meteora.rpc.direct import Direct, DirectMethod
-from meteora.rpc.metadata import MetadataValue, decode_metadata, encode_metadata
 from meteora.rpc.method import Handler, Method, method_of, methods_of
 from meteora.rpc.running import Running, stopping
 from meteora.rpc.serving import serve_streaming, serve_unary
-from meteora.rpc.status import CallFailed, number_of, status_headers
+from meteora.rpc.wire.metadata import MetadataValue, decode_metadata, encode_metadata
+from meteora.rpc.wire.status import CallFailed, StatusCode, number_of, status_headers
 
 _EXHAUSTED: Final = number_of(grpc.StatusCode.RESOURCE_EXHAUSTED)
 
@@ -117,7 +117,7 @@ class Application:
         offers = (generic.service(details) for generic in self._generic_handlers)
         handler = next((offer for offer in offers if offer is not None), None)
         if handler is None:
-            raise CallFailed(grpc.StatusCode.UNIMPLEMENTED, "Method not found!")
+            raise CallFailed(StatusCode.UNIMPLEMENTED, "Method not found!")
         return method_of(path, handler)
 
 

@@ -18,17 +18,17 @@ from meteora.http2 import Header, Headers, ServerStream, StreamEnded, encode_hea
 from meteora.observability.histogram import MEASURED_OF
 from meteora.observability.logs import get_logger
 from meteora.rpc.admission import Admission, TurnedAway
-from meteora.rpc.deadline import expiry, parse_timeout_seconds
-from meteora.rpc.framing import (
+from meteora.rpc.method import Method
+from meteora.rpc.wire.deadline import expiry, parse_timeout_seconds
+from meteora.rpc.wire.framing import (
     ACCEPTED_ENCODINGS,
     MessageReader,
     TooManyMessages,
     UnknownEncoding,
     frame,
 )
-from meteora.rpc.method import Method
-from meteora.rpc.parts import Messages, Parts
-from meteora.rpc.status import OK, CallFailed, number_of, status_headers
+from meteora.rpc.wire.parts import Messages, Parts
+from meteora.rpc.wire.status import OK, CallFailed, number_of, status_headers
 
 _START_HEADERS: Final[Headers] = [(b":status", b"200"), (b"content-type", b"application/grpc")]
 

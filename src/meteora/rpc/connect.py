@@ -18,7 +18,6 @@ from concurrent.futures import Executor
 from functools import partial
 from typing import Final
 
-import grpc
 from google.protobuf import json_format
 from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import DecodeError, Message
@@ -36,7 +35,7 @@ from meteora.rpc.plain_call import (
     too_long,
 )
 from meteora.rpc.running import Running, stopping
-from meteora.rpc.status import CallFailed, shortened
+from meteora.rpc.wire.status import CallFailed, StatusCode, shortened
 from meteora.web import Request, Response, WebApplication
 from meteora.web.origins import Origins, is_foreign_page
 
@@ -145,7 +144,7 @@ def refuse_foreign_pages(request: Request, allowed: Origins) -> None:
     """Raise `CallFailed` for a request that another site's page has made a browser send."""
     if is_foreign_page(request, allowed):
         raise CallFailed(
-            grpc.StatusCode.PERMISSION_DENIED,
+            StatusCode.PERMISSION_DENIED,
             "pages of other sites can't call this method; open the node by its IP address or as localhost",
         )
 
@@ -181,7 +180,7 @@ def _decoded(request: Request, max_bytes: int) -> bytes:
     if encoding == b"identity" or not request.body:
         return request.body
     if encoding != b"gzip":
-        raise CallFailed(grpc.StatusCode.UNIMPLEMENTED, "unknown content-encoding: gzip and identity are supported")
+        raise CallFailed(StatusCode.UNIMPLEMENTED, "unknown content-encoding: gzip and identity are supported")
     decompressor = zlib.decompressobj(_GZIP_WINDOW_BITS)
     try:
         body = decompressor.decompress(request.body, max_bytes + 1)
@@ -208,6 +207,6 @@ def _error(failure: CallFailed, headers: list[Header]) -> Response:
     return Response(status, [(b"content-type", JSON), (b"cache-control", b"no-store"), *challenge, *headers], body)
 
 
-def _name(code: grpc.StatusCode) -> str:
+def _name(code: StatusCode) -> str:
     # Connect has the American spelling.
-    return "canceled" if code is grpc.StatusCode.CANCELLED else code.name.lower()
+    return "canceled" if code is StatusCode.CANCELLED else code.name.lower()

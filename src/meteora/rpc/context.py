@@ -14,8 +14,8 @@ from urllib.parse import quote
 import grpc
 
 from meteora.rpc.call import Call
-from meteora.rpc.metadata import AUTHORITY, MetadataValue, Metadatum, decode_metadata, response_headers
-from meteora.rpc.status import OK, number_of
+from meteora.rpc.wire.metadata import AUTHORITY, MetadataValue, Metadatum, decode_metadata, response_headers
+from meteora.rpc.wire.status import OK, number_of
 
 _COMMON_NAME: Final = "x509_common_name"
 _ALTERNATIVE_NAMES: Final = "x509_subject_alternative_name"

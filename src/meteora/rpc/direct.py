@@ -17,12 +17,12 @@ import grpc
 from meteora.http2 import ServerStream
 from meteora.observability.histogram import MEASURED_OF
 from meteora.rpc.call import START, TRAILERS_OK
-from meteora.rpc.deadline import expiry, parse_timeout_seconds
-from meteora.rpc.framing import whole_message
 from meteora.rpc.method import Method
-from meteora.rpc.parts import Parts
 from meteora.rpc.running import Running, stopping
-from meteora.rpc.status import CallFailed, number_of
+from meteora.rpc.wire.deadline import expiry, parse_timeout_seconds
+from meteora.rpc.wire.framing import whole_message
+from meteora.rpc.wire.parts import Parts
+from meteora.rpc.wire.status import CallFailed, number_of
 
 HURRY_SECONDS: Final = 1.0
 """Longest time-out in seconds that gets a timer, which ends the call on time. For longer ones, the method itself ends
@@ -35,7 +35,7 @@ _CANCELLED: Final = number_of(grpc.StatusCode.CANCELLED)
 
 Begun = tuple["asyncio.Future[Any]", Callable[[Any], "bytes | Parts | Begun"]]
 """The future of a call's result, which is done in time and can be cancelled; and a function that makes the response,
-framed (see `meteora.rpc.framing.frame`) or in `Parts`. It returns another `Begun` if the response needs a second
+framed (see `meteora.rpc.wire.framing.frame`) or in `Parts`. It returns another `Begun` if the response needs a second
 result."""
 
 

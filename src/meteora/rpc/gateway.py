@@ -24,7 +24,6 @@ from google.protobuf.message import Message
 from meteora.http2 import Headers
 from meteora.rpc.connect import refuse_foreign_pages
 from meteora.rpc.method import Method
-from meteora.rpc.parts import each_message
 from meteora.rpc.plain_call import (
     HTTP_STATUSES,
     PlainCall,
@@ -36,7 +35,8 @@ from meteora.rpc.plain_call import (
     too_long,
 )
 from meteora.rpc.running import Running, stopping
-from meteora.rpc.status import CallFailed, number_of, shortened
+from meteora.rpc.wire.parts import each_message
+from meteora.rpc.wire.status import CallFailed, number_of, shortened
 from meteora.web import Request, Response, WebApplication
 from meteora.web.origins import Origins
 

@@ -11,8 +11,8 @@ from typing import Any, Final
 import grpc
 
 from meteora.rpc.method import Handler, method_of
-from meteora.rpc.parts import Parts, each_message
-from meteora.rpc.status import CallFailed
+from meteora.rpc.wire.parts import Parts, each_message
+from meteora.rpc.wire.status import CallFailed
 
 _Readable = Callable[[Any, Any], Awaitable[tuple[Any, Any]]]
 """Converts the arguments from grpcio to those of the handler."""
@@ -90,7 +90,7 @@ async def _each_ensured(requests: Any, context: Any) -> AsyncIterator[Any]:
 async def _ensured(request: Any, context: Any) -> Any:
     """Return the request, or end the call if it is unreadable."""
     if isinstance(request, CallFailed):
-        await context.abort(request.code, request.details)
+        await context.abort(grpc.StatusCode[request.code.name], request.details)
     return request
 
 

@@ -8,8 +8,8 @@ from typing import Any, TypeAlias
 import grpc
 
 from meteora.observability.histogram import CallCounts
-from meteora.rpc.parts import Parts
-from meteora.rpc.status import CallFailed
+from meteora.rpc.wire.parts import Parts
+from meteora.rpc.wire.status import CallFailed, StatusCode
 
 Handler: TypeAlias = "grpc.RpcMethodHandler[Any, Any]"
 """In quotes, because only type checkers know that it is generic."""
@@ -35,7 +35,7 @@ class Method:
         try:
             return self.deserialize(message)
         except Exception as error:  # a deserializer can raise any error
-            raise CallFailed(grpc.StatusCode.INTERNAL, f"Exception deserializing request! {error}") from error
+            raise CallFailed(StatusCode.INTERNAL, f"Exception deserializing request! {error}") from error
 
 
 def method_of(path: str, handler: Handler) -> Method:

@@ -15,7 +15,6 @@ from functools import partial
 from itertools import chain
 from typing import Any, Final, cast
 
-import grpc
 from google.protobuf import descriptor_pool, message_factory
 from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
@@ -24,9 +23,9 @@ from meteora.descriptors import POOL
 from meteora.http2 import Headers, ServerStream
 from meteora.rpc.context import CallContext
 from meteora.rpc.method import Method
-from meteora.rpc.parts import Parts
 from meteora.rpc.running import Running
-from meteora.rpc.status import OK, CallFailed
+from meteora.rpc.wire.parts import Parts
+from meteora.rpc.wire.status import OK, CallFailed, StatusCode
 from meteora.tls import PeerCertificate
 from meteora.web import Request
 
@@ -45,24 +44,23 @@ Write = Callable[[Iterable[Message]], bytes]
 """Formats a response, given as messages that add up to it."""
 
 HTTP_STATUSES: Final = {
-    grpc.StatusCode.CANCELLED: 499,
-    grpc.StatusCode.UNKNOWN: 500,
-    grpc.StatusCode.INVALID_ARGUMENT: 400,
-    grpc.StatusCode.DEADLINE_EXCEEDED: 504,
-    grpc.StatusCode.NOT_FOUND: 404,
-    grpc.StatusCode.ALREADY_EXISTS: 409,
-    grpc.StatusCode.PERMISSION_DENIED: 403,
-    grpc.StatusCode.RESOURCE_EXHAUSTED: 429,
-    grpc.StatusCode.FAILED_PRECONDITION: 400,
-    grpc.StatusCode.ABORTED: 409,
-    grpc.StatusCode.OUT_OF_RANGE: 400,
-    grpc.StatusCode.UNIMPLEMENTED: 501,
-    grpc.StatusCode.INTERNAL: 500,
-    grpc.StatusCode.UNAVAILABLE: 503,
-    grpc.StatusCode.DATA_LOSS: 500,
-    grpc.StatusCode.UNAUTHENTICATED: 401,
+    StatusCode.CANCELLED: 499,
+    StatusCode.UNKNOWN: 500,
+    StatusCode.INVALID_ARGUMENT: 400,
+    StatusCode.DEADLINE_EXCEEDED: 504,
+    StatusCode.NOT_FOUND: 404,
+    StatusCode.ALREADY_EXISTS: 409,
+    StatusCode.PERMISSION_DENIED: 403,
+    StatusCode.RESOURCE_EXHAUSTED: 429,
+    StatusCode.FAILED_PRECONDITION: 400,
+    StatusCode.ABORTED: 409,
+    StatusCode.OUT_OF_RANGE: 400,
+    StatusCode.UNIMPLEMENTED: 501,
+    StatusCode.INTERNAL: 500,
+    StatusCode.UNAVAILABLE: 503,
+    StatusCode.DATA_LOSS: 500,
+    StatusCode.UNAUTHENTICATED: 401,
 }
-_CODES: Final = {code.value[0]: code for code in grpc.StatusCode}
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -111,7 +109,7 @@ class PlainCall(CallContext):
     @property
     def failure(self) -> CallFailed | None:
         """Return the error of the call; None if it succeeded."""
-        return None if self._status == OK else CallFailed(_CODES[self._status], self._status_details)
+        return None if self._status == OK else CallFailed(StatusCode(self._status), self._status_details)
 
     @property
     def headers(self) -> Headers:
@@ -187,7 +185,7 @@ def joined_json(parts: Iterator[dict[str, Any]], encode: Callable[[object], byte
 def _unanswered() -> CallFailed:
     """Return the error for a response beyond the limit. Its code is no refusal: a write may be applied."""
     reason = f"the request was done, but responses by HTTP take at most {MAX_RESPONSE_BYTES} bytes: read fewer keys"
-    return CallFailed(grpc.StatusCode.UNAVAILABLE, reason)
+    return CallFailed(StatusCode.UNAVAILABLE, reason)
 
 
 def described(path: str) -> MethodDescriptor | None:
@@ -207,9 +205,9 @@ def check_objects(body: bytes) -> None:
 
 def invalid(reason: str) -> CallFailed:
     """Return the error for a malformed request."""
-    return CallFailed(grpc.StatusCode.INVALID_ARGUMENT, reason)
+    return CallFailed(StatusCode.INVALID_ARGUMENT, reason)
 
 
 def too_long(max_bytes: int) -> CallFailed:
     """Return the error for a message that exceeds the limit."""
-    return CallFailed(grpc.StatusCode.RESOURCE_EXHAUSTED, f"a message has at most {max_bytes} bytes here")
+    return CallFailed(StatusCode.RESOURCE_EXHAUSTED, f"a message has at most {max_bytes} bytes here")

@@ -8,15 +8,13 @@ from collections.abc import Coroutine
 from functools import partial
 from typing import Any
 
-import grpc
-
 from meteora.http2 import Headers, ServerStream
 from meteora.observability.logs import get_logger
 from meteora.rpc.admission import Admission
 from meteora.rpc.call import Call
 from meteora.rpc.context import CallContext
 from meteora.rpc.method import Method
-from meteora.rpc.status import CallFailed
+from meteora.rpc.wire.status import CallFailed, StatusCode
 
 _log = get_logger("rpc")
 
@@ -90,4 +88,4 @@ class Running:
 
 def stopping() -> CallFailed:
     """Return the error for calls that a stopping server rejects or ends."""
-    return CallFailed(grpc.StatusCode.UNAVAILABLE, "the server is stopping")
+    return CallFailed(StatusCode.UNAVAILABLE, "the server is stopping")

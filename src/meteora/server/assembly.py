@@ -45,7 +45,7 @@ from meteora.pb.kv_pb2_grpc import add_KvServiceServicer_to_server
 from meteora.pb.maintenance_pb2_grpc import add_MaintenanceServiceServicer_to_server
 from meteora.pb.peer_pb2_grpc import add_PeerServiceServicer_to_server
 from meteora.pb.raft_pb2_grpc import add_RaftServiceServicer_to_server
-from meteora.rpc import Bounds, RpcServer, create_rpc_server, longest_body_bytes
+from meteora.rpc.host import Bounds, RpcServer, create_rpc_server, longest_body_bytes
 from meteora.server import file_handles
 from meteora.server.access.administration import Administration
 from meteora.server.access.passwords import Passwords

@@ -21,7 +21,7 @@ from meteora.pb.etcd.rpc_pb2_grpc import (
 )
 from meteora.pb.kv_pb2_grpc import add_KvServiceServicer_to_server
 from meteora.pb.raft_pb2_grpc import add_RaftServiceServicer_to_server
-from meteora.rpc import Parts, each_message
+from meteora.rpc.host import Parts, each_message
 from meteora.server.access.administration import Administration
 from meteora.server.access.passwords import Logins, Passwords
 from meteora.server.leases import LeaseRequests

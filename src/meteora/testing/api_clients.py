@@ -13,18 +13,18 @@ from typing import Any, Final, TypeVar, cast
 from meteora.client import AsyncClient
 from meteora.client.async_calls import AsyncCalls
 from meteora.client.async_wire import AsyncWire
-from meteora.client.call import NO_ANSWER, CallFailed
+from meteora.client.bidi_stream import BidiStream
 from meteora.client.connection import KEEPALIVE_SECONDS
-from meteora.client.conversation import Conversation
-from meteora.client.fate import OUTCOME_METADATA_KEY, Failure, Fate, failure_of
+from meteora.client.fate import Failure, Fate, failure_of
 from meteora.client.login import Login
 from meteora.client.messages import made, reply_of
 from meteora.client.methods import Method, ReplyT, RequestT
 from meteora.client.request_ids import RequestIds
-from meteora.client.status import StatusCode, status_code
 from meteora.client.tls import Target
 from meteora.errors import NotApplied
 from meteora.http2 import Header
+from meteora.rpc.client.call import NO_ANSWER
+from meteora.rpc.wire.status import CallFailed, StatusCode, status_code
 from meteora.testing.api import Apis, Context, Ended, Metadata
 from meteora.testing.cluster import Cluster, Machine
 from meteora.testing.loop import Process
@@ -146,14 +146,14 @@ class SimulatedWire(AsyncWire):
         metadata: Sequence[Header] = (),
         *,
         has_more: bool = False,  # noqa: ARG002  the stream stays open, as gRPC allows it
-    ) -> Conversation[RequestT, ReplyT] | Failure:
+    ) -> BidiStream[RequestT, ReplyT] | Failure:
         """As the real wire."""
         machine = self._machine_at(endpoint)
         if machine.process is None or machine.node is None:
             return Failure(Fate.UNSERVED, "nobody listens there")
         call = _Stream(self._apis, self._process, machine, method.path, Context(self._metadata(method, metadata), None))
         call.send(request.SerializeToString(), has_more=True)
-        return Conversation(cast(Any, call), cast(Any, call), method, lambda: self.is_closed)
+        return BidiStream(cast(Any, call), cast(Any, call), method, lambda: self.is_closed)
 
     def _machine_at(self, endpoint: str) -> Machine:
         cluster = self._apis.cluster
@@ -190,7 +190,7 @@ class _Way:
 
 
 class _Stream:
-    """A call with streams both ways, as `Conversation` uses it, and the connection that it has for itself."""
+    """A call with streams both ways, as `BidiStream` uses it, and the connection that it has for itself."""
 
     announced_bytes = 0
     """As `Call`: messages arrive whole here."""
@@ -292,4 +292,4 @@ class _Stream:
 
 
 def _failed(ended: Ended) -> CallFailed:
-    return CallFailed(status_code(ended.code), ended.details, ended.trailing_metadata.get(OUTCOME_METADATA_KEY))
+    return CallFailed(status_code(ended.code), ended.details, ended.trailing_metadata.items())

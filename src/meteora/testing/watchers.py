@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Iterator, Sequence
 from typing import Final, NoReturn
 
-from meteora.client.conversation import Conversation
+from meteora.client.bidi_stream import BidiStream
 from meteora.client.etcd_methods import WATCH
 from meteora.client.fate import Failure
 from meteora.pb.etcd import kv_pb2, rpc_pb2
@@ -35,7 +35,7 @@ POLL_SECONDS: Final = 0.2
 ASK_RATE: Final = 0.1
 """How often a watcher that has read a response asks for a promise."""
 
-Call = Conversation[rpc_pb2.WatchRequest, rpc_pb2.WatchResponse]
+Call = BidiStream[rpc_pb2.WatchRequest, rpc_pb2.WatchResponse]
 
 EVERYTHING: Final = -1
 """The id in a promise for all watches of a call."""

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final, cast
 from meteora.addresses import parse_address
 from meteora.errors import ConfigurationError
 from meteora.http2 import ClientConnection, connect
-from meteora.rpc.channel import Http2Channel
+from meteora.rpc.client.channel import Http2Channel
 from meteora.tls import OutgoingTls
 from meteora.transport.channel import KEEPALIVE_SECONDS, MAX_MESSAGE_BYTES, why_unreachable
 

@@ -17,7 +17,7 @@ from meteora.observability.logs import OnceLog, get_logger
 from meteora.pb import peer_pb2
 from meteora.pb.peer_pb2_grpc import PeerServiceServicer
 from meteora.raft.message import Message
-from meteora.rpc import each_request
+from meteora.rpc.host import each_request
 from meteora.transport.channel import MAX_MESSAGE_BYTES
 from meteora.transport.codec import (
     ADDRESS_METADATA_KEY,

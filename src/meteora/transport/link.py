@@ -17,12 +17,12 @@ import random
 import time
 from typing import NamedTuple
 
-from meteora.http2 import ClientConnection, StreamEnded
+from meteora.http2 import ClientConnection, StreamEnded, encode_headers
 from meteora.observability.logs import get_logger
 from meteora.pb import peer_pb2
 from meteora.raft.message import Message
-from meteora.rpc.outgoing import OutgoingCall
-from meteora.rpc.status import CallFailed
+from meteora.rpc.client.call import Call, request_headers
+from meteora.rpc.wire.metadata import encode_metadata
 from meteora.transport.codec import (
     ADDRESS_METADATA_KEY,
     INSTANCE_METADATA_KEY,
@@ -116,7 +116,7 @@ class PeerLink:
         self.sent_bytes = 0
         self._report = b""
         self._disk_usage: DiskUsage | None = None
-        self._call: OutgoingCall | None = None
+        self._call: Call | None = None
         """The open stream; None before the peer's welcome."""
         self._takes_parts = False
         """Whether the peer accepts long entries in parts."""
@@ -136,7 +136,7 @@ class PeerLink:
 
     def round_trip_seconds(self) -> float | None:
         """Return the round trip time to the peer; None if it is unknown."""
-        return None if self._call is None else self._call.stream.connection.round_trip_seconds()
+        return None if self._call is None else self._call.connection.round_trip_seconds()
 
     def send(self, message: Message, encoded: EncodedEntries) -> None:
         """Queue the message until `flush`, or drop it if the queue is full or the peer is unreachable."""
@@ -185,26 +185,24 @@ class PeerLink:
             await connection.closed
 
     async def _exchange(self, connection: ClientConnection, welcomed_by: float) -> Ending:
+        headers = request_headers(connection.scheme, self.address, _EXCHANGE)
+        headers += encode_headers(encode_metadata(self._metadata))
+        greeting = encode_batch(self._identity, self._peer, ()).SerializeToString()
         try:
-            call = OutgoingCall(
-                connection, self.address, _EXCHANGE, self._metadata, max_message_bytes=_MAX_WELCOME_BYTES
-            )
+            call = Call(connection, headers, greeting, has_more=True, max_message_bytes=_MAX_WELCOME_BYTES)
         except StreamEnded as ended:
             return Ending(f"UNAVAILABLE: {ended}")
         try:
             async with asyncio.timeout_at(welcomed_by):
-                call.send(encode_batch(self._identity, self._peer, ()).SerializeToString())
                 welcome = await call.read()
             if welcome is not None:
                 self._takes_parts = peer_pb2.Welcome.FromString(welcome).takes_parts
                 await self._carry(call)
         except TimeoutError:
             return _no_answer()
-        except (StreamEnded, CallFailed):
-            pass  # The status of the call says more.
         return _ending_of(call)
 
-    async def _carry(self, call: OutgoingCall) -> None:
+    async def _carry(self, call: Call) -> None:
         """Keep the stream open for `send`, until it ends."""
         self._back_off.opened()
         self._tell_connected()
@@ -238,9 +236,9 @@ class PeerLink:
         while not stream.queue and not call.is_over and (self._queue or self._report or self._disk_usage):
             batch = self._next_batch()
             self.sent_bytes += len(batch)
-            call.send(batch)
+            call.send(batch, has_more=True)
             # Write to the socket now. That frees memory for the next batch.
-            stream.connection.flush()
+            call.connection.flush()
             if self.sent_bytes >= turn_ends_at:
                 self._flush_soon()
                 return
@@ -290,12 +288,14 @@ def _no_answer() -> Ending:
     return Ending(f"no answer within {WELCOME_TIMEOUT_SECONDS:g} s")
 
 
-def _ending_of(call: OutgoingCall) -> Ending:
+def _ending_of(call: Call) -> Ending:
     """Return how a finished call ended."""
-    code, details, metadata = call.ending()
-    details = details or "the peer ended the stream"
-    stated = dict(metadata).get(REFUSAL_METADATA_KEY)
+    failure = call.failure()
+    if failure is None:
+        return Ending("OK: the peer ended the stream")
+    details = failure.details or "the peer ended the stream"
+    stated = dict(failure.metadata).get(REFUSAL_METADATA_KEY)
     for refusal in Refusal:
         if refusal == stated:
             return Ending(details, refusal)
-    return Ending(f"{code.name}: {details}")
+    return Ending(f"{failure.code.name}: {details}")

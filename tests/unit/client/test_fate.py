@@ -1,9 +1,7 @@
 import pytest
 
-from meteora.client.call import CallFailed
 from meteora.client.errors import HistoryGone, LeaseLost
 from meteora.client.fate import Failure, Fate, failure_of, failure_of_state, failure_of_status
-from meteora.client.status import StatusCode
 from meteora.errors import (
     NO_ROOM,
     ChangeRefused,
@@ -14,6 +12,7 @@ from meteora.errors import (
     Unauthenticated,
 )
 from meteora.pb import common_pb2
+from meteora.rpc.wire.status import CallFailed, StatusCode
 
 
 @pytest.mark.parametrize(
@@ -121,7 +120,10 @@ def test_the_state_of_a_reply_says_whether_it_was_served(state: common_pb2.State
 
 
 def test_the_outcome_is_what_the_node_said() -> None:
-    assert failure_of(CallFailed(StatusCode.UNAVAILABLE, "no leader", "not-applied")).fate is Fate.NOT_APPLIED
+    assert (
+        failure_of(CallFailed(StatusCode.UNAVAILABLE, "no leader", [("meteora-outcome", "not-applied")])).fate
+        is Fate.NOT_APPLIED
+    )
 
 
 def test_a_request_that_the_node_can_not_have_seen_was_not_applied() -> None:
@@ -131,3 +133,7 @@ def test_a_request_that_the_node_can_not_have_seen_was_not_applied() -> None:
 def test_a_put_for_which_there_is_no_room_is_refused_and_not_tried_again() -> None:
     failure = failure_of_status(StatusCode.RESOURCE_EXHAUSTED, f"{NO_ROOM}: node 1 is full", "not-applied")
     assert failure == Failure(Fate.REFUSED, f"{NO_ROOM}: node 1 is full", NoRoom)
+
+
+def test_code_of_a_cut_stream_leaves_the_outcome_unknown() -> None:
+    assert failure_of(CallFailed(StatusCode.PERMISSION_DENIED, "reset", is_cut=True)).fate is Fate.UNKNOWN

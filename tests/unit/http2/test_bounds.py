@@ -37,7 +37,7 @@ from meteora.http2.frames import (
 )
 from meteora.http2.server import MAX_RESETS, WHOLE_BYTES
 from meteora.http2.stream import STREAM_WINDOW_BYTES
-from meteora.rpc.framing import MessageReader
+from meteora.rpc.wire.framing import MessageReader
 from tests.unit.http2.peers import (
     REQUEST_BLOCK,
     RESPONSE,

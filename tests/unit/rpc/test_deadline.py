@@ -1,7 +1,7 @@
 import pytest
 
-from meteora.rpc.deadline import format_timeout, parse_timeout_seconds
-from meteora.rpc.status import CallFailed
+from meteora.rpc.wire.deadline import format_timeout, parse_timeout_seconds
+from meteora.rpc.wire.status import CallFailed
 
 
 @pytest.mark.parametrize(

@@ -3,13 +3,12 @@ import gzip
 import struct
 from collections.abc import Iterable
 
-import grpc
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meteora.rpc.framing import MessageReader, frame, gunzip, whole_message
-from meteora.rpc.status import CallFailed
+from meteora.rpc.wire.framing import MessageReader, frame, gunzip, whole_message
+from meteora.rpc.wire.status import CallFailed, StatusCode
 
 MAX_MESSAGE_BYTES = 100
 
@@ -36,7 +35,7 @@ def read_all(reader: MessageReader) -> list[bytes]:
     return asyncio.run(story())
 
 
-def failure_of(reader: MessageReader) -> grpc.StatusCode:
+def failure_of(reader: MessageReader) -> StatusCode:
     """The code that a body ends a call with."""
     with pytest.raises(CallFailed) as caught:
         read_all(reader)
@@ -72,7 +71,7 @@ def test_a_body_that_ends_within_a_message_is_an_error(data: st.DataObject, mess
     body = b"".join(map(frame, messages))
     last_starts = len(body) - len(frame(messages[-1]))
     end = data.draw(st.integers(last_starts + 1, len(body) - 1))
-    assert failure_of(reader_of([body[:end]])) is grpc.StatusCode.INTERNAL
+    assert failure_of(reader_of([body[:end]])) is StatusCode.INTERNAL
 
 
 @given(st.lists(st.binary(max_size=40), max_size=4), st.sampled_from([b"gzip", b"identity"]))
@@ -97,7 +96,7 @@ def test_the_end_may_be_asked_for_again() -> None:
 def test_a_length_beyond_the_limit_is_refused_before_the_message_has_come() -> None:
     prefix = struct.pack(">BI", 0, MAX_MESSAGE_BYTES + 1)
     reader = reader_of([prefix])
-    assert failure_of(reader) is grpc.StatusCode.RESOURCE_EXHAUSTED
+    assert failure_of(reader) is StatusCode.RESOURCE_EXHAUSTED
 
 
 def test_a_body_that_breaks_off_is_no_end() -> None:
@@ -125,12 +124,12 @@ def test_a_compressed_message_is_unpacked() -> None:
 @pytest.mark.parametrize(
     ("flag", "encoding", "code"),
     [
-        (2, b"gzip", grpc.StatusCode.INTERNAL),
-        (1, b"identity", grpc.StatusCode.INTERNAL),
-        (1, b"snappy", grpc.StatusCode.UNIMPLEMENTED),
+        (2, b"gzip", StatusCode.INTERNAL),
+        (1, b"identity", StatusCode.INTERNAL),
+        (1, b"snappy", StatusCode.UNIMPLEMENTED),
     ],
 )
-def test_a_flag_that_can_t_be_followed_is_an_error(flag: int, encoding: bytes, code: grpc.StatusCode) -> None:
+def test_a_flag_that_can_t_be_followed_is_an_error(flag: int, encoding: bytes, code: StatusCode) -> None:
     body = struct.pack(">BI", flag, 0)
     assert failure_of(reader_of([body], encoding)) is code
 

@@ -2,8 +2,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meteora.rpc.metadata import decode_metadata, encode_metadata
-from meteora.rpc.status import CallFailed
+from meteora.rpc.wire.metadata import decode_metadata, encode_metadata
+from meteora.rpc.wire.status import CallFailed
 
 KEYS = st.from_regex(r"x-[0-9a-z_.-]*[0-9a-z]", fullmatch=True).filter(lambda key: not key.endswith("-bin"))
 TEXTS = st.text(st.characters(min_codepoint=0x20, max_codepoint=0x7E))

@@ -7,7 +7,7 @@ import pytest
 
 from meteora.pb import kv_pb2
 from meteora.rpc.method import method_of, methods_of
-from meteora.rpc.status import CallFailed
+from meteora.rpc.wire.status import CallFailed, StatusCode
 
 
 async def answer(request: bytes, context: object) -> bytes:
@@ -53,7 +53,7 @@ def test_what_can_t_be_deserialized_ends_the_call() -> None:
     handler = grpc.unary_unary_rpc_method_handler(answer, request_deserializer=kv_pb2.GetReq.FromString)
     with pytest.raises(CallFailed, match="Exception deserializing request!") as caught:
         method_of("/path", handler).parse(b"\xff")
-    assert caught.value.code is grpc.StatusCode.INTERNAL
+    assert caught.value.code is StatusCode.INTERNAL
 
 
 def plain(request: bytes, context: object) -> bytes:

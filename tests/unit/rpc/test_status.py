@@ -5,12 +5,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meteora.rpc.status import MAX_DETAILS_CHARACTERS, number_of, status_headers
+from meteora.rpc.wire.status import MAX_DETAILS_CHARACTERS, StatusCode, number_of, status_headers
 
 
 @pytest.mark.parametrize("code", grpc.StatusCode)
 def test_a_code_is_known_by_itself_and_by_its_number(code: grpc.StatusCode) -> None:
-    assert number_of(code) == number_of(code.value[0]) == code.value[0]
+    assert number_of(code) == number_of(StatusCode[code.name]) == number_of(code.value[0]) == code.value[0]
 
 
 @pytest.mark.parametrize("code", [-1, 17, "OK", None])

@@ -8,7 +8,7 @@ import pytest
 from meteora.config import RpcServerKind
 from meteora.errors import MeteoraError, SnapshotDamaged
 from meteora.pb.peer_pb2_grpc import add_PeerServiceServicer_to_server
-from meteora.rpc import create_rpc_server
+from meteora.rpc.host import create_rpc_server
 from meteora.transport import incoming
 from meteora.transport.incoming import PeerReceiver
 from meteora.transport.interface import (

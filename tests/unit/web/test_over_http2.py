@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from meteora.rpc import create_rpc_server
+from meteora.rpc.host import create_rpc_server
 from meteora.web import Request, Response, WebApplication, application, over_http2, text_response
 from tests.rpc.http2_client import Http2Client, http2_client
 from tests.rpc.http2_client import Response as Answer

@@ -17,7 +17,7 @@ import grpc
 
 from meteora.addresses import Address, is_wildcard
 from meteora.errors import NotApplied, OutcomeUnknown, Overloaded, PermissionDenied, RequestError, Unauthenticated
-from meteora.rpc import called_host
+from meteora.rpc.host import called_host
 from meteora.server.requests.caller import Caller, Kind
 from meteora.server.requests.errors import OTHER_CLUSTER_METADATA
 from meteora.server.requests.gate import AUTHORIZATION_KEY, TOKEN_KEY

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import grpc
 
-from meteora.rpc import places_of
+from meteora.rpc.host import places_of
 from meteora.server.requests.errors import NOT_APPLIED_METADATA
 
 WATCHING: Final = 28 / 32

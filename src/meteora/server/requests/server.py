@@ -15,7 +15,7 @@ from typing import Any, Final
 import grpc
 
 from meteora.raft.errors import ensure
-from meteora.rpc import Messages, Parts, RpcServer
+from meteora.rpc.host import Messages, Parts, RpcServer
 from meteora.server.requests.call import Call
 from meteora.server.requests.long_calls import SHARES, LongCalls
 from meteora.server.requests.methods import SERVICES, Needs, Service

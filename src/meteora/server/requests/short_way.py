@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from meteora.config import MAX_KEY_BYTES
 from meteora.errors import RequestError, Unauthenticated
-from meteora.rpc import Begun, Direct, Encoded, Parts
+from meteora.rpc.host import Begun, Direct, Encoded, Parts
 from meteora.server.requests.call import CLUSTER_KEY, NEEDS_LEADER
 from meteora.server.requests.caller import Kind
 from meteora.server.requests.gate import TOKEN_KEY

@@ -12,7 +12,7 @@ from meteora.node.disk_space import Shortage
 from meteora.node.node import Node
 from meteora.observability import metrics, standard_streams
 from meteora.observability.metrics import Exposition, Form, Sample, form_for
-from meteora.rpc import RpcServer
+from meteora.rpc.host import RpcServer
 from meteora.server.access.passwords import Logins
 from meteora.server.background_errors import COUNT_PROPERTY, DATABASE
 from meteora.server.requests.gate import Gate

@@ -12,7 +12,7 @@ from typing import Final
 
 from meteora.node import Node
 from meteora.observability.histogram import DISK_SECONDS, REQUEST_SECONDS
-from meteora.rpc import RpcServer
+from meteora.rpc.host import RpcServer
 
 SAMPLE_SECONDS: Final = 2.0
 

@@ -9,7 +9,7 @@ import pytest
 
 from meteora.pb import peer_pb2
 from meteora.pb.peer_pb2_grpc import PeerServiceServicer, PeerServiceStub, add_PeerServiceServicer_to_server
-from meteora.rpc import create_rpc_server
+from meteora.rpc.host import create_rpc_server
 from meteora.server.membership.founding import Former, Newcomer, meet
 from meteora.transport.dialler import Dialler
 

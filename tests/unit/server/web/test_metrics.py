@@ -4,7 +4,7 @@ from pathlib import Path
 
 from meteora.observability import metrics
 from meteora.observability.metrics import Sample
-from meteora.rpc import create_rpc_server
+from meteora.rpc.host import create_rpc_server
 from meteora.server.access.passwords import Logins
 from meteora.server.requests.gate import Gate
 from meteora.server.tls import NodeTls

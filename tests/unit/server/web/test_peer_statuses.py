@@ -6,7 +6,7 @@ from typing import Any
 from meteora.pb.common_pb2 import Null
 from meteora.pb.raft_pb2 import NodeStatusReply
 from meteora.pb.raft_pb2_grpc import RaftServiceServicer, add_RaftServiceServicer_to_server
-from meteora.rpc import RpcServer, create_rpc_server
+from meteora.rpc.host import RpcServer, create_rpc_server
 from meteora.server.requests.gate import AUTHORIZATION_KEY
 from meteora.server.web.peer_statuses import PeerStatuses
 from meteora.transport.dialler import Dialler

@@ -3,7 +3,7 @@
 from typing import Any, TypeVar
 
 from meteora.node.node import Node
-from meteora.rpc import Parts
+from meteora.rpc.host import Parts
 from meteora.server.services.etcd.answers import Answer
 from meteora.state.keyspace.pairs import varint
 

@@ -7,7 +7,7 @@ from typing import Final, TypeVar
 from meteora.config import HIGHEST_MAX_REQUEST_BYTES, MAX_KEY_BYTES
 from meteora.node.node import Node
 from meteora.pb.etcd import kv_pb2, rpc_pb2
-from meteora.rpc import Parts
+from meteora.rpc.host import Parts
 from meteora.server.requests.call import Call
 from meteora.server.requests.short_way import MAX_CHANGE_BYTES
 from meteora.server.services.etcd import answers

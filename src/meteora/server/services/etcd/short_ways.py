@@ -14,7 +14,7 @@ from meteora.features import LEVEL_OF_REVISIONS
 from meteora.node.keyspace_changes import seen
 from meteora.node.node import Node
 from meteora.pb.etcd import rpc_pb2
-from meteora.rpc import Begun, Parts, frame
+from meteora.rpc.host import Begun, Parts, frame
 from meteora.server.requests.call import withheld
 from meteora.server.requests.short_way import ShortChange, ShortRead, ShortWay, ShortWrite, enabled_meanwhile
 from meteora.server.services.etcd.answers import (

@@ -16,7 +16,7 @@ from meteora.features import LEVEL_OF_REVISIONS
 from meteora.node.node import Node
 from meteora.node.watch_stream import Compacted, Ending, Events, Progress, Watch
 from meteora.pb.etcd import kv_pb2, rpc_pb2
-from meteora.rpc import Messages, Parts
+from meteora.rpc.host import Messages, Parts
 from meteora.server.requests.call import NEEDS_LEADER, Call
 from meteora.server.services.etcd.answers import fill
 from meteora.server.services.etcd.errors import EtcdError, Reason, in_words

@@ -7,7 +7,7 @@ from meteora.node.members import Members
 from meteora.node.node import Node
 from meteora.node.staleness import StaleRead
 from meteora.pb import common_pb2, kv_pb2, raft_pb2
-from meteora.rpc import frame
+from meteora.rpc.host import frame
 from meteora.state.result import WriteResult
 
 

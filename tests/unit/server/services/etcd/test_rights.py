@@ -9,7 +9,7 @@ import pytest
 from meteora.errors import OutcomeUnknown, Unauthenticated
 from meteora.features import OWN_RELEASE, SUPPORTED_LEVEL
 from meteora.pb.etcd import rpc_pb2, rpc_pb2_grpc
-from meteora.rpc import Encoded
+from meteora.rpc.host import Encoded
 from meteora.server.leases import LeaseRequests
 from meteora.server.requests.call import Call
 from meteora.server.requests.gate import digest_of

@@ -11,7 +11,7 @@ from meteora.node import reads, staleness
 from meteora.node.node import Node
 from meteora.pb import common_pb2, kv_pb2
 from meteora.pb.kv_pb2_grpc import add_KvServiceServicer_to_server
-from meteora.rpc import Direct
+from meteora.rpc.host import Direct
 from meteora.server.requests.methods import SERVICES
 from meteora.server.requests.short_way import direct_way
 from meteora.server.services.meteora.kv_service import KvService

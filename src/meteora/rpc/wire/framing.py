@@ -13,9 +13,7 @@ import zlib
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-import grpc
-
-from meteora.rpc.status import CallFailed
+from meteora.rpc.wire.status import CallFailed, StatusCode
 
 Read = Callable[[], Awaitable[bytes | None]]
 """Returns the next bytes of a body when they arrive; None at its end."""
@@ -47,7 +45,7 @@ def whole_message(body: bytes, max_message_bytes: int) -> bytes | None:
 
 
 class MessageReader:
-    """Reads the messages in the body of one request, one at a time."""
+    """Reads the messages in one body, one at a time."""
 
     __slots__ = ("_buffer", "_encoding", "_is_ended", "_keep", "_kept_bytes", "_max_message_bytes", "_read")
 
@@ -95,6 +93,11 @@ class MessageReader:
             self._note_kept(len(self._buffer))
         return message
 
+    @property
+    def announced_bytes(self) -> int:
+        """Return the length of the next message; 0 if its prefix is incomplete."""
+        return 0 if len(self._buffer) < PREFIX_BYTES else int(PREFIX.unpack_from(self._buffer)[1])
+
     def _note_kept(self, count: int) -> None:
         self._kept_bytes = count
         if self._keep is not None:
@@ -136,9 +139,9 @@ class MessageReader:
 
     def _decompressed(self, flag: int, message: bytes) -> bytes:
         if flag != 1:
-            raise CallFailed(grpc.StatusCode.INTERNAL, f"invalid flags {flag} before a message")
+            raise CallFailed(StatusCode.INTERNAL, f"invalid flags {flag} before a message")
         if self._encoding == b"identity":
-            raise CallFailed(grpc.StatusCode.INTERNAL, "Compression bit set but no encoding configured")
+            raise CallFailed(StatusCode.INTERNAL, "Compression bit set but no encoding configured")
         if self._encoding != b"gzip":
             raise UnknownEncoding(self._encoding)
         # Some clients set the flag for an empty message, too.
@@ -146,10 +149,10 @@ class MessageReader:
 
 
 class TooLarge(CallFailed):
-    """A message exceeds the server's limit. No handler has seen it."""
+    """A message exceeds the receiver's limit. No handler has seen it."""
 
     def __init__(self, sizes: str) -> None:
-        super().__init__(grpc.StatusCode.RESOURCE_EXHAUSTED, f"Received message larger than max ({sizes})")
+        super().__init__(StatusCode.RESOURCE_EXHAUSTED, f"Received message larger than max ({sizes})")
 
 
 class UnknownEncoding(CallFailed):
@@ -157,14 +160,14 @@ class UnknownEncoding(CallFailed):
 
     def __init__(self, encoding: bytes) -> None:
         details = f"messages compressed by {encoding.decode('latin-1')!r} are not supported"
-        super().__init__(grpc.StatusCode.UNIMPLEMENTED, details)
+        super().__init__(StatusCode.UNIMPLEMENTED, details)
 
 
 class TooManyMessages(CallFailed):
     """A method with one request got more than one."""
 
     def __init__(self) -> None:
-        super().__init__(grpc.StatusCode.UNIMPLEMENTED, "the method takes one message, and more were sent")
+        super().__init__(StatusCode.UNIMPLEMENTED, "the method takes one message, and more were sent")
 
 
 def gunzip(compressed: bytes, max_message_bytes: int) -> bytes:
@@ -173,13 +176,13 @@ def gunzip(compressed: bytes, max_message_bytes: int) -> bytes:
     try:
         message = unpacker.decompress(compressed, max_message_bytes + 1)
     except zlib.error as error:
-        raise CallFailed(grpc.StatusCode.INTERNAL, f"Decompression failed: {error}") from None
+        raise CallFailed(StatusCode.INTERNAL, f"Decompression failed: {error}") from None
     if len(message) > max_message_bytes:
         raise TooLarge(f"more than {max_message_bytes} when decompressed")
     if not unpacker.eof or unpacker.unused_data:
-        raise CallFailed(grpc.StatusCode.INTERNAL, "Decompression failed: not one complete gzip stream")
+        raise CallFailed(StatusCode.INTERNAL, "Decompression failed: not one complete gzip stream")
     return message
 
 
 def _truncated() -> CallFailed:
-    return CallFailed(grpc.StatusCode.INTERNAL, "the request ended before its message was complete")
+    return CallFailed(StatusCode.INTERNAL, "the request ended before its message was complete")

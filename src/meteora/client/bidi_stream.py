@@ -5,14 +5,15 @@ from collections.abc import Callable
 from math import inf
 from typing import Generic
 
-from meteora.client.call import Call, CallFailed
 from meteora.client.connection import NodeConnection
 from meteora.client.fate import CLIENT_CLOSING, Failure, failure_of
 from meteora.client.messages import reply_of
 from meteora.client.methods import Method, ReplyT, RequestT
+from meteora.rpc.client.call import Call
+from meteora.rpc.wire.status import CallFailed
 
 
-class Conversation(Generic[RequestT, ReplyT]):
+class BidiStream(Generic[RequestT, ReplyT]):
     """A call on asyncio whose replies arrive one by one. It lasts until `close`."""
 
     def __init__(

@@ -8,9 +8,11 @@ import grpc
 import pytest
 
 from meteora.config import RpcServerKind
-from meteora.http2 import Headers, StreamEnded, connect, encode_headers
-from meteora.http2.frames import END_HEADERS, END_STREAM, HEADERS, RST_STREAM, ErrorCode, frame
-from meteora.rpc.outgoing import Ending, OutgoingCall
+from meteora.http2 import ClientConnection, Headers, connect, encode_headers
+from meteora.http2.frames import DATA, END_HEADERS, END_STREAM, HEADERS, RST_STREAM, ErrorCode, frame
+from meteora.rpc.client.call import Call, request_headers
+from meteora.rpc.wire.metadata import encode_metadata
+from meteora.rpc.wire.status import CallFailed, StatusCode
 from tests.rpc.http2_client import framed
 from tests.rpc.probe import (
     MAX_MESSAGE_BYTES,
@@ -30,15 +32,18 @@ LARGE = bytes(range(256)) * 4000
 """More than any window that a server opens at first."""
 
 
+def begin(connection: ClientConnection, path: str = METHOD, **metadata: str) -> Call:
+    headers = request_headers(connection.scheme, "test", path) + encode_headers(encode_metadata(metadata.items()))
+    return Call(connection, headers, None, max_message_bytes=MAX_MESSAGE_BYTES)
+
+
 @asynccontextmanager
-async def calling(
-    kind: RpcServerKind, handler: Handler, path: str = METHOD, **metadata: str
-) -> AsyncIterator[OutgoingCall]:
+async def calling(kind: RpcServerKind, handler: Handler, path: str = METHOD, **metadata: str) -> AsyncIterator[Call]:
     async with serving(kind, handler) as address:
         host, _, port = address.rpartition(":")
         connection = await connect(host, int(port))
         try:
-            yield OutgoingCall(connection, address, path, metadata.items(), max_message_bytes=MAX_MESSAGE_BYTES)
+            yield begin(connection, path, **metadata)
         finally:
             connection.abort()
             await connection.closed
@@ -49,10 +54,12 @@ async def echo_each(requests: AsyncIterator[bytes], context: Context) -> AsyncIt
         yield request
 
 
-async def ended(call: OutgoingCall) -> Ending:
+async def ended(call: Call) -> CallFailed:
     while await call.read() is not None:
         pass
-    return call.ending()
+    failure = call.failure()
+    assert failure is not None
+    return failure
 
 
 def test_messages_come_back_in_order_whatever_their_length(kind: RpcServerKind) -> None:
@@ -60,7 +67,7 @@ def test_messages_come_back_in_order_whatever_their_length(kind: RpcServerKind) 
         sent = [b"", b"short", LARGE, b"short again", LARGE]
         async with calling(kind, stream_stream(echo_each)) as call:
             for message in sent:
-                call.send(message)
+                call.send(message, has_more=True)
             assert [await call.read() for _ in sent] == sent
 
     run(story())
@@ -69,9 +76,9 @@ def test_messages_come_back_in_order_whatever_their_length(kind: RpcServerKind) 
 def test_the_end_of_the_requests_ends_a_call_that_was_waiting_for_more(kind: RpcServerKind) -> None:
     async def story() -> None:
         async with calling(kind, stream_stream(echo_each)) as call:
-            call.send(b"one")
+            call.send(b"one", has_more=True)
             call.stream.send(b"", is_end=True)
-            assert await ended(call) == Ending(grpc.StatusCode.OK, "", ())
+            assert [await call.read(), await call.read(), call.failure()] == [b"one", None, None]
             assert call.is_over
 
     run(story())
@@ -85,7 +92,7 @@ def test_a_status_comes_with_its_details_and_metadata(kind: RpcServerKind) -> No
     async def story() -> None:
         async with calling(kind, stream_stream(refuse)) as call:
             ending = await ended(call)
-            assert ending[:2] == (grpc.StatusCode.FAILED_PRECONDITION, "100 % zu spät")
+            assert (ending.code, ending.details) == (StatusCode.FAILED_PRECONDITION, "100 % zu spät")
             assert ("why", "because") in ending.metadata
 
     run(story())
@@ -107,7 +114,7 @@ def test_a_method_that_is_not_there_is_unimplemented(kind: RpcServerKind) -> Non
     async def story() -> None:
         async with calling(kind, unary_unary(Hanging().handle), path="/no.Such/Method") as call:
             call.stream.send(framed(b""), is_end=True)
-            assert (await ended(call)).code is grpc.StatusCode.UNIMPLEMENTED
+            assert (await ended(call)).code is StatusCode.UNIMPLEMENTED
 
     run(story())
 
@@ -118,10 +125,9 @@ def test_a_connection_that_breaks_is_told_as_unavailable(kind: RpcServerKind) ->
     async def story() -> None:
         async with calling(kind, stream_stream(handler.handle)) as call:
             await until(lambda: handler.started)
-            call.stream.connection.abort()
-            with pytest.raises(StreamEnded):
-                await call.read()
-            assert call.ending().code is grpc.StatusCode.UNAVAILABLE
+            call.connection.abort()
+            assert await call.read() is None
+            assert (await ended(call)).code is StatusCode.UNAVAILABLE
 
     run(story())
 
@@ -139,11 +145,10 @@ def test_an_answer_of_another_protocol_is_told_as_unavailable() -> None:
         server = await asyncio.start_server(answer, "127.0.0.1", 0)
         host, port = server.sockets[0].getsockname()
         connection = await connect(host, port)
-        call = OutgoingCall(connection, "test", METHOD, (), max_message_bytes=MAX_MESSAGE_BYTES)
+        call = begin(connection)
         is_asked.set()
-        with pytest.raises(StreamEnded):
-            await call.read()
-        assert call.ending().code is grpc.StatusCode.UNAVAILABLE
+        assert await call.read() is None
+        assert (await ended(call)).code is StatusCode.UNAVAILABLE
         await connection.closed
         server.close()
         await server.wait_closed()
@@ -151,13 +156,15 @@ def test_an_answer_of_another_protocol_is_told_as_unavailable() -> None:
     run(story())
 
 
-def ending_after(headers: Headers | None, reset_code: int | None = None, *, trailers: Headers | None = None) -> Ending:
+def ending_after(
+    headers: Headers | None, reset_code: int | None = None, *, trailers: Headers | None = None
+) -> CallFailed:
     """How a call ends whose server says just this."""
-    endings: list[Ending] = []
+    endings: list[CallFailed] = []
 
     async def story() -> None:
         async with client_of_peer() as (connection, peer):
-            call = OutgoingCall(connection, "test", METHOD, (), max_message_bytes=MAX_MESSAGE_BYTES)
+            call = begin(connection)
             if headers is not None:
                 is_end = reset_code is None and trailers is None
                 peer.send(frame(HEADERS, END_HEADERS | (END_STREAM if is_end else 0), 1, encode_headers(headers)))
@@ -166,7 +173,7 @@ def ending_after(headers: Headers | None, reset_code: int | None = None, *, trai
             if reset_code is not None:
                 peer.send(frame(RST_STREAM, 0, 1, reset_code.to_bytes(4)))
             await peer.answered()
-            endings.append(call.ending())
+            endings.append(await ended(call))
 
     run(story())
     return endings[0]
@@ -175,51 +182,65 @@ def ending_after(headers: Headers | None, reset_code: int | None = None, *, trai
 @pytest.mark.parametrize(
     ("status", "code"),
     [
-        (b"200", grpc.StatusCode.UNKNOWN),
-        (b"400", grpc.StatusCode.INTERNAL),
-        (b"401", grpc.StatusCode.UNAUTHENTICATED),
-        (b"403", grpc.StatusCode.PERMISSION_DENIED),
-        (b"404", grpc.StatusCode.UNIMPLEMENTED),
-        (b"418", grpc.StatusCode.UNKNOWN),
-        (b"429", grpc.StatusCode.UNAVAILABLE),
-        (b"500", grpc.StatusCode.UNKNOWN),
-        (b"502", grpc.StatusCode.UNAVAILABLE),
-        (b"503", grpc.StatusCode.UNAVAILABLE),
-        (b"504", grpc.StatusCode.UNAVAILABLE),
+        (b"200", StatusCode.UNKNOWN),
+        (b"400", StatusCode.INTERNAL),
+        (b"401", StatusCode.UNAUTHENTICATED),
+        (b"403", StatusCode.PERMISSION_DENIED),
+        (b"404", StatusCode.UNIMPLEMENTED),
+        (b"418", StatusCode.UNKNOWN),
+        (b"429", StatusCode.UNAVAILABLE),
+        (b"500", StatusCode.UNKNOWN),
+        (b"502", StatusCode.UNAVAILABLE),
+        (b"503", StatusCode.UNAVAILABLE),
+        (b"504", StatusCode.UNAVAILABLE),
     ],
 )
-def test_a_status_of_http_becomes_one_of_grpc(status: bytes, code: grpc.StatusCode) -> None:
+def test_a_status_of_http_becomes_one_of_grpc(status: bytes, code: StatusCode) -> None:
     assert ending_after([(b":status", status), (b"content-type", b"text/html")]).code is code
 
 
 @pytest.mark.parametrize(
     ("reset_code", "code"),
     [
-        (ErrorCode.NO_ERROR, grpc.StatusCode.INTERNAL),
-        (ErrorCode.PROTOCOL_ERROR, grpc.StatusCode.INTERNAL),
-        (ErrorCode.INTERNAL_ERROR, grpc.StatusCode.INTERNAL),
-        (ErrorCode.FLOW_CONTROL_ERROR, grpc.StatusCode.INTERNAL),
-        (ErrorCode.FRAME_SIZE_ERROR, grpc.StatusCode.INTERNAL),
-        (ErrorCode.REFUSED_STREAM, grpc.StatusCode.UNAVAILABLE),
-        (ErrorCode.CANCEL, grpc.StatusCode.CANCELLED),
-        (ErrorCode.COMPRESSION_ERROR, grpc.StatusCode.INTERNAL),
-        (ErrorCode.CONNECT_ERROR, grpc.StatusCode.INTERNAL),
-        (ErrorCode.ENHANCE_YOUR_CALM, grpc.StatusCode.RESOURCE_EXHAUSTED),
-        (ErrorCode.INADEQUATE_SECURITY, grpc.StatusCode.PERMISSION_DENIED),
-        (0xFFFF, grpc.StatusCode.INTERNAL),
+        (ErrorCode.NO_ERROR, StatusCode.INTERNAL),
+        (ErrorCode.PROTOCOL_ERROR, StatusCode.INTERNAL),
+        (ErrorCode.INTERNAL_ERROR, StatusCode.INTERNAL),
+        (ErrorCode.FLOW_CONTROL_ERROR, StatusCode.INTERNAL),
+        (ErrorCode.FRAME_SIZE_ERROR, StatusCode.INTERNAL),
+        (ErrorCode.REFUSED_STREAM, StatusCode.UNAVAILABLE),
+        (ErrorCode.CANCEL, StatusCode.CANCELLED),
+        (ErrorCode.COMPRESSION_ERROR, StatusCode.INTERNAL),
+        (ErrorCode.CONNECT_ERROR, StatusCode.INTERNAL),
+        (ErrorCode.ENHANCE_YOUR_CALM, StatusCode.RESOURCE_EXHAUSTED),
+        (ErrorCode.INADEQUATE_SECURITY, StatusCode.PERMISSION_DENIED),
+        (0xFFFF, StatusCode.INTERNAL),
     ],
 )
-def test_a_reset_becomes_a_status_of_grpc(reset_code: int, code: grpc.StatusCode) -> None:
+def test_a_reset_becomes_a_status_of_grpc(reset_code: int, code: StatusCode) -> None:
     assert ending_after(None, reset_code).code is code
     assert ending_after([(b":status", b"200")], reset_code).code is code
 
 
 def test_a_status_of_grpc_counts_before_those_of_http() -> None:
     refused = [(b":status", b"503"), (b"grpc-status", b"7")]
-    assert ending_after(refused).code is grpc.StatusCode.PERMISSION_DENIED
-    assert ending_after([(b":status", b"200")], trailers=[(b"grpc-status", b"5")]).code is grpc.StatusCode.NOT_FOUND
-    assert ending_after([(b":status", b"200")], trailers=[(b"grpc-status", b"99")]).code is grpc.StatusCode.UNKNOWN
+    assert ending_after(refused).code is StatusCode.PERMISSION_DENIED
+    assert ending_after([(b":status", b"200")], trailers=[(b"grpc-status", b"5")]).code is StatusCode.NOT_FOUND
+    assert ending_after([(b":status", b"200")], trailers=[(b"grpc-status", b"99")]).code is StatusCode.UNKNOWN
 
 
 def test_a_proxy_that_answers_and_resets_is_told_by_its_answer() -> None:
-    assert ending_after([(b":status", b"503")], ErrorCode.NO_ERROR).code is grpc.StatusCode.UNAVAILABLE
+    assert ending_after([(b":status", b"503")], ErrorCode.NO_ERROR).code is StatusCode.UNAVAILABLE
+
+
+@pytest.mark.parametrize("body", [framed(b"whole")[:-1], b"\x01" + framed(b"packed")[1:]], ids=["cut", "compressed"])
+def test_unreadable_response_fails_despite_status_ok(body: bytes) -> None:
+    async def story() -> None:
+        async with client_of_peer() as (connection, peer):
+            call = begin(connection)
+            peer.send(frame(HEADERS, END_HEADERS, 1, encode_headers([(b":status", b"200")])))
+            peer.send(frame(DATA, 0, 1, body))
+            peer.send(frame(HEADERS, END_HEADERS | END_STREAM, 1, encode_headers([(b"grpc-status", b"0")])))
+            assert await call.read() is None
+            assert (await ended(call)).code is StatusCode.INTERNAL
+
+    run(story())

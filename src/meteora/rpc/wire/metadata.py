@@ -10,10 +10,8 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
-import grpc
-
 from meteora.http2 import Header
-from meteora.rpc.status import CallFailed
+from meteora.rpc.wire.status import CallFailed, StatusCode
 
 MetadataValue = str | bytes
 
@@ -70,7 +68,7 @@ def _decode_base64(key: str, value: bytes) -> bytes:
         return base64.b64decode(value.rstrip(b"=") + b"=" * (-len(value.rstrip(b"=")) % 4), validate=True)
     except binascii.Error:
         detail = f"Error parsing '{key}' metadata: illegal base64 encoding"
-        raise CallFailed(grpc.StatusCode.INTERNAL, detail) from None
+        raise CallFailed(StatusCode.INTERNAL, detail) from None
 
 
 def _encode(key: str, value: MetadataValue) -> Header:

@@ -5,10 +5,9 @@ shorter than clients' limits. A client that rejects the trailers never sees the 
 """
 
 from collections.abc import Iterable
+from enum import Enum, IntEnum
 from typing import Final
 from urllib.parse import quote
-
-import grpc
 
 from meteora.http2 import Header
 
@@ -27,23 +26,69 @@ _OTHERS_BYTES: Final = 256
 
 OK: Final = 0
 
-_CODES: Final = {code.value[0]: code for code in grpc.StatusCode}
 _LITERAL: Final = "".join(map(chr, range(0x20, 0x7F))).replace("%", "")
 
 
-class CallFailed(Exception):
-    """Ends a call with `code` and `details`. Raised where a call can't continue, caught where its status is sent."""
+class StatusCode(IntEnum):
+    """The result of a call."""
 
-    def __init__(self, code: grpc.StatusCode, details: str) -> None:
+    OK = 0
+    CANCELLED = 1
+    UNKNOWN = 2
+    INVALID_ARGUMENT = 3
+    DEADLINE_EXCEEDED = 4
+    NOT_FOUND = 5
+    ALREADY_EXISTS = 6
+    PERMISSION_DENIED = 7
+    RESOURCE_EXHAUSTED = 8
+    FAILED_PRECONDITION = 9
+    ABORTED = 10
+    OUT_OF_RANGE = 11
+    UNIMPLEMENTED = 12
+    INTERNAL = 13
+    UNAVAILABLE = 14
+    DATA_LOSS = 15
+    UNAUTHENTICATED = 16
+
+
+_NUMBERS: Final = frozenset(StatusCode)
+
+
+class CallFailed(Exception):
+    """A status other than OK. The host raises it where a call can't continue; the caller returns it as a result."""
+
+    def __init__(
+        self,
+        code: StatusCode,
+        details: str,
+        metadata: Iterable[tuple[str, str | bytes]] = (),
+        *,
+        is_sent: bool = True,
+        is_cut: bool = False,
+    ) -> None:
         super().__init__(details)
         self.code = code
         self.details = details
+        self.metadata = tuple(metadata)
+        """The trailing metadata that the caller received."""
+        self.is_sent = is_sent
+        """Whether the server can have seen the whole request."""
+        self.is_cut = is_cut
+        """Whether the stream ended early without a status. The code then says nothing about the request's effect."""
 
 
-def number_of(code: grpc.StatusCode | int) -> int:
-    """Return the number of a code, which may be a number already. Raise `ValueError` if there is no such code."""
-    number = code.value[0] if isinstance(code, grpc.StatusCode) else code
-    if number not in _CODES:
+def status_code(number: int) -> StatusCode:
+    """Return the code with this number; UNKNOWN for a number that no code has."""
+    try:
+        return StatusCode(number)
+    except ValueError:
+        return StatusCode.UNKNOWN
+
+
+def number_of(code: Enum | int) -> int:
+    """Return the number of a code: ours, grpcio's, or a number. Raise `ValueError` if there is no such code."""
+    number = code.value[0] if isinstance(code, Enum) and not isinstance(code, int) else code
+    if number not in _NUMBERS:
         raise ValueError(f"no gRPC status has the code {code!r}")
     return int(number)
 

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from meteora.rpc.framing import PREFIX, frame
+from meteora.rpc.wire.framing import PREFIX, frame
 
 
 class Parts(tuple[bytes, ...]):

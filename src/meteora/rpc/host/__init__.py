@@ -1,0 +1,81 @@
+"""The gRPC host: serves grpcio's servicers on Meteora's own HTTP/2, many times as fast as grpcio's server.
+
+`application` finds the method of a call. `serving` runs its handler, or `direct` takes a shorter path if the method has
+one. `running` has the calls in progress, and `admission` limits their memory. `call` is one call, and `context` the
+handler's view of it. `http2_host` connects all this with `meteora.http2`. `grpcio_host` serves the same servicers by
+grpcio itself, and `grpcio_requests` rejects unreadable requests there. `server` is the interface of both. `plain_call`
+is a call by a plain HTTP request: `connect` serves these by the Connect protocol, `gateway` as grpc-gateway does.
+
+Rule: servicers can't distinguish the hosts, and neither can clients that follow the protocol.
+"""
+
+from collections.abc import Collection, Sequence
+from typing import assert_never
+
+from meteora.config import RpcServerKind
+from meteora.http2 import Bounds
+from meteora.rpc.connect import longest_body_bytes
+from meteora.rpc.context import called_host, each_request
+from meteora.rpc.direct import Begun, Direct, Encoded
+from meteora.rpc.grpcio_host import GrpcioServer
+from meteora.rpc.http2_host import Http2Server
+from meteora.rpc.places import places_of
+from meteora.rpc.server import Pressure, RpcServer
+from meteora.rpc.wire.framing import frame
+from meteora.rpc.wire.parts import Messages, Parts, each_message
+from meteora.tls import IncomingTls
+
+__all__ = [
+    "Begun",
+    "Bounds",
+    "Direct",
+    "Encoded",
+    "Messages",
+    "Parts",
+    "Pressure",
+    "RpcServer",
+    "called_host",
+    "create_rpc_server",
+    "each_message",
+    "each_request",
+    "frame",
+    "longest_body_bytes",
+    "places_of",
+]
+
+
+def create_rpc_server(
+    kind: RpcServerKind,
+    host: str,
+    port: int,
+    *,
+    max_message_bytes: int,
+    tls: IncomingTls | None = None,
+    bounds: Bounds | None = None,
+    reserved_services: Collection[str] = (),
+    refusal_metadata: Sequence[tuple[str, str]] = (),
+    second_port: int | None = None,
+) -> RpcServer:
+    """Return a server for one address, of the chosen kind, with requests up to `max_message_bytes`.
+
+    With `second_port`, clients can also connect to that port of the address.
+
+    With `tls`, it accepts only clients that `tls` admits. Beyond `bounds`, it rejects all requests, except a few for
+    `reserved_services`; the response has `refusal_metadata`. grpcio limits only the number of requests.
+    """
+    match kind:
+        case "http2":
+            return Http2Server(
+                host,
+                port,
+                max_message_bytes,
+                tls,
+                bounds,
+                reserved_services=reserved_services,
+                refusal_metadata=refusal_metadata,
+                second_port=second_port,
+            )
+        case "grpcio":
+            return GrpcioServer(host, port, max_message_bytes, tls, bounds, second_port=second_port)
+        case _:
+            assert_never(kind)
