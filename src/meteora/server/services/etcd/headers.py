@@ -17,6 +17,8 @@ class Headers:
         self._node = node
         self._cluster_id = cluster_id
         self._ids = b"\x08%b\x10%b" % (varint(cluster_id), varint(node.node_id))
+        self._cached_for = (-1, -1)
+        self._cached = b""
 
     def headed(self, response: _Response, revision: int) -> _Response:
         """Return `response` with a header that has this revision."""
@@ -24,6 +26,13 @@ class Headers:
         header.cluster_id, header.member_id = self._cluster_id, self._node.node_id
         header.revision, header.raft_term = revision, self._node.term
         return response
+
+    def cached(self, revision: int) -> bytes:
+        """Return `alone(revision)` from a cache of one: all watchers of a change get the same header."""
+        place = revision, self._node.term
+        if place != self._cached_for:
+            self._cached_for, self._cached = place, self.alone(revision)
+        return self._cached
 
     def alone(self, revision: int) -> bytes:
         """Return the encoding of a header, as the field 1 of a response."""

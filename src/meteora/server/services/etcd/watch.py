@@ -20,6 +20,7 @@ from meteora.rpc.host import Messages, Parts
 from meteora.server.requests.call import NEEDS_LEADER, Call
 from meteora.server.services.etcd.answers import fill
 from meteora.server.services.etcd.errors import EtcdError, Reason, in_words
+from meteora.server.services.etcd.headers import Headers
 from meteora.state.keyspace.events import Event, Selection
 from meteora.state.keyspace.transaction import FROM_KEY
 from meteora.state.users import Access
@@ -60,7 +61,7 @@ class WatchService:
 
     def __init__(self, node: Node, cluster_id: int) -> None:
         self._node = node
-        self._headers = _Headers(node, cluster_id)
+        self._headers = Headers(node, cluster_id)
 
     async def Watch(  # noqa: N802  the name in the proto
         self, requests: AsyncIterator[rpc_pb2.WatchRequest], call: Call
@@ -81,26 +82,6 @@ class WatchService:
             client.close()
             receiving.cancel()
             await asyncio.wait([receiving])
-
-
-class _Headers:
-    """Makes encoded responses that are nothing but a header. Those of one change are the same for all watchers."""
-
-    def __init__(self, node: Node, cluster_id: int) -> None:
-        self._node = node
-        self._cluster_id = cluster_id
-        self._last = (0, 0)
-        self._encoded = b""
-
-    def of(self, revision: int) -> bytes:
-        """Return the header with a revision."""
-        place = revision, self._node.term
-        if place != self._last:
-            header = rpc_pb2.ResponseHeader(
-                cluster_id=self._cluster_id, member_id=self._node.node_id, revision=revision, raft_term=place[1]
-            )
-            self._last, self._encoded = place, rpc_pb2.WatchResponse(header=header).SerializeToString()
-        return self._encoded
 
 
 def _fields(**fields: Any) -> bytes:
@@ -124,7 +105,7 @@ class _Known(NamedTuple):
 class _Client:
     """The stream of one client."""
 
-    def __init__(self, node: Node, call: Call, headers: _Headers) -> None:
+    def __init__(self, node: Node, call: Call, headers: Headers) -> None:
         needs_leader = call.has_metadata(*NEEDS_LEADER)
         self._call = call
         self._headers = headers
@@ -139,7 +120,7 @@ class _Client:
         self._stream.close()
 
     def _response(self, revision: int, **fields: Any) -> bytes:
-        return self._headers.of(revision) + _fields(**fields)
+        return self._headers.cached(revision) + _fields(**fields)
 
     # Requests
 
@@ -260,7 +241,7 @@ class _Client:
         by_watch = self._known_by_watch
         known = [by_watch[watch] for watch in item.watches if watch in by_watch]
         for revision, events in item.responses:
-            header = self._headers.of(revision)
+            header = self._headers.cached(revision)
             if item.size_bytes > LONG_BYTES:
                 for each in known:
                     yield from _long(header + each.encoded_id, events, takes_fragments=each.takes_fragments)
