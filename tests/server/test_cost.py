@@ -33,8 +33,8 @@ from meteora.http2.frames import (
 from meteora.http2.server import ServerConnection
 from meteora.pb import kv_pb2
 from meteora.pb.etcd import rpc_pb2
-from meteora.rpc import frame as framed
 from meteora.rpc.call import TRAILERS_OK
+from meteora.rpc.host import frame as framed
 from meteora.server.assembly import Server
 from meteora.server.requests.gate import digest_of
 from meteora.state.users import Access, Change, Permission, Role, Token, User

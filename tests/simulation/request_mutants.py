@@ -3,7 +3,7 @@
 from typing import Any
 
 from meteora.node.node import Node
-from meteora.rpc import Step, Wait
+from meteora.rpc.host import Step, Wait
 from meteora.server.requests.request import Request
 from meteora.server.services.etcd import operations
 from meteora.server.services.etcd.operations import KvOperations, _Write

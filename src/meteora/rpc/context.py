@@ -14,8 +14,8 @@ from urllib.parse import quote
 import grpc
 
 from meteora.rpc.call import Call
-from meteora.rpc.metadata import AUTHORITY, MetadataValue, Metadatum, decode_metadata, response_headers
-from meteora.rpc.status import OK, CallFailed, number_of
+from meteora.rpc.wire.metadata import AUTHORITY, MetadataValue, Metadatum, decode_metadata, response_headers
+from meteora.rpc.wire.status import OK, CallFailed, StatusCode, number_of
 
 _COMMON_NAME: Final = "x509_common_name"
 _ALTERNATIVE_NAMES: Final = "x509_subject_alternative_name"
@@ -260,7 +260,7 @@ def called_host(context: object) -> str:
 def interrupt(context: object, reason: str) -> None:
     """End a call with `UNAVAILABLE`, even while it waits for its client. grpcio's host has no way to do so."""
     if isinstance(context, CallContext):
-        context.interrupt(CallFailed(grpc.StatusCode.UNAVAILABLE, reason))
+        context.interrupt(CallFailed(StatusCode.UNAVAILABLE, reason))
 
 
 # For handlers that check the type of their context.

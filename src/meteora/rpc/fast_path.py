@@ -14,12 +14,12 @@ import grpc
 from meteora.http2 import ServerStream
 from meteora.observability.histogram import MEASURED_OF
 from meteora.rpc.call import START, TRAILERS_OK
-from meteora.rpc.deadline import expiry, parse_timeout_seconds
-from meteora.rpc.framing import frame, whole_message
 from meteora.rpc.method import Method
-from meteora.rpc.parts import Parts
 from meteora.rpc.running import Running, stopping
-from meteora.rpc.status import CallFailed, number_of
+from meteora.rpc.wire.deadline import expiry, parse_timeout_seconds
+from meteora.rpc.wire.framing import frame, whole_message
+from meteora.rpc.wire.parts import Parts
+from meteora.rpc.wire.status import CallFailed, number_of
 
 TIMER_SECONDS: Final = 1.0
 """Longest timeout in seconds that gets a timer, which ends the call on time. For longer ones, the method itself ends

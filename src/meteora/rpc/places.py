@@ -2,7 +2,7 @@
 
 from meteora.http1.connection import MAX_CONNECTIONS
 from meteora.http2 import Bounds
-from meteora.http2.endpoint import RESERVED_REQUESTS
+from meteora.http2.endpoint_state import RESERVED_REQUESTS
 from meteora.http2.server import MAX_STREAMS
 from meteora.rpc.context import CallContext
 from meteora.rpc.plain_call import PlainCall

@@ -9,7 +9,7 @@ from typing import Any, Final, Protocol
 import grpc
 
 from meteora.addresses import Address, is_wildcard
-from meteora.rpc import called_host
+from meteora.rpc.host import called_host
 from meteora.server.requests.caller import Caller, Kind
 from meteora.server.requests.methods import Needs, Service
 from meteora.server.requests.policy import Policy

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import grpc
 
-from meteora.rpc import Bounds, places_of
+from meteora.rpc.host import Bounds, places_of
 from meteora.server.requests.errors import NOT_APPLIED_METADATA
 
 WATCHING: Final = 28 / 32

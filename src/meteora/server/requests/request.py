@@ -13,7 +13,7 @@ from typing import Final
 
 from meteora.errors import NotApplied, OutcomeUnknown, Overloaded, PermissionDenied, RequestError, Unauthenticated
 from meteora.raft.errors import ensure
-from meteora.rpc import Step, Wait
+from meteora.rpc.host import Step, Wait
 from meteora.server.requests.caller import NOBODY, Caller
 from meteora.server.requests.gate import AUTHORIZATION_KEY, TOKEN_KEY
 from meteora.server.requests.methods import Service

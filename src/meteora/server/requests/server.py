@@ -18,7 +18,7 @@ import grpc
 from google.protobuf.message import DecodeError
 
 from meteora.raft.errors import ensure
-from meteora.rpc import FastMethod, Messages, Parts, RpcServer, finished
+from meteora.rpc.host import FastMethod, Messages, Parts, RpcServer, finished
 from meteora.server.requests.call import Call, metadata_of
 from meteora.server.requests.errors import OTHER_CLUSTER_METADATA
 from meteora.server.requests.long_calls import SHARES, LongCalls

@@ -13,7 +13,7 @@ from typing import Final, TypeVar
 
 from meteora.node.keyspace_changes import before_retry
 from meteora.node.node import Node
-from meteora.rpc import Step, Wait, finished
+from meteora.rpc.host import Step, Wait, finished
 from meteora.server.requests.call import Call
 from meteora.server.requests.caller import Caller
 from meteora.server.requests.request import Request

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from typing import Final
 
 from meteora.node.watch_stream import Events
-from meteora.rpc import HeldBytes, interrupt
+from meteora.rpc.host import HeldBytes, interrupt
 from meteora.state.keyspace.events import MAX_REVISION_BYTES
 
 MAX_BYTES: Final = 2 * MAX_REVISION_BYTES

@@ -12,7 +12,7 @@ from meteora.config import HIGHEST_MAX_REQUEST_BYTES, MAX_KEY_BYTES
 from meteora.features import LEVEL_OF_REVISIONS
 from meteora.node.keyspace_changes import seen
 from meteora.node.node import Node
-from meteora.rpc import Step, Wait
+from meteora.rpc.host import Step, Wait
 from meteora.server.requests.request import Request
 from meteora.server.services.etcd.answers import Report, read_transaction
 from meteora.server.services.etcd.budget import Budget

@@ -5,7 +5,7 @@ from functools import partial
 from meteora.node.node import Node
 from meteora.node.staleness import AppliedState
 from meteora.pb import kv_pb2
-from meteora.rpc import Step, Wait
+from meteora.rpc.host import Step, Wait
 from meteora.server.requests.call import Call
 from meteora.server.requests.request import Request
 from meteora.server.services.meteora.batch import serve_operations

@@ -8,7 +8,7 @@ import pytest
 
 from meteora.features import OWN_RELEASE, SUPPORTED_LEVEL
 from meteora.pb.etcd import rpc_pb2
-from meteora.rpc import finished
+from meteora.rpc.host import finished
 from meteora.server.services.etcd.kv import KvService
 from tests.unit.node.nodes import Network, running, until
 from tests.unit.server.strangers import begin
