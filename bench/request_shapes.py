@@ -1,6 +1,6 @@
 """The ordinary shapes of a request, and seeded draws of them.
 
-Pure. A plain shape has no deadline and no token. Every other shape names the plain one that it is compared with.
+Pure. A plain shape has no option, deadline or token. Every other shape is compared with the plain one of its method.
 """
 
 from collections import Counter
@@ -95,7 +95,7 @@ def _range(**options: Any) -> RequestShape:
     def request(draw: Draw, _: int) -> etcd.RangeRequest:
         return etcd.RangeRequest(key=draw.key[:-1], range_end=draw.key[:-1] + b":", **options)
 
-    return RequestShape(RANGE, request, lambda reply: reply.count, "plain-get")
+    return RequestShape(RANGE, request, lambda reply: reply.count, "plain-range")
 
 
 def _txn(request: Callable[[Draw, int], etcd.TxnRequest], *, holds: bool = True, **options: Any) -> RequestShape:
@@ -154,6 +154,7 @@ ORDINARY: Final[Mapping[str, RequestShape]] = {
     "get": _get(),
     "get-serializable": _get(serializable=True),
     "get-hasleader": replace(_get(), needs_leader=True),
+    "range": _range(),
     "range-limit": _range(limit=RANGE_LIMIT),
     "range-keys": _range(keys_only=True),
     "range-count": _range(count_only=True),
@@ -161,7 +162,7 @@ ORDINARY: Final[Mapping[str, RequestShape]] = {
         DELETE,
         lambda d, _: etcd.DeleteRangeRequest(key=d.own_key),
         lambda r: r.deleted,
-        "plain-put",
+        "plain-delete",
         needs_own_key=True,
     ),
     "txn-update": _txn(lambda d, at: _if_unchanged(d.own_key, at, _put_op(d.own_key, d.value)), needs_own_key=True),
@@ -183,6 +184,8 @@ ORDINARY: Final[Mapping[str, RequestShape]] = {
 PLAIN: Final[Mapping[str, RequestShape]] = {
     "plain-put": replace(ORDINARY["put"], plain=""),
     "plain-get": replace(ORDINARY["get"], plain=""),
+    "plain-range": replace(ORDINARY["range"], plain=""),
+    "plain-delete": replace(ORDINARY["delete"], plain=""),
     "plain-txn": replace(_txn(_put_if_exists), plain=""),
     "plain-own-put": replace(ORDINARY["own-put"], plain=""),
     "plain-own-get": replace(ORDINARY["own-get"], plain=""),

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from meteora.errors import NotApplied, OutcomeUnknown, Overloaded
 from meteora.features import LEVEL_OF_REVISIONS
@@ -21,6 +21,8 @@ from meteora.state.result import WriteResult
 
 SMALL_DELETION_BYTES: Final = 1 << 20
 """History of a delete that is accepted however full a disk is."""
+
+_T = TypeVar("_T")
 
 Written = asyncio.Future[WriteResult | None]
 
@@ -167,7 +169,7 @@ def _kind_of(reach: Reach) -> CommandKind:
     return CommandKind.RANGE_TRANSACTION if reach.ranges or reach.read_values else CommandKind.TRANSACTION
 
 
-async def before_retry(read: Callable[[], Awaitable[bool]]) -> bool:
+async def before_retry(read: Callable[[], Awaitable[_T]]) -> _T:
     """Run a read that checks a retried write. If it fails, the outcome of the write is unknown."""
     try:
         return await read()

@@ -21,9 +21,9 @@ from meteora.rpc.wire.framing import frame, whole_message
 from meteora.rpc.wire.parts import Parts
 from meteora.rpc.wire.status import CallFailed, number_of
 
-TIMER_SECONDS: Final = 1.0
+TIMER_SECONDS: Final = 0.25
 """Longest timeout in seconds that gets a timer, which ends the call on time. For longer ones, the method itself ends
-the call: it knows the deadline, and checks it a few times a second."""
+the call: it knows the deadline, and checks it at each tick."""
 
 _TIMEOUT: Final = b"grpc-timeout"
 

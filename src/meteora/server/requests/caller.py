@@ -32,6 +32,13 @@ class Ranges:
             return end is None or key < end
         return key < end and range_end != FROM_KEY and range_end <= end
 
+    def hold_prefix(self, prefix: bytes) -> bool:
+        """Return whether all keys with a prefix are in here."""
+        if not self.hold(prefix):
+            return False
+        end = self._ends[bisect_right(self._starts, prefix) - 1]
+        return end is None or not end.startswith(prefix)
+
     def hold_all(self, first_from: Callable[[bytes], bytes | None]) -> bool:
         """Return whether a set of keys is in here. `first_from` returns its first key from a place on, or None.
 

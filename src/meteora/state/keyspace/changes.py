@@ -62,17 +62,17 @@ class Keyspace:
         revision: int,
         compacted_revision: int,
         leases: Mapping[int, Lease] | None = None,
-        attached: Mapping[int, int] | None = None,
+        attached: Iterable[tuple[bytes, int]] = (),
     ) -> None:
         """`revision` is that of the state, `compacted_revision` the oldest one that can be read.
 
-        `attached` is what `count_attached` returns, for a state that has leases.
+        `attached` is what `attached_keys` yields, for a state that has leases.
         """
         self.revision = revision
         self.compacted_revision = compacted_revision
         self.versions = LatestVersions(records)
         self.history = History()
-        self.leases = Leases(leases or {}, attached or {})
+        self.leases = Leases(leases or {}, attached)
         self.is_bounded = True
         """Whether the feature level limits the work of a transaction."""
         self.replaced: list[bytes | None] = []
@@ -164,18 +164,15 @@ class Keyspace:
 
     def _refusal(self, operations: list[Put | Delete | Read], compares: Compares) -> Refusal | None:
         """Return why operations can't take place, if so. As in etcd, the refusal of a put comes before a read's."""
-        of_put = of_read = None
+        of_put = None
         for operation in operations:
             if isinstance(operation, Put):
                 of_put = of_put or self._refusal_of_put(operation)
                 if operation.keeps_value:
                     compares.count_value(self.versions.recent[operation.key])
-            elif isinstance(operation, Read) and of_read is None:
-                if operation.revision > self.revision:
-                    of_read = Refusal.FUTURE
-                elif 0 < operation.revision < self.compacted_revision:
-                    of_read = Refusal.COMPACTED
-        return Refusal.TOO_COSTLY if compares.is_exceeded else of_put or of_read
+        if compares.is_exceeded:
+            return Refusal.TOO_COSTLY
+        return of_put or refusal_of_reads(operations, self.revision, self.compacted_revision)
 
     def _refusal_of_put(self, put: Put) -> Refusal | None:
         has_no_lease = put.lease != 0 and not put.keeps_lease and put.lease not in self.leases.times
@@ -286,6 +283,17 @@ class Keyspace:
             self.history.size_bytes += version.apart_bytes
         self.history.add(self.revision, self._number, key, new, old or b"")
         self._number += 1
+
+
+def refusal_of_reads(operations: list[Put | Delete | Read], revision: int, compacted_revision: int) -> Refusal | None:
+    """Return the refusal of the first read whose revision is not there, if any."""
+    for operation in operations:
+        if isinstance(operation, Read) and operation.revision > 0:
+            if operation.revision > revision:
+                return Refusal.FUTURE
+            if operation.revision < compacted_revision:
+                return Refusal.COMPACTED
+    return None
 
 
 def _only_records(records: Records, places: list[bytes]) -> list[bytes | None] | None:

@@ -3,11 +3,12 @@
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
-from meteora.state.keyspace.changes import Keyspace
+from meteora.state.keyspace.changes import refusal_of_reads
+from meteora.state.keyspace.compares import Compares
 from meteora.state.keyspace.effects import Effect, Refusal
-from meteora.state.keyspace.latest import go_on
+from meteora.state.keyspace.latest import LatestVersions, go_on
 from meteora.state.keyspace.reads import SteppedView, View
-from meteora.state.keyspace.transaction import Reach, Transaction
+from meteora.state.keyspace.transaction import Reach, Transaction, taken
 
 RANGE_STEPS: Final = 200
 """Steps that a compared range counts for, because its scan may pass any number of deleted keys."""
@@ -29,20 +30,7 @@ class _Seen:
 
     def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
         """As `Records`."""
-        return list(map(self._view.get, keys))
-
-
-class _Nowhere:
-    """A batch for what changes nothing."""
-
-    def put(self, key: bytes, record: bytes, /) -> None:
-        """Not called."""
-
-    def delete(self, key: bytes, /) -> None:
-        """Not called."""
-
-    def delete_range(self, lower: bytes, upper: bytes, /) -> None:
-        """Not called."""
+        return [self._view.get(key) for key in keys]
 
 
 def would_do(
@@ -53,6 +41,9 @@ def would_do(
     begin_range: Callable[[], None] = go_on,
 ) -> Effect | Refusal:
     """Return the result of a read-only transaction on the state in a view. Calls `begin_range` before each scan."""
-    keyspace = Keyspace(_Seen(view, begin_range), revision, compacted_revision)
-    keyspace.begin(_Nowhere(), Reach(transaction).keys)
-    return keyspace.transact(transaction)
+    versions = LatestVersions(_Seen(view, begin_range))
+    versions.begin(Reach(transaction).keys, None)
+    compares = Compares(versions, is_bounded=True)
+    operations = taken(transaction, compares.succeeds)
+    refusal = Refusal.TOO_COSTLY if compares.is_exceeded else refusal_of_reads(operations, revision, compacted_revision)
+    return refusal or Effect(revision, tuple(compares.branches), 0, (0,) * len(operations))

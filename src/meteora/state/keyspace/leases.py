@@ -1,31 +1,39 @@
 """The leases of the state, and how many keys hang on each."""
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Final
 
 from meteora.state.keyspace.database import Batch, Records
-from meteora.state.keyspace.records import ATTACHED, Lease, attached_key, decode_owner, lease_key
+from meteora.state.keyspace.records import ATTACHED, Lease, attached_key, decode_attached, decode_owner, lease_key
+
+MAX_PREFIX_BYTES: Final = 128
+"""Bytes that are kept of the common prefix of a lease's keys."""
 
 
-def count_attached(records: Records) -> Counter[int]:
-    """Return how many keys hang on each lease."""
-    return Counter(decode_owner(place) for place, _ in records.scan(ATTACHED, bytes([ATTACHED[0] + 1])))
+def attached_keys(records: Records) -> Iterator[tuple[bytes, int]]:
+    """Yield each key that hangs on a lease, with that lease."""
+    for place, _ in records.scan(ATTACHED, bytes([ATTACHED[0] + 1])):
+        yield decode_attached(place), decode_owner(place)
 
 
 class Leases:
     """All leases, in memory and in the batch that is being made."""
 
-    def __init__(self, times: Mapping[int, Lease], attached: Mapping[int, int]) -> None:
-        """`attached` is what `count_attached` returns."""
+    def __init__(self, times: Mapping[int, Lease], attached: Iterable[tuple[bytes, int]]) -> None:
+        """`attached` is what `attached_keys` yields."""
         self.times = dict(times)
         """By id. To be changed by this class only."""
-        self.attached = Counter(attached)
+        self.attached: Counter[int] = Counter()
         """Without it, the end of a lease would have to pass the marks of all that were deleted behind its keys."""
         self.on_change: Callable[[int, Lease | None], None] = ignore_lease
         """Called with each lease that changes, and with None if the lease has ended."""
         self._ended: dict[int, None] = {}
         """Leases that have ended and are still among `times`."""
         self._batch: Batch
+        self._prefixes: dict[int, bytes] = {}
+        for key, lease in attached:
+            self._count(key, lease)
 
     def begin(self, batch: Batch) -> None:
         """Put what follows into `batch`."""
@@ -66,12 +74,25 @@ class Leases:
         ended, self._ended = self._ended, {}
         for lease in ended:
             del self.times[lease]
+            self._prefixes.pop(lease, None)
             self.on_change(lease, None)
 
     def attach(self, key: bytes, lease: int) -> None:
         """Note that a key hangs on a lease from now on."""
         self._batch.put(attached_key(lease, key), b"")
-        self.attached[lease] += 1
+        self._count(key, lease)
+
+    def _count(self, key: bytes, lease: int) -> None:
+        count = self.attached.get(lease, 0)
+        self.attached[lease] = count + 1
+        prefix = self._prefixes[lease] if count else key[:MAX_PREFIX_BYTES]
+        while not key.startswith(prefix):
+            prefix = prefix[:-1]
+        self._prefixes[lease] = prefix
+
+    def prefix(self, lease: int) -> bytes | None:
+        """Return a prefix of all keys of a lease, perhaps not the longest; None if it has no keys."""
+        return self._prefixes[lease] if lease in self.attached else None
 
     def detach(self, key: bytes, lease: int) -> None:
         """Note that a key hangs on a lease no more."""

@@ -54,3 +54,29 @@ def encode_pair(key: bytes, record: bytes, value: bytes) -> bytes:
     if lease:
         encoded += b"\x30" + varint(lease & 0xFFFF_FFFF_FFFF_FFFF)
     return b"\x12%b%b" % (varint(len(encoded)), encoded)
+
+
+def without_value(pair: bytes) -> bytes:
+    """Return a pair from `encode_pair` without its value."""
+    begin = _end_of_number(pair, 1)
+    at = _end_of_bytes(pair, begin + 1)
+    for _ in range(3):
+        at = _end_of_number(pair, at + 1)
+    if at == len(pair) or pair[at] != 0x2A:
+        return pair
+    rest = pair[begin:at] + pair[_end_of_bytes(pair, at + 1) :]
+    return b"\x12" + varint(len(rest)) + rest
+
+
+def _end_of_number(data: bytes, at: int) -> int:
+    while data[at] >= 0x80:
+        at += 1
+    return at + 1
+
+
+def _end_of_bytes(data: bytes, at: int) -> int:
+    """Return the end of the bytes whose length begins here."""
+    end, length = _end_of_number(data, at), 0
+    for place in range(end - 1, at - 1, -1):
+        length = length << 7 | data[place] & 0x7F
+    return end + length

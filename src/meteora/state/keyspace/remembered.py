@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from meteora.state.keyspace.latest import LatestVersions
+from meteora.state.keyspace.leases import Leases
 from meteora.state.keyspace.records import LATEST, inline_value, is_inline
 from meteora.state.keyspace.runs import Runs
 
@@ -15,7 +16,8 @@ class NotRemembered(Exception):
 class RememberedView:
     """The latest versions in memory, as a `View`. Every other read raises `NotRemembered`."""
 
-    def __init__(self, versions: LatestVersions, runs: Runs) -> None:
+    def __init__(self, versions: LatestVersions, runs: Runs, leases: Leases) -> None:
+        self.leases = leases
         self._versions = versions
         self._runs = runs
 

@@ -41,7 +41,7 @@ from meteora.state.keyspace.effects import Effect, Refusal
 from meteora.state.keyspace.history import Span
 from meteora.state.keyspace.latest import Lookup
 from meteora.state.keyspace.lease_commands import Grant, decode_decision, decode_grant, decode_revocation
-from meteora.state.keyspace.leases import count_attached
+from meteora.state.keyspace.leases import attached_keys
 from meteora.state.keyspace.records import (
     DELETED,
     GARBAGE,
@@ -113,10 +113,10 @@ class KeyspaceStore:
         self._sweep = sweep
         self._compacts_fully = level >= LEVEL_OF_FULL_COMPACTION
         leases = {decode_lease_key(key): decode_lease(record) for key, record in _all(records, LEASES)}
-        self.keyspace = Keyspace(self._unconverted or records, *revisions, leases, count_attached(records))
+        self.keyspace = Keyspace(self._unconverted or records, *revisions, leases, attached_keys(records))
         self.runs = Runs()
         """Ranges in memory. There are none before all keys are converted."""
-        self.remembered = RememberedView(self.keyspace.versions, self.runs)
+        self.remembered = RememberedView(self.keyspace.versions, self.runs, self.keyspace.leases)
         """The latest versions and the ranges that are in memory."""
         self.keyspace.history.size_bytes = history_bytes_before(records, revisions.latest + 1)
         self._compacted_bytes = history_bytes_before(records, revisions.compacted + self._compacts_fully)

@@ -7,7 +7,7 @@ import pytest
 from meteora.state.keyspace import compaction, history, latest, reads, records
 from meteora.state.keyspace.changes import Keyspace
 from meteora.state.keyspace.compaction import Sweep, decode_sweep, remove_changes, sweep_page
-from meteora.state.keyspace.leases import count_attached
+from meteora.state.keyspace.leases import attached_keys
 from meteora.state.keyspace.query import Order, Query
 from meteora.state.keyspace.reads import read_range
 from meteora.state.keyspace.records import Lease, decode_attached, decode_lease, decode_lease_key
@@ -80,7 +80,7 @@ class Store:
         keyspace = self.keyspace
         leases = {decode_lease_key(key): decode_lease(record) for key, record in self.records(records.LEASES)}
         assert leases == keyspace.leases.times
-        attached = count_attached(self.database)
+        attached = attached_keys(self.database)
         self.keyspace = Keyspace(self.database, keyspace.revision, keyspace.compacted_revision, leases, attached)
 
     def compact(self, revision):

@@ -3,7 +3,8 @@
 A key that hangs on a lease lives and ends with it. So a caller who renews or revokes a lease, or attaches a key to it,
 must be allowed to write every key that hangs on it. A caller sees a lease if it may read all its keys, or write all.
 
-Rule: a check reads one key for each of the caller's permissions at most, and none for root.
+Rule: a check reads one key for each of the caller's permissions at most. It reads none for root, nor if one
+permission covers the common prefix of the lease's keys.
 """
 
 import asyncio
@@ -15,11 +16,12 @@ from meteora.node.keyspace_changes import before_retry
 from meteora.node.node import Node
 from meteora.rpc.host import Step, Wait, finished
 from meteora.server.requests.call import Call
-from meteora.server.requests.caller import Caller
+from meteora.server.requests.caller import Caller, Ranges
 from meteora.server.requests.request import Request
 from meteora.server.requests.standing import Standing
 from meteora.state.keyspace.lease_reads import first_attached
 from meteora.state.keyspace.reads import View
+from meteora.state.keyspace.remembered import RememberedView
 from meteora.state.keyspace.store import Revisions
 
 _REFUSAL: Final = "may not use this lease: no role of it permits writing all its keys"
@@ -29,12 +31,20 @@ _T = TypeVar("_T")
 
 def may_read(view: View, caller: Caller, lease: int) -> bool:
     """Return whether a caller may read every key of a lease."""
-    return caller.may_everything or caller.readable.hold_all(partial(first_attached, view, lease))
+    return caller.may_everything or _hold_keys(caller.readable, view, lease)
 
 
 def may_write(view: View, caller: Caller, lease: int) -> bool:
     """Return whether a caller may write every key of a lease."""
-    return caller.may_everything or caller.writable.hold_all(partial(first_attached, view, lease))
+    return caller.may_everything or _hold_keys(caller.writable, view, lease)
+
+
+def _hold_keys(ranges: Ranges, view: View, lease: int) -> bool:
+    if isinstance(view, RememberedView):
+        prefix = view.leases.prefix(lease)
+        if prefix is None or ranges.hold_prefix(prefix):
+            return True
+    return ranges.hold_all(partial(first_attached, view, lease))
 
 
 def may_see(view: View, caller: Caller, lease: int) -> bool:
@@ -71,18 +81,25 @@ async def ensure_may_decide(node: Node, standing: Standing, leases: Collection[i
 def after_lease_check(node: Node, request: Request, leases: Collection[int], then: Callable[[], Step]) -> Step:
     """Do the same for a write, and go on with `then`."""
     caller, distinct, request_id = request.caller(), set(leases), request.request_id()
-    read = partial(node.read_keyspace, lambda view, _: _may_write_all(distinct, view, caller), request.deadline)
+    read = partial(node.read_keyspace, partial(_read_as, caller, distinct), request.deadline)
+    is_retry = request_id is not None and request_id.retry
+    checked = asyncio.ensure_future(before_retry(read)) if is_retry else read()
+    return Wait(checked, partial(_judge, node, request, distinct, then))
 
-    def judge(is_allowed: bool) -> Step:
-        if request.caller() is not caller:
-            return after_lease_check(node, request, leases, then)
-        if not is_allowed:
-            raise request.refusal(_REFUSAL)
-        return then()
 
-    if request_id is not None and request_id.retry:
-        return Wait(asyncio.ensure_future(before_retry(read)), judge)
-    return Wait(read(), judge)
+def _read_as(caller: Caller, leases: Collection[int], view: View, _: Revisions) -> tuple[Caller, bool]:
+    return caller, _may_write_all(leases, view, caller)
+
+
+def _judge(
+    node: Node, request: Request, leases: Collection[int], then: Callable[[], Step], checked: tuple[Caller, bool]
+) -> Step:
+    caller, is_allowed = checked
+    if request.caller() is not caller:
+        return after_lease_check(node, request, leases, then)
+    if not is_allowed:
+        raise request.refusal(_REFUSAL)
+    return then()
 
 
 async def ensure_may_write_keys_of(node: Node, call: Call, leases: Collection[int]) -> None:

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from meteora.server.services.etcd.budget import Budget
 from meteora.server.services.etcd.errors import EtcdError, Reason
 from meteora.server.services.etcd.page_counts import PageCounts, Place
-from meteora.state.keyspace.pairs import encode_inline, encode_pair, varint
+from meteora.state.keyspace.pairs import encode_inline, encode_pair, varint, without_value
 from meteora.state.keyspace.query import Order, Query
 from meteora.state.keyspace.reads import Found, Reading, SteppedView, View, value_of, version_at
 from meteora.state.keyspace.records import latest_key, latest_range
@@ -22,6 +22,9 @@ PART_BYTES: Final = 1 << 20
 
 JOINED_PAIRS: Final = 1_000
 """Pairs from memory that are joined at once."""
+
+SMALL_KEYS: Final = 32
+"""Keys of a range that is read and cached as a whole, even if the request wants only some keys, or no values."""
 
 MAX_RUN_BYTES: Final = 1 << 20
 """Bytes of a range that is remembered, or answered from memory. Longer answers come from a thread, one by one: made
@@ -75,8 +78,9 @@ def range_answer(  # noqa: PLR0917  the last is for transactions
         query = query._replace(revision=0)
     if not query.end and not query.has_filters:
         return _single(query, view, budget, revisions.latest)
-    if isinstance(view, RememberedView) and _is_plain(query):
-        return _remembered(query, view, budget, revisions.latest)
+    pairs = _whole(query, view) if _is_present(query) else None
+    if pairs is not None:
+        return _selected(query, pairs, budget, revisions.latest)
     place = Place(query.key, query.end, query.revision or revisions.latest)
     reading = Reading(view, query, known_count=counts.get(place))
     parts = list(_read(query, reading, view, budget))
@@ -145,14 +149,31 @@ def _count_next_page(query: Query, reading: Reading, counts: PageCounts, revisio
         counts.add(Place(reading.next_key, query.end, query.revision or revisions.latest), reading.count - query.limit)
 
 
-def _is_plain(query: Query) -> bool:
+def _is_present(query: Query) -> bool:
     """Return whether a query reads a range as it is, by its keys."""
-    is_selected = query.order is not Order.KEY or query.has_filters
-    return bool(query.end) and not (query.revision or query.keys_only or is_selected)
+    return bool(query.end) and not (query.revision or query.order is not Order.KEY or query.has_filters)
 
 
-def _remembered(query: Query, view: RememberedView, budget: Budget, latest: int) -> Answer:
-    pairs = view.pairs(*latest_range(query.key, query.end))
+def _whole(query: Query, view: View) -> list[bytes] | None:
+    """Return all pairs of a range if they are cached, or if they are few and the query alone would not cache them."""
+    lower, upper = latest_range(query.key, query.end)
+    if isinstance(view, RememberedView):
+        pairs = view.pairs(lower, upper)
+        if query.keys_only and not query.count_only and min(query.limit or len(pairs), len(pairs)) > JOINED_PAIRS:
+            raise NotRemembered
+        return pairs
+    is_partial = query.limit or query.keys_only or query.count_only or query.is_descending
+    if not is_partial or query.limit > SMALL_KEYS or not isinstance(view, SteppedView) or view.runs is None:
+        return None
+    found = view.page(lower, upper, SMALL_KEYS + 1)
+    small = encode_inline([(key[1:], record) for key, record in found]) if len(found) <= SMALL_KEYS else None
+    if small is not None:
+        view.runs.append(Run(lower, upper, [key for key, _ in found], list(small)))
+    return small
+
+
+def _selected(query: Query, pairs: list[bytes], budget: Budget, latest: int) -> Answer:
+    """Answer a query from all pairs of its range."""
     count = len(pairs)
     if query.count_only:
         return Answer([], _rest(False, count), latest)
@@ -160,12 +181,14 @@ def _remembered(query: Query, view: RememberedView, budget: Budget, latest: int)
         pairs.reverse()
     if query.limit:
         del pairs[query.limit :]
+    if query.keys_only:
+        pairs = [without_value(pair) for pair in pairs]
     parts: list[bytes] = []
     size_bytes = 0
     for first in range(0, len(pairs), JOINED_PAIRS):
         parts.append(b"".join(pairs[first : first + JOINED_PAIRS]))
         size_bytes += len(parts[-1])
-        if size_bytes > MAX_RUN_BYTES:
+        if size_bytes > MAX_RUN_BYTES and count > SMALL_KEYS:
             raise NotRemembered
     budget.spend(size_bytes)
     return Answer(parts, _rest(len(pairs) < count, count), latest)
@@ -173,7 +196,7 @@ def _remembered(query: Query, view: RememberedView, budget: Budget, latest: int)
 
 def _read(query: Query, reading: Reading, view: View, budget: Budget) -> Iterator[bytes]:
     """Encode what a reading finds, in parts, and have the view remember a plain range."""
-    is_remembered = _is_plain(query) and not (query.is_descending or query.count_only)
+    is_remembered = _is_present(query) and not (query.keys_only or query.is_descending or query.count_only)
     runs = view.runs if is_remembered and isinstance(view, SteppedView) else None
     keys: list[bytes] = []
     pairs: list[bytes] = []
