@@ -1,5 +1,6 @@
 import random
 from itertools import product
+from itertools import product
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -59,3 +60,14 @@ def test_set_of_keys_is_judged_by_one_key_a_range() -> None:
 
         assert ranges.hold_all(first_from) == all(map(ranges.hold, keys))
         assert len(asked) <= len(bounds) + 1
+
+
+def test_prefix_is_held_if_all_its_keys_are() -> None:
+    chance = random.Random(1)
+    keys = [bytes(each) for length in (1, 2, 3) for each in product(b"ab\xff", repeat=length)]
+    for _ in range(300):
+        bounds = [sorted(chance.sample(keys[:12], 2)) for _ in range(chance.randrange(3))]
+        ranges = Ranges(Permission(Access.READ, key, chance.choice([end, end, b"", FROM_KEY])) for key, end in bounds)
+        for prefix in keys[:12]:
+            below = [prefix + rest for rest in (b"", b"\x00", *keys)]
+            assert ranges.hold_prefix(prefix) == all(map(ranges.hold, below)), (bounds, prefix)
