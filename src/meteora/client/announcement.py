@@ -19,7 +19,7 @@ from meteora.client.entries import Put, revision_of, transaction_of
 from meteora.client.errors import HistoryGone, LeaseLost
 from meteora.client.etcd_methods import TRANSACTION
 from meteora.client.lease import HeldLease, grant
-from meteora.client.patience import RETRY_SECONDS, TRANSIENT
+from meteora.client.retrying import RETRY_SECONDS, TRANSIENT
 from meteora.client.watch import watching
 from meteora.errors import PermissionDenied, RequestError
 

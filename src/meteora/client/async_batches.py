@@ -23,7 +23,7 @@ from google.protobuf.message import Message
 
 from meteora.client.batch import MAX_BYTES, MAX_OPERATIONS, OPERATION_OVERHEAD_BYTES, Answer, answers_of, batch_of
 from meteora.client.call import CallFailed
-from meteora.client.fate import CLIENT_CLOSED, CLIENT_CLOSING, Failure, Fate, failure_of
+from meteora.client.fate import CLIENT_CLOSED, CLIENT_CLOSING, AttemptOutcome, Failure, failure_of
 from meteora.client.methods import BATCH, Method, ReplyT
 from meteora.client.status import StatusCode
 from meteora.pb import kv_pb2
@@ -40,7 +40,7 @@ WITHOUT_BATCHES_SECONDS: Final = 60.0
 """Seconds without batches to a node that does not support them. After that, it may run a later release."""
 
 
-TOO_LATE: Final = Failure(Fate.UNSERVED, "no answer in time to what was sent before")
+TOO_LATE: Final = Failure(AttemptOutcome.UNSERVED, "no answer in time to what was sent before")
 """The failure of a request that was never sent, because its time was over when its turn came."""
 
 

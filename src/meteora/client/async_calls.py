@@ -16,7 +16,7 @@ from meteora.client.async_wire import AsyncWire
 from meteora.client.attempts import MIN_ATTEMPT_SECONDS, Attempt, Attempts, FirstAttempt, StreamAttempts
 from meteora.client.cluster_choice import STATUS_SECONDS, Survey, choose_cluster, endpoints_to_compare
 from meteora.client.etcd_methods import AnswerT
-from meteora.client.fate import Failure, Fate
+from meteora.client.fate import AttemptOutcome, Failure
 from meteora.client.login import Login
 from meteora.client.methods import AUTHENTICATE, DELETE, GET, NODE_STATUS, PROBE, PUT, Method, ReplyT, RequestT
 from meteora.client.reading import value_of
@@ -156,7 +156,7 @@ class AsyncCalls:
         result = await self.wire.send(attempt.endpoint, method, request, left_seconds, metadata)
         if isinstance(result, Failure) and self.login.is_needed(result):
             # Another request's login has failed, or the token expired on its way. Only a refused login is final.
-            return Failure(Fate.NOT_APPLIED, result.reason)
+            return Failure(AttemptOutcome.NOT_APPLIED, result.reason)
         return result
 
     async def _log_in(self, attempt: Attempt, token: str) -> Failure | None:

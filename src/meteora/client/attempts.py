@@ -23,7 +23,7 @@ from typing import Final, NamedTuple, cast
 from meteora.client.batch import Written
 from meteora.client.errors import NotSupported
 from meteora.client.etcd_methods import Answer, AnswerT, EtcdResponse
-from meteora.client.fate import Failure, Fate, failure_of_state, of_other_cluster
+from meteora.client.fate import AttemptOutcome, Failure, failure_of_state, of_other_cluster
 from meteora.client.methods import MemberReply, Method, RequestT
 from meteora.client.request_ids import RequestName
 from meteora.client.routing import Routes
@@ -169,8 +169,8 @@ class Attempts:
             return
         self._asked_this_round.add(attempt.endpoint)
         # The write itself was not sent.
-        fate = Fate.UNSERVED if result.fate is Fate.UNKNOWN else result.fate
-        self.failed(attempt, replace(result, fate=fate), now_seconds)
+        outcome = AttemptOutcome.UNSERVED if result.outcome is AttemptOutcome.UNKNOWN else result.outcome
+        self.failed(attempt, replace(result, outcome=outcome), now_seconds)
 
     def _note_missing_revisions(self, attempt: Attempt, status: raft_pb2.NodeStatusReply, now_seconds: float) -> None:
         """Raise `NotSupported` unless the cluster is about to have revisions."""
@@ -181,7 +181,7 @@ class Attempts:
             )
         self._asked_this_round.add(attempt.endpoint)
         reason = f"the cluster has no revisions yet: {status.older_members or 'they are about to begin'}"
-        self.failed(attempt, Failure(Fate.NOT_APPLIED, reason), now_seconds)
+        self.failed(attempt, Failure(AttemptOutcome.NOT_APPLIED, reason), now_seconds)
 
     def is_answered(self, attempt: Attempt, reply: Answer | Written, now_seconds: float) -> bool:
         """Learn from a reply. Return False if it refers the client elsewhere, as WRONG_LEADER does."""
@@ -200,17 +200,17 @@ class Attempts:
         """Process a failed attempt. Raise the final `RequestError` if another attempt is useless."""
         self._reasons[attempt.endpoint] = failure.reason
         (self._unusable.add if failure.is_lasting else self._unusable.discard)(attempt.endpoint)
-        if failure.fate in {Fate.UNSERVED, Fate.UNKNOWN}:
+        if failure.outcome in {AttemptOutcome.UNSERVED, AttemptOutcome.UNKNOWN}:
             self._routes.distrust(attempt.endpoint, now_seconds)
         if failure.is_foreign and not (attempt.is_probe or self._has_met_other_cluster):
             # Only once: a balancer may lead to two clusters in turn.
             self._has_met_other_cluster, self._next_endpoint = True, attempt.endpoint
             self._asked_this_round.discard(attempt.endpoint)
-        if failure.fate is not Fate.UNSERVED:
+        if failure.outcome is not AttemptOutcome.UNSERVED:
             self._is_reached = True
-            self._is_overloaded = self._must_pause = failure.fate is Fate.OVERLOADED
-        self._is_in_doubt |= self._is_write and failure.fate is Fate.UNKNOWN
-        if failure.fate is Fate.REFUSED:
+            self._is_overloaded = self._must_pause = failure.outcome is AttemptOutcome.OVERLOADED
+        self._is_in_doubt |= self._is_write and failure.outcome is AttemptOutcome.UNKNOWN
+        if failure.outcome is AttemptOutcome.REFUSED:
             raise self._refused(failure)
 
     def _refused(self, failure: Failure) -> RequestError:
@@ -270,11 +270,11 @@ class StreamAttempts:
 
     def failed(self, endpoint: str, failure: Failure) -> None:
         """Process a failed attempt. Raise a `RequestError` if another one is useless."""
-        if failure.fate is Fate.REFUSED:
+        if failure.outcome is AttemptOutcome.REFUSED:
             raise failure.error(f"the {self._method_name} was rejected: {failure.reason}")
         if self.has_begun:
             raise NotApplied(f"the {self._method_name} ended before it was complete ({endpoint}: {failure.reason})")
-        self._is_overloaded = failure.fate is Fate.OVERLOADED
+        self._is_overloaded = failure.outcome is AttemptOutcome.OVERLOADED
         self._reasons[endpoint] = failure.reason
 
     def _given_up(self) -> RequestError:

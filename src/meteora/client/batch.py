@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 
 from google.protobuf.message import Message
 
-from meteora.client.fate import Failure, Fate, failure_of_state, failure_of_status
+from meteora.client.fate import AttemptOutcome, Failure, failure_of_state, failure_of_status
 from meteora.client.methods import MemberReply, Method
 from meteora.client.status import status_code
 from meteora.pb import kv_pb2
@@ -56,7 +56,7 @@ def answers_of(requests: Sequence[Request], reply: kv_pb2.BatchReply) -> list[An
 
 def miscounted(results: int, operations: int) -> Failure:
     """Return the failure of a batch whose reply has another number of results."""
-    return Failure(Fate.UNKNOWN, f"answered {results} of {operations} operations")
+    return Failure(AttemptOutcome.UNKNOWN, f"answered {results} of {operations} operations")
 
 
 def failure_of_result(result: kv_pb2.Result | kv_pb2.GetReply | kv_pb2.PutReply | kv_pb2.DeleteReply) -> Failure | None:

@@ -27,7 +27,7 @@ from meteora.client.cluster_choice import (
     endpoints_to_compare,
 )
 from meteora.client.etcd_methods import AnswerT
-from meteora.client.fate import Failure, Fate
+from meteora.client.fate import AttemptOutcome, Failure
 from meteora.client.login import Login
 from meteora.client.methods import (
     AUTHENTICATE,
@@ -177,7 +177,7 @@ class Calls:
         result = self.wire.send(attempt.endpoint, method, request, left_seconds, metadata)
         if isinstance(result, Failure) and self.login.is_needed(result):
             # Another request's login has failed, or the token expired on its way. Only a refused login is final.
-            return Failure(Fate.NOT_APPLIED, result.reason)
+            return Failure(AttemptOutcome.NOT_APPLIED, result.reason)
         return result
 
     def _log_in(self, attempt: Attempt, token: str) -> Failure | None:

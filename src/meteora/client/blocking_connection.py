@@ -8,7 +8,7 @@ Invariants:
 - Only `_do` touches the state of the connection and of TLS. It runs in one thread at a time, and never waits.
 - A signal handler can interrupt a thread anywhere. If a handler raises within `_do`, the state may be inconsistent, so
   the connection ends. If it uses the same client, it finds `is_interrupted`, and takes another connection.
-- No thread relies on the reader for longer than `PATIENCE_SECONDS`.
+- No thread relies on the reader for longer than `READER_TIMEOUT_SECONDS`.
 """
 
 import asyncio
@@ -42,7 +42,7 @@ TRUSTED_SECONDS: Final = KEEPALIVE_SECONDS
 WRITER_SECONDS: Final = 0.05
 """Seconds after which a thread that waits for space in the socket's buffer checks whether it must read, too."""
 
-PATIENCE_SECONDS: Final = 0.25
+READER_TIMEOUT_SECONDS: Final = 0.25
 """Seconds after which a waiting thread checks whether the reader works. A signal handler or a debugger can block it."""
 
 _AGAIN: Final = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
@@ -288,7 +288,7 @@ class BlockingConnection:
         """Return whether the node takes another call now."""
         return self._http2.has_room
 
-    def is_alive(self, patience_seconds: float) -> bool:
+    def is_alive(self, timeout_seconds: float) -> bool:
         """Return whether the node responds. After a silence, ping it."""
         asked_seconds = monotonic()
         is_known = self._do(partial(self._is_known_alive, asked_seconds))
@@ -296,7 +296,7 @@ class BlockingConnection:
             return is_known
         caller = Caller()
         self._do(partial(self._asking.add, caller))
-        end_seconds = asked_seconds + min(KEEPALIVE_SECONDS, patience_seconds)
+        end_seconds = asked_seconds + min(KEEPALIVE_SECONDS, timeout_seconds)
         return self._wait(caller, lambda: self._http2.heard_seconds >= asked_seconds, end_seconds)
 
     def _is_known_alive(self, now_seconds: float) -> bool | None:
@@ -388,7 +388,7 @@ class BlockingConnection:
         caller.thread_id = threading.get_ident()
         try:
             while (is_over := self._do(look)) is None:
-                left_seconds = min(end_seconds - monotonic(), PATIENCE_SECONDS)
+                left_seconds = min(end_seconds - monotonic(), READER_TIMEOUT_SECONDS)
                 if left_seconds <= 0:
                     return False
                 if self._reader is caller:

@@ -14,7 +14,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from meteora.addresses import reachable_endpoint
-from meteora.client.fate import Failure, Fate
+from meteora.client.fate import AttemptOutcome, Failure
 from meteora.client.routing import Routes
 from meteora.errors import NotApplied, Unauthenticated
 from meteora.pb.raft_pb2 import NodeStatusReply
@@ -22,7 +22,7 @@ from meteora.pb.raft_pb2 import NodeStatusReply
 STATUS_SECONDS: Final = 1.0
 """Seconds for a node to return its status, for which it needs no other node. One without an answer is unreachable."""
 
-_BUSY: Final = frozenset({Fate.NOT_APPLIED, Fate.OVERLOADED})
+_BUSY: Final = frozenset({AttemptOutcome.NOT_APPLIED, AttemptOutcome.OVERLOADED})
 
 Survey = Mapping[str, NodeStatusReply | Failure]
 """The results of status requests, by endpoint."""
@@ -45,7 +45,7 @@ def choose_cluster(routes: Routes, survey: Survey) -> int:
     if any(isinstance(each, Failure) and each.error is Unauthenticated for each in survey.values()):
         return routes.cluster_id  # The client logs in there with its next attempt, and chooses then.
     answers = {endpoint: each for endpoint, each in survey.items() if not isinstance(each, Failure)}
-    busy = {endpoint for endpoint, each in survey.items() if isinstance(each, Failure) and each.fate in _BUSY}
+    busy = {endpoint for endpoint, each in survey.items() if isinstance(each, Failure) and each.outcome in _BUSY}
     members = set(routes.members.values())
     own = {endpoint for endpoint, each in answers.items() if each.cluster_id == routes.cluster_id}
     if busy and 2 * len(members & (busy | own)) > len(members):

@@ -6,7 +6,7 @@ from time import monotonic
 from typing import Final
 
 from meteora.client.errors import HistoryGone
-from meteora.client.etcd_store import ALL, ATTEMPT_SECONDS, PATIENCE_SECONDS, PAUSE_SECONDS, EtcdStore, Watch
+from meteora.client.etcd_store import ALL, ATTEMPT_SECONDS, PAUSE_SECONDS, REQUEST_TIMEOUT_SECONDS, EtcdStore, Watch
 from meteora.client.fate import Failure
 from meteora.errors import NotApplied, RequestError
 from meteora.pb.etcd import kv_pb2, rpc_pb2
@@ -97,7 +97,7 @@ class Feed:
         if revision == self._revision:
             return
         self._behind_since = self._behind_since or now
-        if self._has_stalled and now - self._behind_since > PATIENCE_SECONDS:
+        if self._has_stalled and now - self._behind_since > REQUEST_TIMEOUT_SECONDS:
             raise NotApplied(f"the source does not send revision {self._revision + 1} ({self._why_silent})")
         if not self._has_stalled and now - self._behind_since > ATTEMPT_SECONDS:
             self._behind_since, self._has_stalled = now, True

@@ -16,7 +16,7 @@ from meteora.client.async_wire import AsyncWire
 from meteora.client.call import NO_ANSWER
 from meteora.client.conversation import Conversation
 from meteora.client.etcd_methods import ETCD_AUTHENTICATE, RANGE, WATCH
-from meteora.client.fate import Failure, Fate
+from meteora.client.fate import AttemptOutcome, Failure
 from meteora.client.login import Login
 from meteora.client.methods import Method, ReplyT, RequestT
 from meteora.client.request_ids import RequestIds, request_id_header
@@ -29,7 +29,7 @@ from meteora.pb.etcd import kv_pb2, rpc_pb2
 T = TypeVar("T")
 
 ATTEMPT_SECONDS: Final = 10.0
-PATIENCE_SECONDS: Final = 60.0
+REQUEST_TIMEOUT_SECONDS: Final = 60.0
 """Seconds for a store to answer. A copy that fails must start from the beginning."""
 PAUSE_SECONDS: Final = 0.2
 """Between two rounds of all endpoints."""
@@ -158,7 +158,7 @@ class EtcdStore:
             finally:
                 call.close()
             if is_shortest or isinstance(page, rpc_pb2.RangeResponse):
-                return page or Failure(Fate.UNKNOWN, NO_ANSWER)
+                return page or Failure(AttemptOutcome.UNKNOWN, NO_ANSWER)
             request.limit = shorter
 
     async def watch(self, request: rpc_pb2.WatchRequest) -> Watch:
@@ -178,7 +178,7 @@ class EtcdStore:
     async def _answered(
         self, name: str, attempt: Callable[[str, bool], Awaitable[T | Failure]], *, is_write: bool = False
     ) -> T:
-        end_seconds, is_retry = monotonic() + PATIENCE_SECONDS, False
+        end_seconds, is_retry = monotonic() + REQUEST_TIMEOUT_SECONDS, False
         while True:
             failures: dict[str, Failure] = {}
             for endpoint in list(self._endpoints):
@@ -188,9 +188,9 @@ class EtcdStore:
                         self._warn(f"{endpoint} answers again")
                     self._is_silent = False
                     return result
-                if result.fate is Fate.REFUSED:
+                if result.outcome is AttemptOutcome.REFUSED:
                     raise result.error(f"{endpoint} rejected the {name}: {result.reason}")
-                is_retry |= is_write and result.fate is Fate.UNKNOWN
+                is_retry |= is_write and result.outcome is AttemptOutcome.UNKNOWN
                 failures[endpoint] = result
                 # Ask the others first from here on.
                 self._endpoints.remove(endpoint)
@@ -199,7 +199,7 @@ class EtcdStore:
             if monotonic() > end_seconds:
                 raise (OutcomeUnknown if is_retry else NotApplied)(f"no answer to the {name} ({reasons})")
             if not self._is_silent:
-                self._warn(f"no answer to the {name} ({reasons}): trying again for {PATIENCE_SECONDS:g} s")
+                self._warn(f"no answer to the {name} ({reasons}): trying again for {REQUEST_TIMEOUT_SECONDS:g} s")
             self._is_silent = True
             await asyncio.sleep(PAUSE_SECONDS)
 
@@ -215,7 +215,7 @@ class EtcdStore:
         result = await attempt()
         if isinstance(result, Failure) and result.error is Unauthenticated:
             # The password is right, so the new token has ended already.
-            return replace(result, fate=Fate.NOT_APPLIED)
+            return replace(result, fate=AttemptOutcome.NOT_APPLIED)
         return result
 
     async def _log_in(self, endpoint: str) -> Failure | None:
@@ -224,8 +224,8 @@ class EtcdStore:
         reply = await self._wire.send(endpoint, ETCD_AUTHENTICATE, lambda: request, ATTEMPT_SECONDS)
         if not isinstance(reply, Failure):
             self._token = reply.token
-        elif reply.fate is not Fate.REFUSED:
-            return replace(reply, fate=Fate.NOT_APPLIED)
+        elif reply.outcome is not AttemptOutcome.REFUSED:
+            return replace(reply, fate=AttemptOutcome.NOT_APPLIED)
         elif reply.error is ChangeRefused:
             self._token = ""  # Auth was disabled.
         else:

@@ -33,7 +33,7 @@ OUTCOME_UNKNOWN: Final = "unknown"
 OUTCOME_OTHER_CLUSTER: Final = "other-cluster"
 
 
-class Fate(Enum):
+class AttemptOutcome(Enum):
     """The possible outcomes of a failed attempt."""
 
     UNSERVED = "unserved"
@@ -52,18 +52,18 @@ class Fate(Enum):
 class Failure:
     """A failed attempt: the reason, for users, and its outcome."""
 
-    fate: Fate
+    outcome: AttemptOutcome
     reason: str
     error: type[RequestError] = NotApplied
-    """The error for a REFUSED request; other fates don't use it."""
+    """The error for a REFUSED request; other outcomes don't use it."""
     is_lasting: bool = False
     """Whether another attempt at the same endpoint would fail, too, because of its certificates or the use of TLS."""
     is_foreign: bool = False
     """Whether the node belongs to another cluster than the client's."""
 
 
-CLIENT_CLOSED: Final = Failure(Fate.REFUSED, "this client is closed")
-CLIENT_CLOSING: Final = Failure(Fate.UNKNOWN, "this client was closed before the answer came")
+CLIENT_CLOSED: Final = Failure(AttemptOutcome.REFUSED, "this client is closed")
+CLIENT_CLOSING: Final = Failure(AttemptOutcome.UNKNOWN, "this client was closed before the answer came")
 
 _REFUSALS: Final[Mapping[StatusCode, type[RequestError]]] = {
     StatusCode.INVALID_ARGUMENT: InvalidRequest,
@@ -100,23 +100,25 @@ _UNSERVED: Final = frozenset({StatusCode.UNIMPLEMENTED, StatusCode.PERMISSION_DE
 
 def not_connected(error: BaseException | str) -> Failure:
     """Return the failure of an attempt for which there was no connection."""
-    return Failure(Fate.UNSERVED, why_not_connected(error), is_lasting=is_tls_mistake(error))
+    return Failure(AttemptOutcome.UNSERVED, why_not_connected(error), is_lasting=is_tls_mistake(error))
 
 
 def of_other_cluster(cluster_id: int) -> Failure:
     """Return the failure of an attempt at a node whose status names another cluster."""
-    return Failure(Fate.UNSERVED, f"belongs to another cluster, {cluster_id:016x}", is_foreign=True)
+    return Failure(AttemptOutcome.UNSERVED, f"belongs to another cluster, {cluster_id:016x}", is_foreign=True)
 
 
 def not_taken(ended: StreamEnded) -> Failure:
     """Return the failure of an attempt whose connection took no call, because it had just ended or was full."""
-    return Failure(Fate.NOT_APPLIED, str(ended))
+    return Failure(AttemptOutcome.NOT_APPLIED, str(ended))
 
 
 def failure_of(call: CallFailed) -> Failure:
     """Return the failure that a call ended with."""
     if not call.is_sent:
-        return Failure(Fate.NOT_APPLIED, f"{_reason(call.code, call.details)} before it had the whole request")
+        return Failure(
+            AttemptOutcome.NOT_APPLIED, f"{_reason(call.code, call.details)} before it had the whole request"
+        )
     return failure_of_status(call.code, call.details, call.outcome)
 
 
@@ -124,18 +126,18 @@ def failure_of_status(code: StatusCode, details: str, outcome: str | None) -> Fa
     """Return the failure for a status other than OK. `outcome` is from the trailing metadata, if any."""
     reason = _reason(code, details)
     if outcome == OUTCOME_OTHER_CLUSTER:
-        return Failure(Fate.UNSERVED, details, is_foreign=True)
+        return Failure(AttemptOutcome.UNSERVED, details, is_foreign=True)
     if outcome == OUTCOME_UNKNOWN:
-        return Failure(Fate.UNKNOWN, details or reason)
+        return Failure(AttemptOutcome.UNKNOWN, details or reason)
     refusal = _refusal(code, details, outcome)
     if refusal is not None:
-        return Failure(Fate.REFUSED, details.removeprefix(_ETCD) or reason, refusal)
+        return Failure(AttemptOutcome.REFUSED, details.removeprefix(_ETCD) or reason, refusal)
     if code is StatusCode.RESOURCE_EXHAUSTED and _TOO_LONG in details:
-        return Failure(Fate.REFUSED, reason, InvalidRequest)
+        return Failure(AttemptOutcome.REFUSED, reason, InvalidRequest)
     if outcome == OUTCOME_NOT_APPLIED:
-        fate = Fate.OVERLOADED if code is StatusCode.RESOURCE_EXHAUSTED else Fate.NOT_APPLIED
-        return Failure(fate, details or reason)
-    return Failure(Fate.UNSERVED if code in _UNSERVED else Fate.UNKNOWN, reason)
+        kind = AttemptOutcome.OVERLOADED if code is StatusCode.RESOURCE_EXHAUSTED else AttemptOutcome.NOT_APPLIED
+        return Failure(kind, details or reason)
+    return Failure(AttemptOutcome.UNSERVED if code in _UNSERVED else AttemptOutcome.UNKNOWN, reason)
 
 
 def _refusal(code: StatusCode, details: str, outcome: str | None) -> type[RequestError] | None:
@@ -166,7 +168,7 @@ def failure_of_state(state: common_pb2.State) -> Failure | None:
     if state in {common_pb2.OK, common_pb2.NOT_FOUND}:
         return None
     if state == common_pb2.WRONG_LEADER:
-        return Failure(Fate.NOT_APPLIED, "is not the leader, and does not forward requests")
+        return Failure(AttemptOutcome.NOT_APPLIED, "is not the leader, and does not forward requests")
     if state == common_pb2.IO_ERROR:
-        return Failure(Fate.UNKNOWN, "its disk failed")
-    return Failure(Fate.UNKNOWN, f"answered with state {state}, which this client does not know")
+        return Failure(AttemptOutcome.UNKNOWN, "its disk failed")
+    return Failure(AttemptOutcome.UNKNOWN, f"answered with state {state}, which this client does not know")

@@ -18,7 +18,7 @@ from meteora.client.entries import Condition, Entry, Write
 from meteora.client.errors import Conflict, HistoryGone, LockBusy
 from meteora.client.etcd_methods import RANGE
 from meteora.client.lock import AsyncLock, locking
-from meteora.client.patience import persist
+from meteora.client.retrying import retry_forever
 from meteora.client.users import end_of_prefix
 from meteora.client.watch import watching
 from meteora.pb.etcd import rpc_pb2
@@ -75,7 +75,7 @@ class _Queue:
                     if item is not None:
                         stack.push_async_exit(attempt.pop_all())
                         return AsyncJob(lock, item)
-            free = free or await persist(self._calls, self._free)
+            free = free or await retry_forever(self._calls, self._free)
 
     async def _free(self) -> list[str]:
         """Return the names of the locks of some free jobs. Wait if there are none."""

@@ -25,7 +25,7 @@ from meteora.client.entries import Entry, Put, absent, entry_of, queue_key, revi
 from meteora.client.errors import Conflict, HistoryGone, LeaseLost, LockBusy, LockLost
 from meteora.client.etcd_methods import RANGE, READ_TRANSACTION, TRANSACTION
 from meteora.client.lease import AsyncLease, HeldLease, grant
-from meteora.client.patience import RETRY_SECONDS, TRANSIENT, persist
+from meteora.client.retrying import RETRY_SECONDS, TRANSIENT, retry_forever
 from meteora.client.users import end_of_prefix
 from meteora.client.watch import watching
 from meteora.errors import InvalidRequest, RequestError
@@ -242,7 +242,7 @@ async def _guard(calls: AsyncCalls, lock: AsyncLock, lease: HeldLease) -> None:
     # If the watch is refused, the cluster still refuses the writes of a holder whose key is gone.
     with suppress(RequestError):
         while await _is_kept(calls, lock.key, revision):
-            response = await persist(calls, lambda: calls.ask(RANGE, read))
+            response = await retry_forever(calls, lambda: calls.ask(RANGE, read))
             if not response.kvs or response.kvs[0].create_revision != lock.fence:
                 break
             revision = response.header.revision

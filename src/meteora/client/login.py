@@ -5,7 +5,7 @@ Rule: the client logs in only when a node requires it. When a token is rejected,
 
 from dataclasses import replace
 
-from meteora.client.fate import Failure, Fate
+from meteora.client.fate import AttemptOutcome, Failure
 from meteora.errors import ChangeRefused, ConfigurationError, Unauthenticated
 from meteora.pb import auth_pb2
 
@@ -51,4 +51,6 @@ class Login:
         if result.error is ChangeRefused:
             return None  # Auth was disabled: the request needs no token.
         # The request itself was not sent.
-        return replace(result, fate=Fate.NOT_APPLIED) if result.fate is Fate.UNKNOWN else result
+        return (
+            replace(result, outcome=AttemptOutcome.NOT_APPLIED) if result.outcome is AttemptOutcome.UNKNOWN else result
+        )

@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 from google.protobuf.message import DecodeError, EncodeError
 
 from meteora.client.call import CallFailed
-from meteora.client.fate import Failure, Fate
+from meteora.client.fate import AttemptOutcome, Failure
 from meteora.client.methods import Method, ReplyT
 from meteora.client.status import StatusCode
 from meteora.errors import InvalidRequest, NotApplied
@@ -22,11 +22,11 @@ def made(make: Callable[[], T]) -> T | Failure:
     try:
         return make()
     except MemoryError:
-        return Failure(Fate.REFUSED, "this process lacks the memory for it", NotApplied)
+        return Failure(AttemptOutcome.REFUSED, "this process lacks the memory for it", NotApplied)
     except EncodeError:
         # Protobuf raises the same error for both.
         reason = "it is longer than 2 GiB, protobuf's limit, or this process lacks the memory for it"
-        return Failure(Fate.REFUSED, reason, InvalidRequest)
+        return Failure(AttemptOutcome.REFUSED, reason, InvalidRequest)
 
 
 def reply_of(method: Method[Any, ReplyT], data: bytes) -> ReplyT | CallFailed:

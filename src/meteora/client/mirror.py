@@ -22,7 +22,7 @@ from meteora.client.blocks import async_block
 from meteora.client.entries import Change, Entry, change_of
 from meteora.client.errors import HistoryGone
 from meteora.client.mirror_state import MirrorState
-from meteora.client.patience import persist
+from meteora.client.retrying import retry_forever
 from meteora.client.users import end_of_prefix
 from meteora.client.watch import ChangeStream
 from meteora.errors import RequestError
@@ -171,7 +171,7 @@ class _Follower(AsyncMirror):
                 except HistoryGone:
                     # If the listing is compacted, too, the old watch fails again.
                     with suppress(HistoryGone):
-                        await persist(self._calls, self.load)
+                        await retry_forever(self._calls, self.load)
         except RequestError as error:
             self._error = error
             self._wake()

@@ -24,8 +24,8 @@ from meteora.client.conversation import Conversation
 from meteora.client.entries import Change, change_of
 from meteora.client.errors import HistoryGone
 from meteora.client.etcd_methods import WATCH
-from meteora.client.fate import Failure, Fate, failure_of_status
-from meteora.client.patience import TRANSIENT
+from meteora.client.fate import AttemptOutcome, Failure, failure_of_status
+from meteora.client.retrying import TRANSIENT
 from meteora.client.status import StatusCode
 from meteora.client.users import end_of_prefix
 from meteora.errors import Unauthenticated
@@ -124,7 +124,7 @@ class ChangeStream(AsyncChanges):
                 if response.events:
                     return response.events
             elif response is not None or conversation.is_over:
-                self._failed(response or Failure(Fate.NOT_APPLIED, "the node has ended the watch"))
+                self._failed(response or Failure(AttemptOutcome.NOT_APPLIED, "the node has ended the watch"))
             if self._conversation is not None and is_due:
                 self._ask_progress()
 
@@ -197,7 +197,7 @@ class ChangeStream(AsyncChanges):
         """Take note of a lost connection. Raises a `RequestError` if no other node would serve the watch."""
         self.close()
         self._failures += 1
-        if failure.fate is Fate.REFUSED:
+        if failure.outcome is AttemptOutcome.REFUSED:
             raise failure.error(f"the watch was rejected: {failure.reason}")
         self._calls.routes.distrust(self._endpoint, self._calls.clock())
 

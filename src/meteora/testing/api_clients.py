@@ -16,7 +16,7 @@ from meteora.client.async_wire import AsyncWire
 from meteora.client.call import NO_ANSWER, CallFailed
 from meteora.client.connection import KEEPALIVE_SECONDS
 from meteora.client.conversation import Conversation
-from meteora.client.fate import OUTCOME_METADATA_KEY, Failure, Fate, failure_of
+from meteora.client.fate import OUTCOME_METADATA_KEY, AttemptOutcome, Failure, failure_of
 from meteora.client.login import Login
 from meteora.client.messages import made, reply_of
 from meteora.client.methods import Method, ReplyT, RequestT
@@ -130,9 +130,9 @@ class SimulatedWire(AsyncWire):
                 self._process, self._process.name, machine.raft_address, answer, timeout_seconds
             )
         except ConnectionRefused:
-            return Failure(Fate.UNSERVED, "nobody listens there")
+            return Failure(AttemptOutcome.UNSERVED, "nobody listens there")
         except NotApplied as error:
-            return Failure(Fate.NOT_APPLIED, str(error))
+            return Failure(AttemptOutcome.NOT_APPLIED, str(error))
         except TimeoutError:
             reply = CallFailed(StatusCode.DEADLINE_EXCEEDED, NO_ANSWER)
         result = reply if isinstance(reply, CallFailed) else reply_of(method, reply)
@@ -150,7 +150,7 @@ class SimulatedWire(AsyncWire):
         """As the real wire."""
         machine = self._machine_at(endpoint)
         if machine.process is None or machine.node is None:
-            return Failure(Fate.UNSERVED, "nobody listens there")
+            return Failure(AttemptOutcome.UNSERVED, "nobody listens there")
         call = _Stream(self._apis, self._process, machine, method.path, Context(self._metadata(method, metadata), None))
         call.send(request.SerializeToString(), has_more=True)
         return Conversation(cast(Any, call), cast(Any, call), method, lambda: self.is_closed)

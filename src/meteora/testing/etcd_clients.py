@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any, Final
 
 from meteora.client.etcd_methods import COMPACT, LEASE_GRANT, LEASE_REVOKE, RANGE, TRANSACTION
-from meteora.client.fate import Failure, Fate
+from meteora.client.fate import AttemptOutcome, Failure
 from meteora.client.methods import Method, path_of
 from meteora.client.request_ids import request_id_header
 from meteora.errors import RequestError
@@ -129,7 +129,7 @@ class EtcdClient:
         known_revision = self._cluster.keyspace.revision
         response: Response | Failure = await self._send(request, machine)
         if isinstance(response, Failure):
-            if response.fate is not Fate.UNKNOWN:
+            if response.outcome is not AttemptOutcome.UNKNOWN:
                 self._answers.was_refused(request, response.reason)
             return False
         self._revisions.append(response.header.revision)
@@ -144,11 +144,13 @@ class EtcdClient:
         name = kv_pb2.RequestId(client_id=self._client_id, sequence=self.requests, first_outstanding=self.requests)
         while True:
             result = await self._attempt(request, name if is_repeated else None, machine)
-            if not isinstance(result, Failure) or (result.fate is Fate.REFUSED and not lacks_login(result)):
+            if not isinstance(result, Failure) or (
+                result.outcome is AttemptOutcome.REFUSED and not lacks_login(result)
+            ):
                 return result
-            name.retry |= result.fate is Fate.UNKNOWN
+            name.retry |= result.outcome is AttemptOutcome.UNKNOWN
             if self._cluster.loop.now >= give_up_at:
-                return Failure(Fate.UNKNOWN, result.reason) if name.retry else result
+                return Failure(AttemptOutcome.UNKNOWN, result.reason) if name.retry else result
             await asyncio.sleep(self._random.uniform(0, PAUSE_SECONDS))
 
     async def _attempt(self, request: Any, name: kv_pb2.RequestId | None, machine: Machine | None) -> Any:

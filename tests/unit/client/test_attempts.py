@@ -14,7 +14,7 @@ from meteora.client.attempts import (
 )
 from meteora.client.errors import NotSupported
 from meteora.client.etcd_methods import RANGE
-from meteora.client.fate import Failure, Fate, of_other_cluster
+from meteora.client.fate import AttemptOutcome, Failure, of_other_cluster
 from meteora.client.methods import GET, NODE_STATUS, PUT, SERIALIZABLE_GET
 from meteora.client.routing import Routes
 from meteora.errors import ChangeRefused, InvalidRequest, NotApplied, OutcomeUnknown, Overloaded, RequestError
@@ -24,12 +24,12 @@ from tests.unit.client.remote import node_status
 SEEDS = ("a:1", "b:1", "c:1")
 MEMBERS = {1: "a:1", 2: "b:1", 3: "c:1"}
 
-UNSERVED = Failure(Fate.UNSERVED, "refused")
-NOT_APPLIED = Failure(Fate.NOT_APPLIED, "no leader")
-OVERLOADED = Failure(Fate.OVERLOADED, "full")
-UNTRUSTED = Failure(Fate.UNKNOWN, "its certificate has expired", is_lasting=True)
-UNKNOWN = Failure(Fate.UNKNOWN, "lost")
-INVALID = Failure(Fate.REFUSED, "too long", InvalidRequest)
+UNSERVED = Failure(AttemptOutcome.UNSERVED, "refused")
+NOT_APPLIED = Failure(AttemptOutcome.NOT_APPLIED, "no leader")
+OVERLOADED = Failure(AttemptOutcome.OVERLOADED, "full")
+UNTRUSTED = Failure(AttemptOutcome.UNKNOWN, "its certificate has expired", is_lasting=True)
+UNKNOWN = Failure(AttemptOutcome.UNKNOWN, "lost")
+INVALID = Failure(AttemptOutcome.REFUSED, "too long", InvalidRequest)
 
 
 def routes(*seeds: str, answering: bool = True) -> Routes:
@@ -313,7 +313,9 @@ def test_a_write_says_that_it_is_a_retry_if_it_may_have_been_applied(failure: Fa
 
 
 @pytest.mark.parametrize(
-    "refusal", [INVALID, Failure(Fate.REFUSED, "no", ChangeRefused)], ids=lambda refusal: refusal.error.__name__
+    "refusal",
+    [INVALID, Failure(AttemptOutcome.REFUSED, "no", ChangeRefused)],
+    ids=lambda refusal: refusal.error.__name__,
 )
 def test_a_refusal_is_final(refusal: Failure) -> None:
     operation = put(routes())
@@ -403,7 +405,7 @@ def test_one_after_the_other_is_asked_and_then_all_are_named() -> None:
     attempts = StreamAttempts("backup", ["a:1", "b:1"])
     asked: list[str] = []
     with pytest.raises(NotApplied, match=r"no node served the backup \(a:1: gone; b:1: gone\)"):
-        ask(attempts, Failure(Fate.UNSERVED, "gone"), asked)
+        ask(attempts, Failure(AttemptOutcome.UNSERVED, "gone"), asked)
     assert asked == ["a:1", "b:1"]
 
 
@@ -411,15 +413,15 @@ def test_what_has_begun_is_not_gone_on_with_elsewhere() -> None:
     attempts = StreamAttempts("backup", ["a:1", "b:1"])
     attempts.has_begun = True
     with pytest.raises(NotApplied, match=r"ended before it was complete \(a:1: gone\)"):
-        attempts.failed("a:1", Failure(Fate.UNKNOWN, "gone"))
+        attempts.failed("a:1", Failure(AttemptOutcome.UNKNOWN, "gone"))
 
 
 def test_what_nobody_will_do_is_asked_of_nobody_else() -> None:
     with pytest.raises(InvalidRequest, match="the export was rejected: too long"):
-        StreamAttempts("export", ["a:1"]).failed("a:1", Failure(Fate.REFUSED, "too long", InvalidRequest))
+        StreamAttempts("export", ["a:1"]).failed("a:1", Failure(AttemptOutcome.REFUSED, "too long", InvalidRequest))
 
 
 def test_a_node_that_is_busy_is_called_that() -> None:
     attempts = StreamAttempts("backup", ["a:1"])
     with pytest.raises(Overloaded, match="another backup"):
-        ask(attempts, Failure(Fate.OVERLOADED, "another backup is under way"), [])
+        ask(attempts, Failure(AttemptOutcome.OVERLOADED, "another backup is under way"), [])

@@ -5,7 +5,7 @@ from typing import Any
 from google.protobuf.message import Message
 
 from meteora.client.batch import OPERATION_OVERHEAD_BYTES, answers_of, batch_of
-from meteora.client.fate import Failure, Fate
+from meteora.client.fate import AttemptOutcome, Failure
 from meteora.client.methods import DELETE, GET, PUT, SERIALIZABLE_GET, Method
 from meteora.pb import common_pb2, kv_pb2
 
@@ -61,8 +61,13 @@ def test_a_serializable_read_keeps_its_age() -> None:
 def test_a_failure_means_what_the_status_of_a_call_would() -> None:
     results = [failure(8, "not-applied"), failure(14, "not-applied"), failure(4, "unknown"), failure(99, "")]
     answers = answers_of([PUT_A] * 4, reply(*results))
-    fates = [each.fate for each in answers if isinstance(each, Failure)]
-    assert fates == [Fate.OVERLOADED, Fate.NOT_APPLIED, Fate.UNKNOWN, Fate.UNKNOWN]
+    fates = [each.outcome for each in answers if isinstance(each, Failure)]
+    assert fates == [
+        AttemptOutcome.OVERLOADED,
+        AttemptOutcome.NOT_APPLIED,
+        AttemptOutcome.UNKNOWN,
+        AttemptOutcome.UNKNOWN,
+    ]
 
 
 def test_a_result_that_says_nothing_leaves_a_write_in_doubt_and_not_done() -> None:
@@ -77,4 +82,4 @@ def test_what_is_to_be_asked_for_alone_has_no_answer_yet() -> None:
 
 def test_a_reply_with_too_few_results_answers_nobody() -> None:
     answers = answers_of([PUT_A, DELETE_C], reply(OK))
-    assert [each.fate for each in answers if isinstance(each, Failure)] == [Fate.UNKNOWN] * 2
+    assert [each.outcome for each in answers if isinstance(each, Failure)] == [AttemptOutcome.UNKNOWN] * 2

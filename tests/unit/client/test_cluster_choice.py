@@ -1,7 +1,7 @@
 import pytest
 
 from meteora.client.cluster_choice import choose_cluster, endpoints_to_compare
-from meteora.client.fate import Failure, Fate
+from meteora.client.fate import AttemptOutcome, Failure
 from meteora.client.routing import Routes
 from meteora.errors import NotApplied, Unauthenticated
 from meteora.pb.raft_pb2 import NodeStatusReply
@@ -9,9 +9,9 @@ from tests.unit.client.remote import node_status
 
 MEMBERS = {1: "a:1", 2: "b:1", 3: "c:1"}
 OLD, NEW = 7, 8
-SILENT = Failure(Fate.UNSERVED, "no answer")
-BUSY = Failure(Fate.NOT_APPLIED, "no leader to check the token")
-LOGIN = Failure(Fate.REFUSED, "log in", Unauthenticated)
+SILENT = Failure(AttemptOutcome.UNSERVED, "no answer")
+BUSY = Failure(AttemptOutcome.NOT_APPLIED, "no leader to check the token")
+LOGIN = Failure(AttemptOutcome.REFUSED, "log in", Unauthenticated)
 
 
 def old(node_id: int, leader_id: int = 0) -> NodeStatusReply:

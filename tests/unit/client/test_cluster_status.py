@@ -1,10 +1,10 @@
 from meteora.client.cluster_status import NodeRoom, cluster_status
-from meteora.client.fate import Failure, Fate
+from meteora.client.fate import AttemptOutcome, Failure
 from meteora.pb import raft_pb2
 from tests.unit.client.remote import node_status
 
 MEMBERS = {1: "a:1", 2: "b:1", 3: "c:1"}
-UNREACHABLE = Failure(Fate.UNKNOWN, "no answer in time")
+UNREACHABLE = Failure(AttemptOutcome.UNKNOWN, "no answer in time")
 
 
 def test_each_member_stands_beside_what_it_said_of_itself() -> None:

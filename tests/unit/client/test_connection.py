@@ -116,7 +116,7 @@ def test_silent_connection_is_checked_at_once_while_another_thread_reads(
     monkeypatch.setattr(blocking_connection, "TRUSTED_SECONDS", 0.0)
     # Nothing but the node's answer ends the check in time.
     monkeypatch.setattr(blocking_connection, "KEEPALIVE_SECONDS", 1000.0)
-    monkeypatch.setattr(blocking_connection, "PATIENCE_SECONDS", 1000.0)
+    monkeypatch.setattr(blocking_connection, "READER_TIMEOUT_SECONDS", 1000.0)
     with Client(node.endpoint, timeout_seconds=4 * PATIENCE_SECONDS) as client, ThreadPoolExecutor(2) as threads:
         client.put("key", "value")
         node.arrived.clear()

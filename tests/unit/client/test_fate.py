@@ -2,7 +2,7 @@ import pytest
 
 from meteora.client.call import CallFailed
 from meteora.client.errors import HistoryGone, LeaseLost
-from meteora.client.fate import Failure, Fate, failure_of, failure_of_state, failure_of_status
+from meteora.client.fate import AttemptOutcome, Failure, failure_of, failure_of_state, failure_of_status
 from meteora.client.status import StatusCode
 from meteora.errors import (
     NO_ROOM,
@@ -19,31 +19,33 @@ from meteora.pb import common_pb2
 @pytest.mark.parametrize(
     ("code", "outcome", "fate"),
     [
-        (StatusCode.UNAVAILABLE, "not-applied", Fate.NOT_APPLIED),
-        (StatusCode.UNAVAILABLE, "unknown", Fate.UNKNOWN),
-        (StatusCode.UNAVAILABLE, None, Fate.UNKNOWN),
-        (StatusCode.UNAVAILABLE, "something new", Fate.UNKNOWN),
-        (StatusCode.DEADLINE_EXCEEDED, "not-applied", Fate.NOT_APPLIED),
-        (StatusCode.DEADLINE_EXCEEDED, "unknown", Fate.UNKNOWN),
-        (StatusCode.DEADLINE_EXCEEDED, None, Fate.UNKNOWN),
-        (StatusCode.CANCELLED, None, Fate.UNKNOWN),
-        (StatusCode.UNKNOWN, None, Fate.UNKNOWN),
-        (StatusCode.INTERNAL, None, Fate.UNKNOWN),
-        (StatusCode.ABORTED, None, Fate.UNKNOWN),
-        (StatusCode.DATA_LOSS, None, Fate.UNKNOWN),
-        (StatusCode.RESOURCE_EXHAUSTED, "not-applied", Fate.OVERLOADED),
-        (StatusCode.RESOURCE_EXHAUSTED, None, Fate.UNKNOWN),
-        (StatusCode.RESOURCE_EXHAUSTED, "unknown", Fate.UNKNOWN),
-        (StatusCode.UNIMPLEMENTED, None, Fate.UNSERVED),
-        (StatusCode.UNAUTHENTICATED, None, Fate.UNSERVED),
-        (StatusCode.PERMISSION_DENIED, None, Fate.UNSERVED),
-        (StatusCode.INVALID_ARGUMENT, "not-applied", Fate.REFUSED),
-        (StatusCode.INVALID_ARGUMENT, None, Fate.REFUSED),
-        (StatusCode.FAILED_PRECONDITION, None, Fate.REFUSED),
+        (StatusCode.UNAVAILABLE, "not-applied", AttemptOutcome.NOT_APPLIED),
+        (StatusCode.UNAVAILABLE, "unknown", AttemptOutcome.UNKNOWN),
+        (StatusCode.UNAVAILABLE, None, AttemptOutcome.UNKNOWN),
+        (StatusCode.UNAVAILABLE, "something new", AttemptOutcome.UNKNOWN),
+        (StatusCode.DEADLINE_EXCEEDED, "not-applied", AttemptOutcome.NOT_APPLIED),
+        (StatusCode.DEADLINE_EXCEEDED, "unknown", AttemptOutcome.UNKNOWN),
+        (StatusCode.DEADLINE_EXCEEDED, None, AttemptOutcome.UNKNOWN),
+        (StatusCode.CANCELLED, None, AttemptOutcome.UNKNOWN),
+        (StatusCode.UNKNOWN, None, AttemptOutcome.UNKNOWN),
+        (StatusCode.INTERNAL, None, AttemptOutcome.UNKNOWN),
+        (StatusCode.ABORTED, None, AttemptOutcome.UNKNOWN),
+        (StatusCode.DATA_LOSS, None, AttemptOutcome.UNKNOWN),
+        (StatusCode.RESOURCE_EXHAUSTED, "not-applied", AttemptOutcome.OVERLOADED),
+        (StatusCode.RESOURCE_EXHAUSTED, None, AttemptOutcome.UNKNOWN),
+        (StatusCode.RESOURCE_EXHAUSTED, "unknown", AttemptOutcome.UNKNOWN),
+        (StatusCode.UNIMPLEMENTED, None, AttemptOutcome.UNSERVED),
+        (StatusCode.UNAUTHENTICATED, None, AttemptOutcome.UNSERVED),
+        (StatusCode.PERMISSION_DENIED, None, AttemptOutcome.UNSERVED),
+        (StatusCode.INVALID_ARGUMENT, "not-applied", AttemptOutcome.REFUSED),
+        (StatusCode.INVALID_ARGUMENT, None, AttemptOutcome.REFUSED),
+        (StatusCode.FAILED_PRECONDITION, None, AttemptOutcome.REFUSED),
     ],
 )
-def test_only_what_is_certain_counts_as_not_applied(code: StatusCode, outcome: str | None, fate: Fate) -> None:
-    assert failure_of_status(code, "", outcome).fate is fate
+def test_only_what_is_certain_counts_as_not_applied(
+    code: StatusCode, outcome: str | None, fate: AttemptOutcome
+) -> None:
+    assert failure_of_status(code, "", outcome).outcome is fate
 
 
 @pytest.mark.parametrize(
@@ -65,7 +67,7 @@ def test_a_refusal_names_its_error(code: StatusCode, error: type[RequestError]) 
     ],
 )
 def test_refusal_by_etcds_api_names_its_error(code: StatusCode, text: str, error: type[RequestError]) -> None:
-    assert failure_of_status(code, f"etcdserver: {text}", "not-applied") == Failure(Fate.REFUSED, text, error)
+    assert failure_of_status(code, f"etcdserver: {text}", "not-applied") == Failure(AttemptOutcome.REFUSED, text, error)
 
 
 @pytest.mark.parametrize("who", ["", "SERVER: "])
@@ -73,7 +75,7 @@ def test_a_message_that_is_too_long_was_certainly_not_applied(who: str) -> None:
     failure = failure_of_status(
         StatusCode.RESOURCE_EXHAUSTED, f"{who}Received message larger than max (20 vs. 10)", None
     )
-    assert (failure.fate, failure.error) == (Fate.REFUSED, InvalidRequest)
+    assert (failure.outcome, failure.error) == (AttemptOutcome.REFUSED, InvalidRequest)
 
 
 @pytest.mark.parametrize(
@@ -109,25 +111,27 @@ def test_the_reason_is_what_the_node_said_or_plain_words(
     [
         (common_pb2.OK, None),
         (common_pb2.NOT_FOUND, None),
-        (common_pb2.WRONG_LEADER, Fate.NOT_APPLIED),
-        (common_pb2.IO_ERROR, Fate.UNKNOWN),
-        (common_pb2.UNKNOWN, Fate.UNKNOWN),
-        (99, Fate.UNKNOWN),
+        (common_pb2.WRONG_LEADER, AttemptOutcome.NOT_APPLIED),
+        (common_pb2.IO_ERROR, AttemptOutcome.UNKNOWN),
+        (common_pb2.UNKNOWN, AttemptOutcome.UNKNOWN),
+        (99, AttemptOutcome.UNKNOWN),
     ],
 )
-def test_the_state_of_a_reply_says_whether_it_was_served(state: common_pb2.State, fate: Fate | None) -> None:
+def test_the_state_of_a_reply_says_whether_it_was_served(state: common_pb2.State, fate: AttemptOutcome | None) -> None:
     failure = failure_of_state(state)
-    assert (failure and failure.fate) == fate
+    assert (failure and failure.outcome) == fate
 
 
 def test_the_outcome_is_what_the_node_said() -> None:
-    assert failure_of(CallFailed(StatusCode.UNAVAILABLE, "no leader", "not-applied")).fate is Fate.NOT_APPLIED
+    assert (
+        failure_of(CallFailed(StatusCode.UNAVAILABLE, "no leader", "not-applied")).outcome is AttemptOutcome.NOT_APPLIED
+    )
 
 
 def test_a_request_that_the_node_can_not_have_seen_was_not_applied() -> None:
-    assert failure_of(CallFailed(StatusCode.UNAVAILABLE, "gone", is_sent=False)).fate is Fate.NOT_APPLIED
+    assert failure_of(CallFailed(StatusCode.UNAVAILABLE, "gone", is_sent=False)).outcome is AttemptOutcome.NOT_APPLIED
 
 
 def test_a_put_for_which_there_is_no_room_is_refused_and_not_tried_again() -> None:
     failure = failure_of_status(StatusCode.RESOURCE_EXHAUSTED, f"{NO_ROOM}: node 1 is full", "not-applied")
-    assert failure == Failure(Fate.REFUSED, f"{NO_ROOM}: node 1 is full", NoRoom)
+    assert failure == Failure(AttemptOutcome.REFUSED, f"{NO_ROOM}: node 1 is full", NoRoom)

@@ -1,11 +1,11 @@
 import pytest
 
-from meteora.client.fate import Failure, Fate
+from meteora.client.fate import AttemptOutcome, Failure
 from meteora.client.login import Login
 from meteora.errors import ChangeRefused, ConfigurationError, PermissionDenied, Unauthenticated
 from meteora.pb import auth_pb2
 
-UNKNOWN_CALLER = Failure(Fate.REFUSED, "who is it?", Unauthenticated)
+UNKNOWN_CALLER = Failure(AttemptOutcome.REFUSED, "who is it?", Unauthenticated)
 
 
 @pytest.fixture
@@ -25,7 +25,7 @@ def test_a_token_goes_with_each_request(login: Login) -> None:
 
 def test_only_a_caller_that_is_not_known_is_asked_to_log_in(login: Login) -> None:
     assert login.is_needed(UNKNOWN_CALLER)
-    assert not login.is_needed(Failure(Fate.REFUSED, "no", PermissionDenied))
+    assert not login.is_needed(Failure(AttemptOutcome.REFUSED, "no", PermissionDenied))
     assert not login.is_needed(auth_pb2.AuthReply())
     assert not Login(None, None).is_needed(UNKNOWN_CALLER)
 
@@ -37,12 +37,12 @@ def test_a_login_that_fails_ends_the_token(login: Login) -> None:
 
 
 def test_a_login_without_an_answer_leaves_no_request_in_doubt(login: Login) -> None:
-    failure = login.took(Failure(Fate.UNKNOWN, "no answer in time"))
-    assert failure == Failure(Fate.NOT_APPLIED, "no answer in time")
+    failure = login.took(Failure(AttemptOutcome.UNKNOWN, "no answer in time"))
+    assert failure == Failure(AttemptOutcome.NOT_APPLIED, "no answer in time")
 
 
 def test_where_users_are_not_enabled_any_more_no_token_is_needed(login: Login) -> None:
-    assert login.took(Failure(Fate.REFUSED, "users are not enabled", ChangeRefused)) is None
+    assert login.took(Failure(AttemptOutcome.REFUSED, "users are not enabled", ChangeRefused)) is None
     assert login.metadata is None
 
 

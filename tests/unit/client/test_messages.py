@@ -6,7 +6,7 @@ import sys
 import pytest
 from google.protobuf.message import EncodeError
 
-from meteora.client.fate import Failure, Fate
+from meteora.client.fate import AttemptOutcome, Failure
 from meteora.client.messages import made
 from meteora.errors import InvalidRequest, NotApplied, RequestError
 from tests.unit.client.remote import remotes
@@ -39,7 +39,7 @@ def test_request_that_cannot_be_made_was_certainly_not_applied(raised: Exception
 
     failure = made(make)
     assert isinstance(failure, Failure)
-    assert (failure.fate, failure.error) == (Fate.REFUSED, error)
+    assert (failure.outcome, failure.error) == (AttemptOutcome.REFUSED, error)
 
 
 def test_other_mistakes_are_raised() -> None:

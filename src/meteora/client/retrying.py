@@ -15,7 +15,7 @@ RETRY_SECONDS: Final = 0.1
 T = TypeVar("T")
 
 
-async def persist(calls: AsyncCalls, work: Callable[[], Awaitable[T]]) -> T:
+async def retry_forever(calls: AsyncCalls, work: Callable[[], Awaitable[T]]) -> T:
     """Return the result of `work`, which only reads, when the cluster answers."""
     while True:
         try:
