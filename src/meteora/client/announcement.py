@@ -14,12 +14,12 @@ from typing import Final
 
 from meteora.client.arguments import as_bytes
 from meteora.client.async_calls import AsyncCalls
+from meteora.client.attempts import RETRY_SECONDS, TRANSIENT
 from meteora.client.blocks import async_block
 from meteora.client.entries import Put, revision_of, transaction_of
 from meteora.client.errors import HistoryGone, LeaseLost
 from meteora.client.etcd_methods import TRANSACTION
 from meteora.client.lease import HeldLease, grant
-from meteora.client.retrying import RETRY_SECONDS, TRANSIENT
 from meteora.client.watch import watching
 from meteora.errors import PermissionDenied, RequestError
 

@@ -18,8 +18,21 @@ from meteora.client.cluster_choice import STATUS_SECONDS, Survey, choose_cluster
 from meteora.client.etcd_methods import AnswerT
 from meteora.client.fate import AttemptOutcome, Failure
 from meteora.client.login import Login
-from meteora.client.methods import AUTHENTICATE, DELETE, GET, NODE_STATUS, PROBE, PUT, Method, ReplyT, RequestT
-from meteora.client.reading import value_of
+from meteora.client.methods import (
+    AUTHENTICATE,
+    DELETE,
+    GET,
+    LONG_PUT,
+    MAX_BATCH_BYTES,
+    NODE_STATUS,
+    PROBE,
+    PUT,
+    SERIALIZABLE_GET,
+    Method,
+    ReplyT,
+    RequestT,
+)
+from meteora.client.reading import SerializableRead, serializable_read, value_of
 from meteora.client.request_ids import RequestIds, request_id_header
 from meteora.client.routing import Routes
 from meteora.client.tls import Target
@@ -53,11 +66,16 @@ class AsyncCalls:
         request = kv_pb2.GetReq(key=key)
         return value_of(await self.call(GET, lambda _: request, first=first))
 
+    async def get_serializable(self, key: bytes, first: FirstAttempt | None = None) -> SerializableRead:
+        """Return the value of a key on the first node that answers."""
+        request = kv_pb2.GetReq(key=key, serializable=True)
+        return serializable_read(await self.call(SERIALIZABLE_GET, lambda _: request, first=first))
+
     async def put(self, key: bytes, value: bytes, first: FirstAttempt | None = None) -> int:
         """Set a key. Return the revision, or 0 if the cluster has none."""
         with self.request_ids.issue(first.name if first else None) as name:
             reply = await self.call(
-                PUT,
+                PUT if len(value) <= MAX_BATCH_BYTES else LONG_PUT,
                 lambda retry: kv_pb2.PutReq(key=key, value=value, request_id=name(retry), tell_revision=True),
                 first=first,
             )
@@ -146,18 +164,29 @@ class AsyncCalls:
         metadata: Callable[[], Sequence[Header]] | None = None,
     ) -> ReplyT | Failure:
         token, deadline_seconds = self.login.token, self.clock() + attempt.timeout_seconds
-        result = await self.wire.send(attempt.endpoint, method, request, attempt.timeout_seconds, metadata)
+        result = await self._transmit(attempt.endpoint, method, request, attempt.timeout_seconds, metadata)
         if not self.login.is_needed(result):
             return result
         failure = await self._log_in(attempt, token)
         if failure is not None:
             return failure
         left_seconds = max(deadline_seconds - self.clock(), MIN_ATTEMPT_SECONDS)
-        result = await self.wire.send(attempt.endpoint, method, request, left_seconds, metadata)
+        result = await self._transmit(attempt.endpoint, method, request, left_seconds, metadata)
         if isinstance(result, Failure) and self.login.is_needed(result):
             # Another request's login has failed, or the token expired on its way. Only a refused login is final.
             return Failure(AttemptOutcome.NOT_APPLIED, result.reason)
         return result
+
+    async def _transmit(
+        self,
+        endpoint: str,
+        method: Method[RequestT, ReplyT],
+        request: Callable[[], RequestT],
+        timeout_seconds: float,
+        metadata: Callable[[], Sequence[Header]] | None,
+    ) -> ReplyT | Failure:
+        """Send a request once. A subclass may put it into a batch."""
+        return await self.wire.send(endpoint, method, request, timeout_seconds, metadata)
 
     async def _log_in(self, attempt: Attempt, token: str) -> Failure | None:
         """Replace a token that a node has rejected. Return the failure of the login; None if it succeeded."""

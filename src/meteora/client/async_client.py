@@ -16,11 +16,9 @@ from meteora.client.async_writer import AsyncWriter
 from meteora.client.entries import HasLeaseId
 from meteora.client.etcd_methods import DELETE_RANGE
 from meteora.client.login import Login
-from meteora.client.methods import SERIALIZABLE_GET
-from meteora.client.reading import SerializableRead, serializable_read
+from meteora.client.reading import SerializableRead
 from meteora.client.tls import TlsConfig, target_of
 from meteora.client.users import end_of_prefix
-from meteora.pb import kv_pb2
 from meteora.pb.etcd import rpc_pb2
 
 
@@ -104,8 +102,7 @@ class AsyncClient(AsyncReader, AsyncWriter, AsyncCoordination, AsyncAdministrati
         The node answers at once from its own data, even without contact to the others. A second read may return an
         older value from another node.
         """
-        request = kv_pb2.GetReq(key=as_bytes(key), serializable=True)
-        return serializable_read(await self._calls.ask(SERIALIZABLE_GET, request))
+        return await self._calls.get_serializable(as_bytes(key))
 
     async def put(
         self,

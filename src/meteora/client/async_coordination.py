@@ -6,11 +6,11 @@ from typing import TypeVar
 
 from meteora.client.announcement import AsyncAnnouncement, announcing
 from meteora.client.async_calls import AsyncCalls
+from meteora.client.batching import BatchingCalls
 from meteora.client.jobs import AsyncJob, taking
 from meteora.client.lease import AsyncLease, leasing
 from meteora.client.lock import AsyncLock, Reminder, lead, locking
 from meteora.client.mirror import AsyncMirror, mirroring
-from meteora.client.quick_calls import AsyncQuickCalls
 from meteora.client.watch import AsyncChanges, watching
 
 T = TypeVar("T")
@@ -19,7 +19,7 @@ T = TypeVar("T")
 class AsyncCoordination:
     """The part of a client for watches, leases and locks. It needs a cluster with revisions."""
 
-    _make_calls = AsyncQuickCalls
+    _make_calls = BatchingCalls
     _calls: AsyncCalls
 
     async def close(self) -> None:

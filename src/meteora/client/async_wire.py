@@ -1,7 +1,5 @@
 """The connections of the asyncio client, and single attempts on them. `blocking_wire` is its twin for threads.
 
-Requests that tasks make to one node at the same time share a message (`async_batches`).
-
 Each event loop has its own connections, so a client works in one `asyncio.run` after another. The connections end with
 their loop, even if the program does not close the client.
 """
@@ -12,13 +10,12 @@ from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping, Sequen
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from time import monotonic
-from typing import Any, Final, cast
+from typing import Any, Final
 from weakref import WeakValueDictionary
 
 from google.protobuf.message import Message
 
 from meteora.addresses import parse_address
-from meteora.client.async_batches import Batches
 from meteora.client.attempts import TURN_SECONDS
 from meteora.client.call import Call, CallFailed, request_headers
 from meteora.client.connection import KEEPALIVE_SECONDS, NodeConnection
@@ -47,7 +44,7 @@ Dial = asyncio.Task[NodeConnection | Exception]
 class _Links:
     """The connections of one event loop."""
 
-    def __init__(self, send_alone: Callable[..., Any]) -> None:
+    def __init__(self) -> None:
         self.logging_in = asyncio.Lock()
         self.open: dict[str, list[NodeConnection]] = {}
         self._dials: dict[str, tuple[Dial, float]] = {}
@@ -59,10 +56,7 @@ class _Links:
         self.turns: WeakValueDictionary[bytes, asyncio.Lock] = WeakValueDictionary()
         """Locks for the keys that tasks update."""
         self.lock_names = LockNames()
-        self._batches: dict[str, Batches] = {}
-        self._send_alone = send_alone
-        self.lanes: dict[bool, Any] = {}
-        """See `AsyncWire.lanes`."""
+        self.queues: dict[object, Any] = {}
         self._until_loop_ends: AsyncGenerator[None, None] | None = None
 
     def usable(self, endpoint: str) -> NodeConnection | None:
@@ -71,13 +65,6 @@ class _Links:
             if connection.has_room and monotonic() - connection.heard_seconds < STANDSTILL_SECONDS:
                 return connection
         return None
-
-    def batches(self, endpoint: str) -> Batches:
-        """Return the batches to one endpoint."""
-        batches = self._batches.get(endpoint)
-        if batches is None:
-            batches = self._batches[endpoint] = Batches(partial(self._send_alone, self, endpoint))
-        return batches
 
     def dial(self, endpoint: str, begin: Callable[[], Coroutine[Any, Any, NodeConnection | Exception]]) -> Dial:
         """Return the attempt to connect that is in progress. Replace one whose name look-up takes too long."""
@@ -112,8 +99,6 @@ class _Links:
 
     async def close(self) -> None:
         """End the connections and all attempts to connect."""
-        for batches in self._batches.values():
-            await batches.close()
         for dial in self.dialling:
             dial.cancel()
         if self.dialling:
@@ -154,7 +139,7 @@ class AsyncWire:
         if links is None:
             for ended in [each for each in links_by_loop if each.is_closed()]:
                 del links_by_loop[ended]
-            links = links_by_loop[loop] = _Links(self._send_alone)
+            links = links_by_loop[loop] = _Links()
         return links
 
     async def pause(self, seconds: float) -> None:
@@ -177,9 +162,9 @@ class AsyncWire:
                 lock.release()
 
     @property
-    def lanes(self) -> dict[bool, Any]:
-        """The short paths of writes (True) and of reads on this event loop."""
-        return self._links().lanes
+    def queues(self) -> dict[object, Any]:
+        """The batcher's queues on this event loop."""
+        return self._links().queues
 
     @property
     def lock_names(self) -> LockNames:
@@ -213,47 +198,22 @@ class AsyncWire:
         `request` and `metadata` are called once there is a connection.
         """
         end_seconds = monotonic() + timeout_seconds
-        links = self._links()
-        connection = await self._connection(links, endpoint, end_seconds)
+        connection = await self._connection(self._links(), endpoint, end_seconds)
         if isinstance(connection, Failure):
             return connection
-        message = made(request)
+        message = made(lambda: request().SerializeToString())
         if isinstance(message, Failure):
             return message
-        answer = await links.batches(endpoint).send(method, message, end_seconds - monotonic())
-        if answer is not None:
-            return cast("ReplyT | Failure", answer)
-        left_seconds = end_seconds - monotonic()
-        sent = () if metadata is None else metadata()
-        reply = await self._send_alone(links, endpoint, method, message, left_seconds, metadata=sent)
-        return failure_of(reply) if isinstance(reply, CallFailed) else reply
-
-    async def _send_alone(
-        self,
-        links: _Links,
-        endpoint: str,
-        method: Method[Any, ReplyT],
-        request: Message,
-        timeout_seconds: float,
-        *,
-        metadata: Sequence[Header] = (),
-    ) -> ReplyT | CallFailed | Failure:
-        end_seconds = monotonic() + timeout_seconds
-        message = made(request.SerializeToString)
-        if isinstance(message, Failure):
-            return message
-        connection = await self._connection(links, endpoint, end_seconds)
-        if isinstance(connection, Failure):
-            return connection
         left_seconds = max(end_seconds - monotonic(), 0.0)
         try:
-            headers = self._headers(endpoint, method, left_seconds) + encode_headers(metadata)
-            reply = await _call(connection, headers, message, left_seconds)
+            headers = self._headers(endpoint, method, left_seconds) + encode_headers(metadata() if metadata else ())
+            answer = await _call(connection, headers, message, left_seconds)
         except StreamEnded as ended:
             return not_taken(ended)
+        reply = answer if isinstance(answer, CallFailed) else reply_of(method, answer)
         if isinstance(reply, CallFailed):
-            return CLIENT_CLOSING if self._has_closed() else reply
-        return reply_of(method, reply)
+            return CLIENT_CLOSING if self._has_closed() else failure_of(reply)
+        return reply
 
     def begin(
         self,

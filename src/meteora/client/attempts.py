@@ -1,4 +1,4 @@
-"""The attempts of one request: their endpoints, time-outs and pauses, and the final error.
+"""The retry policy: whether, where and when a request gets another attempt, and its final error.
 
 Time and chance are arguments; this module does no I/O. Rules:
 
@@ -20,7 +20,6 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple, cast
 
-from meteora.client.batch import Written
 from meteora.client.errors import NotSupported
 from meteora.client.etcd_methods import Answer, AnswerT, EtcdResponse
 from meteora.client.fate import AttemptOutcome, Failure, failure_of_state, of_other_cluster
@@ -39,6 +38,12 @@ FIRST_PAUSE_SECONDS: Final = 0.05
 MAX_PAUSE_SECONDS: Final = 0.5
 """Half of the shortest election, so that clients find a new leader soon."""
 
+TRANSIENT: Final = (NotApplied, Overloaded, OutcomeUnknown)
+"""Final errors after which a new request may succeed."""
+
+RETRY_SECONDS: Final = 0.1
+"""Seconds before such a new request, for work that outlasts an outage."""
+
 TURN_SECONDS: Final = 2.0
 """Seconds that an update of a key waits for others by the same client. If no node answers, all learn it together."""
 
@@ -56,7 +61,7 @@ class Attempt(NamedTuple):
 
 
 class FirstAttempt(NamedTuple):
-    """An attempt that was made before by the short path (`quick_calls`)."""
+    """An attempt that was made before by the fast path (`batching`)."""
 
     began_at: float
     endpoint: str = ""
@@ -64,6 +69,21 @@ class FirstAttempt(NamedTuple):
     """None: the request was not sent."""
     name: RequestName | None = None
     """The id of a write."""
+
+
+def first_attempt(routes: Routes, timeout_seconds: float) -> tuple[str | None, float]:
+    """Return the endpoint and the timeout that `Attempts` would begin with; no endpoint unless the leader answers."""
+    return routes.answering_leader, _share_seconds(timeout_seconds, len(routes.endpoints))
+
+
+def _share_seconds(left_seconds: float, endpoints: int) -> float:
+    share_seconds = left_seconds / endpoints
+    return share_seconds if share_seconds >= MIN_ATTEMPT_SECONDS else min(MIN_ATTEMPT_SECONDS, left_seconds)
+
+
+def is_too_late(left_seconds: float, timeout_seconds: float) -> bool:
+    """Return whether an attempt has waited so much of its timeout that sending it is useless."""
+    return left_seconds < min(MIN_ATTEMPT_SECONDS, timeout_seconds / 2)
 
 
 def pause_seconds(earlier_pauses: int, chance: float) -> float:
@@ -127,7 +147,7 @@ class Attempts:
             raise self._given_up(f"within {self._timeout_seconds:g} s")
         self._is_begun = True
         endpoint, self._next_endpoint = self._next_endpoint or candidates[0], ""
-        timeout_seconds = min(max(left_seconds / len(candidates), MIN_ATTEMPT_SECONDS), left_seconds)
+        timeout_seconds = _share_seconds(left_seconds, len(candidates))
         is_guarded = self._is_guarded or (self._names_cluster and self._routes.is_doubtful(endpoint))
         is_probe = is_guarded and not self._routes.is_answering(endpoint)
         if self._needs_revisions and self._routes.level < LEVEL_OF_REVISIONS:
@@ -183,14 +203,16 @@ class Attempts:
         reason = f"the cluster has no revisions yet: {status.older_members or 'they are about to begin'}"
         self.failed(attempt, Failure(AttemptOutcome.NOT_APPLIED, reason), now_seconds)
 
-    def is_answered(self, attempt: Attempt, reply: Answer | Written, now_seconds: float) -> bool:
+    def is_answered(self, attempt: Attempt, reply: Answer | kv_pb2.Result, now_seconds: float) -> bool:
         """Learn from a reply. Return False if it refers the client elsewhere, as WRONG_LEADER does."""
+        if isinstance(reply, kv_pb2.Result):
+            return True  # The batcher has learned from the reply, and returns only results that were served.
         if self._needs_revisions:
             self._routes.note_term(cast("EtcdResponse", reply).header.raft_term)
             return True
-        reply = cast("MemberReply", reply.shared if isinstance(reply, Written) else reply)
-        if self._names_cluster and not self._routes.has_learned(attempt.endpoint, reply):
-            self._routes.learn(attempt.endpoint, kv_addresses(reply), reply.leader_id, reply)
+        reply = cast("MemberReply", reply)
+        if self._names_cluster:
+            self._routes.learn(attempt.endpoint, kv_addresses(reply), reply.leader_id)
         failure = None if isinstance(reply, raft_pb2.NodeStatusReply) else failure_of_state(reply.state)
         if failure is not None:
             self.failed(attempt, failure, now_seconds)

@@ -215,7 +215,7 @@ class EtcdStore:
         result = await attempt()
         if isinstance(result, Failure) and result.error is Unauthenticated:
             # The password is right, so the new token has ended already.
-            return replace(result, fate=AttemptOutcome.NOT_APPLIED)
+            return replace(result, outcome=AttemptOutcome.NOT_APPLIED)
         return result
 
     async def _log_in(self, endpoint: str) -> Failure | None:
@@ -225,7 +225,7 @@ class EtcdStore:
         if not isinstance(reply, Failure):
             self._token = reply.token
         elif reply.outcome is not AttemptOutcome.REFUSED:
-            return replace(reply, fate=AttemptOutcome.NOT_APPLIED)
+            return replace(reply, outcome=AttemptOutcome.NOT_APPLIED)
         elif reply.error is ChangeRefused:
             self._token = ""  # Auth was disabled.
         else:

@@ -11,7 +11,7 @@ from typing import Final
 from meteora.client.call import NO_ANSWER, CallFailed
 from meteora.client.errors import HistoryGone, LeaseLost
 from meteora.client.reasons import TOO_LONG, is_tls_mistake, why_not_connected
-from meteora.client.status import StatusCode
+from meteora.client.status import StatusCode, status_code
 from meteora.errors import (
     NO_ROOM,
     ChangeRefused,
@@ -23,7 +23,7 @@ from meteora.errors import (
     Unauthenticated,
 )
 from meteora.http2 import StreamEnded
-from meteora.pb import common_pb2
+from meteora.pb import common_pb2, kv_pb2
 
 OUTCOME_METADATA_KEY: Final = "meteora-outcome"
 """Trailing metadata in which a node reports the outcome of a request that it could not finish in time."""
@@ -161,6 +161,17 @@ def _reason(code: StatusCode, details: str) -> str:
         return f"{TOO_LONG}: {details}"
     words = code.name.lower().replace("_", " ")
     return f"{words}: {details}" if details and details.lower() != words else words
+
+
+def failure_of_result(result: kv_pb2.Result | kv_pb2.GetReply | kv_pb2.PutReply | kv_pb2.DeleteReply) -> Failure | None:
+    """Return why a request of a batch was not served; None if the client must send it alone."""
+    if isinstance(result, kv_pb2.Result) and not result.state:
+        if result.ask_alone:
+            return None
+        if result.HasField("failure"):
+            failure = result.failure
+            return failure_of_status(status_code(failure.code), failure.message, failure.outcome or None)
+    return failure_of_state(result.state)
 
 
 def failure_of_state(state: common_pb2.State) -> Failure | None:

@@ -20,12 +20,13 @@ from meteora.client.arguments import as_bytes, checked_number
 from meteora.client.async_calls import AsyncCalls
 from meteora.client.async_fence import AsyncFencedWriter
 from meteora.client.async_reader import read_holder
+from meteora.client.attempts import RETRY_SECONDS, TRANSIENT
 from meteora.client.blocks import async_block
 from meteora.client.entries import Entry, Put, absent, entry_of, queue_key, revision_of, transaction_of
 from meteora.client.errors import Conflict, HistoryGone, LeaseLost, LockBusy, LockLost
 from meteora.client.etcd_methods import RANGE, READ_TRANSACTION, TRANSACTION
 from meteora.client.lease import AsyncLease, HeldLease, grant
-from meteora.client.retrying import RETRY_SECONDS, TRANSIENT, retry_forever
+from meteora.client.retrying import retry_forever
 from meteora.client.users import end_of_prefix
 from meteora.client.watch import watching
 from meteora.errors import InvalidRequest, RequestError

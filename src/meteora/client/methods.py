@@ -11,6 +11,10 @@ from meteora.pb import auth_pb2, common_pb2, kv_pb2, maintenance_pb2, raft_pb2
 RequestT = TypeVar("RequestT", bound=Message)
 ReplyT = TypeVar("ReplyT", bound=Message)
 
+MAX_BATCH_BYTES: Final = 64 * 1024
+"""Bytes of the operations in one batch. Every node accepts a message of this length, whatever its --max-request-bytes.
+With such a message, the cost of the call itself is small."""
+
 AuthReplies = (
     auth_pb2.AuthReply
     | auth_pb2.AuthenticateReply
@@ -72,6 +76,8 @@ PUT: Final = Method(
     is_write=True,
     operation="put",
 )
+LONG_PUT: Final = replace(PUT, operation="")
+"""A put whose value exceeds `MAX_BATCH_BYTES`."""
 DELETE: Final = Method(
     path_of(kv_pb2.DESCRIPTOR, "KvService", "Delete"),
     "delete",

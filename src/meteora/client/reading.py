@@ -18,12 +18,12 @@ class SerializableRead:
     is included. None: the node can't tell, because it has had no leader since its start."""
 
 
-def value_of(reply: kv_pb2.GetReply) -> bytes | None:
+def value_of(reply: kv_pb2.GetReply | kv_pb2.Result) -> bytes | None:
     """Return the value in a reply; None if there is no such key."""
     return None if reply.state == common_pb2.NOT_FOUND else reply.value
 
 
-def serializable_read(reply: kv_pb2.GetReply) -> SerializableRead:
+def serializable_read(reply: kv_pb2.GetReply | kv_pb2.Result) -> SerializableRead:
     """Return the result of a serializable read."""
     is_known = reply.HasField("staleness_milliseconds")
     staleness_seconds = reply.staleness_milliseconds / 1000 if is_known else None

@@ -1,16 +1,10 @@
 """Retries on asyncio that continue while the cluster does not answer."""
 
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import TypeVar
 
 from meteora.client.async_calls import AsyncCalls
-from meteora.errors import NotApplied, OutcomeUnknown, Overloaded
-
-TRANSIENT: Final = (NotApplied, Overloaded, OutcomeUnknown)
-"""Errors after which another attempt may succeed."""
-
-RETRY_SECONDS: Final = 0.1
-"""Seconds before another attempt."""
+from meteora.client.attempts import RETRY_SECONDS, TRANSIENT
 
 T = TypeVar("T")
 

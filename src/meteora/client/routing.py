@@ -36,9 +36,8 @@ class Routes:
     def __init__(self, seeds: tuple[str, ...]) -> None:
         self._seeds = seeds
         self._view = _View(None, {}, 0, {}, None)
-        self._order: list[str] = list(seeds)
-        """The order without recent failures."""
-        self._latest: object = None
+        self.endpoints: list[str] = list(seeds)
+        """The user's endpoints and the members, in the order without recent failures. Callers must not change it."""
         self.cluster_id = 0
         """The cluster that the client uses (see `cluster_choice`); 0 before it has chosen."""
         self.level = 0
@@ -51,11 +50,6 @@ class Routes:
     def members(self) -> Mapping[int, str]:
         """Return the endpoint of each member by its node id, as in the latest reply."""
         return self._view.members
-
-    @property
-    def endpoints(self) -> list[str]:
-        """Return the user's endpoints and the members. Callers must not change the list."""
-        return self._order
 
     def use(self, cluster_id: int) -> None:
         """Use this cluster from now on, and forget the facts about another one. 0 changes nothing."""
@@ -81,29 +75,24 @@ class Routes:
     def order(self, now_seconds: float) -> list[str]:
         """Return all endpoints, the first one to ask at the front. Callers must not change the list."""
         if not self._failed_at_seconds:
-            return self._order
-        return sorted(self._order, key=lambda endpoint: self._is_distrusted(endpoint, now_seconds))
+            return self.endpoints
+        return sorted(self.endpoints, key=lambda endpoint: self._is_distrusted(endpoint, now_seconds))
 
     def _is_distrusted(self, endpoint: str, now_seconds: float) -> bool:
         failed_at_seconds = self._failed_at_seconds.get(endpoint)
         return failed_at_seconds is not None and now_seconds - failed_at_seconds < DISTRUST_SECONDS
 
-    def has_learned(self, answered_by: str, reply: object) -> bool:
-        """Return whether this reply was processed before: the writes of a batch share one reply object."""
-        return reply is self._latest and answered_by == self._view.answered_by and not self._failed_at_seconds
-
-    def learn(self, answered_by: str, advertised: Mapping[int, str], leader_id: int, reply: object = None) -> None:
+    def learn(self, answered_by: str, advertised: Mapping[int, str], leader_id: int) -> None:
         """Update the members' KV addresses by id, and the leader (0 if unknown), from a reply."""
         self._failed_at_seconds.pop(answered_by, None)
         self._answering.add(answered_by)
-        self._latest = reply
         # Replies rarely differ, and this runs for each of them.
         if self._view[:3] != (answered_by, advertised, leader_id):
             members = _reachable(advertised, answered_by) or self._view.members
             leader = members.get(leader_id)
             self._view = _View(answered_by, advertised, leader_id, members, leader)
             known = (leader, answered_by, *self._seeds, *members.values())
-            self._order = list(dict.fromkeys(endpoint for endpoint in known if endpoint is not None))
+            self.endpoints = list(dict.fromkeys(endpoint for endpoint in known if endpoint is not None))
 
     def note_term(self, term: int) -> None:
         """Note the term in a response without a leader. In a new term, the client asks nodes for the leader again."""

@@ -18,14 +18,13 @@ from typing import Final, Self
 from meteora.client.arguments import as_bytes, checked_int
 from meteora.client.async_calls import AsyncCalls
 from meteora.client.async_reader import read_revision
-from meteora.client.attempts import pause_seconds
+from meteora.client.attempts import TRANSIENT, pause_seconds
 from meteora.client.blocks import async_block
 from meteora.client.conversation import Conversation
 from meteora.client.entries import Change, change_of
 from meteora.client.errors import HistoryGone
 from meteora.client.etcd_methods import WATCH
 from meteora.client.fate import AttemptOutcome, Failure, failure_of_status
-from meteora.client.retrying import TRANSIENT
 from meteora.client.status import StatusCode
 from meteora.client.users import end_of_prefix
 from meteora.errors import Unauthenticated

@@ -10,9 +10,11 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Seque
 from contextlib import aclosing
 from typing import Any, Final, TypeVar, cast
 
+from google.protobuf.message import Message
+
 from meteora.client import AsyncClient
-from meteora.client.async_calls import AsyncCalls
 from meteora.client.async_wire import AsyncWire
+from meteora.client.batching import BatchingCalls
 from meteora.client.call import NO_ANSWER, CallFailed
 from meteora.client.connection import KEEPALIVE_SECONDS
 from meteora.client.conversation import Conversation
@@ -75,7 +77,7 @@ def run_in(process: Process, work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
     return asyncio.create_task(work, context=process.context.copy())
 
 
-class _Calls(AsyncCalls):
+class _Calls(BatchingCalls):
     def __init__(self, apis: Apis, process: Process, login: Login, timeout_seconds: float) -> None:
         cluster = apis.cluster
         endpoints = tuple(machine.kv_address for machine in cluster.machines.values())
@@ -114,13 +116,41 @@ class SimulatedWire(AsyncWire):
         message = made(lambda: request().SerializeToString())
         if isinstance(message, Failure):
             return message
+        result = await self._call(
+            endpoint, method, message, self._metadata(method, metadata() if metadata else ()), timeout_seconds
+        )
+        return failure_of(result) if isinstance(result, CallFailed) else result
+
+    def begin(
+        self,
+        endpoint: str,
+        method: Method[Any, ReplyT],
+        request: Message,
+        timeout_seconds: float,
+        on_result: Callable[[ReplyT | CallFailed | Failure], object],
+    ) -> Callable[[], None] | None:
+        """As the real wire. An unexpected error ends the run."""
+        message, sent = request.SerializeToString(), self._metadata(method, ())
+        call = asyncio.ensure_future(self._call(endpoint, method, message, sent, timeout_seconds))
+        is_cancelled = False
+
+        def cancel() -> None:
+            nonlocal is_cancelled
+            is_cancelled = True
+            call.cancel()
+
+        call.add_done_callback(lambda _: is_cancelled or on_result(call.result()))
+        return cancel
+
+    async def _call(
+        self, endpoint: str, method: Method[Any, ReplyT], message: bytes, sent: Metadata, timeout_seconds: float
+    ) -> ReplyT | CallFailed | Failure:
         self._apis.requests += 1
-        sent, path = self._metadata(method, metadata() if metadata else ()), method.path
 
         async def answer(machine: Machine) -> bytes | CallFailed:
             deadline = asyncio.get_running_loop().time() + timeout_seconds
             try:
-                return await self._apis.of(machine).call(path, message, Context(sent, deadline))
+                return await self._apis.of(machine).call(method.path, message, Context(sent, deadline))
             except Ended as ended:
                 return _failed(ended)
 
@@ -135,8 +165,7 @@ class SimulatedWire(AsyncWire):
             return Failure(AttemptOutcome.NOT_APPLIED, str(error))
         except TimeoutError:
             reply = CallFailed(StatusCode.DEADLINE_EXCEEDED, NO_ANSWER)
-        result = reply if isinstance(reply, CallFailed) else reply_of(method, reply)
-        return failure_of(result) if isinstance(result, CallFailed) else result
+        return reply if isinstance(reply, CallFailed) else reply_of(method, reply)
 
     async def converse(
         self,

@@ -11,7 +11,7 @@ import pytest
 from meteora.cli.json_lines import encode_pair
 from tests.unit.cli.conftest import Run
 from tests.unit.client.remote import INVALID, Remote
-from tests.unit.client.test_async_batches import BatchRemote
+from tests.unit.client.test_batching import BatchRemote
 
 MODULE = importlib.import_module("meteora.cli.export")
 """By its name it is the command, in its package."""

@@ -2,7 +2,14 @@ import pytest
 
 from meteora.client.call import CallFailed
 from meteora.client.errors import HistoryGone, LeaseLost
-from meteora.client.fate import AttemptOutcome, Failure, failure_of, failure_of_state, failure_of_status
+from meteora.client.fate import (
+    AttemptOutcome,
+    Failure,
+    failure_of,
+    failure_of_result,
+    failure_of_state,
+    failure_of_status,
+)
 from meteora.client.status import StatusCode
 from meteora.errors import (
     NO_ROOM,
@@ -13,7 +20,7 @@ from meteora.errors import (
     RequestError,
     Unauthenticated,
 )
-from meteora.pb import common_pb2
+from meteora.pb import common_pb2, kv_pb2
 
 
 @pytest.mark.parametrize(
@@ -135,3 +142,17 @@ def test_a_request_that_the_node_can_not_have_seen_was_not_applied() -> None:
 def test_a_put_for_which_there_is_no_room_is_refused_and_not_tried_again() -> None:
     failure = failure_of_status(StatusCode.RESOURCE_EXHAUSTED, f"{NO_ROOM}: node 1 is full", "not-applied")
     assert failure == Failure(AttemptOutcome.REFUSED, f"{NO_ROOM}: node 1 is full", NoRoom)
+
+
+@pytest.mark.parametrize(
+    ("failure", "outcome"),
+    [
+        (kv_pb2.Failure(code=8, outcome="not-applied"), AttemptOutcome.OVERLOADED),
+        (kv_pb2.Failure(code=14, outcome="not-applied"), AttemptOutcome.NOT_APPLIED),
+        (kv_pb2.Failure(code=4, outcome="unknown"), AttemptOutcome.UNKNOWN),
+        (kv_pb2.Failure(code=99), AttemptOutcome.UNKNOWN),
+        (None, AttemptOutcome.UNKNOWN),
+    ],
+)
+def test_failure_in_a_batch_means_what_a_status_would(failure: kv_pb2.Failure | None, outcome: AttemptOutcome) -> None:
+    assert failure_of_result(kv_pb2.Result(failure=failure)).outcome is outcome

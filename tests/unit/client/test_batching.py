@@ -1,16 +1,18 @@
 """The batches of the asyncio client, and the answer of each task, against real servers."""
 
 import asyncio
+import sys
 import threading
 from collections.abc import Awaitable, Callable, Iterator
+from operator import itemgetter
 
 import grpc
 import pytest
 
-from meteora.client import AsyncClient, async_batches, quick_calls
-from meteora.client.async_batches import MAX_IN_PROGRESS
-from meteora.client.async_calls import AsyncCalls
-from meteora.client.batch import MAX_BYTES
+from meteora.client import AsyncClient, SerializableRead, attempts, batching
+from meteora.client.attempts import MIN_ATTEMPT_SECONDS
+from meteora.client.batching import MAX_IN_PROGRESS
+from meteora.client.methods import MAX_BATCH_BYTES
 from meteora.errors import InvalidRequest, NotApplied, OutcomeUnknown
 from meteora.pb import common_pb2, kv_pb2
 from tests.unit.client.remote import NOT_APPLIED, Remote, Step, hangs, loses_reply, remotes, serves
@@ -31,6 +33,8 @@ class BatchRemote(Remote):
         self.batch_step: Step = serves
         self.state = common_pb2.OK
         """The answer to a write."""
+        self.results: list[kv_pb2.Result] = []
+        """Replacement for the results of each batch."""
         self.gate = threading.Event()
         """Nothing is answered before it is set."""
         self.gate.set()
@@ -44,25 +48,22 @@ class BatchRemote(Remote):
         self.arrived.set()
         self.gate.wait(PATIENT_SECONDS)
         (self.batch_steps.pop(0) if self.batch_steps else self.batch_step)(context)
-        return self._reply(kv_pb2.BatchReply(results=[self._result(each) for each in request.operations]))
+        return self._reply(
+            kv_pb2.BatchReply(results=self.results or [self._result(each) for each in request.operations])
+        )
 
     def _result(self, operation: kv_pb2.Operation) -> kv_pb2.Result:
         if operation.HasField("get"):
             if operation.get.key == b"long":
                 return kv_pb2.Result(ask_alone=True)
+            if operation.get.serializable:
+                return kv_pb2.Result(state=common_pb2.OK, value=b"old", applied_index=7, staleness_milliseconds=0)
             value = self.store.get(operation.get.key)
             return kv_pb2.Result(state=common_pb2.NOT_FOUND if value is None else common_pb2.OK, value=value or b"")
         if operation.put.key == b"invalid":
             return kv_pb2.Result(failure=kv_pb2.Failure(code=3, message="no such key", outcome="not-applied"))
         self.store[operation.put.key] = operation.put.value
         return kv_pb2.Result(state=self.state)
-
-
-@pytest.fixture(params=["short", "long"], autouse=True)
-def way(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Both ways of a request: see `quick_calls`."""
-    if request.param == "long":
-        monkeypatch.setattr(AsyncClient, "_make_calls", AsyncCalls)
 
 
 @pytest.fixture
@@ -150,9 +151,8 @@ def test_a_full_batch_goes_out_although_others_are_under_way_but_not_more_than_s
     node: BatchRemote, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # So few that they are asked for at once, and alike however long that takes.
-    for module in (async_batches, quick_calls):
-        monkeypatch.setattr(module, "MAX_OPERATIONS", 2)
-        monkeypatch.setattr(module, "LIKE_TIMEOUTS_SECONDS", PATIENT_SECONDS)
+    monkeypatch.setattr(batching, "MAX_OPERATIONS", 2)
+    monkeypatch.setattr(batching, "LIKE_TIMEOUTS_SECONDS", PATIENT_SECONDS)
 
     async def scenario(client: AsyncClient) -> None:
         node.gate.clear()
@@ -172,16 +172,16 @@ def test_a_full_batch_goes_out_although_others_are_under_way_but_not_more_than_s
 
 def test_a_batch_is_no_longer_than_every_node_takes(node: BatchRemote) -> None:
     async def scenario(client: AsyncClient) -> None:
-        await asyncio.gather(*(client.put(f"{index}", b"v" * (MAX_BYTES // 3)) for index in range(6)))
+        await asyncio.gather(*(client.put(f"{index}", b"v" * (MAX_BATCH_BYTES // 3)) for index in range(6)))
         assert node.sizes == [2, 2, 2]
-        assert max(each.ByteSize() for each in node.batches) <= MAX_BYTES
+        assert max(each.ByteSize() for each in node.batches) <= MAX_BATCH_BYTES
 
     run(node, scenario)
 
 
 def test_what_is_too_long_for_a_batch_goes_alone(node: BatchRemote) -> None:
     async def scenario(client: AsyncClient) -> None:
-        await asyncio.gather(*(client.put(f"{index}", b"v" * MAX_BYTES) for index in range(2)))
+        await asyncio.gather(*(client.put(f"{index}", b"v" * MAX_BATCH_BYTES) for index in range(2)))
         assert (node.sizes, len(node.requests)) == ([], 2)
 
     run(node, scenario)
@@ -299,6 +299,47 @@ def test_a_batch_whose_fate_is_unknown_is_sent_again_as_retries(node: BatchRemot
     run(node, scenario)
 
 
+def test_retries_share_a_batch(node: BatchRemote, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(batching, "LIKE_TIMEOUTS_SECONDS", 2 * PATIENT_SECONDS)
+    monkeypatch.setattr(attempts, "FIRST_PAUSE_SECONDS", 0.0)
+
+    async def scenario(client: AsyncClient) -> None:
+        node.batch_steps = [NOT_APPLIED]
+        assert await put_all(client, "a", "b") == [None] * 2
+        assert node.batches == [node.batches[0]] * 2
+
+    run(node, scenario)
+
+
+def test_requests_are_batched_without_a_known_leader(node: BatchRemote, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(batching, "LIKE_TIMEOUTS_SECONDS", 2 * PATIENT_SECONDS)
+    node.leader_id = 0
+
+    async def scenario(client: AsyncClient) -> None:
+        await asyncio.gather(client.put("a", "1"), client.put("b", ""))
+        assert await asyncio.gather(*map(client.get, "abc")) == [b"1", b"", None]
+        assert node.sizes == [2, 3]
+
+    run(node, scenario)
+
+
+def test_serializable_reads_have_a_batch_of_their_own(node: BatchRemote) -> None:
+    async def scenario(client: AsyncClient) -> None:
+        reads = await asyncio.gather(*map(client.get_serializable, "ab"), *map(client.get, "ab"))
+        assert reads == [SerializableRead(b"old", 7, 0.0)] * 2 + [None] * 2
+        assert node.sizes == [2, 2]
+
+    run(node, scenario)
+
+
+def test_reply_with_too_few_results_answers_no_write(node: BatchRemote) -> None:
+    async def scenario(client: AsyncClient) -> None:
+        node.results, node.always = [kv_pb2.Result(state=common_pb2.OK)], hangs
+        assert [type(each) for each in await put_all(client, "a", "b")] == [OutcomeUnknown] * 2
+
+    run(node, scenario, timeout_seconds=0.5)
+
+
 def test_a_batch_follows_the_leader() -> None:
     follower, leader = BatchRemote(1), BatchRemote(2)
     try:
@@ -324,5 +365,93 @@ def test_closing_the_client_ends_what_is_under_way_with_what_is_known_of_it(node
         await until(lambda: node.batches)
         await client.close()
         assert [type(each) for each in await asked] == [OutcomeUnknown] * 2
+
+    run(node, scenario)
+
+
+MAX_CALLS = 20
+"""Calls of the client's own functions for a request, when many are under way."""
+
+
+def outstanding(client):
+    return list(client._calls.request_ids.current()._outstanding)
+
+
+def test_retries_have_the_time_that_the_fast_path_left(node):
+    async def scenario(client):
+        node.always = hangs
+        client._calls.timeout_seconds = 1.0
+        with pytest.raises(OutcomeUnknown, match=r"within 1 s"):
+            await client.put("key", "value")
+        # The only endpoint had all the time.
+        assert len(node.requests) == 1
+
+    run(node, scenario)
+
+
+def test_each_write_ends_its_request_id(node):
+    async def scenario(client):
+        await asyncio.gather(client.put("a", "1"), client.delete("a"), client.put("b", "1"))
+        cancelled = asyncio.create_task(client.put("c", "1"))
+        await asyncio.sleep(0)
+        node.gate.clear()
+        sent = asyncio.gather(client.put("d", "1"), client.put("e", "1"))
+        await until(lambda: len(node.batches) == 2)
+        cancelled.cancel()
+        sent.cancel()
+        await asyncio.wait([cancelled, sent])
+        assert outstanding(client) == []
+
+    run(node, scenario)
+
+
+@pytest.mark.parametrize("step", ["message", "settle"])
+def test_error_in_the_batcher_reaches_the_caller(node, monkeypatch, step):
+    def fail(*_):
+        raise MemoryError
+
+    async def scenario(client):
+        monkeypatch.setattr(batching.Batch, step, fail)
+        with pytest.raises(MemoryError):
+            await client.put("key", "value")
+        assert outstanding(client) == []
+
+    run(node, scenario)
+
+
+def test_write_that_is_not_sent_in_time_is_not_applied(node):
+    async def scenario(client):
+        node.gate.clear()
+        sent = asyncio.gather(client.put("a", "1"), client.put("b", "1"))
+        await until(lambda: node.batches)
+        waiting = asyncio.create_task(client.put("c", "1"))
+        await asyncio.sleep(0)
+        # The answer comes when hardly any time is left for what waits behind it.
+        end = client._calls.clock() + client._calls.timeout_seconds - MIN_ATTEMPT_SECONDS / 2
+        client._calls.clock = lambda: end
+        node.gate.set()
+        await sent
+        with pytest.raises(NotApplied):
+            await waiting
+        assert set(node.store) == {b"a", b"b"}
+
+    run(node, scenario)
+
+
+@pytest.mark.parametrize("arguments", [("put", "value"), ("get",), ("get_serializable",)], ids=itemgetter(0))
+def test_request_among_many_takes_few_function_calls(node, arguments):
+    calls = 0
+
+    def count(frame, event, _argument):
+        nonlocal calls
+        calls += event == "call" and "/meteora/" in frame.f_code.co_filename
+
+    async def scenario(client):
+        sys.setprofile(count)
+        try:
+            await asyncio.gather(*(getattr(client, arguments[0])(f"{number}", *arguments[1:]) for number in range(100)))
+        finally:
+            sys.setprofile(None)
+        assert calls < 100 * MAX_CALLS
 
     run(node, scenario)
