@@ -18,6 +18,8 @@ from unittest.mock import patch
 
 from meteora.client.async_fence import AsyncFencedWriter
 from meteora.client.async_writer import AsyncWriter
+from meteora.client.batching import Batch, Unserved
+from meteora.client.fate import Failure
 from meteora.errors import DiskFailure, StateDiverged
 from meteora.node import snapshot_traffic
 from meteora.node import snapshots as node_snapshots
@@ -420,6 +422,17 @@ def _forgets_its_promise(raft: Raft, *arguments: Any, **settings: Any) -> None:
 _begin = Raft.__init__
 
 
+def _settles_in_reverse(batch: Batch, results: Sequence[Any]) -> None:
+    _settle(batch, list(reversed(results)))
+
+
+_settle = Batch.settle
+
+
+def _without_the_request_id(_batch: Batch, _place: int, failure: Failure | None) -> Unserved:
+    return Unserved(failure)
+
+
 MUTANTS: dict[str, Mutant] = {
     "votes twice in a term": instead(Raft, "_handle_vote_request", _votes_for_anybody),
     "answers a vote request before its vote is durable": _not_waiting_for_the_disk(MessageKind.VOTE_RESPONSE),
@@ -467,6 +480,8 @@ MUTANTS: dict[str, Mutant] = {
     ),
     "answers by its leader's lease while it hands over": instead(Leader, "_has_lease", property(_has_lease_for_ever)),
     "forgets in a restart what it has promised a leader": instead(Raft, "__init__", _forgets_its_promise),
+    "gives the results of a batch to the wrong callers": instead(Batch, "settle", _settles_in_reverse),
+    "retries a write of a batch under a new request id": instead(Batch, "_unserved", _without_the_request_id),
     **KEYSPACE_MUTANTS,
     **BAD_DAY_MUTANTS,
 }

@@ -24,6 +24,7 @@ from meteora.state.sessions import MAX_SESSIONS
 from meteora.testing.api import Apis
 from meteora.testing.api_clients import run_client
 from meteora.testing.application import Application
+from meteora.testing.batching_client import BatchingClient
 from meteora.testing.bounds import low_bounds, short_history
 from meteora.testing.clients import CROWD_USERS, Client, Fate
 from meteora.testing.cluster import Cluster, Machine
@@ -137,6 +138,7 @@ class Simulation:
         self._history = History()
         self._clients: list[Client] = []
         self._etcd_users: EtcdUsers | None = None
+        self._batching: BatchingClient | None = None
 
     def run(self) -> Report:
         """Run to the end, or to the first thing that must not be."""
@@ -244,16 +246,18 @@ class Simulation:
         for number in range(1, 2 if has_etcd_users else random.randint(2, 4)):
             self._clients.append(Client(cluster, number, self._history, keys))
         for client in self._clients:
-            client.start(1 if has_etcd_users else random.randint(1, 4))
+            client.start(1 if has_etcd_users else random.randint(1, 3))
         if cluster.max_sessions == CROWDED_SESSIONS:
             crowd = Client(cluster, len(self._clients) + 1, self._history, keys, is_crowd=True)
             crowd.start(CROWD_USERS)
             self._clients.append(crowd)
         if has_etcd_users:
             self._etcd_users = EtcdUsers(apis)
+        else:
+            self._batching = BatchingClient(apis, len(self._clients) + 1, self._history, keys)
 
     async def _stop_clients(self) -> None:
-        stopping = [each.stop() for each in (*self._clients, self._etcd_users) if each is not None]
+        stopping = [each.stop() for each in (*self._clients, self._etcd_users, self._batching) if each is not None]
         await asyncio.gather(*stopping)
 
     async def _check_clients(self) -> None:
@@ -265,9 +269,9 @@ class Simulation:
         self._forget_clients()
 
     def _forget_clients(self) -> None:
-        self._operations += sum(client.operations for client in self._clients)
+        self._operations += sum(client.operations for client in (*self._clients, self._batching) if client)
         self._operations += 0 if self._etcd_users is None else self._etcd_users.requests
-        self._clients, self._etcd_users = [], None
+        self._clients, self._etcd_users, self._batching = [], None, None
 
     # Beside the faults
 
