@@ -182,7 +182,11 @@ class Batch:
 class _Queue:
     """The requests of one event loop that may share a batch."""
 
-    def __init__(self, calls: AsyncCalls, endpoint: str, method: Method[Any, Any], timeout_seconds: float) -> None:
+    def __init__(
+        self, calls: AsyncCalls, endpoint: str, method: Method[Any, Any], timeout_seconds: float, *, is_fast: bool
+    ) -> None:
+        """`is_fast`: the queue is the fast path. Other queues return a lone request, so that none waits behind it."""
+        self._min_requests = 1 if is_fast else 2
         self._calls = calls
         self._endpoint = endpoint
         self._method = method
@@ -263,7 +267,8 @@ class _Queue:
         if is_too_late(left_seconds, self._timeout_seconds):
             batch.fail(TOO_LATE)
             return
-        if now >= self._unbatched_until and calls.routes.is_answering(self._endpoint):
+        is_batched = len(batch.requests) >= self._min_requests and now >= self._unbatched_until
+        if is_batched and calls.routes.is_answering(self._endpoint):
             on_result = partial(self._take_result, batch)
             try:
                 batch.cancel = calls.wire.begin(self._endpoint, *batch.message(), left_seconds, on_result)
@@ -340,7 +345,7 @@ class BatchingCalls(AsyncCalls):
         endpoint, timeout_seconds = first_attempt(self.routes, self.timeout_seconds)
         if endpoint is None:
             return FirstAttempt(now)
-        queue = self._queue(endpoint, method, timeout_seconds)
+        queue = self._queue(endpoint, method, timeout_seconds, is_fast=True)
         answer = queue.add(key, value, None, now + timeout_seconds)
         try:
             result: kv_pb2.Result | Unserved = await answer
@@ -366,7 +371,7 @@ class BatchingCalls(AsyncCalls):
         if method.operation and self.routes.is_answering(endpoint):
             message: Any = request()
             value = message.value if method is PUT else None
-            queue = self._queue(endpoint, method, timeout_seconds)
+            queue = self._queue(endpoint, method, timeout_seconds, is_fast=False)
             answer = queue.add(message.key, value, message.request_id if method.is_write else None, deadline)
             try:
                 result = await answer
@@ -379,13 +384,13 @@ class BatchingCalls(AsyncCalls):
                 return result.failure
         return await self.wire.send(endpoint, method, request, deadline - self.clock(), metadata)
 
-    def _queue(self, endpoint: str, method: Method[Any, Any], timeout_seconds: float) -> _Queue:
+    def _queue(self, endpoint: str, method: Method[Any, Any], timeout_seconds: float, *, is_fast: bool) -> _Queue:
         queues: dict[object, _Queue] = self.wire.queues
-        kind = (endpoint, method.is_write, method.needs_majority, timeout_seconds // LIKE_TIMEOUTS_SECONDS)
+        kind = (endpoint, method.is_write, method.needs_majority, is_fast, timeout_seconds // LIKE_TIMEOUTS_SECONDS)
         queue = queues.get(kind)
         if queue is None:
             if len(queues) >= MAX_IDLE_QUEUES:
                 for idle in [each for each in queues if queues[each].is_idle]:
                     del queues[idle]
-            queue = queues[kind] = _Queue(self, endpoint, method, timeout_seconds)
+            queue = queues[kind] = _Queue(self, endpoint, method, timeout_seconds, is_fast=is_fast)
         return queue
