@@ -12,6 +12,8 @@ from meteora.raft.membership import Change, ChangeKind, ConfChange
 from meteora.raft.message import Message, MessageKind
 from meteora.state.command import Command, CommandKind
 from meteora.storage.log_frames import BLOCK_BYTES
+from meteora.testing.api import Apis
+from meteora.testing.api_clients import SimulatedClient, run_in
 from meteora.testing.cluster import Cluster, Machine
 from tests.simulation.keyspace_directed import KEYSPACE_DIRECTED
 from tests.simulation.telling import (
@@ -263,6 +265,24 @@ async def restarted_followers_keep_their_promise(cluster: Cluster) -> None:
     await write_behind(cluster, old)
 
 
+# Clients
+
+
+async def batch_without_an_answer_is_applied_once(cluster: Cluster) -> None:
+    leader, _, _ = await begin(cluster)
+    apis, process = Apis(cluster), cluster.loop.new_process("client")
+    client, other = SimulatedClient(apis, process), SimulatedClient(apis, cluster.loop.outside)
+    await run_in(process, client.put("key", "first"))
+    cluster.network.cut.add((leader.raft_address, process.name))
+    writes = asyncio.gather(*(run_in(process, client.put(key, "old")) for key in ("key", "another")))
+    while await other.get("key") != b"old":
+        pass
+    await other.put("key", "new")
+    assert not writes.done()
+    await writes
+    assert await other.get("key") == b"new"
+
+
 DIRECTED: dict[str, Story] = {
     "votes twice in a term": restarted_voter_elects_no_second_leader,
     "votes for candidates whose log is behind": candidate_that_lacks_an_entry_does_not_win,
@@ -280,6 +300,7 @@ DIRECTED: dict[str, Story] = {
     "counts a lease from the answer": late_answers_prolong_no_lease_of_a_leader,
     "answers by its leader's lease while it hands over": leader_that_hands_over_has_no_lease,
     "forgets in a restart what it has promised a leader": restarted_followers_keep_their_promise,
+    "retries a write of a batch under a new request id": batch_without_an_answer_is_applied_once,
     **KEYSPACE_DIRECTED,
 }
 """By the mistake that each shows."""
