@@ -20,6 +20,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple, cast
 
+from meteora.client.cluster_choice import STATUS_SECONDS
 from meteora.client.errors import NotSupported
 from meteora.client.etcd_methods import Answer, AnswerT, EtcdResponse
 from meteora.client.fate import AttemptOutcome, Failure, failure_of_state, of_other_cluster
@@ -173,6 +174,12 @@ class Attempts:
         self._must_pause = False
         self._pauses += 1
         return pause_seconds(self._pauses - 1, self._chance())
+
+    def survey_seconds(self, attempt_end_seconds: float, now_seconds: float) -> float:
+        """Return the timeout of a survey: the full one if an attempt can follow it, else the rest of this attempt."""
+        if self._deadline_seconds - now_seconds >= STATUS_SECONDS + 2 * MIN_ATTEMPT_SECONDS:
+            return STATUS_SECONDS
+        return min(max(attempt_end_seconds - now_seconds, MIN_ATTEMPT_SECONDS), STATUS_SECONDS)
 
     def probed(self, attempt: Attempt, result: raft_pb2.NodeStatusReply | Failure, now_seconds: float) -> None:
         """Process the result of a status request. Raise the final `RequestError` if another attempt is useless."""

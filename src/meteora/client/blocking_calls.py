@@ -20,12 +20,7 @@ from meteora.client.attempts import (
     StreamAttempts,
 )
 from meteora.client.blocking_wire import BlockingWire
-from meteora.client.cluster_choice import (
-    STATUS_SECONDS,
-    Survey,
-    choose_cluster,
-    endpoints_to_compare,
-)
+from meteora.client.cluster_choice import Survey, choose_cluster, endpoints_to_compare
 from meteora.client.etcd_methods import AnswerT
 from meteora.client.fate import AttemptOutcome, Failure
 from meteora.client.login import Login
@@ -137,7 +132,7 @@ class Calls:
             if attempt.pause_seconds:
                 self.wire.pause(attempt.pause_seconds)
             if attempt.is_probe:
-                attempts.probed(attempt, self._probe(attempt), self.clock())
+                attempts.probed(attempt, self._probe(attempts, attempt), self.clock())
                 continue
             sent = None if metadata is None else partial(metadata, attempt.is_retry)
             result = self._send(attempt, method, partial(request, attempt.is_retry), sent)
@@ -146,7 +141,7 @@ class Calls:
             elif attempts.is_answered(attempt, result, self.clock()):
                 return result
 
-    def _probe(self, attempt: Attempt) -> raft_pb2.NodeStatusReply | Failure:
+    def _probe(self, attempts: Attempts, attempt: Attempt) -> raft_pb2.NodeStatusReply | Failure:
         """Return the status of a node. If it is not of the client's cluster, choose the cluster again."""
         routes, deadline_seconds = self.routes, self.clock() + attempt.timeout_seconds
         status = self._send(attempt, NODE_STATUS, common_pb2.Null)
@@ -155,9 +150,9 @@ class Calls:
             found = self._send(attempt, PROBE, common_pb2.Null)
             status = status if isinstance(found, Failure) else found
         if not isinstance(status, Failure) and status.cluster_id != routes.cluster_id:
-            seconds = min(max(deadline_seconds - self.clock(), MIN_ATTEMPT_SECONDS), STATUS_SECONDS)
+            seconds = attempts.survey_seconds(deadline_seconds, self.clock())
             others = self.survey(PROBE, endpoints_to_compare(routes, attempt.endpoint, status), seconds)
-            routes.use(choose_cluster(routes, {attempt.endpoint: status, **others}))
+            routes.use(choose_cluster(routes, {attempt.endpoint: status, **others}, seconds))
         return status
 
     def survey(

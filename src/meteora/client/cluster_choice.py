@@ -8,6 +8,8 @@ its first request, and again when a node of another cluster answers. This module
 - A client stays with its cluster while that is alive. Otherwise it follows the only live one, such as a restored one.
 - A lone founder may be a member that has lost its data. The client ignores it if another cluster lists it, if a
   node is busy, or if members of the client's cluster are silent.
+- Silence in a survey shorter than `STATUS_SECONDS` proves nothing: the node may be slow. The client then stays with its
+  cluster. A new client chooses only a cluster that has most of its endpoints.
 """
 
 from collections.abc import Mapping, Sequence
@@ -33,15 +35,35 @@ def endpoints_to_compare(routes: Routes, endpoint: str, status: NodeStatusReply)
     covered = {endpoint}
     if status.leader_id and not routes.cluster_id:
         # The usual first request: all endpoints are members, and so a silent one costs no time.
-        covered.update(reachable_endpoint(each.address.kv_address, endpoint) or "" for each in status.members)
+        covered |= _endpoints_of_members(endpoint, status)
     return [each for each in routes.endpoints if each not in covered]
 
 
-def choose_cluster(routes: Routes, survey: Survey) -> int:
+def _endpoints_of_members(endpoint: str, status: NodeStatusReply) -> set[str]:
+    return {reachable_endpoint(each.address.kv_address, endpoint) or "" for each in status.members}
+
+
+def choose_cluster(routes: Routes, survey: Survey, seconds: float = STATUS_SECONDS) -> int:
     """Return the id of the cluster to use; 0 if it is too early to choose the first one.
 
-    Raises `NotApplied` if a new client finds several live clusters.
+    The nodes had `seconds` to answer. Raises `NotApplied` if a new client finds several live clusters.
     """
+    chosen = _choose(routes, survey)
+    if seconds >= STATUS_SECONDS or not any(isinstance(each, Failure) and each.is_silence for each in survey.values()):
+        return chosen
+    return routes.cluster_id or (chosen if _has_most_endpoints(chosen, routes, survey) else 0)
+
+
+def _has_most_endpoints(cluster_id: int, routes: Routes, survey: Survey) -> bool:
+    """Return whether most endpoints have answered for this cluster, or are those of its members."""
+    own: set[str] = set()
+    for endpoint, each in survey.items():
+        if not isinstance(each, Failure) and each.cluster_id == cluster_id:
+            own |= {endpoint, *_endpoints_of_members(endpoint, each)}
+    return 2 * len(own.intersection(routes.endpoints)) > len(routes.endpoints)
+
+
+def _choose(routes: Routes, survey: Survey) -> int:
     if any(isinstance(each, Failure) and each.error is Unauthenticated for each in survey.values()):
         return routes.cluster_id  # The client logs in there with its next attempt, and chooses then.
     answers = {endpoint: each for endpoint, each in survey.items() if not isinstance(each, Failure)}

@@ -61,6 +61,11 @@ class Failure:
     is_foreign: bool = False
     """Whether the node belongs to another cluster than the client's."""
 
+    @property
+    def is_silence(self) -> bool:
+        """Whether the node might have answered, given more time."""
+        return self.outcome is AttemptOutcome.UNKNOWN or "no answer" in self.reason
+
 
 CLIENT_CLOSED: Final = Failure(AttemptOutcome.REFUSED, "this client is closed")
 CLIENT_CLOSING: Final = Failure(AttemptOutcome.UNKNOWN, "this client was closed before the answer came")

@@ -425,3 +425,9 @@ def test_a_node_that_is_busy_is_called_that() -> None:
     attempts = StreamAttempts("backup", ["a:1"])
     with pytest.raises(Overloaded, match="another backup"):
         ask(attempts, Failure(AttemptOutcome.OVERLOADED, "another backup is under way"), [])
+
+
+@pytest.mark.parametrize(("now_seconds", "seconds"), [(0.0, 1.0), (3.5, 1.0), (4.5, 0.25)])
+def test_survey_is_shortened_only_by_the_deadline(now_seconds: float, seconds: float) -> None:
+    attempts = Attempts(GET, Routes(SEEDS), 5.0, 0.0, lambda: 1.0)
+    assert attempts.survey_seconds(now_seconds + 0.25, now_seconds) == seconds

@@ -1,15 +1,19 @@
+import asyncio
+
 import pytest
 
+from meteora.client import AsyncClient
 from meteora.client.cluster_choice import choose_cluster, endpoints_to_compare
 from meteora.client.fate import AttemptOutcome, Failure
 from meteora.client.routing import Routes
 from meteora.errors import NotApplied, Unauthenticated
 from meteora.pb.raft_pb2 import NodeStatusReply
-from tests.unit.client.remote import node_status
+from tests.unit.client.remote import Remote, hangs, node_status
 
 MEMBERS = {1: "a:1", 2: "b:1", 3: "c:1"}
 OLD, NEW = 7, 8
 SILENT = Failure(AttemptOutcome.UNSERVED, "no answer")
+DOWN = Failure(AttemptOutcome.UNSERVED, "can't connect: Connection refused")
 BUSY = Failure(AttemptOutcome.NOT_APPLIED, "no leader to check the token")
 LOGIN = Failure(AttemptOutcome.REFUSED, "log in", Unauthenticated)
 
@@ -58,6 +62,48 @@ def routes(cluster_id: int) -> Routes:
 )
 def test_client_chooses_the_right_cluster(before: int, answers: tuple[NodeStatusReply, ...], after: int) -> None:
     assert choose_cluster(routes(before), dict(zip(MEMBERS.values(), answers, strict=True))) == after
+
+
+@pytest.mark.parametrize(
+    ("before", "answers", "after"),
+    [
+        pytest.param(OLD, (RESTORED, SILENT, SILENT), OLD, id="slow members"),
+        pytest.param(OLD, (RESTORED, old(2), SILENT), OLD, id="one slow member"),
+        pytest.param(OLD, (RESTORED, DOWN, DOWN), NEW, id="restore"),
+        pytest.param(0, (RESTORED, SILENT, SILENT), 0, id="new client, slow members"),
+        pytest.param(0, (FOUNDER, SILENT, SILENT), 0, id="new client, lost disk, slow members"),
+        pytest.param(0, (FOUNDER, DOWN, DOWN), NEW, id="new client, first start"),
+        pytest.param(0, (old(1), SILENT, SILENT), OLD, id="new client, outage"),
+    ],
+)
+def test_silence_in_a_short_survey_decides_nothing(
+    before: int, answers: tuple[NodeStatusReply, ...], after: int
+) -> None:
+    assert choose_cluster(routes(before), dict(zip(MEMBERS.values(), answers, strict=True)), 0.1) == after
+
+
+class Slow(Remote):
+    """A member that answers no status request in time."""
+
+    def NodeStatus(self, request, context):
+        hangs(context)
+
+
+def test_slow_members_do_not_make_a_client_leave() -> None:
+    foreign, slow = Remote(1), Slow(2)
+    foreign.knows({1: foreign.endpoint}, 1)
+
+    async def put() -> None:
+        async with AsyncClient([foreign.endpoint, slow.endpoint], timeout_seconds=0.6) as client:
+            client._calls.routes.use(OLD)
+            await client.put("key", "value")
+
+    try:
+        with pytest.raises(NotApplied):
+            asyncio.run(put())
+    finally:
+        foreign.stop()
+        slow.stop()
 
 
 def test_new_client_rejects_two_live_clusters() -> None:
