@@ -10,8 +10,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Seque
 from contextlib import aclosing
 from typing import Any, Final, TypeVar, cast
 
-from google.protobuf.message import Message
-
 from meteora.client import AsyncClient
 from meteora.client.async_wire import AsyncWire
 from meteora.client.batching import BatchingCalls
@@ -124,8 +122,8 @@ class SimulatedWire(AsyncWire):
     def begin(
         self,
         endpoint: str,
-        method: Method[Any, ReplyT],
-        request: Message,
+        method: Method[RequestT, ReplyT],
+        request: RequestT,
         timeout_seconds: float,
         on_result: Callable[[ReplyT | CallFailed | Failure], object],
     ) -> Callable[[], None] | None:
