@@ -80,7 +80,7 @@ def test_messages_that_are_dropped_reordered_and_duplicated() -> None:
     async def worsen(cluster: Cluster) -> None:
         network = cluster.network
         network.loss_rate, network.reorder_rate, network.duplicate_rate = 0.1, 0.2, 0.2
-        await asyncio.sleep(VIRTUAL_SECONDS)
+        await asyncio.sleep(3 * VIRTUAL_SECONDS)
 
     report = told(worsen)
     for fault in ("lost", "reordered", "duplicated"):
