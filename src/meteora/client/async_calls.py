@@ -14,12 +14,25 @@ from typing import Final
 
 from meteora.client.async_wire import AsyncWire
 from meteora.client.attempts import MIN_ATTEMPT_SECONDS, Attempt, Attempts, FirstAttempt, StreamAttempts
-from meteora.client.cluster_choice import STATUS_SECONDS, Survey, choose_cluster, endpoints_to_compare
+from meteora.client.cluster_choice import Survey, choose_cluster, endpoints_to_compare
 from meteora.client.etcd_methods import AnswerT
-from meteora.client.fate import Failure, Fate
+from meteora.client.fate import AttemptOutcome, Failure
 from meteora.client.login import Login
-from meteora.client.methods import AUTHENTICATE, DELETE, GET, NODE_STATUS, PROBE, PUT, Method, ReplyT, RequestT
-from meteora.client.reading import value_of
+from meteora.client.methods import (
+    AUTHENTICATE,
+    DELETE,
+    GET,
+    LONG_PUT,
+    MAX_BATCH_BYTES,
+    NODE_STATUS,
+    PROBE,
+    PUT,
+    SERIALIZABLE_GET,
+    Method,
+    ReplyT,
+    RequestT,
+)
+from meteora.client.reading import SerializableRead, serializable_read, value_of
 from meteora.client.request_ids import RequestIds, request_id_header
 from meteora.client.routing import Routes
 from meteora.client.tls import Target
@@ -53,11 +66,16 @@ class AsyncCalls:
         request = kv_pb2.GetReq(key=key)
         return value_of(await self.call(GET, lambda _: request, first=first))
 
+    async def get_serializable(self, key: bytes, first: FirstAttempt | None = None) -> SerializableRead:
+        """Return the value of a key on the first node that answers."""
+        request = kv_pb2.GetReq(key=key, serializable=True)
+        return serializable_read(await self.call(SERIALIZABLE_GET, lambda _: request, first=first))
+
     async def put(self, key: bytes, value: bytes, first: FirstAttempt | None = None) -> int:
         """Set a key. Return the revision, or 0 if the cluster has none."""
         with self.request_ids.issue(first.name if first else None) as name:
             reply = await self.call(
-                PUT,
+                PUT if len(value) <= MAX_BATCH_BYTES else LONG_PUT,
                 lambda retry: kv_pb2.PutReq(key=key, value=value, request_id=name(retry), tell_revision=True),
                 first=first,
             )
@@ -108,7 +126,7 @@ class AsyncCalls:
             if attempt.pause_seconds:
                 await self.wire.pause(attempt.pause_seconds)
             if attempt.is_probe:
-                attempts.probed(attempt, await self._probe(attempt), self.clock())
+                attempts.probed(attempt, await self._probe(attempts, attempt), self.clock())
                 continue
             sent = None if metadata is None else partial(metadata, attempt.is_retry)
             result = await self._send(attempt, method, partial(request, attempt.is_retry), sent)
@@ -117,7 +135,7 @@ class AsyncCalls:
             elif attempts.is_answered(attempt, result, self.clock()):
                 return result
 
-    async def _probe(self, attempt: Attempt) -> raft_pb2.NodeStatusReply | Failure:
+    async def _probe(self, attempts: Attempts, attempt: Attempt) -> raft_pb2.NodeStatusReply | Failure:
         """Return the status of a node. If it is not of the client's cluster, choose the cluster again."""
         routes, deadline_seconds = self.routes, self.clock() + attempt.timeout_seconds
         status = await self._send(attempt, NODE_STATUS, common_pb2.Null)
@@ -126,9 +144,9 @@ class AsyncCalls:
             found = await self._send(attempt, PROBE, common_pb2.Null)
             status = status if isinstance(found, Failure) else found
         if not isinstance(status, Failure) and status.cluster_id != routes.cluster_id:
-            seconds = min(max(deadline_seconds - self.clock(), MIN_ATTEMPT_SECONDS), STATUS_SECONDS)
+            seconds = attempts.survey_seconds(deadline_seconds, self.clock())
             others = await self.survey(PROBE, endpoints_to_compare(routes, attempt.endpoint, status), seconds)
-            routes.use(choose_cluster(routes, {attempt.endpoint: status, **others}))
+            routes.use(choose_cluster(routes, {attempt.endpoint: status, **others}, seconds))
         return status
 
     async def survey(
@@ -146,18 +164,29 @@ class AsyncCalls:
         metadata: Callable[[], Sequence[Header]] | None = None,
     ) -> ReplyT | Failure:
         token, deadline_seconds = self.login.token, self.clock() + attempt.timeout_seconds
-        result = await self.wire.send(attempt.endpoint, method, request, attempt.timeout_seconds, metadata)
+        result = await self._transmit(attempt.endpoint, method, request, attempt.timeout_seconds, metadata)
         if not self.login.is_needed(result):
             return result
         failure = await self._log_in(attempt, token)
         if failure is not None:
             return failure
         left_seconds = max(deadline_seconds - self.clock(), MIN_ATTEMPT_SECONDS)
-        result = await self.wire.send(attempt.endpoint, method, request, left_seconds, metadata)
+        result = await self._transmit(attempt.endpoint, method, request, left_seconds, metadata)
         if isinstance(result, Failure) and self.login.is_needed(result):
             # Another request's login has failed, or the token expired on its way. Only a refused login is final.
-            return Failure(Fate.NOT_APPLIED, result.reason)
+            return Failure(AttemptOutcome.NOT_APPLIED, result.reason)
         return result
+
+    async def _transmit(
+        self,
+        endpoint: str,
+        method: Method[RequestT, ReplyT],
+        request: Callable[[], RequestT],
+        timeout_seconds: float,
+        metadata: Callable[[], Sequence[Header]] | None,
+    ) -> ReplyT | Failure:
+        """Send a request once. A subclass may put it into a batch."""
+        return await self.wire.send(endpoint, method, request, timeout_seconds, metadata)
 
     async def _log_in(self, attempt: Attempt, token: str) -> Failure | None:
         """Replace a token that a node has rejected. Return the failure of the login; None if it succeeded."""

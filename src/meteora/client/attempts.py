@@ -1,4 +1,4 @@
-"""The attempts of one request: their endpoints, time-outs and pauses, and the final error.
+"""The retry policy: whether, where and when a request gets another attempt, and its final error.
 
 Time and chance are arguments; this module does no I/O. Rules:
 
@@ -20,10 +20,10 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple, cast
 
-from meteora.client.batch import Written
+from meteora.client.cluster_choice import STATUS_SECONDS
 from meteora.client.errors import NotSupported
 from meteora.client.etcd_methods import Answer, AnswerT, EtcdResponse
-from meteora.client.fate import Failure, Fate, failure_of_state, of_other_cluster
+from meteora.client.fate import AttemptOutcome, Failure, failure_of_state, of_other_cluster
 from meteora.client.methods import MemberReply, Method, RequestT
 from meteora.client.request_ids import RequestName
 from meteora.client.routing import Routes
@@ -38,6 +38,12 @@ answer, because the outcome of an unanswered write is unknown."""
 FIRST_PAUSE_SECONDS: Final = 0.05
 MAX_PAUSE_SECONDS: Final = 0.5
 """Half of the shortest election, so that clients find a new leader soon."""
+
+TRANSIENT: Final = (NotApplied, Overloaded, OutcomeUnknown)
+"""Final errors after which a new request may succeed."""
+
+RETRY_SECONDS: Final = 0.1
+"""Seconds before such a new request, for work that outlasts an outage."""
 
 TURN_SECONDS: Final = 2.0
 """Seconds that an update of a key waits for others by the same client. If no node answers, all learn it together."""
@@ -56,7 +62,7 @@ class Attempt(NamedTuple):
 
 
 class FirstAttempt(NamedTuple):
-    """An attempt that was made before by the short path (`quick_calls`)."""
+    """An attempt that was made before by the fast path (`batching`)."""
 
     began_at: float
     endpoint: str = ""
@@ -64,6 +70,21 @@ class FirstAttempt(NamedTuple):
     """None: the request was not sent."""
     name: RequestName | None = None
     """The id of a write."""
+
+
+def first_attempt(routes: Routes, timeout_seconds: float) -> tuple[str | None, float]:
+    """Return the endpoint and the timeout that `Attempts` would begin with; no endpoint unless the leader answers."""
+    return routes.answering_leader, _share_seconds(timeout_seconds, len(routes.endpoints))
+
+
+def _share_seconds(left_seconds: float, endpoints: int) -> float:
+    share_seconds = left_seconds / endpoints
+    return share_seconds if share_seconds >= MIN_ATTEMPT_SECONDS else min(MIN_ATTEMPT_SECONDS, left_seconds)
+
+
+def is_too_late(left_seconds: float, timeout_seconds: float) -> bool:
+    """Return whether an attempt has waited so much of its timeout that sending it is useless."""
+    return left_seconds < min(MIN_ATTEMPT_SECONDS, timeout_seconds / 2)
 
 
 def pause_seconds(earlier_pauses: int, chance: float) -> float:
@@ -127,7 +148,7 @@ class Attempts:
             raise self._given_up(f"within {self._timeout_seconds:g} s")
         self._is_begun = True
         endpoint, self._next_endpoint = self._next_endpoint or candidates[0], ""
-        timeout_seconds = min(max(left_seconds / len(candidates), MIN_ATTEMPT_SECONDS), left_seconds)
+        timeout_seconds = _share_seconds(left_seconds, len(candidates))
         is_guarded = self._is_guarded or (self._names_cluster and self._routes.is_doubtful(endpoint))
         is_probe = is_guarded and not self._routes.is_answering(endpoint)
         if self._needs_revisions and self._routes.level < LEVEL_OF_REVISIONS:
@@ -154,6 +175,12 @@ class Attempts:
         self._pauses += 1
         return pause_seconds(self._pauses - 1, self._chance())
 
+    def survey_seconds(self, attempt_end_seconds: float, now_seconds: float) -> float:
+        """Return the timeout of a survey: the full one if an attempt can follow it, else the rest of this attempt."""
+        if self._deadline_seconds - now_seconds >= STATUS_SECONDS + 2 * MIN_ATTEMPT_SECONDS:
+            return STATUS_SECONDS
+        return min(max(attempt_end_seconds - now_seconds, MIN_ATTEMPT_SECONDS), STATUS_SECONDS)
+
     def probed(self, attempt: Attempt, result: raft_pb2.NodeStatusReply | Failure, now_seconds: float) -> None:
         """Process the result of a status request. Raise the final `RequestError` if another attempt is useless."""
         if not isinstance(result, Failure) and result.cluster_id != self._routes.cluster_id:
@@ -169,8 +196,8 @@ class Attempts:
             return
         self._asked_this_round.add(attempt.endpoint)
         # The write itself was not sent.
-        fate = Fate.UNSERVED if result.fate is Fate.UNKNOWN else result.fate
-        self.failed(attempt, replace(result, fate=fate), now_seconds)
+        outcome = AttemptOutcome.UNSERVED if result.outcome is AttemptOutcome.UNKNOWN else result.outcome
+        self.failed(attempt, replace(result, outcome=outcome), now_seconds)
 
     def _note_missing_revisions(self, attempt: Attempt, status: raft_pb2.NodeStatusReply, now_seconds: float) -> None:
         """Raise `NotSupported` unless the cluster is about to have revisions."""
@@ -181,16 +208,18 @@ class Attempts:
             )
         self._asked_this_round.add(attempt.endpoint)
         reason = f"the cluster has no revisions yet: {status.older_members or 'they are about to begin'}"
-        self.failed(attempt, Failure(Fate.NOT_APPLIED, reason), now_seconds)
+        self.failed(attempt, Failure(AttemptOutcome.NOT_APPLIED, reason), now_seconds)
 
-    def is_answered(self, attempt: Attempt, reply: Answer | Written, now_seconds: float) -> bool:
+    def is_answered(self, attempt: Attempt, reply: Answer | kv_pb2.Result, now_seconds: float) -> bool:
         """Learn from a reply. Return False if it refers the client elsewhere, as WRONG_LEADER does."""
+        if isinstance(reply, kv_pb2.Result):
+            return True  # The batcher has learned from the reply, and returns only results that were served.
         if self._needs_revisions:
             self._routes.note_term(cast("EtcdResponse", reply).header.raft_term)
             return True
-        reply = cast("MemberReply", reply.shared if isinstance(reply, Written) else reply)
-        if self._names_cluster and not self._routes.has_learned(attempt.endpoint, reply):
-            self._routes.learn(attempt.endpoint, kv_addresses(reply), reply.leader_id, reply)
+        reply = cast("MemberReply", reply)
+        if self._names_cluster:
+            self._routes.learn(attempt.endpoint, kv_addresses(reply), reply.leader_id)
         failure = None if isinstance(reply, raft_pb2.NodeStatusReply) else failure_of_state(reply.state)
         if failure is not None:
             self.failed(attempt, failure, now_seconds)
@@ -200,17 +229,17 @@ class Attempts:
         """Process a failed attempt. Raise the final `RequestError` if another attempt is useless."""
         self._reasons[attempt.endpoint] = failure.reason
         (self._unusable.add if failure.is_lasting else self._unusable.discard)(attempt.endpoint)
-        if failure.fate in {Fate.UNSERVED, Fate.UNKNOWN}:
+        if failure.outcome in {AttemptOutcome.UNSERVED, AttemptOutcome.UNKNOWN}:
             self._routes.distrust(attempt.endpoint, now_seconds)
         if failure.is_foreign and not (attempt.is_probe or self._has_met_other_cluster):
             # Only once: a balancer may lead to two clusters in turn.
             self._has_met_other_cluster, self._next_endpoint = True, attempt.endpoint
             self._asked_this_round.discard(attempt.endpoint)
-        if failure.fate is not Fate.UNSERVED:
+        if failure.outcome is not AttemptOutcome.UNSERVED:
             self._is_reached = True
-            self._is_overloaded = self._must_pause = failure.fate is Fate.OVERLOADED
-        self._is_in_doubt |= self._is_write and failure.fate is Fate.UNKNOWN
-        if failure.fate is Fate.REFUSED:
+            self._is_overloaded = self._must_pause = failure.outcome is AttemptOutcome.OVERLOADED
+        self._is_in_doubt |= self._is_write and failure.outcome is AttemptOutcome.UNKNOWN
+        if failure.outcome is AttemptOutcome.REFUSED:
             raise self._refused(failure)
 
     def _refused(self, failure: Failure) -> RequestError:
@@ -270,11 +299,11 @@ class StreamAttempts:
 
     def failed(self, endpoint: str, failure: Failure) -> None:
         """Process a failed attempt. Raise a `RequestError` if another one is useless."""
-        if failure.fate is Fate.REFUSED:
+        if failure.outcome is AttemptOutcome.REFUSED:
             raise failure.error(f"the {self._method_name} was rejected: {failure.reason}")
         if self.has_begun:
             raise NotApplied(f"the {self._method_name} ended before it was complete ({endpoint}: {failure.reason})")
-        self._is_overloaded = failure.fate is Fate.OVERLOADED
+        self._is_overloaded = failure.outcome is AttemptOutcome.OVERLOADED
         self._reasons[endpoint] = failure.reason
 
     def _given_up(self) -> RequestError:

@@ -20,27 +20,25 @@ from meteora.client.attempts import (
     StreamAttempts,
 )
 from meteora.client.blocking_wire import BlockingWire
-from meteora.client.cluster_choice import (
-    STATUS_SECONDS,
-    Survey,
-    choose_cluster,
-    endpoints_to_compare,
-)
+from meteora.client.cluster_choice import Survey, choose_cluster, endpoints_to_compare
 from meteora.client.etcd_methods import AnswerT
-from meteora.client.fate import Failure, Fate
+from meteora.client.fate import AttemptOutcome, Failure
 from meteora.client.login import Login
 from meteora.client.methods import (
     AUTHENTICATE,
     DELETE,
     GET,
+    LONG_PUT,
+    MAX_BATCH_BYTES,
     NODE_STATUS,
     PROBE,
     PUT,
+    SERIALIZABLE_GET,
     Method,
     ReplyT,
     RequestT,
 )
-from meteora.client.reading import value_of
+from meteora.client.reading import SerializableRead, serializable_read, value_of
 from meteora.client.request_ids import RequestIds, request_id_header
 from meteora.client.routing import Routes
 from meteora.client.tls import Target
@@ -74,11 +72,16 @@ class Calls:
         request = kv_pb2.GetReq(key=key)
         return value_of(self.call(GET, lambda _: request, first=first))
 
+    def get_serializable(self, key: bytes, first: FirstAttempt | None = None) -> SerializableRead:
+        """Return the value of a key on the first node that answers."""
+        request = kv_pb2.GetReq(key=key, serializable=True)
+        return serializable_read(self.call(SERIALIZABLE_GET, lambda _: request, first=first))
+
     def put(self, key: bytes, value: bytes, first: FirstAttempt | None = None) -> int:
         """Set a key. Return the revision, or 0 if the cluster has none."""
         with self.request_ids.issue(first.name if first else None) as name:
             reply = self.call(
-                PUT,
+                PUT if len(value) <= MAX_BATCH_BYTES else LONG_PUT,
                 lambda retry: kv_pb2.PutReq(key=key, value=value, request_id=name(retry), tell_revision=True),
                 first=first,
             )
@@ -129,7 +132,7 @@ class Calls:
             if attempt.pause_seconds:
                 self.wire.pause(attempt.pause_seconds)
             if attempt.is_probe:
-                attempts.probed(attempt, self._probe(attempt), self.clock())
+                attempts.probed(attempt, self._probe(attempts, attempt), self.clock())
                 continue
             sent = None if metadata is None else partial(metadata, attempt.is_retry)
             result = self._send(attempt, method, partial(request, attempt.is_retry), sent)
@@ -138,7 +141,7 @@ class Calls:
             elif attempts.is_answered(attempt, result, self.clock()):
                 return result
 
-    def _probe(self, attempt: Attempt) -> raft_pb2.NodeStatusReply | Failure:
+    def _probe(self, attempts: Attempts, attempt: Attempt) -> raft_pb2.NodeStatusReply | Failure:
         """Return the status of a node. If it is not of the client's cluster, choose the cluster again."""
         routes, deadline_seconds = self.routes, self.clock() + attempt.timeout_seconds
         status = self._send(attempt, NODE_STATUS, common_pb2.Null)
@@ -147,9 +150,9 @@ class Calls:
             found = self._send(attempt, PROBE, common_pb2.Null)
             status = status if isinstance(found, Failure) else found
         if not isinstance(status, Failure) and status.cluster_id != routes.cluster_id:
-            seconds = min(max(deadline_seconds - self.clock(), MIN_ATTEMPT_SECONDS), STATUS_SECONDS)
+            seconds = attempts.survey_seconds(deadline_seconds, self.clock())
             others = self.survey(PROBE, endpoints_to_compare(routes, attempt.endpoint, status), seconds)
-            routes.use(choose_cluster(routes, {attempt.endpoint: status, **others}))
+            routes.use(choose_cluster(routes, {attempt.endpoint: status, **others}, seconds))
         return status
 
     def survey(
@@ -167,18 +170,29 @@ class Calls:
         metadata: Callable[[], Sequence[Header]] | None = None,
     ) -> ReplyT | Failure:
         token, deadline_seconds = self.login.token, self.clock() + attempt.timeout_seconds
-        result = self.wire.send(attempt.endpoint, method, request, attempt.timeout_seconds, metadata)
+        result = self._transmit(attempt.endpoint, method, request, attempt.timeout_seconds, metadata)
         if not self.login.is_needed(result):
             return result
         failure = self._log_in(attempt, token)
         if failure is not None:
             return failure
         left_seconds = max(deadline_seconds - self.clock(), MIN_ATTEMPT_SECONDS)
-        result = self.wire.send(attempt.endpoint, method, request, left_seconds, metadata)
+        result = self._transmit(attempt.endpoint, method, request, left_seconds, metadata)
         if isinstance(result, Failure) and self.login.is_needed(result):
             # Another request's login has failed, or the token expired on its way. Only a refused login is final.
-            return Failure(Fate.NOT_APPLIED, result.reason)
+            return Failure(AttemptOutcome.NOT_APPLIED, result.reason)
         return result
+
+    def _transmit(
+        self,
+        endpoint: str,
+        method: Method[RequestT, ReplyT],
+        request: Callable[[], RequestT],
+        timeout_seconds: float,
+        metadata: Callable[[], Sequence[Header]] | None,
+    ) -> ReplyT | Failure:
+        """Send a request once. A subclass may put it into a batch."""
+        return self.wire.send(endpoint, method, request, timeout_seconds, metadata)
 
     def _log_in(self, attempt: Attempt, token: str) -> Failure | None:
         """Replace a token that a node has rejected. Return the failure of the login; None if it succeeded."""

@@ -18,14 +18,13 @@ from typing import Final, Self
 from meteora.client.arguments import as_bytes, checked_int
 from meteora.client.async_calls import AsyncCalls
 from meteora.client.async_reader import read_revision
-from meteora.client.attempts import pause_seconds
+from meteora.client.attempts import TRANSIENT, pause_seconds
 from meteora.client.bidi_stream import BidiStream
 from meteora.client.blocks import async_block
 from meteora.client.entries import Change, change_of
 from meteora.client.errors import HistoryGone
 from meteora.client.etcd_methods import WATCH
-from meteora.client.fate import Failure, Fate, failure_of_status
-from meteora.client.patience import TRANSIENT
+from meteora.client.fate import AttemptOutcome, Failure, failure_of_status
 from meteora.client.users import end_of_prefix
 from meteora.errors import Unauthenticated
 from meteora.features import LEVEL_OF_REVISIONS
@@ -124,7 +123,7 @@ class ChangeStream(AsyncChanges):
                 if response.events:
                     return response.events
             elif response is not None or stream.is_over:
-                self._failed(response or Failure(Fate.NOT_APPLIED, "the node has ended the watch"))
+                self._failed(response or Failure(AttemptOutcome.NOT_APPLIED, "the node has ended the watch"))
             if self._stream is not None and is_due:
                 self._ask_progress()
 
@@ -197,7 +196,7 @@ class ChangeStream(AsyncChanges):
         """Take note of a lost connection. Raises a `RequestError` if no other node would serve the watch."""
         self.close()
         self._failures += 1
-        if failure.fate is Fate.REFUSED:
+        if failure.outcome is AttemptOutcome.REFUSED:
             raise failure.error(f"the watch was rejected: {failure.reason}")
         self._calls.routes.distrust(self._endpoint, self._calls.clock())
 

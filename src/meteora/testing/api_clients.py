@@ -11,11 +11,11 @@ from contextlib import aclosing
 from typing import Any, Final, TypeVar, cast
 
 from meteora.client import AsyncClient
-from meteora.client.async_calls import AsyncCalls
 from meteora.client.async_wire import AsyncWire
+from meteora.client.batching import BatchingCalls
 from meteora.client.bidi_stream import BidiStream
 from meteora.client.connection import KEEPALIVE_SECONDS
-from meteora.client.fate import Failure, Fate, failure_of
+from meteora.client.fate import AttemptOutcome, Failure, failure_of
 from meteora.client.login import Login
 from meteora.client.messages import made, reply_of
 from meteora.client.methods import Method, ReplyT, RequestT
@@ -75,7 +75,7 @@ def run_in(process: Process, work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
     return asyncio.create_task(work, context=process.context.copy())
 
 
-class _Calls(AsyncCalls):
+class _Calls(BatchingCalls):
     def __init__(self, apis: Apis, process: Process, login: Login, timeout_seconds: float) -> None:
         cluster = apis.cluster
         endpoints = tuple(machine.kv_address for machine in cluster.machines.values())
@@ -114,13 +114,41 @@ class SimulatedWire(AsyncWire):
         message = made(lambda: request().SerializeToString())
         if isinstance(message, Failure):
             return message
+        result = await self._call(
+            endpoint, method, message, self._metadata(method, metadata() if metadata else ()), timeout_seconds
+        )
+        return failure_of(result) if isinstance(result, CallFailed) else result
+
+    def begin(
+        self,
+        endpoint: str,
+        method: Method[RequestT, ReplyT],
+        request: RequestT,
+        timeout_seconds: float,
+        on_result: Callable[[ReplyT | CallFailed | Failure], object],
+    ) -> Callable[[], None] | None:
+        """As the real wire. An unexpected error ends the run."""
+        message, sent = request.SerializeToString(), self._metadata(method, ())
+        call = asyncio.ensure_future(self._call(endpoint, method, message, sent, timeout_seconds))
+        is_cancelled = False
+
+        def cancel() -> None:
+            nonlocal is_cancelled
+            is_cancelled = True
+            call.cancel()
+
+        call.add_done_callback(lambda _: is_cancelled or on_result(call.result()))
+        return cancel
+
+    async def _call(
+        self, endpoint: str, method: Method[Any, ReplyT], message: bytes, sent: Metadata, timeout_seconds: float
+    ) -> ReplyT | CallFailed | Failure:
         self._apis.requests += 1
-        sent, path = self._metadata(method, metadata() if metadata else ()), method.path
 
         async def answer(machine: Machine) -> bytes | CallFailed:
             deadline = asyncio.get_running_loop().time() + timeout_seconds
             try:
-                return await self._apis.of(machine).call(path, message, Context(sent, deadline))
+                return await self._apis.of(machine).call(method.path, message, Context(sent, deadline))
             except Ended as ended:
                 return _failed(ended)
 
@@ -130,13 +158,12 @@ class SimulatedWire(AsyncWire):
                 self._process, self._process.name, machine.raft_address, answer, timeout_seconds
             )
         except ConnectionRefused:
-            return Failure(Fate.UNSERVED, "nobody listens there")
+            return Failure(AttemptOutcome.UNSERVED, "nobody listens there")
         except NotApplied as error:
-            return Failure(Fate.NOT_APPLIED, str(error))
+            return Failure(AttemptOutcome.NOT_APPLIED, str(error))
         except TimeoutError:
             reply = CallFailed(StatusCode.DEADLINE_EXCEEDED, NO_ANSWER)
-        result = reply if isinstance(reply, CallFailed) else reply_of(method, reply)
-        return failure_of(result) if isinstance(result, CallFailed) else result
+        return reply if isinstance(reply, CallFailed) else reply_of(method, reply)
 
     async def converse(
         self,
@@ -150,7 +177,7 @@ class SimulatedWire(AsyncWire):
         """As the real wire."""
         machine = self._machine_at(endpoint)
         if machine.process is None or machine.node is None:
-            return Failure(Fate.UNSERVED, "nobody listens there")
+            return Failure(AttemptOutcome.UNSERVED, "nobody listens there")
         call = _Stream(self._apis, self._process, machine, method.path, Context(self._metadata(method, metadata), None))
         call.send(request.SerializeToString(), has_more=True)
         return BidiStream(cast(Any, call), cast(Any, call), method, lambda: self.is_closed)

@@ -1,6 +1,5 @@
 import random
 from itertools import product
-from itertools import product
 
 from hypothesis import given
 from hypothesis import strategies as st

@@ -229,6 +229,7 @@ def test_any_commands_do_what_they_do_to_a_plain_model(store, seed):
     assert {decode_attached(key) for key, _ in store.records(records.ATTACHED)} == {
         key for key, pair in store.model.keys(b"", FROM_KEY).items() if pair.lease
     }
+    assert all(key.startswith(store.keyspace.leases.prefix(lease)) for key, lease in attached_keys(store.database))
     for _ in range(150):
         query = some_query(random, store.model.revision, store.keyspace.compacted_revision)
         assert found(store.range(query)) == expected(store.model, query), query
