@@ -404,17 +404,14 @@ class MainLoop:
 
     async def _run_queries(self, reads: list[PendingRead]) -> None:
         """Run queries of the keyspace, all in one go if they are brief; or one other query."""
-        state_machine, database = self.state_machine, self.state_machine.database
+        state_machine = self.state_machine
         try:
             while reads:
                 run, place = cast(Query, reads[0].query)
-                match place:
-                    case Place.LOOP:
-                        outcomes = [run(database.rocks)]
-                    case Place.THREAD:
-                        outcomes = [await database.read(run)]
-                    case _:
-                        outcomes = await state_machine.read_keyspace([cast(Query, read.query).run for read in reads])
+                if place is Place.LOOP:
+                    outcomes = [run(state_machine.database.rocks)]
+                else:
+                    outcomes = await state_machine.read_keyspace([cast(Query, read.query).run for read in reads])
                 if outcomes:
                     self.reads.finish_first(reads, outcomes)
                     # They may be long, and the next ones take a while.

@@ -136,7 +136,7 @@ class Node:
             self._raw,
             self._state_machine,
             self._lifecycle,
-            lambda deadline: self.read(_nothing, deadline, on_loop=True),
+            lambda deadline: self.read(_nothing, deadline),
             clock=self._loop.time,
             election_seconds=settings.election_seconds,
         )
@@ -346,17 +346,14 @@ class Node:
         self._lifecycle.wake()
         return result
 
-    def read(
-        self, query: Callable[[Rocks], T], deadline: float, *, on_loop: bool = False, serializable: bool = False
-    ) -> asyncio.Future[T]:
-        """Run any query on the state, which has all writes acknowledged before the call; else as `get`.
+    def read(self, query: Callable[[Rocks], T], deadline: float, *, serializable: bool = False) -> asyncio.Future[T]:
+        """Run a quick query on the event loop, once the state has all writes acknowledged before; else as `get`.
 
-        The query runs on the reading thread; a quick one, or one that also reads the state machine's memory, may run
-        `on_loop`. A `RequestError` of the query is for the caller of this alone. With `serializable`, the query waits
-        for no other node, and may read an older state.
+        A `RequestError` of the query is for the caller of this alone. With `serializable`, the query waits for no other
+        node, and may read an older state.
         """
         self._lifecycle.ensure_goes_on()
-        return self._query(query, deadline, Place.LOOP if on_loop else Place.THREAD, serializable=serializable)
+        return self._query(query, deadline, Place.LOOP, serializable=serializable)
 
     def _query(
         self, query: Callable[..., T], deadline: float, place: Place, *, serializable: bool

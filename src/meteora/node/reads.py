@@ -46,7 +46,6 @@ class Place(Enum):
     """Where a query runs, and on what."""
 
     LOOP = "the event loop, on the database"
-    THREAD = "the reading thread, on the database"
     KEYSPACE = "the reading thread if it is brief, else one that others need not wait for; on a view of the keyspace"
 
 

@@ -229,10 +229,6 @@ class StateDatabase:
         """Run a lookup on a thread. `ended` is called after that, with its error or None."""
         self._ahead_reader.begin(lookup, ended)
 
-    async def read(self, query: Callable[[Rocks], T]) -> T:
-        """Return the result of `query`, which runs on the reading thread."""
-        return await self._reader.run(query, self.rocks)
-
     async def read_keyspace(self, queries: Sequence[Callable[[View, Revisions], Any]]) -> tuple[list[Any], list[Run]]:
         """Return the results of the first queries, as many as are brief together, all of one instant.
 

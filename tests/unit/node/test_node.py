@@ -108,14 +108,13 @@ def key_count(rocks: Rocks) -> int:
     return len(list(rocks.scan(b"k", b"l")))
 
 
-@pytest.mark.parametrize("on_loop", [False, True])
-def test_a_query_reads_all_that_was_acknowledged_before(tmp_path: Path, on_loop: bool) -> None:
+def test_a_query_reads_all_that_was_acknowledged_before(tmp_path: Path) -> None:
     async def run() -> None:
         async with three(tmp_path) as trio:
             for number in range(3):
                 await trio.leader.put(b"%d" % number)
                 for each in trio.nodes:
-                    assert await each.node.read(key_count, soon(), on_loop=on_loop) == number + 1
+                    assert await each.node.read(key_count, soon()) == number + 1
 
     asyncio.run(run())
 
@@ -123,7 +122,7 @@ def test_a_query_reads_all_that_was_acknowledged_before(tmp_path: Path, on_loop:
 def test_queries_and_keys_that_wait_together_are_all_answered(tmp_path: Path) -> None:
     async def story(one: Running) -> None:
         await one.put(b"k", b"v")
-        queries = [one.node.read(key_count, soon(), on_loop=on_loop) for on_loop in (True, False)]
+        queries = [one.node.read(key_count, soon()) for _ in range(2)]
         assert await asyncio.gather(one.get(b"k"), *queries, one.get(b"none")) == [b"v", 1, 1, None]
         assert len(one.node._reads) == 0
 
