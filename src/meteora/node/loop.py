@@ -42,7 +42,6 @@ from meteora.node.members import Members
 from meteora.node.membership import Membership
 from meteora.node.membership_changes import PendingChanges
 from meteora.node.pause_detector import PauseDetector
-from meteora.node.pending import PendingRequests
 from meteora.node.reads import PendingRead, Place, Query, ReadRounds
 from meteora.node.releases import FeatureLevel
 from meteora.node.settings import NodeSettings
@@ -81,8 +80,6 @@ class MainLoop:
     writes: PendingWrites
     reads: ReadRounds
     changes: PendingChanges
-    requests: PendingRequests
-    """The three above, together."""
     membership: Membership
     leadership: Leadership
     leases: Leases
@@ -144,7 +141,8 @@ class MainLoop:
         self._answer_reads()
         if self.leadership.has_new_leader():
             # The last leader may have lost its requests. Asking the new one at once saves the wait.
-            self.requests.send_again(math.inf)
+            self.writes.hand_on_again(math.inf)
+            self.reads.ask_again(math.inf)
             self.lifecycle.wake()
 
     # 1. Take in

@@ -27,7 +27,6 @@ from meteora.node.members import Members
 from meteora.node.membership import Membership
 from meteora.node.membership_changes import MembershipChanges, PendingChanges
 from meteora.node.pause_detector import PauseDetector
-from meteora.node.pending import PendingRequests
 from meteora.node.raised_alarms import RaisedAlarms
 from meteora.node.reads import Place, ReadRounds
 from meteora.node.reclaiming import Reclaiming
@@ -124,7 +123,6 @@ class Node:
         settings = self._settings
         self._writes = PendingWrites(self._loop, settings.session_id)
         self._reads = ReadRounds(self._loop, settings.node_id, settings.session_id)
-        self._requests = PendingRequests(self._writes, self._reads, self._pending_changes)
         self.stale_reads = StaleReads(self._reads, self._state_machine, self._lifecycle, clock=settings.clock)
         self.staleness = self.stale_reads.staleness
         self._space = SpaceMonitor(settings.node_id, settings.quota_bytes, settings.min_free_bytes)
@@ -184,7 +182,6 @@ class Node:
             writes=self._writes,
             reads=self._reads,
             changes=self._pending_changes,
-            requests=self._requests,
             membership=self._membership,
             leadership=self.leadership,
             leases=self.leases,
@@ -202,7 +199,8 @@ class Node:
             lifecycle=self._lifecycle,
             pause_detector=pause_detector,
             writes=self._writes,
-            requests=self._requests,
+            reads=self._reads,
+            changes=self._pending_changes,
             stale_reads=self.stale_reads,
             membership=self._membership,
             membership_changes=self.membership_changes,
@@ -273,7 +271,9 @@ class Node:
         self._lifecycle.is_over = True
         self._upkeep.stop()
         self._main_loop.give_up()
-        self._requests.give_up_all(why)
+        self._writes.give_up_all(why)
+        self._reads.give_up_all(why)
+        self._pending_changes.give_up_all(why)
         self.watches.end()
         self._lifecycle.release_tick_waiters()
         self._snapshots.abandon()

@@ -15,9 +15,9 @@ from meteora.node.leases import Leases
 from meteora.node.lifecycle import Lifecycle
 from meteora.node.log_write import LogWrite
 from meteora.node.membership import Membership
-from meteora.node.membership_changes import MembershipChanges
+from meteora.node.membership_changes import MembershipChanges, PendingChanges
 from meteora.node.pause_detector import PauseDetector
-from meteora.node.pending import PendingRequests
+from meteora.node.reads import ReadRounds
 from meteora.node.reclaiming import Reclaiming
 from meteora.node.releases import FeatureLevel
 from meteora.node.settings import NodeSettings
@@ -53,7 +53,8 @@ class Upkeep:
     lifecycle: Lifecycle
     pause_detector: PauseDetector
     writes: PendingWrites
-    requests: PendingRequests
+    reads: ReadRounds
+    changes: PendingChanges
     stale_reads: StaleReads
     membership: Membership
     membership_changes: MembershipChanges
@@ -121,10 +122,15 @@ class Upkeep:
     def _check_requests(self, now: float) -> None:
         """Send requests again that got no answer for long, and answer those whose deadline is over."""
         if not self.state_machine.is_applying_long:  # Then they have arrived, and wait for that.
-            self.requests.send_again(now - self.settings.election_seconds)
+            not_since = now - self.settings.election_seconds
+            self.writes.hand_on_again(not_since)
+            self.reads.ask_again(not_since)
         if self.state_machine.database.has_read_on():
-            self.requests.extend_long_reads(now + LONG_READ_SECONDS)
-        self.requests.expire(now, self.leadership.why_unanswered())
+            self.reads.extend_long(now + LONG_READ_SECONDS)
+        why = self.leadership.why_unanswered()
+        self.writes.expire(now, why)
+        self.reads.expire(now, why)
+        self.changes.expire(now, why)
 
     def _check_log_write(self) -> None:
         """Log a write to the log that does not end, and let a node lead that can write.
