@@ -8,7 +8,8 @@ The threads read, flush, copy, scan and merge while the state machine writes. Lo
 """
 
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from functools import cache
 from pathlib import Path
 from types import TracebackType
@@ -245,19 +246,15 @@ class StateDatabase:
         Raises `Abandoned` if `abandon` is called before the end, or the function that is given to `on_gone`: the caller
         has gone.
         """
-        pace = self._new_pace()
-        pace.hurry()
-        self._paces.add(pace)
-        on_gone(lambda _: pace.abandon())
+        with self._paced() as pace:
+            pace.hurry()
+            on_gone(lambda _: pace.abandon())
 
-        def step() -> None:
-            self._has_read_on = True
-            pace.step()
+            def step() -> None:
+                self._has_read_on = True
+                pace.step()
 
-        try:
             return await self._long_reader.run(_result, self.rocks, query, step)
-        finally:
-            self._paces.discard(pace)
 
     def has_read_on(self) -> bool:
         """Return whether long reads have got on since the last call."""
@@ -269,39 +266,26 @@ class StateDatabase:
 
         None if `abandon` was called before the end.
         """
-        pace = self._new_pace()
-        self._paces.add(pace)
-        try:
+        with self._paced() as pace, suppress(Abandoned):
             return await self._scanner.run(query, self.rocks, pace.step)
-        except Abandoned:
-            return None
-        finally:
-            self._paces.discard(pace)
+        return None
 
     async def scan(self, lower: bytes = b"", upper: bytes = END) -> StateScan:
         """Scan the records with lower <= key < upper, as they are at one instant from now on.
 
         The caller must close the scan. `abandon` ends it, and so does `replace`.
         """
-        pace = self._new_pace()
-        self._paces.add(pace)
-        try:
-            scan = await self._scanner.run(Everything, self.rocks, lower, upper)
-        except BaseException:
-            self._paces.discard(pace)
-            raise
-        return StateScan(self._scanner, pace, scan, self._paces.discard)
+        return await self._open_scan(Everything, self.rocks, lower, upper)
 
     async def scan_values(self, prefix: bytes) -> StateScan:
         """Scan the users' keys that begin with `prefix`, with their values, as `scan` does."""
-        pace = self._new_pace()
-        self._paces.add(pace)
-        try:
-            scan = await self._scanner.run(Values, self.rocks, prefix)
-        except BaseException:
-            self._paces.discard(pace)
-            raise
-        return StateScan(self._scanner, pace, scan, self._paces.discard)
+        return await self._open_scan(Values, self.rocks, prefix)
+
+    async def _open_scan(self, kind: Callable[[*Arguments], Everything | Values], *arguments: *Arguments) -> StateScan:
+        with ExitStack() as work:
+            pace = work.enter_context(self._paced())
+            scan = await self._scanner.run(kind, *arguments)
+            return StateScan(self._scanner, pace, scan, work.pop_all().close)
 
     def estimated_records(self) -> int:
         """Return about how many records there are. Replaced and deleted ones count until they are merged."""
@@ -324,18 +308,14 @@ class StateDatabase:
         Return 0, or the bytes that this needs if `free_bytes` are too few. The work ends early if `abandon` is called.
         Raises `DiskFull` or `DiskFailure`.
         """
-        rocks, pace = self.rocks, self._new_pace()
-        self._paces.add(pace)
-        try:
+        rocks = self.rocks
+        with self._paced() as pace, suppress(Abandoned):
             if self._written_index > self.flushed_index:
                 before = _table_bytes(rocks)
                 await self.flush()
                 free_bytes -= max(_table_bytes(self.rocks) - before, 0)
             return await self._merger.run(_merge, rocks, pace, free_bytes, history_bytes)
-        except Abandoned:
-            return 0
-        finally:
-            self._paces.discard(pace)
+        return 0
 
     # Snapshots
 
@@ -391,18 +371,23 @@ class StateDatabase:
 
     def abandon(self) -> None:
         """End all long work soon: a snapshot or state that is being made is None, and a scan raises `Abandoned`."""
-        for pace in self._paces:
+        for pace in self._paces.copy():
             pace.abandon()
 
-    async def _abandonable(self, work: Callable[[Pace, *Arguments], T], *arguments: *Arguments) -> T | None:
+    @contextmanager
+    def _paced(self) -> Iterator[Pace]:
+        """Yield the pace of one piece of long work. `abandon` reaches it until the block ends."""
         pace = self._new_pace()
         self._paces.add(pace)
         try:
-            return await self._snapshots.run(work, pace, *arguments)
-        except Abandoned:
-            return None
+            yield pace
         finally:
             self._paces.discard(pace)
+
+    async def _abandonable(self, work: Callable[[Pace, *Arguments], T], *arguments: *Arguments) -> T | None:
+        with self._paced() as pace, suppress(Abandoned):
+            return await self._snapshots.run(work, pace, *arguments)
+        return None
 
     def close(self) -> None:
         """Flush, so that a restart has nothing to apply again, and close, with all that was built; blocks."""

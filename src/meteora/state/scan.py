@@ -82,9 +82,7 @@ def after_all_with(prefix: bytes) -> bytes | None:
 class StateScan:
     """One scan. To be used by one task; `close` when it is done with."""
 
-    def __init__(
-        self, thread: DiskThread, pace: Pace, scan: Everything | Values, done: Callable[[Pace], object]
-    ) -> None:
+    def __init__(self, thread: DiskThread, pace: Pace, scan: Everything | Values, done: Callable[[], object]) -> None:
         """Use `StateDatabase.scan`."""
         self._thread = thread
         self._pace = pace
@@ -113,5 +111,5 @@ class StateScan:
 
     async def close(self) -> None:
         """Let go of the state. May be called again."""
-        self._done(self._pace)
+        self._done()
         await self._thread.run(self._scan.close)
