@@ -6,10 +6,9 @@ A scan keeps RocksDB from removing what it merges meanwhile: whoever has one mus
 from collections.abc import Callable, Iterator
 from typing import Final, TypeVar
 
-from meteora.state.keyspace.ahead import is_ahead
 from meteora.state.keyspace.conversion import UnconvertedView
 from meteora.state.keyspace.reads import value_of, versions
-from meteora.state.keyspace.records import encode_revision
+from meteora.state.keyspace.records import encode_revision, is_ahead
 from meteora.state.keyspace.transaction import FROM_KEY
 from meteora.state.records import APPLIED_KEY, END, USER_PREFIX, decode_revisions
 from meteora.storage.disk_thread import DiskThread

@@ -35,8 +35,6 @@ from meteora.state.keyspace.records import (
 from meteora.storage.rocks import Rocks, WriteBatch
 
 _HISTORY: Final = frozenset({CHANGES, DELETED, GARBAGE})
-_FROM_REVISION: Final = frozenset({CHANGES, GARBAGE, LARGE})
-"""Records whose keys begin with a revision."""
 
 
 class Ahead:
@@ -70,14 +68,6 @@ class Ahead:
         """Remove the records with lower <= key < upper, if there can be any: RocksDB takes no other range."""
         if lower < upper:
             self._last.delete_range(lower, upper)
-
-
-def is_ahead(record_key: bytes, latest: bytes) -> bool:
-    """Return whether a record is of the history after the latest revision, given as `encode_revision` returns it."""
-    kind = record_key[:1]
-    if kind == DELETED:
-        return record_key[-len(latest) :] > latest
-    return kind in _FROM_REVISION and record_key[1 : 1 + len(latest)] > latest
 
 
 def remove_ahead(database: Rocks, new_batch: Callable[[], WriteBatch], revision: int) -> None:

@@ -12,7 +12,6 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from meteora.errors import Corruption
-from meteora.state.keyspace.ahead import is_ahead
 from meteora.state.keyspace.database import Batch, Records
 from meteora.state.keyspace.records import (
     CHANGES,
@@ -26,6 +25,7 @@ from meteora.state.keyspace.records import (
     encode_changes,
     encode_revision,
     garbage_key,
+    is_ahead,
     large_key,
     revision_of,
 )

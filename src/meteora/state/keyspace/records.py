@@ -39,6 +39,9 @@ GARBAGE: Final = b"g"
 LEASES: Final = b"l"
 ATTACHED: Final = b"a"
 
+_FROM_REVISION: Final = frozenset({CHANGES, GARBAGE, LARGE})
+"""Records whose keys begin with a revision."""
+
 INLINE_BYTES: Final = 1024
 """A longer value is stored once, apart from its version: each version is written twice more, as new and as old."""
 
@@ -61,6 +64,7 @@ _APART_BYTES: Final = 5
 
 HEADER_BYTES: Final = _HEADER.size
 LEASED_HEADER_BYTES: Final = HEADER_BYTES + _LEASE.size
+_DELETION_BYTES: Final = _DELETION.size
 
 # As in `meteora.state.command`: half the time of a class's own constructor.
 _new = tuple.__new__
@@ -217,12 +221,12 @@ def decode_owner(record_key: bytes) -> int:
 
 def deletion(revision: int) -> bytes:
     """The new version of a key that a revision deletes."""
-    return _DELETION.pack(_DELETION.size, revision)
+    return _DELETION.pack(_DELETION_BYTES, revision)
 
 
 def is_deletion(record: bytes) -> bool:
     """Whether the new version in a change says that the key was deleted."""
-    return record[0] == _DELETION.size
+    return record[0] == _DELETION_BYTES
 
 
 def revision_of(record: bytes) -> int:
@@ -302,6 +306,14 @@ def decode_deleted(record_key: bytes) -> tuple[bytes, int]:
     if not body.endswith(b"\x00\x00") or len(revision) != _REVISION.size:
         raise Corruption(f"{record_key[:50].hex()} does not mark a deletion")
     return body[:-2].replace(b"\x00\xff", b"\x00"), _REVISION.unpack(revision)[0]
+
+
+def is_ahead(record_key: bytes, latest: bytes) -> bool:
+    """Return whether a record is of the history after the latest revision, given as `encode_revision` returns it."""
+    kind = record_key[:1]
+    if kind == DELETED:
+        return record_key[-len(latest) :] > latest
+    return kind in _FROM_REVISION and record_key[1 : 1 + len(latest)] > latest
 
 
 def encode_number(number: int) -> bytes:

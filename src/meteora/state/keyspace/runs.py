@@ -15,6 +15,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from meteora.state.keyspace.pairs import encode_pair
+from meteora.state.keyspace.records import LATEST, inline_value, is_deletion, is_inline
 
 MAX_BYTES: Final = 32 << 20
 """Bytes of all runs."""
@@ -35,9 +36,6 @@ MAX_PARTS: Final = 3_000
 
 MAX_KEYS: Final = 10_000
 """Keys that are read at once: a thread reads longer ranges."""
-
-_LATEST: Final = b"v"
-_DELETION: Final = 9
 
 
 class Run:
@@ -149,22 +147,21 @@ class Runs:
     def _change(self, parts: list[bytes]) -> None:
         """Make changes in their order, in the runs that have their keys. Then evict runs beyond the limits."""
         for part in range(0, len(parts), 3):
-            key, new = _LATEST + parts[part], parts[part + 1]
+            key, new = LATEST + parts[part], parts[part + 1]
             place = bisect_right(self._lowers, key) - 1
             if place < 0 or key >= self._runs[place].upper:
                 continue
             run = self._runs[place]
             at = bisect_left(run.keys, key)
             is_there = at < len(run.keys) and run.keys[at] == key
-            form = new[0]
-            if form == _DELETION:
+            if is_deletion(new):
                 if is_there:
                     self._size_bytes -= len(key) + len(run.pairs[at]) + PAIR_BYTES
                     del run.keys[at], run.pairs[at]
-            elif not form & 1:
+            elif not is_inline(new):
                 self._remove(place, place + 1)
             else:
-                pair = encode_pair(parts[part], new, new[form:])
+                pair = encode_pair(parts[part], new, inline_value(new))
                 if is_there:
                     self._size_bytes += len(pair) - len(run.pairs[at])
                     run.pairs[at] = pair
