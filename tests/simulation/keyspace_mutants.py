@@ -13,6 +13,7 @@ from meteora.state.keyspace.effects import Effect, Refusal
 from meteora.state.keyspace.records import Version, latest_key
 from meteora.state.keyspace.runs import Runs
 from meteora.state.keyspace.transaction import Put, Transaction
+from meteora.state.keyspace.store import KeyspaceStore
 from meteora.state.machine import StateMachine
 from tests.simulation.patches import Mutant, instead
 
@@ -56,10 +57,10 @@ _versions = reads.versions
 
 
 def _keeps_its_cache(machine: StateMachine, state: Any) -> None:
-    before = getattr(machine, "_keyspace", None)
+    before = getattr(machine, "_store", None)
     _begin_with(machine, state)
-    if before is not None:
-        machine._keyspace.keyspace.versions.recent = before.keyspace.versions.recent
+    if isinstance(before, KeyspaceStore):
+        state.keyspace.keyspace.versions.recent = before.keyspace.versions.recent
 
 
 _begin_with = StateMachine._begin_with

@@ -14,7 +14,6 @@ An error while applying is no answer to a client. It is a fault of this disk, or
 stops, and each later `apply` raises the same error.
 """
 
-import struct
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -23,7 +22,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple, Self, TypeVar
 
 from meteora.errors import Corruption
-from meteora.features import LEVEL_OF_BOUNDED_TRANSACTIONS, LEVEL_OF_RENEWALS, LEVEL_OF_REVISIONS, ensure_supported
+from meteora.features import LEVEL_OF_BOUNDED_TRANSACTIONS, LEVEL_OF_RENEWALS, ensure_supported
 from meteora.raft.entry import Entry, EntryKind
 from meteora.raft.errors import InvariantViolation, ensure
 from meteora.state.alarms import ALARMS_KEY, decode_alarm_change, encode_alarms
@@ -43,20 +42,20 @@ from meteora.state.keyspace.records import Lease, encode_revision
 from meteora.state.keyspace.remembered import NotRemembered
 from meteora.state.keyspace.runs import Run
 from meteora.state.keyspace.store import ALONE, HistorySize, KeyspaceStore, Revisions
+from meteora.state.legacy.store import LegacyStore, build_legacy_batch
 from meteora.state.records import (
     APPLIED_KEY,
     LEVEL_KEY,
     MEMBERSHIP_KEY,
     ROLLING_HASH_KEY,
     SESSIONS_DROPPED_KEY,
-    USER_PREFIX,
     State,
     encode_level,
     encode_position,
     load_state,
     session_key,
 )
-from meteora.state.result import Applied, Outcome, WriteResult
+from meteora.state.result import Applied, Outcome, WriteResult, encode_outcome
 from meteora.state.sessions import Sessions
 from meteora.state.users import Change, Users
 from meteora.storage.pace import Pace, Unpaced
@@ -64,9 +63,6 @@ from meteora.storage.rocks import WriteBatch
 
 BATCH_BYTES: Final = 1024 * 1024
 """Bytes of entries that go into one write: a write holds the GIL, for some 3 ms per mebibyte."""
-
-_OUTCOME: Final = struct.Struct(">IB")
-"""The number of a command in its entry, and its outcome."""
 
 RARE: Final = frozenset({CommandKind.RAISE_LEVEL, CommandKind.CHANGE_USERS, CommandKind.SET_ALARM})
 """Commands that change no key."""
@@ -77,7 +73,7 @@ T = TypeVar("T")
 _new = tuple.__new__
 
 
-class _Made(NamedTuple):
+class _BuiltBatch(NamedTuple):
     """The results of entries, before they are written."""
 
     batch: WriteBatch
@@ -89,6 +85,9 @@ class _Made(NamedTuple):
 class StateMachine:
     """The state at `applied_index`. Call it from one thread: that of the event loop, once it runs."""
 
+    _store: KeyspaceStore | LegacyStore
+    """The keys, in the form of the feature level."""
+    _revisions: Revisions | None
     _sessions: Sessions
     _rolling_hash: RollingHash
     applied_index: int
@@ -141,13 +140,12 @@ class StateMachine:
         self.membership, self._sessions, self._rolling_hash, self.level = state[4:8]
         self.users.become(state.users)
         self.alarms = state.alarms
-        self._keyspace = state.keyspace
-        self._revisions = None if state.keyspace is None else state.keyspace.revisions
-        self._listen_to_leases()
+        self._use(state.keyspace or LegacyStore(state.database))
+        self._revisions = self._store.revisions
 
-    def _listen_to_leases(self) -> None:
-        if self._keyspace is not None:
-            self._keyspace.keyspace.leases.on_change = self._lease_changed
+    def _use(self, store: KeyspaceStore | LegacyStore) -> None:
+        self._store = store
+        store.leases.on_change = self._lease_changed
 
     def _lease_changed(self, lease: int, times: Lease | None) -> None:
         self.on_lease(lease, times)
@@ -181,13 +179,12 @@ class StateMachine:
 
         `ended` is called after the lookup, with its error or None.
         """
-        keyspace = self._keyspace
-        if keyspace is None or not keyspace.wants_read_ahead or self.database.has_long_write:
+        if not self._store.wants_read_ahead or self.database.has_long_write:
             return
         data = [entry.data for entry in entries if entry.kind is EntryKind.COMMAND and entry.data]
         # `apply` reports what can't be read, if such an entry is ever committed.
         with suppress(Corruption):
-            lookup = keyspace.look_ahead(chain.from_iterable(map(self.batches.read, data)))
+            lookup = self._store.look_ahead(chain.from_iterable(map(self.batches.read, data)))
             if lookup is not None:
                 self.database.read_ahead(lookup.run, ended)
 
@@ -207,17 +204,20 @@ class StateMachine:
             while position < len(entries):
                 run = self._next_run(entries, position)
                 position += len(run)
-                if self._keyspace is None:
-                    self._apply_run(run, results)
-                elif not self._is_long(self._keyspace, run[0]):
+                store = self._store
+                if isinstance(store, LegacyStore):
                     batch = self.database.new_batch()
-                    results += self._finish(run, self._made(self._keyspace, batch, batch, run))
+                    built = build_legacy_batch(batch, run, self._commands, self._sessions.judge, self._apply_rare)
+                    results += self._commit_batch(run, _BuiltBatch(batch, built[0], built[1]))
+                elif not self._is_long(store, run[0]):
+                    batch = self.database.new_batch()
+                    results += self._commit_batch(run, self._build_batch(store, batch, batch, run))
                 elif leaves_long:
                     self._is_changing = True
                     self.database.begin_long_write()
                     break
                 else:
-                    results += self._finish(run, self._made_ahead(self._keyspace, run, Unpaced()))
+                    results += self._commit_batch(run, self._build_long_batch(store, run, Unpaced()))
         return results
 
     async def apply_long(self, entry: Entry) -> list[Applied] | None:
@@ -225,13 +225,13 @@ class StateMachine:
 
         None if `abandon_long` was called. Else as `apply`.
         """
-        assert self._keyspace is not None
+        assert isinstance(self._store, KeyspaceStore)
         with self.database.failure:
-            made = await self.database.run_long_write(partial(self._made_ahead, self._keyspace, (entry,)))
-            if made is None:
+            built = await self.database.run_long_write(partial(self._build_long_batch, self._store, (entry,)))
+            if built is None:
                 return None
             self._is_changing = False
-            return self._finish((entry,), made)
+            return self._commit_batch((entry,), built)
 
     @property
     def is_applying_long(self) -> bool:
@@ -263,7 +263,7 @@ class StateMachine:
     @property
     def has_work(self) -> bool:
         """Whether a sweep or a conversion is unfinished. Each applied entry does a part of it."""
-        return self._keyspace is not None and self._keyspace.has_work
+        return self._store.has_work
 
     def revisions(self) -> Revisions | None:
         """The latest revision, and the oldest that can be read; None below their feature level."""
@@ -271,38 +271,38 @@ class StateMachine:
 
     def remembered_value(self, key: bytes) -> bytes | None:
         """Return the value of a key, if it is in memory. Raises `NotRemembered` if not."""
-        if self._keyspace is None or self._is_changing:
+        if self._is_changing:
             raise NotRemembered
-        return self._keyspace.remembered.value(key)
+        return self._store.remembered.value(key)
 
     def read_remembered(self, query: Callable[[View, Revisions], T]) -> T:
         """Return the result of a query, if all that it needs is in memory. Raises `NotRemembered` if not."""
-        if self._keyspace is None or self._revisions is None or self._is_changing:
+        if self._revisions is None or self._is_changing:
             raise NotRemembered
-        return query(self._keyspace.remembered, self._revisions)
+        return query(self._store.remembered, self._revisions)
 
     async def read_keyspace(self, queries: Sequence[Callable[[View, Revisions], Any]]) -> list[Any]:
         """As `StateDatabase.read_keyspace`. The ranges that the queries read stay in memory."""
-        keyspace = self._keyspace
-        if keyspace is None or not keyspace.is_converted:
+        store = self._store
+        if not store.is_converted:
             return (await self.database.read_keyspace(queries))[0]
-        reading = keyspace.runs.begin()
+        reading = store.runs.begin()
         runs: list[Run] = []
         try:
             results, runs = await self.database.read_keyspace(queries)
         finally:
-            keyspace.runs.end(reading, runs)
+            store.runs.end(reading, runs)
         return results
 
     @property
     def history_size(self) -> HistorySize:
         """The size of the history of keys; nothing below the feature level of revisions."""
-        return HistorySize(0, 0) if self._keyspace is None else self._keyspace.history_size
+        return self._store.history_size
 
     @property
     def leases(self) -> Mapping[int, Lease]:
         """The leases by id; none below the feature level of revisions."""
-        return {} if self._keyspace is None else self._keyspace.keyspace.leases.times
+        return self._store.leases.times
 
     def apply_membership(self, entry: Entry, membership: bytes) -> None:
         """Apply the membership change after `applied_index`: store the resulting `membership`. Raises as `apply`."""
@@ -324,48 +324,21 @@ class StateMachine:
                 )
             term = entry.term
 
-    def _apply_run(self, entries: Sequence[Entry], results: list[Applied]) -> None:
-        """Apply entries below the feature level of revisions."""
-        batch = self.database.new_batch()
-        put, delete, judge = batch.put, batch.delete, self._sessions.judge
-        take = self._rolling_hash.take
-        for entry in entries:
-            first, not_done = len(results), b""
-            result = WriteResult(entry.index)
-            # The entry with which a leader opens its term has no data.
-            for command in self._commands(entry) if entry.data else ():
-                kind, client_id, sequence, _, _, key, value, _, _ = command
-                outcome = judge(command) if client_id else Outcome.APPLIED
-                if outcome is Outcome.APPLIED:
-                    if kind is CommandKind.PUT:
-                        put(USER_PREFIX + key, value)
-                    elif kind is CommandKind.DELETE:
-                        delete(USER_PREFIX + key)
-                    else:
-                        outcome = self._apply_rare(command, batch)
-                if outcome is Outcome.APPLIED:
-                    results.append(_new(Applied, (client_id, sequence, outcome, result)))
-                else:
-                    not_done += _OUTCOME.pack(len(results) - first, outcome)
-                    results.append(_new(Applied, (client_id, sequence, outcome, None)))
-            take(entry, not_done)
-        self._write(batch, entries)
-
-    def _made_ahead(self, keyspace: KeyspaceStore, entries: Sequence[Entry], pace: Pace) -> _Made:
-        """Write ahead what a long entry changes, and return the rest. Blocks, for long."""
+    def _build_long_batch(self, keyspace: KeyspaceStore, entries: Sequence[Entry], pace: Pace) -> _BuiltBatch:
+        """Write a long entry's history ahead, and return the batch with its other changes. Blocks, for long."""
         last = self.database.new_batch()
         ahead = Ahead(last, self.database.new_batch, partial(self.database.write_ahead, pace))
-        return self._made(keyspace, last, ahead, entries, pace.step)
+        return self._build_batch(keyspace, last, ahead, entries, pace.step)
 
-    def _made(
+    def _build_batch(
         self,
         keyspace: KeyspaceStore,
         last: WriteBatch,
         batch: Batch,
         entries: Sequence[Entry],
         step: Callable[[], None] | None = None,
-    ) -> _Made:
-        """Put into `batch` what entries change."""
+    ) -> _BuiltBatch:
+        """Add the entries' changes to the write batch."""
         # Nearly all commands are plain puts. To find a member of an enum takes as long as a call.
         judge, put, plain, applied = self._sessions.judge, keyspace.keyspace.put, CommandKind.PUT, Outcome.APPLIED
         results: list[Applied] = []
@@ -390,12 +363,12 @@ class StateMachine:
                         if result.effect is not None:
                             effects.append(encode_effect(result.effect))
                 if outcome is not applied:
-                    effects.append(_OUTCOME.pack(len(results) - first, outcome))
+                    effects.append(encode_outcome(len(results) - first, outcome))
                 results.append(_new(Applied, (client_id, sequence, outcome, result)))
             keyspace.keyspace.history.end_record()
             effects_of_entries.append(b"".join((*effects, encode_revision(keyspace.revisions.latest))))
         keyspace.end(last)
-        return _Made(last, effects_of_entries, results)
+        return _BuiltBatch(last, effects_of_entries, results)
 
     def _apply_to_keys(self, keyspace: KeyspaceStore, command: Command, entry: Entry) -> WriteResult:
         effect = keyspace.apply(command, entry)
@@ -406,12 +379,12 @@ class StateMachine:
         replaced = keyspace.keyspace.replaced if is_transaction else None
         return _new(WriteResult, (entry.index, revision, effect, replaced))
 
-    def _finish(self, entries: Sequence[Entry], made: _Made) -> list[Applied]:
-        """Write what entries come to."""
-        for entry, effects in zip(entries, made.effects, strict=True):
+    def _commit_batch(self, entries: Sequence[Entry], built: _BuiltBatch) -> list[Applied]:
+        """Add the entries to the rolling hash, write their batch, and return their results."""
+        for entry, effects in zip(entries, built.effects, strict=True):
             self._rolling_hash.take(entry, effects)
-        self._write(made.batch, entries)
-        return made.results
+        self._write(built.batch, entries)
+        return built.results
 
     def _apply_rare(self, command: Command, batch: Batch) -> Outcome:
         if command.kind is CommandKind.RAISE_LEVEL:
@@ -439,11 +412,7 @@ class StateMachine:
         ensure_supported(value[0], "the log")
         self.level = max(self.level, value[0])
         batch.put(LEVEL_KEY, encode_level(self.level))
-        if self._keyspace is not None:
-            self._keyspace.raise_level(self.level)
-        elif self.level >= LEVEL_OF_REVISIONS:
-            self._keyspace = KeyspaceStore.create(self.database.rocks, batch, self.level)
-            self._listen_to_leases()
+        self._use(self._store.at_level(self.level, batch))
 
     def _commands(self, entry: Entry) -> list[Command]:
         try:
@@ -469,13 +438,11 @@ class StateMachine:
         rolling_hash = self._rolling_hash.record()
         if rolling_hash is not None:
             batch.put(ROLLING_HASH_KEY, rolling_hash)
-        self._revisions = None if self._keyspace is None else self._keyspace.revisions
+        self._revisions = self._store.revisions
         batch.put(APPLIED_KEY, encode_position(last.index, last.term, self.level, self._revisions))
         self.database.write(batch, last.index, sum(entry.size_bytes() for entry in entries))
         self.applied_index, self.applied_term = last.index, last.term
-        if self._keyspace is not None:
-            self._keyspace.keyspace.leases.drop_ended()
-            self.on_changes(self._keyspace.take_changes(), self._keyspace.revisions.latest)
+        self._store.report_changes(self.on_changes)
 
 
 def _ignore(changes: Iterator[KeyChange] | Span, revision: int) -> None:

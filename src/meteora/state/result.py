@@ -1,9 +1,12 @@
 """The result of a command, the same on each replica."""
 
+import struct
 from enum import IntEnum
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from meteora.state.keyspace.store import Result
+
+_OUTCOME: Final = struct.Struct(">IB")
 
 
 class Outcome(IntEnum):
@@ -17,6 +20,11 @@ class Outcome(IntEnum):
     """It is not applied now, and no record tells whether it had been applied before."""
     REFUSED = 3
     """It is not applied, because the state has changed since the decision that it relies on."""
+
+
+def encode_outcome(number: int, outcome: Outcome) -> bytes:
+    """Return the rolling hash's input for a command that was not applied. `number` is its place in its entry."""
+    return _OUTCOME.pack(number, outcome)
 
 
 class WriteResult(NamedTuple):

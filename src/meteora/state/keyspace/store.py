@@ -114,6 +114,7 @@ class KeyspaceStore:
         self._compacts_fully = level >= LEVEL_OF_FULL_COMPACTION
         leases = {decode_lease_key(key): decode_lease(record) for key, record in _all(records, LEASES)}
         self.keyspace = Keyspace(self._unconverted or records, *revisions, leases, count_attached(records))
+        self.leases = self.keyspace.leases
         self.runs = Runs()
         """Ranges in memory. There are none before all keys are converted."""
         self.remembered = RememberedView(self.keyspace.versions, self.runs)
@@ -137,13 +138,14 @@ class KeyspaceStore:
         # A watch from the first revision would have to report keys whose changes nobody has recorded.
         return cls(records, Revisions(FIRST_REVISION + 1, FIRST_REVISION + 1), b"", None, level)
 
-    def raise_level(self, level: int) -> None:
+    def at_level(self, level: int, batch: Batch) -> "KeyspaceStore":  # noqa: ARG002  as `LegacyStore`
         """Go on at a higher feature level, between `begin` and `end`. The last compaction becomes a full one."""
         if level >= LEVEL_OF_FULL_COMPACTION and not self._compacts_fully:
             self._compacts_fully = True
             if self.keyspace.compacted_revision:
                 self._sweep = None
                 self._remove_history(self.keyspace.compacted_revision)
+        return self
 
     @property
     def revisions(self) -> Revisions:
@@ -343,15 +345,16 @@ class KeyspaceStore:
         if self._unconverted is None:
             self.keyspace.versions.records = self._records
 
-    def take_changes(self) -> Iterator[Change] | Span:
-        """Return all changes since the last call, as `History` does, after the write that made them."""
+    def report_changes(self, on_changes: Callable[[Iterator[Change] | Span, int], None]) -> None:
+        """Report the ended leases and changed keys of the last write, as `History` has them, with the revision."""
+        self.leases.drop_ended()
         changes = self.keyspace.history.recorded
         found = self.keyspace.history.take_changes()
         if isinstance(found, Span):
             self.runs.forget()
         else:
             self.runs.note(changes)
-        return found
+        on_changes(found, self.keyspace.revision)
 
 
 def _all(records: Records, prefix: bytes) -> Iterable[tuple[bytes, bytes]]:

@@ -1,0 +1,73 @@
+"""The keys of a state machine at feature levels 0 and 1: plain values, without revisions, leases or caches.
+
+Rule: these levels are closed. Members of earlier releases compute the same records and the same rolling hash.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+
+from meteora.features import LEVEL_OF_REVISIONS
+from meteora.raft.entry import Entry
+from meteora.state.command import Command, CommandKind
+from meteora.state.keyspace.database import Batch, Database
+from meteora.state.keyspace.history import Span
+from meteora.state.keyspace.latest import LatestVersions
+from meteora.state.keyspace.leases import Leases
+from meteora.state.keyspace.records import Change
+from meteora.state.keyspace.remembered import RememberedView
+from meteora.state.keyspace.runs import Runs
+from meteora.state.keyspace.store import HistorySize, KeyspaceStore
+from meteora.state.records import USER_PREFIX
+from meteora.state.result import Applied, Outcome, WriteResult, encode_outcome
+
+
+class LegacyStore:
+    """The stand-in for `KeyspaceStore` below the level of revisions. Its leases and caches stay empty."""
+
+    def __init__(self, records: Database) -> None:
+        self._records = records
+        self.revisions: None = None
+        self.history_size = HistorySize(0, 0)
+        self.has_work = self.is_converted = self.wants_read_ahead = False
+        self.leases = Leases({}, {})
+        self.runs = Runs()
+        self.remembered = RememberedView(LatestVersions(records), self.runs)
+
+    def at_level(self, level: int, batch: Batch) -> "LegacyStore | KeyspaceStore":
+        """Return the store for a higher feature level."""
+        return KeyspaceStore.create(self._records, batch, level) if level >= LEVEL_OF_REVISIONS else self
+
+    def look_ahead(self, commands: Iterable[Command]) -> None:
+        """Look up nothing: a write does not need the value that it replaces."""
+
+    def report_changes(self, on_changes: Callable[[Iterator[Change] | Span, int], None]) -> None:
+        """Report nothing: watches need revisions."""
+
+
+def build_legacy_batch(
+    batch: Batch,
+    entries: Sequence[Entry],
+    commands_of: Callable[[Entry], list[Command]],
+    judge: Callable[[Command], Outcome],
+    apply_rare: Callable[[Command, Batch], Outcome],
+) -> tuple[list[bytes], list[Applied]]:
+    """Add the entries' changes to the write batch. Return each entry's effects, and each command's result."""
+    effects: list[bytes] = []
+    results: list[Applied] = []
+    for entry in entries:
+        not_done, result = b"", WriteResult(entry.index)
+        # The entry with which a leader opens its term has no data.
+        for number, command in enumerate(commands_of(entry) if entry.data else []):
+            outcome = judge(command) if command.client_id else Outcome.APPLIED
+            if outcome is Outcome.APPLIED:
+                if command.kind is CommandKind.PUT:
+                    batch.put(USER_PREFIX + command.key, command.value)
+                elif command.kind is CommandKind.DELETE:
+                    batch.delete(USER_PREFIX + command.key)
+                else:
+                    outcome = apply_rare(command, batch)
+            is_applied = outcome is Outcome.APPLIED
+            if not is_applied:
+                not_done += encode_outcome(number, outcome)
+            results.append(Applied(command.client_id, command.sequence, outcome, result if is_applied else None))
+        effects.append(not_done)
+    return effects, results
