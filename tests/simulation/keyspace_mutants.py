@@ -12,8 +12,8 @@ from meteora.state.keyspace.conversion import _Removing
 from meteora.state.keyspace.effects import Effect, Refusal
 from meteora.state.keyspace.records import Version, latest_key
 from meteora.state.keyspace.runs import Runs
-from meteora.state.keyspace.transaction import Put, Transaction
 from meteora.state.keyspace.store import KeyspaceStore
+from meteora.state.keyspace.transaction import Put, Transaction
 from meteora.state.machine import StateMachine
 from tests.simulation.patches import Mutant, instead
 

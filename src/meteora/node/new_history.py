@@ -4,23 +4,19 @@ All changes are log entries, so the state stays a function of the log. After a c
 """
 
 from collections.abc import Sequence
-from typing import Final
 
 from meteora.features import LEVEL_OF_NEW_HISTORIES
 from meteora.node.members import Member, Members, encode_context
 from meteora.node.recovery import members_at_end, replay
 from meteora.raft import Change, ChangeKind, ConfChange, Entry, EntryKind, HardState
 from meteora.state.command import Command, CommandKind, compact, encode_batch, raise_level, raise_revision
-from meteora.state.keyspace.reads import versions
-from meteora.state.keyspace.records import revision_of
+from meteora.state.keyspace.reads import value_of, versions
+from meteora.state.keyspace.records import decode_version, revision_of
 from meteora.state.keyspace.transaction import FROM_KEY, Put, Transaction, encode
 from meteora.state.machine import StateMachine
 from meteora.state.records import viewed
 from meteora.state.renewal import Bump
 from meteora.storage.raft_log import RaftLog
-
-PUTS_IN_ENTRY: Final = 16
-"""Keys that get a new revision by one entry. Each may have a long value."""
 
 
 async def begin_history(
@@ -29,7 +25,7 @@ async def begin_history(
     """Commit the whole log, make this node the only member, and raise the revision; durably. Return that revision.
 
     `committed_revision` is the last one known to be committed; 0 if all are. The old cluster may have given the later
-    ones to other writes, so their keys are put again after the jump.
+    ones to other writes, so their keys are created or put again after the jump.
 
     Blocks its event loop. Raises `StorageError`, or as `Bump.above`.
     """
@@ -44,13 +40,11 @@ async def begin_history(
     await commit(EntryKind.CONF_CHANGE, [change.encode() for change in _changes_to(node_id, member, members)])
     # Also for data without revisions: their cluster may have been upgraded later.
     await commit(EntryKind.COMMAND, [encode_batch([raise_level(LEVEL_OF_NEW_HISTORIES)])])
-    keys = _changed_after(state_machine, committed_revision) if committed_revision else []
-    revision = first_revision(state_machine, bump)
-    commands = [raise_revision(revision), *map(_put_again, keys)]
-    revision += len(keys)
-    batches = [commands[first : first + PUTS_IN_ENTRY] for first in range(0, len(commands), PUTS_IN_ENTRY)]
-    # The compaction ends the watches that resume from an earlier history.
-    await commit(EntryKind.COMMAND, [*map(encode_batch, batches), encode_batch([compact(revision)])])
+    rewrites = _rewrites_after(state_machine, committed_revision) if committed_revision else []
+    jump = first_revision(state_machine, bump)
+    revision = jump + sum(map(len, rewrites))
+    # One write to the log, so no crash leaves a key deleted. The compaction ends the watches of earlier histories.
+    await commit(EntryKind.COMMAND, [*map(encode_batch, [[raise_revision(jump)], *rewrites, [compact(revision)]])])
     await state_machine.database.flush()
     # New members must begin with a snapshot. One that replayed the old entries would accept such watches on its way.
     log.release(state_machine.applied_index)
@@ -64,17 +58,29 @@ def first_revision(state_machine: StateMachine, bump: Bump) -> int:
     return bump.above(0 if revisions is None else revisions.latest)
 
 
-def _changed_after(state_machine: StateMachine, revision: int) -> list[bytes]:
-    """Return the keys that were last changed after a revision, in the order of these changes."""
+def _rewrites_after(state_machine: StateMachine, revision: int) -> list[list[Command]]:
+    """Return batches that replace each create and mod revision above `revision`. Each command makes one revision.
+
+    They keep the order of these revisions: waiters for a lock queue by it.
+    """
+    rewrites: list[tuple[int, list[Command]]] = []
     with viewed(state_machine.database.rocks) as (view, revisions):
         # The history can't tell: the end of the log may have compacted it.
         found = versions(view, FROM_KEY, FROM_KEY, 0) if revisions.latest > revision else ()
-        changed = [(revision_of(record), key) for key, record in found if revision_of(record) > revision]
-    return [key for _, key in sorted(changed)]
+        for key, record in found:
+            if revision_of(record) <= revision:
+                continue
+            version = decode_version(record)
+            if version.create_revision > revision:
+                delete = Command(CommandKind.DELETE, 0, 0, 0, False, key, b"")
+                create = _command_of(Put(key, value_of(view, key, record), version.lease))
+                rewrites.append((version.create_revision, [delete, create]))
+            if version.mod_revision > version.create_revision:
+                rewrites.append((version.mod_revision, [_command_of(Put(key, keeps_value=True, keeps_lease=True))]))
+    return [commands for _, commands in sorted(rewrites, key=lambda rewrite: rewrite[0])]
 
 
-def _put_again(key: bytes) -> Command:
-    put = Put(key, keeps_value=True, keeps_lease=True)
+def _command_of(put: Put) -> Command:
     return Command(CommandKind.TRANSACTION, 0, 0, 0, False, b"", encode(Transaction((), (put,), ())))
 
 

@@ -16,6 +16,7 @@ from meteora.testing.cluster import Cluster, Machine
 from meteora.testing.conditions import Disaster
 from meteora.testing.disk import PowerLost
 from meteora.testing.invariants import Violation
+from meteora.testing.keyspace import Model
 from meteora.testing.offline_tools import recover, restore
 from meteora.testing.operators import CALL_SECONDS, Operator
 from meteora.testing.outages import Outages
@@ -62,9 +63,12 @@ class Disasters:
         old.loop.epoch_seconds += OPERATOR_SECONDS
         new = old.another_history()
         first = new.machines[survivor.node_id]
-        if disaster is Disaster.RESTORE or not _recover(old, new, first):
+        is_recovered = disaster is not Disaster.RESTORE and _recover(old, new, first)
+        if not is_recovered:
             self._restore(new, first)
         _begin(new, first)
+        if is_recovered:
+            _check_kept_revisions(old.keyspace.model, new.keyspace.model)
         # The other members of the old cluster call it, which must not stop it.
         await asyncio.sleep(old.random.uniform(0.5, 2.0))
         for machine in old.machines.values():
@@ -106,6 +110,16 @@ def _recover(old: Cluster, new: Cluster, first: Machine) -> bool:
             return False
     new.faults["recover"] += 1
     return True
+
+
+def _check_kept_revisions(old: Model | None, new: Model | None) -> None:
+    """Raise `Violation` if a recovered key has a revision that the old history gave to a write of other keys."""
+    if old is None or new is None:
+        return
+    for key, pair in new.history[new.revision].items():
+        for revision in (pair.create_revision, pair.mod_revision):
+            if key not in old.changed_keys.get(revision, (key,)):
+                raise Violation(f"revisions and fences rise: {key!r} keeps {revision}, the revision of another write")
 
 
 def _is_finished(cluster: Cluster, machine: Machine, tool: Callable[[], None]) -> bool:

@@ -20,8 +20,10 @@ from meteora.raft import Change, ChangeKind, ConfChange, Configuration, Entry, E
 from meteora.server.assembly import Server
 from meteora.state.command import Command, CommandKind, encode_batch, raise_level
 from meteora.state.installation import current_state_path
-from meteora.state.keyspace.reads import Query, read_range
-from meteora.state.keyspace.transaction import FROM_KEY
+from meteora.state.keyspace.lease_commands import Grant
+from meteora.state.keyspace.reads import KeyValue, Query, read_range
+from meteora.state.keyspace.records import INLINE_BYTES
+from meteora.state.keyspace.transaction import FROM_KEY, Put, Transaction, encode
 from meteora.state.machine import StateMachine
 from meteora.state.records import viewed
 from meteora.storage.data_directory import DataDirectory, Identity, read_identity
@@ -55,7 +57,10 @@ def key(index: int) -> bytes:
 FOUNDING = [changing((ADD, 1)), changing((ADD, 2)), changing((ADD, 3))]
 
 
-def stopped(root: Path, committed: Sequence[ConfChange | Command | None], tail: Sequence[ConfChange | None]) -> None:
+Content = ConfChange | Command | None
+
+
+def stopped(root: Path, committed: Sequence[Content], tail: Sequence[Content]) -> None:
     """The directory of a node that was stopped. Its log: changes of the members, commands, or each a key (None)."""
     directory = DataDirectory.open(root, NODE_ID)
     directory.create_identity(NODE_ID, 10 * NODE_ID)
@@ -69,7 +74,7 @@ def stopped(root: Path, committed: Sequence[ConfChange | Command | None], tail: 
     directory.close()
 
 
-def entry(index: int, change: ConfChange | Command | None) -> Entry:
+def entry(index: int, change: Content) -> Entry:
     if isinstance(change, Command):
         return Entry(TERM, index, encode_batch([change]))
     if change is not None:
@@ -231,6 +236,43 @@ def test_uncommitted_writes_get_no_revision_of_the_old_cluster(tmp_path: Path, c
         committed, uncommitted = read_range(view, Query(FROM_KEY, FROM_KEY)).pairs
     assert (committed.version.mod_revision, uncommitted.value) == (2, b"value")
     assert before < uncommitted.version.mod_revision <= at.compacted
+
+
+LEASE = 9
+GRANT = Command(CommandKind.GRANT_LEASE, 0, 0, 0, False, b"", Grant(LEASE, 60).encode())
+LEASED: list[Content] = [*FOUNDING, raise_level(LEVEL_OF_REVISIONS), GRANT]
+
+
+def put(name: bytes, value: bytes = b"value", lease: int = 0) -> Command:
+    transaction = Transaction((), (Put(name, value, lease),), ())
+    return Command(CommandKind.TRANSACTION, 0, 0, 0, False, b"", encode(transaction))
+
+
+def recovered_pairs(root: Path) -> list[KeyValue]:
+    make(root)
+    with closing(StateMachine.open(current_state_path(root))) as state, viewed(state.database.rocks) as (view, _):
+        return list(read_range(view, Query(FROM_KEY, FROM_KEY)).pairs)
+
+
+@pytest.mark.parametrize("steps", [0, 1, 2])
+def test_uncommitted_key_is_created_above_the_jump(tmp_path: Path, steps: int) -> None:
+    before = time.time_ns() // 1000
+    stopped(tmp_path / "data", [*LEASED, put(b"a")], [put(b"a"), put(b"b")])
+    changed, created = recovered_pairs(crashed_after(tmp_path / "data", steps, tmp_path / "crashed"))
+    assert changed.version.create_revision == 2
+    assert created.version.create_revision > before
+
+
+@pytest.mark.parametrize("value", [b"", b"x" * (INLINE_BYTES + 1)], ids=["empty", "large"])
+def test_uncommitted_key_keeps_its_value_and_lease(tmp_path: Path, value: bytes) -> None:
+    stopped(tmp_path, LEASED, [put(b"a"), put(b"a", value, LEASE)])
+    assert [(pair.value, pair.version.lease) for pair in recovered_pairs(tmp_path)] == [(value, LEASE)]
+
+
+def test_uncommitted_keys_keep_the_order_of_their_revisions(tmp_path: Path) -> None:
+    stopped(tmp_path, LEASED, [put(b"b"), put(b"a"), put(b"b")])
+    a, b = (pair.version for pair in recovered_pairs(tmp_path))
+    assert b.create_revision < a.create_revision == a.mod_revision < b.mod_revision
 
 
 def test_no_entry_of_the_old_history_is_left_to_replay(root: Path) -> None:
