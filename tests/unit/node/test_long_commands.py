@@ -39,7 +39,7 @@ def count(one, *, serializable):
 
 async def begin(one, transaction):
     """Send a transaction, and return its future once the node is at work on it."""
-    result = asyncio.create_task(one.node.keyspace.transact(transaction, soon(60)))
+    result = asyncio.ensure_future(one.node.keyspace.transact(transaction, soon(60)))
     await until(lambda: one.state_machine.is_applying_long)
     return result
 
