@@ -42,7 +42,6 @@ from meteora.node.members import Members
 from meteora.node.membership import Membership
 from meteora.node.membership_changes import PendingChanges
 from meteora.node.pause_detector import PauseDetector
-from meteora.node.pending import PendingRequests
 from meteora.node.reads import PendingRead, Place, Query, ReadRounds
 from meteora.node.releases import FeatureLevel
 from meteora.node.settings import NodeSettings
@@ -81,8 +80,6 @@ class MainLoop:
     writes: PendingWrites
     reads: ReadRounds
     changes: PendingChanges
-    requests: PendingRequests
-    """The three above, together."""
     membership: Membership
     leadership: Leadership
     leases: Leases
@@ -144,7 +141,8 @@ class MainLoop:
         self._answer_reads()
         if self.leadership.has_new_leader():
             # The last leader may have lost its requests. Asking the new one at once saves the wait.
-            self.requests.send_again(math.inf)
+            self.writes.hand_on_again(math.inf)
+            self.reads.ask_again(math.inf)
             self.lifecycle.wake()
 
     # 1. Take in
@@ -404,17 +402,14 @@ class MainLoop:
 
     async def _run_queries(self, reads: list[PendingRead]) -> None:
         """Run queries of the keyspace, all in one go if they are brief; or one other query."""
-        state_machine, database = self.state_machine, self.state_machine.database
+        state_machine = self.state_machine
         try:
             while reads:
                 run, place = cast(Query, reads[0].query)
-                match place:
-                    case Place.LOOP:
-                        outcomes = [run(database.rocks)]
-                    case Place.THREAD:
-                        outcomes = [await database.read(run)]
-                    case _:
-                        outcomes = await state_machine.read_keyspace([cast(Query, read.query).run for read in reads])
+                if place is Place.LOOP:
+                    outcomes = [run(state_machine.database.rocks)]
+                else:
+                    outcomes = await state_machine.read_keyspace([cast(Query, read.query).run for read in reads])
                 if outcomes:
                     self.reads.finish_first(reads, outcomes)
                     # They may be long, and the next ones take a while.

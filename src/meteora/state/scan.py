@@ -6,10 +6,9 @@ A scan keeps RocksDB from removing what it merges meanwhile: whoever has one mus
 from collections.abc import Callable, Iterator
 from typing import Final, TypeVar
 
-from meteora.state.keyspace.ahead import is_ahead
 from meteora.state.keyspace.conversion import UnconvertedView
 from meteora.state.keyspace.reads import value_of, versions
-from meteora.state.keyspace.records import encode_revision
+from meteora.state.keyspace.records import encode_revision, is_ahead
 from meteora.state.keyspace.transaction import FROM_KEY
 from meteora.state.records import APPLIED_KEY, END, USER_PREFIX, decode_revisions
 from meteora.storage.disk_thread import DiskThread
@@ -82,9 +81,7 @@ def after_all_with(prefix: bytes) -> bytes | None:
 class StateScan:
     """One scan. To be used by one task; `close` when it is done with."""
 
-    def __init__(
-        self, thread: DiskThread, pace: Pace, scan: Everything | Values, done: Callable[[Pace], object]
-    ) -> None:
+    def __init__(self, thread: DiskThread, pace: Pace, scan: Everything | Values, done: Callable[[], object]) -> None:
         """Use `StateDatabase.scan`."""
         self._thread = thread
         self._pace = pace
@@ -113,5 +110,5 @@ class StateScan:
 
     async def close(self) -> None:
         """Let go of the state. May be called again."""
-        self._done(self._pace)
+        self._done()
         await self._thread.run(self._scan.close)
