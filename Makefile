@@ -24,7 +24,8 @@ endef
 # The tests of the modules that wheels have compiled.
 compiled_tests := $(core_tests) tests/properties tests/unit/http2 tests/rpc
 compiled_tests += tests/unit/cli/test_cli.py tests/unit/testing/test_sources.py
-compiled_tests += $(addprefix tests/unit/state/keyspace/test_,pairs.py runs.py short_transactions.py)
+compiled_tests += tests/unit/state/keyspace/test_pairs.py tests/unit/state/keyspace/cache/test_ranges.py
+compiled_tests += tests/unit/server/services/etcd/test_requests.py tests/etcd/test_fast_path.py tests/etcd/test_same_as_etcd.py
 compiled := build/compiled
 compiled_ready := $(compiled)/.ready
 

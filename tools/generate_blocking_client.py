@@ -1,8 +1,8 @@
 """Generates the blocking client from the asyncio one; with `--check`, only says whether it is current.
 
 Both clients wait at the same places: `await` is removed, the names of the asyncio client are replaced, and the result
-is formatted. Code that needs more changes belongs into modules that are written by hand, such as `async_wire.py` and
-`blocking_wire.py`.
+is formatted. Code that needs more changes belongs into modules that are written by hand, such as `net/async_pool.py`
+and `net/blocking_pool.py`.
 """
 
 import argparse
@@ -13,8 +13,11 @@ import sys
 from pathlib import Path
 
 CLIENT = Path(__file__).resolve().parent.parent / "src" / "meteora" / "client"
-PARTS = ("administration", "calls", "client", "fence", "reader", "writer")
-"""Of each, `async_PART.py` is written by hand and `blocking_PART.py` is generated."""
+SOURCES = {
+    **{part: f"aio/{part}.py" for part in ("admin", "calls", "fence", "reader", "writer")},
+    "client": "async_client.py",
+}
+"""The files that are written by hand, by the modules of `_generated` that are their twins."""
 
 MAX_LINE_CHARACTERS = 120
 
@@ -29,7 +32,11 @@ REPLACEMENTS = (
     (r"\bAsyncGenerator\[(.*), None\]", r"Generator[\1, None, None]"),
     (r"\bAsyncGenerator\b", "Generator"),
     (r"\baclosing\b", "closing"),
-    (r"\bAsyncWire\b", "BlockingWire"),
+    (r"\bAsyncPool\b", "BlockingPool"),
+    (r"\bclient\.aio\.coordination\b", "client.recipes.blocking"),
+    (r"\bclient\.aio\b", "client._generated"),
+    (r"\s+The blocking twin is generated from this file\.\n?", ""),
+    (r"The blocking twin is generated from this file, so it contains", "This file contains"),
     (r"\bAsync([A-Z])", r"\1"),
     (r"\basync_(\w+)\b", r"blocking_\1"),
     (r"\b__aenter__\b", "__enter__"),
@@ -55,9 +62,8 @@ def blocking(sources: dict[str, str]) -> dict[str, str]:
                 unused.discard(pattern)
         if leftover := LEFTOVERS.search(text):
             line = text.count("\n", 0, leftover.start()) + 1
-            raise ValueError(f"async_{part}.py:{line}: no replacement covers {leftover[0]!r}")
-        text = text.replace(f"`blocking_{part}.py` is generated from this file", f"Generated from `async_{part}.py`")
-        twins[part] = formatted('"""' + text)
+            raise ValueError(f"{SOURCES[part]}:{line}: no replacement covers {leftover[0]!r}")
+        twins[part] = formatted(f'# Generated from {SOURCES[part]} by `make fix`: never edit it.\n"""{text}')
     if unused:
         raise ValueError(f"nothing in the asyncio client matches {', '.join(sorted(unused))}")
     return twins
@@ -85,16 +91,16 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--check", action="store_true", help="write nothing; exit 1 if the client is not current")
     check = parser.parse_args().check
-    twins = blocking({part: (CLIENT / f"async_{part}.py").read_text() for part in PARTS})
+    twins = blocking({part: (CLIENT / source).read_text() for part, source in SOURCES.items()})
     is_current = True
     for part, expected in twins.items():
-        target = CLIENT / f"blocking_{part}.py"
+        target = CLIENT / "_generated" / f"{part}.py"
         present = target.read_text() if target.exists() else ""
         if present == expected:
             continue
         if check:
             is_current = False
-            print(f"{target.name} is not what `make fix` generates from async_{part}.py:", file=sys.stderr)
+            print(f"{target.name} is not what `make fix` generates from {SOURCES[part]}:", file=sys.stderr)
             print(difference(target.name, present, expected), file=sys.stderr)
         else:
             target.write_text(expected)

@@ -25,7 +25,7 @@ def client(endpoints):
 
 @pytest.fixture
 def guards_at_once(monkeypatch):
-    monkeypatch.setattr("meteora.client.lock.GUARD_SECONDS", 0.0)
+    monkeypatch.setattr("meteora.client.recipes.lock.GUARD_SECONDS", 0.0)
 
 
 def test_key_ends_with_the_block_of_its_lease(client):

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from meteora.client import Client, Conflict, Delete, Entry, NotSupported, Put, absent
-from meteora.client.async_reader import FIRST_PAGE_ENTRIES
+from meteora.client.aio.reader import FIRST_PAGE_ENTRIES
 from meteora.config import DEFAULT_MAX_REQUEST_BYTES, MAX_KEY_BYTES
 from meteora.errors import ConfigurationError, InvalidRequest
 from meteora.features import LEVEL_OF_USERS, Release

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from meteora.client import AsyncClient, LeaseLost
-from meteora.client.etcd_methods import LEASE_REVOKE
+from meteora.client.core.etcd_methods import LEASE_REVOKE
 from meteora.pb.etcd import rpc_pb2
 
 

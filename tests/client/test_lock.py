@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from meteora.client import AsyncClient, LockBusy, LockLost, Put
-from meteora.client.lease import grant
+from meteora.client.recipes.lease import grant
 from meteora.errors import InvalidRequest
 
 
@@ -97,7 +97,7 @@ def test_write_of_a_holder_that_has_lost_its_lock_is_refused(run):
 
 
 def test_holder_learns_that_its_key_was_deleted(run, monkeypatch):
-    monkeypatch.setattr("meteora.client.lock.GUARD_SECONDS", 0.0)
+    monkeypatch.setattr("meteora.client.recipes.lock.GUARD_SECONDS", 0.0)
 
     async def scenario(client):
         async def hold():
@@ -178,7 +178,7 @@ def test_next_client_leads_when_the_leader_is_cancelled(run, endpoints):
 
 
 def test_leader_that_lost_its_term_is_elected_again(run, monkeypatch):
-    monkeypatch.setattr("meteora.client.lock.GUARD_SECONDS", 0.0)
+    monkeypatch.setattr("meteora.client.recipes.lock.GUARD_SECONDS", 0.0)
 
     async def scenario(client):
         fences = []

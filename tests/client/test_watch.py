@@ -6,7 +6,7 @@ from contextlib import ExitStack
 import pytest
 
 from meteora.client import AsyncClient, Client, Delete, HistoryGone, Put
-from meteora.client.etcd_methods import COMPACT
+from meteora.client.core.etcd_methods import COMPACT
 from meteora.pb.etcd import rpc_pb2
 from tests.client.conftest import PATIENT_SECONDS
 from tests.server.served import served_cluster
@@ -21,7 +21,7 @@ async def compact(client, revision):
 
 
 def lose_connections(client):
-    for connections in client._calls.wire._links().open.values():
+    for connections in client._calls.pool._links().open.values():
         for connection in connections:
             connection.abort()
 
@@ -85,7 +85,7 @@ def test_watch_that_ended_leaves_nothing_open(run, no_leaked_tasks):
                 with pytest.raises(TimeoutError):
                     async with asyncio.timeout(0.05):
                         await anext(changes)
-            connections = [each for every in client._calls.wire._links().open.values() for each in every]
+            connections = [each for every in client._calls.pool._links().open.values() for each in every]
             assert [stream for connection in connections for stream in connection.streams] == []
 
     run(scenario)
@@ -117,7 +117,7 @@ def test_watch_survives_its_connection(run):
 
 
 def test_compaction_takes_nothing_from_a_watch_of_a_quiet_key(run, monkeypatch):
-    monkeypatch.setattr("meteora.client.watch.PROGRESS_SECONDS", 0.01)
+    monkeypatch.setattr("meteora.client.recipes.watch.PROGRESS_SECONDS", 0.01)
 
     async def scenario(client):
         async with client.watch("quiet") as changes:

@@ -3,7 +3,7 @@
 import pytest
 
 from meteora.client import Client
-from meteora.client.copy_targets import MeteoraTarget
+from meteora.migrate.targets import MeteoraTarget
 from meteora.pb.etcd import lock_pb2
 from meteora.pb.etcd import rpc_pb2 as pb
 from meteora.pb.etcd.auth_pb2 import Permission

@@ -9,7 +9,7 @@ from google.protobuf import json_format
 
 from meteora.client import Client
 from meteora.pb.etcd import rpc_pb2 as pb
-from meteora.rpc import plain_call
+from meteora.rpc.host.json import plain_call
 from meteora.server.services.etcd import answers
 from meteora.server.services.etcd.budget import Budget
 from meteora.state.keyspace import compares, events, reads

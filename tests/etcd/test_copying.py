@@ -15,17 +15,18 @@ import grpc
 import pytest
 
 from meteora.cli import run
-from meteora.client import copy_feed, etcd_store
-from meteora.client.copied_leases import CopiedLeases
-from meteora.client.copy_comparison import compare
-from meteora.client.copy_feed import Feed
-from meteora.client.copy_targets import EtcdTarget, MeteoraTarget
-from meteora.client.copying import Copier
-from meteora.client.etcd_store import EtcdStore
-from meteora.client.login import Login
+from meteora.client.core.login import Login
 from meteora.client.tls import target_of
 from meteora.config import MAX_KEY_BYTES
 from meteora.errors import ChangeRefused, InvalidRequest, NotApplied, RequestError
+from meteora.migrate import etcd_store
+from meteora.migrate import feed as copy_feed
+from meteora.migrate.comparison import compare
+from meteora.migrate.copying import Copier
+from meteora.migrate.etcd_store import EtcdStore
+from meteora.migrate.feed import Feed
+from meteora.migrate.leases import CopiedLeases
+from meteora.migrate.targets import EtcdTarget, MeteoraTarget
 from meteora.pb.etcd import rpc_pb2 as pb
 from meteora.pb.etcd.rpc_pb2_grpc import AuthStub
 from tests.etcd.conftest import Store, Watcher

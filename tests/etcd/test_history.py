@@ -2,7 +2,7 @@
 
 import random
 
-from meteora.node import history
+from meteora.node.disk import history
 from tests.etcd.conftest import Store
 from tests.server.served import served_cluster, wait_until
 

@@ -7,7 +7,7 @@ import pytest
 
 from meteora.pb.etcd import lock_pb2
 from meteora.pb.etcd import rpc_pb2 as pb
-from meteora.rpc import places
+from meteora.rpc.host import places
 from tests.etcd.conftest import Store, Watcher
 from tests.etcd.test_bounds import failure, post
 from tests.server.served import CALL_SECONDS, Protection, served_cluster, wait_until

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from meteora.http1 import Http1Gateway
 from meteora.http2 import Endpoint
 from meteora.http2.server import ServerConnection
-from meteora.rpc.connect import add_connect_methods
+from meteora.rpc.host.json.connect import add_connect_methods
 from meteora.web import Request, Response, WebApplication
 from tests.fuzz.choices import Choices
 from tests.fuzz.rpc_targets import BOMB, MAX_MESSAGE_BYTES, application_of_all, zipped

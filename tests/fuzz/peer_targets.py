@@ -16,8 +16,8 @@ from google.protobuf.message import DecodeError
 
 from meteora.errors import MeteoraError
 from meteora.features import Release
-from meteora.node.disk_space import SpaceMonitor
-from meteora.node.divergence import DivergenceAlarm
+from meteora.node.cluster.divergence import DivergenceAlarm
+from meteora.node.disk.disk_space import SpaceMonitor
 from meteora.pb import peer_pb2
 from meteora.raft import Configuration, Entry, EntryKind, HardState, RawNode, Settings
 from meteora.raft.entry import decode_entry

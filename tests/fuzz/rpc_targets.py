@@ -23,7 +23,7 @@ from meteora.http2.frames import (
     settings_frame,
 )
 from meteora.http2.server import ServerConnection
-from meteora.rpc.application import Application
+from meteora.rpc.host.application import Application
 from meteora.rpc.wire.deadline import parse_timeout_seconds
 from meteora.rpc.wire.framing import MessageReader, gunzip, whole_message
 from meteora.rpc.wire.metadata import decode_metadata, encode_metadata

@@ -29,15 +29,15 @@ from meteora.http2.client import ClientStream
 from meteora.http2.frames import ErrorCode
 from meteora.http2.server import ServerConnection
 from meteora.node import Member, Node, NodeSettings
-from meteora.node.recovery import create_cluster, replay
-from meteora.node.snapshots import Snapshots
+from meteora.node.disk.recovery import create_cluster, replay
+from meteora.node.disk.snapshots import Snapshots
 from meteora.pb.auth_pb2_grpc import add_AuthServiceServicer_to_server
 from meteora.pb.kv_pb2_grpc import add_KvServiceServicer_to_server
 from meteora.pb.maintenance_pb2_grpc import add_MaintenanceServiceServicer_to_server
 from meteora.pb.peer_pb2_grpc import add_PeerServiceServicer_to_server
 from meteora.pb.raft_pb2_grpc import add_RaftServiceServicer_to_server
-from meteora.rpc.connect import add_connect_methods
-from meteora.rpc.http2_host import Http2Server
+from meteora.rpc.host.http2_host import Http2Server
+from meteora.rpc.host.json.connect import add_connect_methods
 from meteora.server.access.administration import Administration
 from meteora.server.access.passwords import Passwords
 from meteora.server.membership.cluster import Cluster

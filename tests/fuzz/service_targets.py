@@ -13,7 +13,7 @@ from google.protobuf.message import DecodeError, Message
 
 from meteora.addresses import parse_address
 from meteora.http2.frames import ErrorCode
-from meteora.node.members import Members
+from meteora.node.cluster.members import Members
 from meteora.pb import common_pb2, kv_pb2, peer_pb2
 from meteora.server.requests.gate import digest_of
 from meteora.state.users import FROM_KEY, ROOT, Access, Change, Permission, Role, Token, User, Users

@@ -12,8 +12,8 @@ from random import Random
 from typing import Any, Final
 
 from meteora.errors import Corruption, ReleaseTooOld, SnapshotDamaged, StorageError
-from meteora.node.members import Member, Members, decode_context, encode_context
-from meteora.node.recovery import replay
+from meteora.node.cluster.members import Member, Members, decode_context, encode_context
+from meteora.node.disk.recovery import replay
 from meteora.raft import Configuration, Entry, EntryKind, HardState
 from meteora.raft.errors import InvariantViolation
 from meteora.raft.membership import Change as RoleChange

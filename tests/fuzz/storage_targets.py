@@ -18,9 +18,10 @@ from meteora.state.backup import BackupReader, BackupWriter, Header
 from meteora.state.checksum import decode_rolling_hash
 from meteora.state.command import decode_batch, encode_batch
 from meteora.state.proposals import refusal_of
-from meteora.storage import raft_records
 from meteora.storage.data_directory import DataDirectory, read_identity
 from meteora.storage.disk_thread import DiskThread
+from meteora.storage.legacy import raft_records
+from meteora.storage.legacy.raft_records import LOG_STATE_KEY, STATE_DIRECTORY_KEY, MalformedRecord
 from meteora.storage.log_frames import (
     BLOCK_BYTES,
     Link,
@@ -32,7 +33,6 @@ from meteora.storage.log_frames import (
 )
 from meteora.storage.raft_log import RaftLog
 from meteora.storage.raft_log_check import check_raft_log
-from meteora.storage.raft_records import LOG_STATE_KEY, STATE_DIRECTORY_KEY, MalformedRecord
 from meteora.storage.snapshot_files import decode_manifest
 from meteora.storage.watermark import Watermark, read_watermark
 from tests.fuzz.choices import Choices

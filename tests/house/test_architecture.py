@@ -17,7 +17,7 @@ from tests.house.source import PACKAGE, ROOT, sources
 
 NEW_SERVICE = (ROOT / "CONTRIBUTING.md").read_text().partition("\n### Add a service ")[2]
 PAGE = (ROOT / "docs" / "architecture.md").read_text() + NEW_SERVICE
-STEPS = next(block for block in PAGE.split("```")[1::2] if "rpc/fast_path.py" in block)
+STEPS = next(block for block in PAGE.split("```")[1::2] if "rpc/host/fast_path.py" in block)
 """The path of one write: who does what, in which file."""
 
 MEMBER = re.compile(r"\b[A-Z]\w+\.\w+")

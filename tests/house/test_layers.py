@@ -40,7 +40,8 @@ ROOMS: dict[str, set[str]] = {
     # The disk of a node that does not run, without its server.
     "offline": {"node", "raft", "state", "storage"},
     "client": {"clocks", "http2", "pb", "pem", "rpc.client.call", "rpc.wire", "tls"},
-    "cli": {"client", "offline", "server", "settings", "text_files"},
+    "migrate": {"client", "pb", "rpc.client.call", "rpc.wire", "http2"},
+    "cli": {"client", "migrate", "offline", "server", "settings", "text_files"},
     "__main__": {"cli"},
     "observability": set(),
     "addresses": set(),
@@ -77,6 +78,7 @@ LIBRARIES: dict[str, set[str]] = {
         "client",
         "http1",
         "http2",
+        "migrate",
         "node",
         "offline",
         "rpc",
@@ -89,7 +91,7 @@ LIBRARIES: dict[str, set[str]] = {
     },
     "click": {"cli"},
     "cryptography": {"pem", "tls"},
-    "google": {"client", "descriptors", "rpc", "server", "transport"},
+    "google": {"client", "descriptors", "migrate", "rpc", "server", "transport"},
     "grpc": {"rpc", "server", "transport"},
     "grpc_health": {"server"},
     "grpc_reflection": {"server"},
@@ -148,6 +150,11 @@ def test_the_caller_and_the_wire_load_no_grpcio() -> None:
     assert [str(each) for each in others if each.target.startswith(("grpc", "meteora.rpc"))] == []
 
 
+def test_the_policy_imports_no_service() -> None:
+    policy = [each for each in all_imports() if each.module.startswith("meteora.server.requests")]
+    assert [str(each) for each in policy if each.target.startswith("meteora.server.services")] == []
+
+
 def test_http2_has_no_import_circle() -> None:
     modules = {module_name(path) for path in sources() if room(module_name(path)) == "http2"}
     imports: TopologicalSorter[str] = TopologicalSorter()
@@ -171,7 +178,7 @@ def test_a_library_is_known_to_its_rooms_only(library: str) -> None:
         ("meteora.raft.core", "from meteora import config"),
         ("meteora.storage.log", "from meteora import node"),
         ("meteora.node.node", "from meteora.transport.link import Link"),
-        ("meteora.client.watch", "from meteora.rpc.client.channel import Http2Channel"),
+        ("meteora.client.recipes.watch", "from meteora.rpc.client.channel import Http2Channel"),
         ("meteora.cli", "from meteora.testing import Cluster"),
         ("meteora.server.services.meteora.kv_service", "from meteora.state.machine import StateMachine"),
         ("meteora.state.command", "def late():\n    import meteora.node.node"),

@@ -18,8 +18,12 @@ from meteora.http2 import (
     stream,
     unfinished,
 )
-from meteora.node import disk_space, forwarded, loop, reads, watch_stream, watches, writes
-from meteora.rpc import admission
+from meteora.node import loop
+from meteora.node.disk import disk_space
+from meteora.node.requests import forwarded, reads, writes
+from meteora.node.watch import stream as watch_stream
+from meteora.node.watch import watches
+from meteora.rpc.host import admission
 from meteora.server import assembly
 from meteora.server.access import passwords
 from meteora.server.requests import limits, long_calls
@@ -27,7 +31,8 @@ from meteora.server.services.etcd import answers, budget, lease, long_events, ma
 from meteora.server.services.etcd import requests as etcd_requests
 from meteora.server.services.meteora import batch
 from meteora.state import kept_results, sessions
-from meteora.state.keyspace import compares, records, runs
+from meteora.state.keyspace import compares, records
+from meteora.state.keyspace.cache import ranges as runs
 from meteora.state.keyspace.lease_commands import MAX_TTL_SECONDS
 from meteora.state.keyspace.reads import KEY_BYTES, MAX_SORTED_BYTES
 from meteora.storage import raft_log
@@ -146,7 +151,7 @@ ROWS: Final[dict[str, list[str]]] = {
     "ranges that were read before, and the latest changes to them": [
         size(
             runs.MAX_BYTES
-            + runs.MAX_RUNS * runs.MAX_PLACE_BYTES
+            + runs.MAX_RANGES * runs.MAX_PLACE_BYTES
             + runs.MAX_PARTS // 3 * (MAX_KEY_BYTES + 2 * records.INLINE_BYTES)
         )
     ],

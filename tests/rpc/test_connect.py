@@ -23,9 +23,8 @@ from grpc_health.v1.health_pb2_grpc import add_HealthServicer_to_server
 from meteora.http2 import connect
 from meteora.pb import common_pb2, kv_pb2
 from meteora.pb.kv_pb2_grpc import KvServiceServicer, add_KvServiceServicer_to_server
-from meteora.rpc import admission
-from meteora.rpc.host import Parts, RpcServer, create_rpc_server, longest_body_bytes
-from meteora.rpc.plain_call import MAX_OBJECTS, THREAD_BYTES
+from meteora.rpc.host import Parts, RpcServer, admission, create_rpc_server, longest_body_bytes
+from meteora.rpc.host.json.plain_call import MAX_OBJECTS, THREAD_BYTES
 from meteora.tls import Certificates, IncomingTls, OutgoingTls
 from meteora.web import WebApplication
 from tests.certificates import Authority

@@ -8,8 +8,8 @@ import grpc
 import pytest
 
 from meteora.config import RpcServerKind
-from meteora.rpc.call import Call
 from meteora.rpc.host import each_request
+from meteora.rpc.host.call import Call
 from tests.rpc.http2_client import framed, http2_client
 from tests.rpc.probe import METHOD, Context, calling, echo, run, serving, stream_stream, until
 

@@ -8,8 +8,7 @@ from typing import Any
 import grpc
 import pytest
 
-from meteora.rpc import admission
-from meteora.rpc.host import FastMethod, Parts, RpcServer, Step, Wait, create_rpc_server
+from meteora.rpc.host import FastMethod, Parts, RpcServer, Step, Wait, admission, create_rpc_server
 from tests.rpc.http2_client import framed, http2_client
 from tests.rpc.probe import (
     MAX_MESSAGE_BYTES,

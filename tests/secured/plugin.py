@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from meteora.node import history
+from meteora.node.disk import history
 from tests.secured.exceptions import AS_ROOT, EXCLUDED, WITH_WHOLE_HISTORY
 from tests.secured.protection import PASSWORD, ROOT, USER, TlsAndAuth
 from tests.secured.site import sitecustomize

@@ -18,7 +18,7 @@ import uvloop
 from meteora.client import TlsConfig
 from meteora.config import NodeConfig, RpcServerKind
 from meteora.node import Member, Node
-from meteora.node.members import encode_context
+from meteora.node.cluster.members import encode_context
 from meteora.pb import common_pb2, kv_pb2, raft_pb2
 from meteora.pb.kv_pb2_grpc import KvServiceStub
 from meteora.pb.peer_pb2_grpc import PeerServiceStub

@@ -33,8 +33,8 @@ from meteora.http2.frames import (
 from meteora.http2.server import ServerConnection
 from meteora.pb import kv_pb2
 from meteora.pb.etcd import rpc_pb2
-from meteora.rpc.call import TRAILERS_OK
 from meteora.rpc.host import frame as framed
+from meteora.rpc.host.call import TRAILERS_OK
 from meteora.server.assembly import Server
 from meteora.server.requests.gate import digest_of
 from meteora.state.users import Access, Change, Permission, Role, Token, User
@@ -184,7 +184,7 @@ def calls_of_each(config: NodeConfig, shapes: Sequence[Shape]) -> list[float]:
         return endpoints[-1]
 
     async def story() -> list[float]:
-        with patch("meteora.rpc.http2_host.Endpoint", remembered):
+        with patch("meteora.rpc.host.http2_host.Endpoint", remembered):
             server = Server(config)
             await server.start()
         try:

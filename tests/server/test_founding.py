@@ -14,7 +14,7 @@ from meteora.config import NodeConfig, RpcServerKind
 from meteora.errors import DataDirectoryError, JoinRefused
 from meteora.features import SUPPORTED_LEVEL
 from meteora.node import Member
-from meteora.node.recovery import create_cluster
+from meteora.node.disk.recovery import create_cluster
 from meteora.server.assembly import Server
 from meteora.server.membership import founding, joining
 from meteora.storage.data_directory import DataDirectory, read_identity

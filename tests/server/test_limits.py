@@ -18,7 +18,7 @@ from meteora.http2 import encode_headers
 from meteora.http2.frames import DATA, END_HEADERS, HEADERS, PREFACE, frame, settings_frame
 from meteora.pb import common_pb2, kv_pb2, raft_pb2
 from meteora.pb.raft_pb2_grpc import RaftServiceStub
-from meteora.rpc import admission
+from meteora.rpc.host import admission
 from meteora.rpc.host import frame as framed
 from tests.server.served import CALL_SECONDS, ServedNode, refusal_of, served_cluster, wait_until
 

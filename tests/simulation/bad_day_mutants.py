@@ -4,12 +4,12 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
-from meteora.client import watch
-from meteora.node.disk_space import SpaceMonitor
+from meteora.client.recipes import watch
+from meteora.node.disk.disk_space import SpaceMonitor
+from meteora.node.disk.reclaiming import Reclaiming
 from meteora.node.inbox import PeerInbox
-from meteora.node.leases import Leases
+from meteora.node.lease.leases import Leases
 from meteora.node.loop import MainLoop
-from meteora.node.reclaiming import Reclaiming
 from meteora.server.requests import request
 from meteora.server.requests.token_renewals import TokenRenewals
 from meteora.state.keyspace import store

@@ -6,20 +6,20 @@ from functools import partial
 from unittest.mock import patch
 
 from meteora.client import AsyncClient, LockLost
-from meteora.client.bidi_stream import BidiStream
-from meteora.client.etcd_methods import RANGE, WATCH
+from meteora.client.core.etcd_methods import RANGE, WATCH
+from meteora.client.net.bidi_stream import BidiStream
 from meteora.features import FIRST_RELEASE, SUPPORTED_LEVEL
-from meteora.node.watch_stream import MAX_STREAM_BYTES
+from meteora.node.watch.stream import MAX_STREAM_BYTES
 from meteora.pb.etcd import rpc_pb2
 from meteora.state.command import CommandKind
-from meteora.state.keyspace import conversion
 from meteora.state.keyspace.effects import Effect
 from meteora.state.keyspace.query import Query
 from meteora.state.keyspace.reads import read_range
 from meteora.state.keyspace.records import INLINE_BYTES
 from meteora.state.keyspace.transaction import FROM_KEY, Compare, Put, Relation, Target, Transaction
+from meteora.state.legacy import conversion
 from meteora.testing.api import Apis, node_of
-from meteora.testing.api_clients import SimulatedWire, run_client
+from meteora.testing.api_clients import SimulatedPool, run_client
 from meteora.testing.cluster import Cluster, Machine
 from tests.simulation.telling import Story, another_leads, begin, cut_off, grow, leave_behind, process_of
 from tests.simulation.waiting import PATIENCE_SECONDS, ask, until
@@ -153,7 +153,7 @@ async def range_is_read_at_one_revision(cluster: Cluster) -> None:
     await grow(cluster, 1)
     revision = (await transact(cluster, Put(b"a", b"old"), Put(b"b", b"old"))).revision
     await transact(cluster, Put(b"b", b"new"))
-    wire = SimulatedWire(Apis(cluster), cluster.loop.outside)
+    wire = SimulatedPool(Apis(cluster), cluster.loop.outside)
     request = rpc_pb2.RangeRequest(key=b"a", range_end=b"c", revision=revision)
     response = await wire.send(cluster.machines[1].kv_address, RANGE, lambda: request, PATIENCE_SECONDS)
     assert isinstance(response, rpc_pb2.RangeResponse)
@@ -162,7 +162,7 @@ async def range_is_read_at_one_revision(cluster: Cluster) -> None:
 
 async def range_in_memory_has_later_writes(cluster: Cluster) -> None:
     await grow(cluster, 1)
-    wire = SimulatedWire(Apis(cluster), cluster.loop.outside)
+    wire = SimulatedPool(Apis(cluster), cluster.loop.outside)
     request = rpc_pb2.RangeRequest(key=b"a", range_end=b"c")
     for value in (b"old", b"new", b"newer"):
         await transact(cluster, Put(b"b", value))
@@ -193,7 +193,7 @@ async def key_outlives_the_lease_that_it_had(cluster: Cluster) -> None:
 
 async def watch(cluster: Cluster, machine: Machine) -> Watching:
     """Watch the key at a machine from its first version on."""
-    wire = SimulatedWire(Apis(cluster), cluster.loop.outside)
+    wire = SimulatedPool(Apis(cluster), cluster.loop.outside)
     request = rpc_pb2.WatchCreateRequest(key=b"key", start_revision=1)
     call = await wire.converse(machine.kv_address, WATCH, rpc_pb2.WatchRequest(create_request=request))
     assert isinstance(call, BidiStream)

@@ -4,16 +4,16 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 from unittest.mock import patch
 
-from meteora.node.watch_stream import Progress, Watch, WatchStream
-from meteora.node.watches import Watches
+from meteora.node.watch.stream import Progress, Watch, WatchStream
+from meteora.node.watch.watches import Watches
 from meteora.state.keyspace import changes, reads
+from meteora.state.keyspace.cache.ranges import RangeCache
 from meteora.state.keyspace.changes import Keyspace
-from meteora.state.keyspace.conversion import _Removing
 from meteora.state.keyspace.effects import Effect, Refusal
 from meteora.state.keyspace.records import Version, latest_key
-from meteora.state.keyspace.runs import Runs
 from meteora.state.keyspace.store import KeyspaceStore
 from meteora.state.keyspace.transaction import Put, Transaction
+from meteora.state.legacy.conversion import _Removing
 from meteora.state.machine import StateMachine
 from tests.simulation.patches import Mutant, instead
 
@@ -100,7 +100,7 @@ KEYSPACE_MUTANTS: dict[str, Mutant] = {
     "skips a revision for some puts": instead(Keyspace, "put", _skips_a_revision),
     "compares with what the transaction itself has put": instead(Keyspace, "transact", _sees_its_own_writes),
     "reads a range at two revisions": instead(reads, "versions", _goes_on_at_the_latest),
-    "misses changes of ranges in memory": instead(Runs, "note", lambda runs, changes: None),
+    "misses changes of ranges in memory": instead(RangeCache, "note", lambda runs, changes: None),
     "remembers keys from before an installed snapshot": instead(StateMachine, "_begin_with", _keeps_its_cache),
     "brings back a key that was deleted before it was converted": instead(_Removing, "delete", _leaves_the_old_record),
     "loses an event when a slow watch goes on from the disk": instead(WatchStream, "drop_events", _goes_on_one_later),

@@ -16,16 +16,16 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from unittest.mock import patch
 
-from meteora.client.async_fence import AsyncFencedWriter
-from meteora.client.async_writer import AsyncWriter
-from meteora.client.batching import Batch, Unserved
-from meteora.client.fate import Failure
+from meteora.client.aio.batching import Batch, Unserved
+from meteora.client.aio.fence import AsyncFencedWriter
+from meteora.client.aio.writer import AsyncWriter
+from meteora.client.core.outcome import Failure
 from meteora.errors import DiskFailure, StateDiverged
-from meteora.node import snapshot_traffic
-from meteora.node import snapshots as node_snapshots
-from meteora.node.lease_times import LeaseTimes
-from meteora.node.leases import Leases
-from meteora.node.snapshots import Incoming, IncomingSnapshots
+from meteora.node.disk import snapshot_traffic
+from meteora.node.disk import snapshots as node_snapshots
+from meteora.node.disk.snapshots import Incoming, IncomingSnapshots
+from meteora.node.lease.leases import Leases
+from meteora.node.lease.times import LeaseTimes
 from meteora.observability.logs import configure
 from meteora.raft import RawNode, core, follower
 from meteora.raft.core import Raft
@@ -327,9 +327,9 @@ async def _claims_one_entry_more(database: StateDatabase, directory: Path) -> Ma
 _create_snapshot = StateDatabase.create_snapshot
 
 
-def _believes_the_manifest(pace: Any, database: Any, snapshot: Path, manifest: Manifest, target: Path) -> State:
+def _believes_the_manifest(throttle: Any, database: Any, snapshot: Path, manifest: Manifest, target: Path) -> State:
     true = replace(manifest, index=manifest.index - 1)
-    return _fill(pace, database, snapshot, true, target)._replace(index=manifest.index)
+    return _fill(throttle, database, snapshot, true, target)._replace(index=manifest.index)
 
 
 _fill = state_snapshots._fill

@@ -8,8 +8,8 @@ from random import Random
 import pytest
 
 from meteora.client import Conflict, LeaseLost, LockBusy, LockLost
-from meteora.client.etcd_methods import LEASE_GRANT, LEASE_KEEP_ALIVE, RANGE, TRANSACTION
-from meteora.client.watch import PROGRESS_SECONDS
+from meteora.client.core.etcd_methods import LEASE_GRANT, LEASE_KEEP_ALIVE, RANGE, TRANSACTION
+from meteora.client.recipes.watch import PROGRESS_SECONDS
 from meteora.errors import NotApplied
 from meteora.testing.api import Apis
 from meteora.testing.api_clients import run_client
@@ -125,7 +125,7 @@ def test_late_answer_extends_a_lease_from_when_it_was_asked_for(world, monkeypat
     times = {}
 
     async def hold(client):
-        wire = client._calls.wire
+        wire = client._calls.pool
         send = wire.send
 
         def send_and_stand_still(endpoint, method, *arguments):
@@ -337,14 +337,14 @@ def test_range_that_is_sent_in_parts_is_read_whole(world, monkeypatch):
 
 def before_each(client, method, act):
     """Await `act` before each attempt of a method, as a slow network would allow."""
-    send = client._calls.wire.send
+    send = client._calls.pool.send
 
     async def send_later(endpoint, sent, *arguments):
         if sent is method:
             await act()
         return await send(endpoint, sent, *arguments)
 
-    client._calls.wire.send = send_later
+    client._calls.pool.send = send_later
 
 
 async def suspend(world, process, seconds):
@@ -419,7 +419,7 @@ def test_lease_fails_if_each_grant_takes_longer_than_it(world):
     ("timeout_seconds", "losses", "ends_well"), [(0.5, 40, True), (0.5, 60, False), (600, 60, True)]
 )
 def test_update_gives_up_only_after_many_conflicts(world, monkeypatch, timeout_seconds, losses, ends_well):
-    monkeypatch.setattr("meteora.client.async_writer.MAX_CONFLICTS", 50)
+    monkeypatch.setattr("meteora.client.aio.writer.MAX_CONFLICTS", 50)
     left = list(range(losses))
 
     async def update(client):

@@ -12,7 +12,7 @@ from meteora import AsyncClient, Client
 
 def test_package_offers_the_clients() -> None:
     assert (Client.__module__, AsyncClient.__module__) == (
-        "meteora.client.blocking_client",
+        "meteora.client._generated.client",
         "meteora.client.async_client",
     )
     assert {"AsyncClient", "Client"} <= set(dir(meteora))

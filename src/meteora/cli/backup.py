@@ -89,7 +89,7 @@ def restore(*, file: Path, bump_revision: int | None, is_quiet: bool, **settings
     the backup comes from stdin.
     """
     from meteora.offline.restore import restore_backup  # noqa: PLC0415  likewise
-    from meteora.server.file_handles import raise_limit  # noqa: PLC0415  takes long to load
+    from meteora.server.process.file_handles import raise_limit  # noqa: PLC0415  takes long to load
 
     raise_limit()
     config = checked(NodeConfig(**settings))

@@ -17,8 +17,8 @@ from meteora.errors import RequestError
 
 if TYPE_CHECKING:
     from meteora.client import AsyncClient, Client
-    from meteora.client.copying import Copied
-    from meteora.client.etcd_store import EtcdStore
+    from meteora.migrate.copying import Copied
+    from meteora.migrate.etcd_store import EtcdStore
 
 
 class Etcd(NamedTuple):
@@ -34,9 +34,9 @@ class Etcd(NamedTuple):
     def open(self) -> "EtcdStore":
         """Return the etcd as a store. Raise `ConfigurationError`."""
         from meteora.client import TlsConfig  # noqa: PLC0415  loaded for the client of the command already
-        from meteora.client.etcd_store import EtcdStore  # noqa: PLC0415
-        from meteora.client.login import Login  # noqa: PLC0415
+        from meteora.client.core.login import Login  # noqa: PLC0415
         from meteora.client.tls import target_of  # noqa: PLC0415
+        from meteora.migrate.etcd_store import EtcdStore  # noqa: PLC0415
 
         tls = TlsConfig(ca_file=self.ca_file, cert_file=self.cert_file, key_file=self.key_file)
         password = None if self.username is None else password_of(self.username, self.password_file)
@@ -79,8 +79,8 @@ def with_etcd(option: str, meaning: str) -> Callable[[Callable[..., Any]], Calla
 
 async def copy_from(etcd: Etcd, client: "AsyncClient") -> int:
     """Make the cluster of a client a copy of an etcd, until a signal comes."""
-    from meteora.client.copy_targets import MeteoraTarget  # noqa: PLC0415  likewise
-    from meteora.client.copying import store_of  # noqa: PLC0415
+    from meteora.migrate.copying import store_of  # noqa: PLC0415
+    from meteora.migrate.targets import MeteoraTarget  # noqa: PLC0415  likewise
 
     cluster = store_of(client, warn)
     return await _copy(etcd.open(), cluster, MeteoraTarget(cluster))
@@ -88,8 +88,8 @@ async def copy_from(etcd: Etcd, client: "AsyncClient") -> int:
 
 async def copy_to(etcd: Etcd, client: "Client") -> int:
     """Make an etcd a copy of the cluster of a client, until a signal comes."""
-    from meteora.client.copy_targets import EtcdTarget  # noqa: PLC0415  likewise
-    from meteora.client.copying import store_of  # noqa: PLC0415
+    from meteora.migrate.copying import store_of  # noqa: PLC0415
+    from meteora.migrate.targets import EtcdTarget  # noqa: PLC0415  likewise
 
     store = etcd.open()
     target = EtcdTarget(store)
@@ -98,7 +98,7 @@ async def copy_to(etcd: Etcd, client: "Client") -> int:
 
 
 async def _copy(source: "EtcdStore", target_store: "EtcdStore", target: Any) -> int:
-    from meteora.client.copying import Copier  # noqa: PLC0415  likewise
+    from meteora.migrate.copying import Copier  # noqa: PLC0415  likewise
 
     stopped, loop = asyncio.Event(), asyncio.get_running_loop()
     for number in (signal.SIGINT, signal.SIGTERM):

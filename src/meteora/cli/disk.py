@@ -58,7 +58,7 @@ def verify(data_directory: Path) -> int:
     is readable and correct, and 1 if anything is damaged. Changes nothing.
     """
     from meteora.offline.verify import verify as read_all  # noqa: PLC0415  likewise
-    from meteora.server.file_handles import raise_limit  # noqa: PLC0415  takes long to load
+    from meteora.server.process.file_handles import raise_limit  # noqa: PLC0415  takes long to load
 
     raise_limit()
     read = read_all(data_directory, write_line)
@@ -85,7 +85,7 @@ def recover(force_new_cluster: bool, data_directory: Path, bump_revision: int | 
     term, the one whose log ends last. Copy its directory first.
     """
     from meteora.offline.recover import opened  # noqa: PLC0415  likewise
-    from meteora.server.file_handles import raise_limit  # noqa: PLC0415  takes long to load
+    from meteora.server.process.file_handles import raise_limit  # noqa: PLC0415  takes long to load
 
     raise_limit()
     with opened(data_directory, bump_revision) as new_cluster:
@@ -112,7 +112,7 @@ def downgrade(data_directory: Path) -> int:
     again.
     """
     from meteora.offline.downgrade import downgrade as convert  # noqa: PLC0415  likewise
-    from meteora.server.file_handles import raise_limit  # noqa: PLC0415  takes long to load
+    from meteora.server.process.file_handles import raise_limit  # noqa: PLC0415  takes long to load
 
     raise_limit()
     convert(data_directory)

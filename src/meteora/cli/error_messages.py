@@ -23,7 +23,7 @@ def with_options(message: str) -> str:
     """Return the message of an error, with an option behind each phrase that has one."""
     if "meteora.client" not in sys.modules:
         return message
-    from meteora.client import reasons  # noqa: PLC0415  only a loaded client can have raised its errors
+    from meteora.client.net import reasons  # noqa: PLC0415  only a loaded client can have raised its errors
 
     options = {
         reasons.CA_TO_TRUST: "--cacert",

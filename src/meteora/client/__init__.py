@@ -1,26 +1,26 @@
 """The clients of a Meteora cluster: one for asyncio, and its blocking twin for threads.
 
-They connect to KV addresses only. `attempts`, `routing`, `fate` and other modules without I/O decide for both;
-`async_wire` and `blocking_wire` send and receive. Watches, leases, locks and the features built on them exist once, for
-asyncio. The blocking client runs them in a thread (`background`).
+They connect to KV addresses only. `core` decides for both, without I/O, and `net` sends and receives. `aio` has the
+requests of the asyncio client, and `_generated` their blocking twins. `recipes` has watches, leases and locks once, for
+asyncio; the blocking client runs them in a thread.
 """
 
-from meteora.client.announcement import AsyncAnnouncement
+from meteora.client._generated.client import Client
 from meteora.client.async_client import AsyncClient
 from meteora.client.backup import BackupPart
-from meteora.client.blocking_client import Client
-from meteora.client.blocking_coordination import Announcement, Changes, Job, Lease, Lock, Mirror
 from meteora.client.cluster_status import ClusterStatus, MemberRole, MemberStatus, NodeProgress, NodeRoom
 from meteora.client.entries import Change, Condition, Delete, Entry, Put, absent
 from meteora.client.errors import Conflict, HistoryGone, LeaseLost, LockBusy, LockLost, NotSupported
-from meteora.client.jobs import AsyncJob
-from meteora.client.lease import AsyncLease
-from meteora.client.lock import AsyncLock
-from meteora.client.mirror import AsyncMirror
 from meteora.client.reading import SerializableRead
+from meteora.client.recipes.announcement import AsyncAnnouncement
+from meteora.client.recipes.blocking import Announcement, Changes, Job, Lease, Lock, Mirror
+from meteora.client.recipes.jobs import AsyncJob
+from meteora.client.recipes.lease import AsyncLease
+from meteora.client.recipes.lock import AsyncLock
+from meteora.client.recipes.mirror import AsyncMirror
+from meteora.client.recipes.watch import AsyncChanges
 from meteora.client.tls import TlsConfig
 from meteora.client.users import Permission, UsersStatus, end_of_prefix
-from meteora.client.watch import AsyncChanges
 from meteora.errors import (
     ChangeRefused,
     InvalidRequest,

@@ -1,6 +1,6 @@
 """The asyncio client of a Meteora cluster.
 
-`blocking_client.py` is generated from this file.
+The blocking twin is generated from this file.
 """
 
 from collections.abc import Callable, Sequence
@@ -8,14 +8,14 @@ from functools import partial
 from types import TracebackType
 from typing import Self
 
-from meteora.client.arguments import as_bytes, checked_seconds
-from meteora.client.async_administration import AsyncAdministration
-from meteora.client.async_coordination import AsyncCoordination
-from meteora.client.async_reader import AsyncReader
-from meteora.client.async_writer import AsyncWriter
+from meteora.client.aio.admin import AsyncAdministration
+from meteora.client.aio.coordination import AsyncCoordination
+from meteora.client.aio.reader import AsyncReader
+from meteora.client.aio.writer import AsyncWriter
+from meteora.client.core.arguments import as_bytes, checked_seconds
+from meteora.client.core.etcd_methods import DELETE_RANGE
+from meteora.client.core.login import Login
 from meteora.client.entries import HasLeaseId
-from meteora.client.etcd_methods import DELETE_RANGE
-from meteora.client.login import Login
 from meteora.client.reading import SerializableRead
 from meteora.client.tls import TlsConfig, target_of
 from meteora.client.users import end_of_prefix

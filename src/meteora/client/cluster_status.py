@@ -8,8 +8,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final, Literal
 
-from meteora.client.cluster_choice import Survey
-from meteora.client.fate import Failure, of_other_cluster
+from meteora.client.core.cluster_choice import Survey
+from meteora.client.core.outcome import Failure, of_other_cluster
 from meteora.pb import raft_pb2
 
 MemberRole = Literal["leader", "follower", "candidate", "learner", "unreachable"]

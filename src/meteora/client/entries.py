@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-from meteora.client.arguments import as_bytes, checked_int, key_text
+from meteora.client.core.arguments import as_bytes, checked_int, key_text
 from meteora.client.errors import Conflict
 from meteora.pb.etcd import kv_pb2, rpc_pb2
 

@@ -5,14 +5,14 @@ from collections.abc import Sequence
 
 from meteora.errors import ClaimedByOtherCluster
 from meteora.features import FIRST_RELEASE, Release
-from meteora.node.disk_space import SpaceMonitor
-from meteora.node.divergence import DivergenceAlarm
+from meteora.node.cluster.divergence import DivergenceAlarm
+from meteora.node.cluster.membership import Membership
+from meteora.node.cluster.releases import FeatureLevel, Releases
+from meteora.node.cluster.removal import OwnRemoval
+from meteora.node.disk.disk_space import SpaceMonitor
+from meteora.node.disk.snapshot_traffic import SnapshotTaking
 from meteora.node.lifecycle import Lifecycle
 from meteora.node.loop import MainLoop
-from meteora.node.membership import Membership
-from meteora.node.releases import FeatureLevel, Releases
-from meteora.node.removal import OwnRemoval
-from meteora.node.snapshot_traffic import SnapshotTaking
 from meteora.raft import Message, RawNode
 from meteora.transport.interface import DiskUsage, IncomingSnapshot, Refusal
 

@@ -31,29 +31,29 @@ from time import perf_counter
 from typing import Final, cast
 
 from meteora.errors import NotApplied, RequestError
+from meteora.node.cluster.changes import PendingChanges
+from meteora.node.cluster.leadership import Leadership
+from meteora.node.cluster.members import Members
+from meteora.node.cluster.membership import Membership
+from meteora.node.cluster.releases import FeatureLevel
 from meteora.node.commit_notices import CommitNotices
 from meteora.node.counts import NodeCounts
-from meteora.node.forwarded import ForwardedProposals
-from meteora.node.leadership import Leadership
-from meteora.node.leases import Leases
+from meteora.node.disk.log_write import LogWrite
+from meteora.node.disk.snapshot_traffic import SnapshotSending, SnapshotTaking
+from meteora.node.lease.leases import Leases
 from meteora.node.lifecycle import Lifecycle, why_failed
-from meteora.node.log_write import LogWrite
-from meteora.node.members import Members
-from meteora.node.membership import Membership
-from meteora.node.membership_changes import PendingChanges
 from meteora.node.pause_detector import PauseDetector
-from meteora.node.reads import PendingRead, Place, Query, ReadRounds
-from meteora.node.releases import FeatureLevel
+from meteora.node.requests.forwarded import ForwardedProposals
+from meteora.node.requests.reads import PendingRead, Place, Query, ReadRounds
+from meteora.node.requests.writes import PendingWrites
 from meteora.node.settings import NodeSettings
-from meteora.node.snapshot_traffic import SnapshotSending, SnapshotTaking
-from meteora.node.writes import PendingWrites
 from meteora.raft import Entry, EntryKind, Fetch, HardState, Message, MessageKind, Persist, RawNode, Ready
 from meteora.raft.errors import Compacted, ProposalDropped
-from meteora.state.keyspace.remembered import NotRemembered
+from meteora.state.keyspace.cache.view import NotCached
 from meteora.state.machine import StateMachine
 from meteora.state.result import Applied
-from meteora.storage.pace import Abandoned
 from meteora.storage.raft_log import RaftLog
+from meteora.storage.throttle import Abandoned
 from meteora.transport.interface import Transport
 
 MAX_UNAPPLIED_ENTRIES: Final = 1_000
@@ -377,12 +377,12 @@ class MainLoop:
         query = read.query
         try:
             if query is None:
-                read.result.set_result(self.state_machine.remembered_value(read.key))
+                read.result.set_result(self.state_machine.cached_value(read.key))
             elif query.place is Place.KEYSPACE:
-                read.result.set_result(self.state_machine.read_remembered(query.run))
+                read.result.set_result(self.state_machine.read_cached(query.run))
             else:
                 return False
-        except (NotRemembered, RequestError):
+        except (NotCached, RequestError):
             return False
         return True
 

@@ -12,39 +12,39 @@ from typing import TypeVar
 
 from meteora.errors import ChangeRefused, NotApplied, NotReported, OutcomeUnknown, Overloaded, RequestError, TooCostly
 from meteora.features import LEVEL_OF_USERS
-from meteora.node.compaction import Compaction
+from meteora.node.cluster.changes import MembershipChanges, PendingChanges
+from meteora.node.cluster.divergence import DivergenceAlarm
+from meteora.node.cluster.leadership import Leadership, LeadershipLog
+from meteora.node.cluster.members import Members
+from meteora.node.cluster.membership import Membership
+from meteora.node.cluster.releases import FeatureLevel, Releases
+from meteora.node.cluster.removal import OwnRemoval
 from meteora.node.counts import Load, NodeCounts
-from meteora.node.disk_space import SpaceMonitor, SpaceUpkeep
-from meteora.node.divergence import DivergenceAlarm
+from meteora.node.disk.compaction import Compaction
+from meteora.node.disk.disk_space import SpaceMonitor, SpaceUpkeep
+from meteora.node.disk.log_write import LogWrite
+from meteora.node.disk.reclaiming import Reclaiming
+from meteora.node.disk.snapshot_traffic import SnapshotSending, SnapshotTaking
+from meteora.node.disk.snapshots import Snapshots
 from meteora.node.inbox import PeerInbox
-from meteora.node.keyspace_changes import KeyspaceChanges
-from meteora.node.leadership import Leadership, LeadershipLog
-from meteora.node.leases import Leases
+from meteora.node.lease.leases import Leases
 from meteora.node.lifecycle import Lifecycle
-from meteora.node.log_write import LogWrite
 from meteora.node.loop import MainLoop
-from meteora.node.members import Members
-from meteora.node.membership import Membership
-from meteora.node.membership_changes import MembershipChanges, PendingChanges
 from meteora.node.pause_detector import PauseDetector
-from meteora.node.raised_alarms import RaisedAlarms
-from meteora.node.reads import Place, ReadRounds
-from meteora.node.reclaiming import Reclaiming
-from meteora.node.releases import FeatureLevel, Releases
-from meteora.node.removal import OwnRemoval
-from meteora.node.scans import Scans
+from meteora.node.requests.keyspace_changes import KeyspaceChanges
+from meteora.node.requests.raised_alarms import RaisedAlarms
+from meteora.node.requests.reads import Place, ReadRounds
+from meteora.node.requests.scans import Scans
+from meteora.node.requests.staleness import StaleReads
+from meteora.node.requests.writes import PendingWrites, unanswered
 from meteora.node.settings import NodeSettings
-from meteora.node.snapshot_traffic import SnapshotSending, SnapshotTaking
-from meteora.node.snapshots import Snapshots
-from meteora.node.staleness import StaleReads
 from meteora.node.upkeep import Upkeep
-from meteora.node.watches import Watches
-from meteora.node.writes import PendingWrites, unanswered
+from meteora.node.watch.watches import Watches
 from meteora.observability.events import RecentEvents
 from meteora.raft import Message, RawNode, Settings, Status
 from meteora.state.command import Command, CommandKind
+from meteora.state.keyspace.cache.view import NotCached
 from meteora.state.keyspace.reads import View
-from meteora.state.keyspace.remembered import NotRemembered
 from meteora.state.keyspace.store import Revisions
 from meteora.state.keyspace.transaction import Transaction
 from meteora.state.machine import StateMachine
@@ -70,7 +70,7 @@ class Node:
     """
 
     def __init__(self, settings: NodeSettings, log: RaftLog, state_machine: StateMachine, snapshots: Snapshots) -> None:
-        """`log` and `state_machine` agree: all committed entries are applied (see `meteora.node.recovery`)."""
+        """`log` and `state_machine` agree: all committed entries are applied (see `meteora.node.disk.recovery`)."""
         self.node_id = settings.node_id
         self.users = state_machine.users
         """Users, roles and tokens as of the applied index. Always the same object; callers must not change it."""
@@ -375,8 +375,8 @@ class Node:
     def report_now(self, query: Callable[[View, Revisions], T]) -> T | None:
         """Return what `report` would, if all that the query needs is in memory; else None."""
         try:
-            return self._state_machine.read_remembered(query)
-        except (NotRemembered, RequestError):
+            return self._state_machine.read_cached(query)
+        except (NotCached, RequestError):
             return None
 
     async def report(self, query: Callable[[View, Revisions], T], deadline: float) -> T:

@@ -6,24 +6,24 @@ from dataclasses import dataclass
 from typing import Final
 
 from meteora.features import LEVEL_OF_FULL_COMPACTION
-from meteora.node.compaction import Compaction
-from meteora.node.disk_space import SpaceMonitor, SpaceUpkeep
-from meteora.node.divergence import DivergenceAlarm
-from meteora.node.history import KEPT_SECONDS, History
-from meteora.node.leadership import Leadership
-from meteora.node.leases import Leases
+from meteora.node.cluster.changes import MembershipChanges, PendingChanges
+from meteora.node.cluster.divergence import DivergenceAlarm
+from meteora.node.cluster.leadership import Leadership
+from meteora.node.cluster.membership import Membership
+from meteora.node.cluster.releases import FeatureLevel
+from meteora.node.disk.compaction import Compaction
+from meteora.node.disk.disk_space import SpaceMonitor, SpaceUpkeep
+from meteora.node.disk.history import KEPT_SECONDS, History
+from meteora.node.disk.log_write import LogWrite
+from meteora.node.disk.reclaiming import Reclaiming
+from meteora.node.lease.leases import Leases
 from meteora.node.lifecycle import Lifecycle
-from meteora.node.log_write import LogWrite
-from meteora.node.membership import Membership
-from meteora.node.membership_changes import MembershipChanges, PendingChanges
 from meteora.node.pause_detector import PauseDetector
-from meteora.node.reads import ReadRounds
-from meteora.node.reclaiming import Reclaiming
-from meteora.node.releases import FeatureLevel
+from meteora.node.requests.reads import ReadRounds
+from meteora.node.requests.staleness import StaleReads
+from meteora.node.requests.writes import PendingWrites
 from meteora.node.settings import NodeSettings
-from meteora.node.staleness import StaleReads
-from meteora.node.watches import Watches
-from meteora.node.writes import PendingWrites
+from meteora.node.watch.watches import Watches
 from meteora.observability.events import RecentEvents
 from meteora.observability.logs import get_logger
 from meteora.raft import RawNode

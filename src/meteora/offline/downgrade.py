@@ -8,7 +8,7 @@ from pathlib import Path
 from meteora.errors import DataDirectoryError
 from meteora.features import LEVEL_OF_USERS
 from meteora.storage.data_directory import DataDirectory, read_identity
-from meteora.storage.log_migration import has_log, move_log_back
+from meteora.storage.legacy.log_migration import has_log, move_log_back
 
 
 def downgrade(root: Path) -> None:

@@ -5,8 +5,8 @@ The steps, and what a crash after each of them leaves:
 1. `mark`, one fsynced write: the identity gets the id of the new cluster, an instance id for the node that it begins
    with, and a mark that this is not done. Before it this is the member of the old cluster that it was. After it no node
    starts here, and whoever does all of this again goes on with the same new cluster.
-2. `renew`, several fsynced writes to the log (`meteora.node.new_history`): it commits the whole log, leaves this node
-   alone, and raises the revision. A repetition raises the revision once more.
+2. `renew`, several fsynced writes to the log (`meteora.node.disk.new_history`): it commits the whole log, leaves this
+   node alone, and raises the revision. A repetition raises the revision once more.
 3. `unmark`, one fsynced write: the node may start.
 
 Rule: up to the mark nothing is done but what every start does: what is committed is applied.
@@ -23,16 +23,16 @@ from pathlib import Path
 from typing import NamedTuple
 
 from meteora.errors import DataDirectoryError
-from meteora.node.members import Member, Members
-from meteora.node.new_history import begin_history, first_revision
-from meteora.node.recovery import members_at_end, replay
+from meteora.node.cluster.members import Member, Members
+from meteora.node.disk.new_history import begin_history, first_revision
+from meteora.node.disk.recovery import members_at_end, replay
 from meteora.state.installation import current_state_path
-from meteora.state.keyspace.conversion import FIRST_REVISION
+from meteora.state.legacy.conversion import FIRST_REVISION
 from meteora.state.machine import StateMachine
 from meteora.state.renewal import REVISIONS_PER_SECOND, Bump
 from meteora.storage.data_directory import DataDirectory, Identity, read_identity
 from meteora.storage.disk_thread import DiskThread
-from meteora.storage.log_migration import has_log, migrate_log
+from meteora.storage.legacy.log_migration import has_log, migrate_log
 from meteora.storage.raft_log import RaftLog
 
 

@@ -1,7 +1,7 @@
 """Makes the data directory of a new cluster's first node of a backup.
 
 The state of the backup is taken as it is, sessions and former members included, and a log is put after it that begins
-where it ends: its entries leave the new node alone, and raise the revision (`meteora.node.new_history`).
+where it ends: its entries leave the new node alone, and raise the revision (`meteora.node.disk.new_history`).
 So index and term go on above those of the backup, and everything that is a function of the log stays true.
 
 All of it is made in `unfinished-restore/` inside the directory, which may be a mount of its own, and moved up once it
@@ -22,8 +22,8 @@ from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
 from meteora.errors import BackupDamaged, Corruption, DataDirectoryError, ReleaseTooOld, SnapshotDamaged
-from meteora.node.members import Member, Members
-from meteora.node.new_history import begin_history
+from meteora.node.cluster.members import Member, Members
+from meteora.node.disk.new_history import begin_history
 from meteora.raft import HardState
 from meteora.state.backup import BackupReader, Header, Summary
 from meteora.state.machine import StateMachine
@@ -43,10 +43,10 @@ from meteora.storage.data_directory import LOCK, UNFINISHED_RESTORE, DataDirecto
 from meteora.storage.disk_errors import disk_errors
 from meteora.storage.disk_thread import DiskThread
 from meteora.storage.durable_files import make_directory, move, sync_directory
-from meteora.storage.pace import Unpaced
 from meteora.storage.raft_log import RaftLog
 from meteora.storage.rocks import without_advice
 from meteora.storage.snapshot_files import Manifest, TablesWriter, make_empty, remove
+from meteora.storage.throttle import Unthrottled
 
 Tell = Callable[[int], object]
 """Told now and then how many bytes of the backup were read."""
@@ -151,14 +151,14 @@ def _make_state(file: BinaryIO, work: Path, tell: Tell) -> Read:
     tables = work / "tables"
     make_empty(tables)
     reader = BackupReader(file)
-    writer = TablesWriter(tables, Unpaced(), new_table, _NOTICED)
+    writer = TablesWriter(tables, Unthrottled(), new_table, _NOTICED)
     writer.write(_renewed(_followed(reader, tell)))
     read = _read(reader, writer.noticed)
     index, term = read.summary.index, read.summary.term
     membership = writer.noticed.get(MEMBERSHIP_KEY, b"")
     manifest = Manifest(index=index, term=term, membership=membership, tables=tuple(writer.tables))
     try:
-        state = build_state(Unpaced(), tables, manifest, work / _state_name(index), new_database)
+        state = build_state(Unthrottled(), tables, manifest, work / _state_name(index), new_database)
     except SnapshotDamaged as error:
         raise BackupDamaged(str(error)) from error
     state.database.close()

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from meteora.errors import Corruption, DataDirectoryError
-from meteora.node.members import Members
+from meteora.node.cluster.members import Members
 from meteora.state.check import FoundState, check_state
 from meteora.storage.data_directory import held_still, read_identity, refuse_unfinished_restore
 from meteora.storage.found_log import FoundLog

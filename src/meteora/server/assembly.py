@@ -26,8 +26,8 @@ from meteora.clocks import seconds_awake_or_not
 from meteora.config import MAX_KEY_BYTES, NodeConfig
 from meteora.features import OWN_RELEASE
 from meteora.node import Node, NodeSettings, Removal
-from meteora.node.recovery import replay
-from meteora.node.snapshots import Snapshots
+from meteora.node.disk.recovery import replay
+from meteora.node.disk.snapshots import Snapshots
 from meteora.observability.logs import get_logger
 from meteora.pb.auth_pb2_grpc import add_AuthServiceServicer_to_server
 from meteora.pb.etcd.copy_pb2_grpc import add_CopyServiceServicer_to_server
@@ -46,7 +46,6 @@ from meteora.pb.maintenance_pb2_grpc import add_MaintenanceServiceServicer_to_se
 from meteora.pb.peer_pb2_grpc import add_PeerServiceServicer_to_server
 from meteora.pb.raft_pb2_grpc import add_RaftServiceServicer_to_server
 from meteora.rpc.host import Bounds, RpcServer, create_rpc_server, longest_body_bytes
-from meteora.server import file_handles
 from meteora.server.access.administration import Administration
 from meteora.server.access.passwords import Passwords
 from meteora.server.background_errors import monitor_background_errors
@@ -56,6 +55,7 @@ from meteora.server.membership.cluster import Cluster
 from meteora.server.membership.finding import PeerSearch, asking_by
 from meteora.server.membership.founding import Newcomer
 from meteora.server.membership.shutdown import leave_or_transfer
+from meteora.server.process import file_handles
 from meteora.server.requests.errors import NOT_APPLIED_METADATA
 from meteora.server.requests.gate import Gate
 from meteora.server.requests.limits import Limits

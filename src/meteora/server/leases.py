@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 import grpc
 
 from meteora.errors import NotApplied, Overloaded, RequestError
-from meteora.node.leases import UNDECIDED
+from meteora.node.lease.leases import UNDECIDED
 from meteora.node.node import Node
 from meteora.pb import peer_pb2
 from meteora.pb.peer_pb2_grpc import PeerServiceStub

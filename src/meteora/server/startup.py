@@ -19,14 +19,14 @@ from meteora.config import NodeConfig
 from meteora.errors import DataDirectoryError
 from meteora.features import SUPPORTED_LEVEL
 from meteora.node import Member, Node, Removal
-from meteora.node.recovery import create_cluster
+from meteora.node.disk.recovery import create_cluster
 from meteora.observability.logs import get_logger
 from meteora.server.membership.cluster import Cluster
 from meteora.server.membership.founding import Former, Newcomer, meet
 from meteora.server.membership.joining import announce, ask_until_heard, join, join_request, keep_address_recorded
 from meteora.storage.data_directory import DataDirectory, Identity
 from meteora.storage.disk_thread import DiskThread
-from meteora.storage.log_migration import has_log, migrate_log
+from meteora.storage.legacy.log_migration import has_log, migrate_log
 from meteora.storage.raft_log import RaftLog
 from meteora.transport.dialler import Dialler
 

@@ -4,11 +4,11 @@ from typing import Final
 
 from meteora.state.command import Command, decode_batch, encode_batch, with_transactions
 
-REMEMBERED_BATCHES: Final = 16
+CACHED_BATCHES: Final = 16
 """Batches that are not applied yet. Some never are: another leader has replaced their entries."""
 
 
-MAX_REMEMBERED_BYTES: Final = 1 << 20
+MAX_CACHED_BYTES: Final = 1 << 20
 """Bytes of one of them. A longer one has long values, and takes little time to decode."""
 
 
@@ -35,10 +35,10 @@ class Batches:
         return commands
 
     def _remember(self, data: bytes, commands: list[Command]) -> None:
-        if len(data) > MAX_REMEMBERED_BYTES:
+        if len(data) > MAX_CACHED_BYTES:
             return
         self._known[id(data)] = data, commands
-        if len(self._known) > REMEMBERED_BATCHES:
+        if len(self._known) > CACHED_BATCHES:
             del self._known[next(iter(self._known))]
 
     def decode(self, data: bytes) -> list[Command]:

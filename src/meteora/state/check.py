@@ -11,9 +11,9 @@ from meteora.errors import Corruption
 from meteora.state.alarms import ALARMS_KEY, decode_alarms
 from meteora.state.kept_results import KEPT_RESULTS, decode_result, decode_result_key
 from meteora.state.keyspace.compaction import decode_sweep
-from meteora.state.keyspace.conversion import UNCONVERTED_KEY
 from meteora.state.keyspace.records import LATEST, check_record
 from meteora.state.keyspace.store import SWEEP_KEY
+from meteora.state.legacy.conversion import UNCONVERTED_KEY
 from meteora.state.records import (
     APPLIED_KEY,
     LEVEL_KEY,

@@ -4,7 +4,7 @@ There is no write-ahead log: the raft log is it. Writes that are not flushed are
 says which entries of the log have to be applied again then.
 
 The threads read, flush, copy, scan and merge while the state machine writes. Long work goes on at a pace
-(`meteora.storage.pace`), and `abandon` ends it. A snapshot can take the place of the database: see `replace`.
+(`meteora.storage.throttle`), and `abandon` ends it. A snapshot can take the place of the database: see `replace`.
 """
 
 import time
@@ -17,9 +17,9 @@ from typing import Any, Final, Self, TypeVar, TypeVarTuple
 
 from meteora.errors import ReleaseTooOld, RequestError, StorageError
 from meteora.raft.errors import ensure
+from meteora.state.keyspace.cache.ranges import Run
 from meteora.state.keyspace.lookup import values_of
 from meteora.state.keyspace.reads import SteppedView, View
-from meteora.state.keyspace.runs import Run
 from meteora.state.keyspace.store import Revisions
 from meteora.state.reclaiming import live_data_fit, merging_bytes, parts_to_merge
 from meteora.state.records import (
@@ -35,9 +35,9 @@ from meteora.state.records import (
 from meteora.state.scan import Everything, StateScan, Values
 from meteora.state.snapshots import build_state, write_snapshot
 from meteora.storage.disk_thread import DiskThread
-from meteora.storage.pace import Abandoned, Pace
 from meteora.storage.rocks import Rocks, TableWriter, WriteBatch
 from meteora.storage.snapshot_files import Manifest, remove
+from meteora.storage.throttle import Abandoned, Throttle
 
 REPLAY_BOUND_BYTES: Final = 64 * 1024 * 1024
 """Bytes of entries that may have to be applied again after a crash: one or two seconds' work.
@@ -82,7 +82,7 @@ class StateDatabase:
         new_batch: Callable[[], WriteBatch] = WriteBatch,
         new_database: Callable[[Path], Rocks] = new_database,
         new_table: Callable[[Path], TableWriter] = new_table,
-        new_pace: Callable[[], Pace] = Pace,
+        new_pace: Callable[[], Throttle] = Throttle,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         """Use `open`. A simulation passes models of all that these functions make, and its clock."""
@@ -92,7 +92,7 @@ class StateDatabase:
         self.new_batch = new_batch
         self._new_database = new_database
         self._new_table = new_table
-        self._new_pace = new_pace
+        self._new_throttle = new_pace
         self._clock = clock
         self.failure = FirstFailure()
         self._has_revisions = False
@@ -107,11 +107,11 @@ class StateDatabase:
         self._writer = new_thread("kv long writes")
         self._long_reader = new_thread("kv long reads")
         self._ahead_reader = new_thread("kv read-ahead")
-        self._long_write: Pace | None = None
+        self._long_write: Throttle | None = None
         """The pace of the long write under way."""
         self._has_read_on = False
         """Whether the thread for long reads has read a record since the last call of `has_read_on`."""
-        self._paces: set[Pace] = set()
+        self._throttles: set[Throttle] = set()
         """The paces of all long work under way."""
         self._built: list[State] = []
         """The states that wait to replace this one, or to be discarded."""
@@ -148,22 +148,22 @@ class StateDatabase:
 
     def begin_long_write(self) -> None:
         """Note that `run_long_write` comes next: from here on it can be abandoned."""
-        self._long_write = self._new_pace()
+        self._long_write = self._new_throttle()
         self._long_write.hurry()
 
-    async def run_long_write(self, work: Callable[[Pace], T]) -> T | None:
-        """Return the result of `work`, which calls `write_ahead`, on a thread. Nothing else may write meanwhile.
+    async def run_long_write(self, work: Callable[[Throttle], T]) -> T | None:
+        """Return the result of `work`, which calls `stage`, on a thread. Nothing else may write meanwhile.
 
         None if `abandon_long_write` was called since `begin_long_write`.
         """
-        pace = self._long_write
-        if pace is None:
+        throttle = self._long_write
+        if throttle is None:
             return None
         try:
-            result = await self._writer.run(work, pace)
+            result = await self._writer.run(work, throttle)
         except Abandoned:
             return None
-        if self._long_write is not pace:
+        if self._long_write is not throttle:
             return None
         self._long_write = None
         return result
@@ -179,14 +179,14 @@ class StateDatabase:
             self._long_write.abandon()
             self._long_write = None
 
-    def write_ahead(self, pace: Pace, batch: WriteBatch) -> None:
+    def stage(self, throttle: Throttle, batch: WriteBatch) -> None:
         """Write a part of what an entry changes, ahead of the write that leads to its index. Blocks; for a thread.
 
         It counts as work that a crash would have the node do again.
         """
-        pace.pause_while(self.is_write_stalled)
+        throttle.pause_while(self.is_write_stalled)
         self._write(batch, batch.size_bytes())
-        pace.step()
+        throttle.step()
 
     def is_write_stalled(self) -> bool:
         """Return whether RocksDB holds writers back: a write would hold up the event loop until it lets them."""
@@ -246,13 +246,13 @@ class StateDatabase:
         Raises `Abandoned` if `abandon` is called before the end, or the function that is given to `on_gone`: the caller
         has gone.
         """
-        with self._paced() as pace:
-            pace.hurry()
-            on_gone(lambda _: pace.abandon())
+        with self._paced() as throttle:
+            throttle.hurry()
+            on_gone(lambda _: throttle.abandon())
 
             def step() -> None:
                 self._has_read_on = True
-                pace.step()
+                throttle.step()
 
             return await self._long_reader.run(_result, self.rocks, query, step)
 
@@ -266,8 +266,8 @@ class StateDatabase:
 
         None if `abandon` was called before the end.
         """
-        with self._paced() as pace, suppress(Abandoned):
-            return await self._scanner.run(query, self.rocks, pace.step)
+        with self._paced() as throttle, suppress(Abandoned):
+            return await self._scanner.run(query, self.rocks, throttle.step)
         return None
 
     async def scan(self, lower: bytes = b"", upper: bytes = END) -> StateScan:
@@ -283,9 +283,9 @@ class StateDatabase:
 
     async def _open_scan(self, kind: Callable[[*Arguments], Everything | Values], *arguments: *Arguments) -> StateScan:
         with ExitStack() as work:
-            pace = work.enter_context(self._paced())
+            throttle = work.enter_context(self._paced())
             scan = await self._scanner.run(kind, *arguments)
-            return StateScan(self._scanner, pace, scan, work.pop_all().close)
+            return StateScan(self._scanner, throttle, scan, work.pop_all().close)
 
     def estimated_records(self) -> int:
         """Return about how many records there are. Replaced and deleted ones count until they are merged."""
@@ -309,12 +309,12 @@ class StateDatabase:
         Raises `DiskFull` or `DiskFailure`.
         """
         rocks = self.rocks
-        with self._paced() as pace, suppress(Abandoned):
+        with self._paced() as throttle, suppress(Abandoned):
             if self._written_index > self.flushed_index:
                 before = _table_bytes(rocks)
                 await self.flush()
                 free_bytes -= max(_table_bytes(self.rocks) - before, 0)
-            return await self._merger.run(_merge, rocks, pace, free_bytes, history_bytes)
+            return await self._merger.run(_merge, rocks, throttle, free_bytes, history_bytes)
         return 0
 
     # Snapshots
@@ -371,22 +371,22 @@ class StateDatabase:
 
     def abandon(self) -> None:
         """End all long work soon: a snapshot or state that is being made is None, and a scan raises `Abandoned`."""
-        for pace in self._paces.copy():
-            pace.abandon()
+        for throttle in self._throttles.copy():
+            throttle.abandon()
 
     @contextmanager
-    def _paced(self) -> Iterator[Pace]:
+    def _paced(self) -> Iterator[Throttle]:
         """Yield the pace of one piece of long work. `abandon` reaches it until the block ends."""
-        pace = self._new_pace()
-        self._paces.add(pace)
+        throttle = self._new_throttle()
+        self._throttles.add(throttle)
         try:
-            yield pace
+            yield throttle
         finally:
-            self._paces.discard(pace)
+            self._throttles.discard(throttle)
 
-    async def _abandonable(self, work: Callable[[Pace, *Arguments], T], *arguments: *Arguments) -> T | None:
-        with self._paced() as pace, suppress(Abandoned):
-            return await self._snapshots.run(work, pace, *arguments)
+    async def _abandonable(self, work: Callable[[Throttle, *Arguments], T], *arguments: *Arguments) -> T | None:
+        with self._paced() as throttle, suppress(Abandoned):
+            return await self._snapshots.run(work, throttle, *arguments)
         return None
 
     def close(self) -> None:
@@ -448,15 +448,15 @@ def _table_bytes(rocks: Rocks) -> int:
     return rocks.property_value("total-sst-files-size") or 0
 
 
-def _merge(rocks: Rocks, pace: Pace, free_bytes: float, history_bytes: int) -> int:
+def _merge(rocks: Rocks, throttle: Throttle, free_bytes: float, history_bytes: int) -> int:
     # The database is open unless this raises: `discard` abandons the work first, and then waits for the threads.
-    pace.pause()
+    throttle.pause()
     tables = rocks.tables()
     needed_bytes = merging_bytes(tables, rocks.property_value("base-level") or 0)
     max_table_bytes = _table_bytes(rocks) + free_bytes
-    all_parts_fit = cache(lambda: live_data_fit(rocks, free_bytes - history_bytes, pace.step))
+    all_parts_fit = cache(lambda: live_data_fit(rocks, free_bytes - history_bytes, throttle.step))
     for lower, upper in parts_to_merge(tables):
-        pace.pause()
+        throttle.pause()
         if _table_bytes(rocks) + needed_bytes > max_table_bytes and not all_parts_fit():
             return needed_bytes
         rocks.merge(lower, upper)

@@ -5,7 +5,7 @@ the applied index and term. All of it is in one column family. So after a crash 
 its applied index, and applying the log from there on gives the same state as without the crash.
 
 Some commands concern any number of keys. For these a thread writes most of the batch ahead (see
-`meteora.state.keyspace.ahead`), while the event loop goes on, and nothing else is applied.
+`meteora.state.keyspace.staging`), while the event loop goes on, and nothing else is applied.
 
 The threads beneath are those of `meteora.state.database`. How the state is replaced by a snapshot, and stays in step
 with the log, is told in `meteora.state.installation`.
@@ -31,7 +31,8 @@ from meteora.state.checksum import Checkpoint, RollingHash
 from meteora.state.command import Command, CommandKind, begins_with_any
 from meteora.state.database import StateDatabase
 from meteora.state.kept_results import encode_effect, encode_result
-from meteora.state.keyspace.ahead import Ahead, remove_ahead
+from meteora.state.keyspace.cache.ranges import Run
+from meteora.state.keyspace.cache.view import NotCached
 from meteora.state.keyspace.database import Batch
 from meteora.state.keyspace.effects import Effect
 from meteora.state.keyspace.history import Span
@@ -39,8 +40,7 @@ from meteora.state.keyspace.leases import ignore_lease
 from meteora.state.keyspace.reads import View
 from meteora.state.keyspace.records import Change as KeyChange
 from meteora.state.keyspace.records import Lease, encode_revision
-from meteora.state.keyspace.remembered import NotRemembered
-from meteora.state.keyspace.runs import Run
+from meteora.state.keyspace.staging import StagedBatch, remove_staged
 from meteora.state.keyspace.store import ALONE, HistorySize, KeyspaceStore, Revisions
 from meteora.state.legacy.store import LegacyStore, build_legacy_batch
 from meteora.state.records import (
@@ -58,8 +58,8 @@ from meteora.state.records import (
 from meteora.state.result import Applied, Outcome, WriteResult, encode_outcome
 from meteora.state.sessions import Sessions
 from meteora.state.users import Change, Users
-from meteora.storage.pace import Pace, Unpaced
 from meteora.storage.rocks import WriteBatch
+from meteora.storage.throttle import Throttle, Unthrottled
 
 BATCH_BYTES: Final = 1024 * 1024
 """Bytes of entries that go into one write: a write holds the GIL, for some 3 ms per mebibyte."""
@@ -117,7 +117,7 @@ class StateMachine:
         """Called when `adopt` has replaced the state."""
         state = load_state(database.path, database.rocks)
         if state.keyspace is not None:
-            remove_ahead(database.rocks, database.new_batch, state.keyspace.revisions.latest)
+            remove_staged(database.rocks, database.new_batch, state.keyspace.revisions.latest)
         self._begin_with(state)
         database.begin_at(self.applied_index)
 
@@ -217,7 +217,7 @@ class StateMachine:
                     self.database.begin_long_write()
                     break
                 else:
-                    results += self._commit_batch(run, self._build_long_batch(store, run, Unpaced()))
+                    results += self._commit_batch(run, self._build_long_batch(store, run, Unthrottled()))
         return results
 
     async def apply_long(self, entry: Entry) -> list[Applied] | None:
@@ -269,17 +269,17 @@ class StateMachine:
         """The latest revision, and the oldest that can be read; None below their feature level."""
         return self._revisions
 
-    def remembered_value(self, key: bytes) -> bytes | None:
-        """Return the value of a key, if it is in memory. Raises `NotRemembered` if not."""
+    def cached_value(self, key: bytes) -> bytes | None:
+        """Return the value of a key, if it is in memory. Raises `NotCached` if not."""
         if self._is_changing:
-            raise NotRemembered
-        return self._store.remembered.value(key)
+            raise NotCached
+        return self._store.cached.value(key)
 
-    def read_remembered(self, query: Callable[[View, Revisions], T]) -> T:
-        """Return the result of a query, if all that it needs is in memory. Raises `NotRemembered` if not."""
+    def read_cached(self, query: Callable[[View, Revisions], T]) -> T:
+        """Return the result of a query, if all that it needs is in memory. Raises `NotCached` if not."""
         if self._revisions is None or self._is_changing:
-            raise NotRemembered
-        return query(self._store.remembered, self._revisions)
+            raise NotCached
+        return query(self._store.cached, self._revisions)
 
     async def read_keyspace(self, queries: Sequence[Callable[[View, Revisions], Any]]) -> list[Any]:
         """As `StateDatabase.read_keyspace`. The ranges that the queries read stay in memory."""
@@ -324,11 +324,11 @@ class StateMachine:
                 )
             term = entry.term
 
-    def _build_long_batch(self, keyspace: KeyspaceStore, entries: Sequence[Entry], pace: Pace) -> _BuiltBatch:
+    def _build_long_batch(self, keyspace: KeyspaceStore, entries: Sequence[Entry], throttle: Throttle) -> _BuiltBatch:
         """Write a long entry's history ahead, and return the batch with its other changes. Blocks, for long."""
         last = self.database.new_batch()
-        ahead = Ahead(last, self.database.new_batch, partial(self.database.write_ahead, pace))
-        return self._build_batch(keyspace, last, ahead, entries, pace.step)
+        ahead = StagedBatch(last, self.database.new_batch, partial(self.database.stage, throttle))
+        return self._build_batch(keyspace, last, ahead, entries, throttle.step)
 
     def _build_batch(
         self,

@@ -19,9 +19,9 @@ from meteora.features import LEVEL_OF_FULL_COMPACTION, LEVEL_OF_REVISIONS, ensur
 from meteora.state.alarms import ALARMS_KEY, decode_alarms
 from meteora.state.checksum import RollingHash, decode_rolling_hash
 from meteora.state.kept_results import KEPT_RESULTS, KeptResults, decode_result_key
-from meteora.state.keyspace.conversion import UNCONVERTED_KEY, UnconvertedView
 from meteora.state.keyspace.reads import SteppedView, View
 from meteora.state.keyspace.store import KeyspaceStore, Revisions
+from meteora.state.legacy.conversion import UNCONVERTED_KEY, UnconvertedView
 from meteora.state.sessions import Sessions, decode_session
 from meteora.state.users import USERS_PREFIX, Users
 from meteora.storage.rocks import CORRUPTION_ADVICE, KEY_VALUE, Rocks, TableWriter

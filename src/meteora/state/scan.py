@@ -6,14 +6,14 @@ A scan keeps RocksDB from removing what it merges meanwhile: whoever has one mus
 from collections.abc import Callable, Iterator
 from typing import Final, TypeVar
 
-from meteora.state.keyspace.conversion import UnconvertedView
 from meteora.state.keyspace.reads import value_of, versions
 from meteora.state.keyspace.records import encode_revision, is_ahead
 from meteora.state.keyspace.transaction import FROM_KEY
+from meteora.state.legacy.conversion import UnconvertedView
 from meteora.state.records import APPLIED_KEY, END, USER_PREFIX, decode_revisions
 from meteora.storage.disk_thread import DiskThread
-from meteora.storage.pace import Pace
 from meteora.storage.rocks import Rocks
+from meteora.storage.throttle import Throttle
 
 PAGE_BYTES: Final = 256 * 1024
 """Bytes in memory at a time, beside the record that exceeds them."""
@@ -81,10 +81,12 @@ def after_all_with(prefix: bytes) -> bytes | None:
 class StateScan:
     """One scan. To be used by one task; `close` when it is done with."""
 
-    def __init__(self, thread: DiskThread, pace: Pace, scan: Everything | Values, done: Callable[[], object]) -> None:
+    def __init__(
+        self, thread: DiskThread, throttle: Throttle, scan: Everything | Values, done: Callable[[], object]
+    ) -> None:
         """Use `StateDatabase.scan`."""
         self._thread = thread
-        self._pace = pace
+        self._throttle = throttle
         self._scan = scan
         self._done = done
 
@@ -96,11 +98,11 @@ class StateScan:
         return await self._thread.run(self._page, make, page_records)
 
     def _page(self, make: Callable[[Pairs], T], page_records: int) -> T:
-        self._pace.pause()
+        self._throttle.pause()
         return make(list(self._records(page_records)))
 
     def _records(self, page_records: int) -> Iterator[tuple[bytes, bytes]]:
-        step, size_bytes = self._pace.step, 0
+        step, size_bytes = self._throttle.step, 0
         for count, (key, value) in enumerate(self._scan, start=1):
             yield key, value
             size_bytes += len(key) + len(value)

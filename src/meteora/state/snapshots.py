@@ -16,7 +16,6 @@ from meteora.state.records import APPLIED_KEY, MEMBERSHIP_KEY, State, decode_pos
 from meteora.state.scan import Everything
 from meteora.storage.disk_errors import disk_errors
 from meteora.storage.durable_files import sync_directory
-from meteora.storage.pace import Pace
 from meteora.storage.rocks import Rocks, TableWriter, without_advice
 from meteora.storage.snapshot_files import (
     Manifest,
@@ -26,9 +25,12 @@ from meteora.storage.snapshot_files import (
     table_path,
     write_manifest,
 )
+from meteora.storage.throttle import Throttle
 
 
-def write_snapshot(pace: Pace, database: Rocks, directory: Path, new_table: Callable[[Path], TableWriter]) -> Manifest:
+def write_snapshot(
+    throttle: Throttle, database: Rocks, directory: Path, new_table: Callable[[Path], TableWriter]
+) -> Manifest:
     """Write what is in `database` now as a snapshot into `directory`, emptied first; blocks, long.
 
     Raises `Abandoned`, `Corruption`, `DiskFull` or `DiskFailure`; then nothing is left of it.
@@ -36,7 +38,7 @@ def write_snapshot(pace: Pace, database: Rocks, directory: Path, new_table: Call
     make_empty(directory)
     scan = Everything(database)
     try:
-        writer = TablesWriter(directory, pace, new_table, (APPLIED_KEY, MEMBERSHIP_KEY))
+        writer = TablesWriter(directory, throttle, new_table, (APPLIED_KEY, MEMBERSHIP_KEY))
         writer.write(scan)
         index, term = decode_position(directory, writer.noticed.get(APPLIED_KEY))
         membership = writer.noticed.get(MEMBERSHIP_KEY, b"")
@@ -51,7 +53,7 @@ def write_snapshot(pace: Pace, database: Rocks, directory: Path, new_table: Call
 
 
 def build_state(
-    pace: Pace, snapshot: Path, manifest: Manifest, target: Path, new_database: Callable[[Path], Rocks]
+    throttle: Throttle, snapshot: Path, manifest: Manifest, target: Path, new_database: Callable[[Path], Rocks]
 ) -> State:
     """Make a database in `target`, durably, of the snapshot in the directory `snapshot`, which is then no more; blocks.
 
@@ -61,7 +63,7 @@ def build_state(
     remove(target)
     database = new_database(target)
     try:
-        state = _fill(pace, database, snapshot, manifest, target)
+        state = _fill(throttle, database, snapshot, manifest, target)
         with disk_errors(target):
             sync_directory(target)
             sync_directory(target.parent)
@@ -73,10 +75,10 @@ def build_state(
     return state
 
 
-def _fill(pace: Pace, database: Rocks, snapshot: Path, manifest: Manifest, target: Path) -> State:
+def _fill(throttle: Throttle, database: Rocks, snapshot: Path, manifest: Manifest, target: Path) -> State:
     try:
         for number in range(len(manifest.tables)):
-            pace.pause()
+            throttle.pause()
             database.ingest(table_path(snapshot, number))
         state = load_state(target, database)
     except Corruption as error:

@@ -35,7 +35,7 @@ from meteora.storage.disk_errors import is_full
 from meteora.storage.durable_files import make_directory, move, replace_file
 
 FORMAT_VERSION: Final = 3
-"""Earlier formats have the log in a database (`meteora.storage.log_migration`)."""
+"""Earlier formats have the log in a database (`meteora.storage.legacy.log_migration`)."""
 
 FIRST_FORMAT: Final = 1
 FORMAT_WITH_LEVELS: Final = 2

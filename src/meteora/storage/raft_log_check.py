@@ -9,8 +9,8 @@ from pathlib import Path
 from meteora.errors import StorageError
 from meteora.raft.entry import Entry, decode_entry
 from meteora.raft.errors import CorruptEntry
-from meteora.storage.earlier_log_check import check_earlier_log
 from meteora.storage.found_log import FoundLog, check_watermark
+from meteora.storage.legacy.earlier_log_check import check_earlier_log
 from meteora.storage.log_frames import Frame, Link, LogState, Malformed, decode_frames, decode_header
 from meteora.storage.rocks import is_database, without_advice
 from meteora.storage.salvage import Tell

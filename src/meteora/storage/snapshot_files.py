@@ -23,8 +23,8 @@ from typing import Any, Final, NamedTuple
 from meteora.errors import DiskFull, SnapshotDamaged
 from meteora.storage.disk_errors import classified, disk_errors
 from meteora.storage.durable_files import make_directory
-from meteora.storage.pace import Pace
 from meteora.storage.rocks import MEBIBYTE, TableWriter
+from meteora.storage.throttle import Throttle
 
 FORMAT_VERSION: Final = 1
 
@@ -141,7 +141,7 @@ class TablesWriter:
     def __init__(
         self,
         directory: Path,
-        pace: Pace,
+        throttle: Throttle,
         new_table: Callable[[Path], TableWriter],
         noticed_keys: Collection[bytes] = (),
     ) -> None:
@@ -150,7 +150,7 @@ class TablesWriter:
         self.noticed: dict[bytes, bytes] = {}
         """Those of the pairs that have one of `noticed_keys`."""
         self._directory = directory
-        self._pace = pace
+        self._throttle = throttle
         self._new_table = new_table
         self._noticed_keys = noticed_keys
 
@@ -163,7 +163,7 @@ class TablesWriter:
             writer = self._new_table(path)
             try:
                 self._fill(writer, itertools.chain((first,), remaining))
-                self._pace.pause()
+                self._throttle.pause()
                 self.tables.append(self._store(writer.contents(), path))
             finally:
                 writer.close()
@@ -171,7 +171,7 @@ class TablesWriter:
     def _fill(self, writer: TableWriter, pairs: Iterable[tuple[bytes, bytes]]) -> None:
         """Put pairs into a table until it is full, or there are no more."""
         # A snapshot spends its time here.
-        put, size_bytes, step, noticed_keys = writer.put, writer.size_bytes, self._pace.step, self._noticed_keys
+        put, size_bytes, step, noticed_keys = writer.put, writer.size_bytes, self._throttle.step, self._noticed_keys
         for key, value in pairs:
             put(key, value)
             if key in noticed_keys:
@@ -188,7 +188,7 @@ class TablesWriter:
                 file.write(piece)
                 digest.update(piece)
                 size_bytes += len(piece)
-                self._pace.step()
+                self._throttle.step()
         return Table(size_bytes, digest.hexdigest())
 
 

@@ -11,15 +11,15 @@ from contextlib import aclosing
 from typing import Any, Final, TypeVar, cast
 
 from meteora.client import AsyncClient
-from meteora.client.async_wire import AsyncWire
-from meteora.client.batching import BatchingCalls
-from meteora.client.bidi_stream import BidiStream
-from meteora.client.connection import KEEPALIVE_SECONDS
-from meteora.client.fate import AttemptOutcome, Failure, failure_of
-from meteora.client.login import Login
-from meteora.client.messages import made, reply_of
-from meteora.client.methods import Method, ReplyT, RequestT
-from meteora.client.request_ids import RequestIds
+from meteora.client.aio.batching import BatchingCalls
+from meteora.client.core.login import Login
+from meteora.client.core.messages import made, reply_of
+from meteora.client.core.methods import Method, ReplyT, RequestT
+from meteora.client.core.outcome import AttemptOutcome, Failure, failure_of
+from meteora.client.core.request_ids import RequestIds
+from meteora.client.net.async_pool import AsyncPool
+from meteora.client.net.bidi_stream import BidiStream
+from meteora.client.net.connection import KEEPALIVE_SECONDS
 from meteora.client.tls import Target
 from meteora.errors import NotApplied
 from meteora.http2 import Header
@@ -80,14 +80,14 @@ class _Calls(BatchingCalls):
         cluster = apis.cluster
         endpoints = tuple(machine.kv_address for machine in cluster.machines.values())
         super().__init__(Target(endpoints, None, None), login, timeout_seconds)
-        self.wire = SimulatedWire(apis, process, login, lambda: self.routes.cluster_id)
+        self.pool = SimulatedPool(apis, process, login, lambda: self.routes.cluster_id)
         self.request_ids = RequestIds(lambda: cluster.random.getrandbits(63) + 1)
         self.chance = cluster.random.random
         self.clock = process.local_time
         self.lease_clock = lambda: process.local_time() + process.suspended_seconds
 
 
-class SimulatedWire(AsyncWire):
+class SimulatedPool(AsyncPool):
     """The way of single requests, and of streams, from a simulated process to the machines."""
 
     def __init__(

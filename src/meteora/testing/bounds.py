@@ -10,16 +10,19 @@ from types import ModuleType
 from typing import Final
 from unittest.mock import patch
 
-from meteora.node import history as kept_history
-from meteora.node import upkeep, watches
-from meteora.state.keyspace import changes, compaction, conversion, events, history, latest, reads, records, store
+from meteora.node import upkeep
+from meteora.node.disk import history as kept_history
+from meteora.node.watch import watches
+from meteora.state.keyspace import changes, compaction, events, history, reads, records, store
+from meteora.state.keyspace.cache import versions as latest
+from meteora.state.legacy import conversion
 
 _BOUNDS: Final[tuple[tuple[str, tuple[ModuleType, ...], tuple[int, ...]], ...]] = (
     ("INLINE_BYTES", (records, conversion), (50,)),
     ("MAX_CHANGES_BYTES", (history,), (200, 2_000)),
     ("LONG_KEYS", (changes, store), (0, 2, 1_000)),
     ("PAGE_KEYS", (changes,), (1, 3)),
-    ("REMEMBERED_KEYS", (latest,), (1, 4)),
+    ("CACHED_KEYS", (latest,), (1, 4)),
     ("SKIPPED_VERSIONS", (records,), (2, 8)),
     ("PAGE_RECORDS", (compaction,), (1, 10)),
     ("PAGE_KEYS", (conversion,), (1, 3)),

@@ -20,12 +20,12 @@ from meteora.storage.disk_thread import DiskThread
 from meteora.storage.fsyncs import Fsyncs
 from meteora.storage.log_frames import LogState
 from meteora.storage.log_writer import LogWriter
-from meteora.storage.pace import Abandoned, Pace
 from meteora.storage.raft_log import RaftLog
 from meteora.storage.rocks import Rocks, Scan, Table, TableWriter, View, WriteBatch
 from meteora.storage.segments import Segments
 from meteora.storage.snapshot_files import TABLE_BYTES, Manifest
 from meteora.storage.snapshot_transfer import SnapshotReceiver
+from meteora.storage.throttle import Abandoned, Throttle
 from meteora.storage.watermark import Watermark
 from meteora.testing.disk import Disk, LogWrite, PairOrKey, SimulatedThread, apply_batch
 
@@ -311,7 +311,7 @@ def _decode_table(path: Path) -> Iterator[tuple[bytes, bytes]]:
         yield content[key_at : key_at + key_bytes], content[key_at + key_bytes : offset]
 
 
-class SimulatedPace(Pace):
+class SimulatedPace(Throttle):
     """Takes no time: what runs on a `SimulatedThread` runs at one instant. Between two parts the power may be lost."""
 
     def __init__(self, disk: Disk) -> None:
@@ -319,20 +319,20 @@ class SimulatedPace(Pace):
         self._is_abandoned = False
 
     def step(self) -> None:
-        """As `Pace`."""
+        """As `Throttle`."""
 
     def pause(self) -> None:
-        """As `Pace`."""
+        """As `Throttle`."""
         if self._is_abandoned:
             raise Abandoned
         self._disk.step()
 
     def pause_while(self, holds: Callable[[], bool]) -> None:  # noqa: ARG002  it would hold for ever
-        """As `Pace`."""
+        """As `Throttle`."""
         self.pause()
 
     def abandon(self) -> None:
-        """As `Pace`."""
+        """As `Throttle`."""
         self._is_abandoned = True
 
 

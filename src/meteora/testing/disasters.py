@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from meteora.errors import DataDirectoryError, StorageError
-from meteora.node.backup import backup_pieces
+from meteora.node.requests.backup import backup_pieces
 from meteora.storage.data_directory import read_identity
 from meteora.testing.api import node_of
 from meteora.testing.cluster import Cluster, Machine

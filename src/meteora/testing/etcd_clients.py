@@ -10,10 +10,10 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from meteora.client.etcd_methods import COMPACT, LEASE_GRANT, LEASE_REVOKE, RANGE, TRANSACTION
-from meteora.client.fate import AttemptOutcome, Failure
-from meteora.client.methods import GET, PUT, Method, path_of
-from meteora.client.request_ids import request_id_header
+from meteora.client.core.etcd_methods import COMPACT, LEASE_GRANT, LEASE_REVOKE, RANGE, TRANSACTION
+from meteora.client.core.methods import GET, PUT, Method, path_of
+from meteora.client.core.outcome import AttemptOutcome, Failure
+from meteora.client.core.request_ids import request_id_header
 from meteora.errors import RequestError
 from meteora.pb import kv_pb2
 from meteora.pb.etcd import rpc_pb2
@@ -21,7 +21,7 @@ from meteora.state.command import CommandKind
 from meteora.state.users import ROOT
 from meteora.testing.answers import Answers, Request, Response, may_be_old
 from meteora.testing.api import Apis
-from meteora.testing.api_clients import SimulatedWire
+from meteora.testing.api_clients import SimulatedPool
 from meteora.testing.cluster import Machine
 from meteora.testing.logins import READER, USER, WRITER, EtcdLogin, lacks_login
 from meteora.testing.network import ConnectionRefused
@@ -79,10 +79,10 @@ class EtcdClient:
         self._requests = Requests(self._random, f"etcd{number}")
         self._revisions: deque[int] = deque(maxlen=KEPT_REVISIONS)
         self._process = self._cluster.loop.new_process(f"etcd{number}")
-        self._wire = SimulatedWire(apis, self._process)
-        self._login = EtcdLogin(self._wire, USER if number % 2 else ROOT)
+        self._pool = SimulatedPool(apis, self._process)
+        self._login = EtcdLogin(self._pool, USER if number % 2 else ROOT)
         self._limited_user = READER if number % 2 else WRITER
-        self._limited_login = EtcdLogin(self._wire, self._limited_user)
+        self._limited_login = EtcdLogin(self._pool, self._limited_user)
         self._is_numbering = self._random.random() < 0.5
         """Whether it sends a write again until it knows the outcome, under the same request id."""
         self._client_id = self._random.getrandbits(63) + 1
@@ -163,7 +163,7 @@ class EtcdClient:
         machine = machine or self._random.choice(list(self._cluster.machines.values()))
         headers = () if name is None else (request_id_header(name),)
         send = partial(
-            self._wire.send,
+            self._pool.send,
             machine.kv_address,
             _METHODS[type(request)],
             lambda: request,
@@ -184,7 +184,7 @@ class EtcdClient:
         if is_stale or machine.node is None or not machine.node.users.is_enabled:
             return
         method, seconds = _METHODS[type(request)], ATTEMPT_SECONDS[1]
-        send = partial(self._wire.send, machine.kv_address, method, lambda: request, seconds, lambda: login.headers)
+        send = partial(self._pool.send, machine.kv_address, method, lambda: request, seconds, lambda: login.headers)
         if lacks_login(result := await send()):
             await login.log_in(machine)
             result = await send()

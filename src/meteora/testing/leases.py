@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
 from meteora.errors import RequestError
-from meteora.node.keyspace_changes import seen
+from meteora.node.requests.keyspace_changes import seen
 from meteora.state.keyspace.effects import Refusal
 from meteora.state.keyspace.records import ATTACHED, LATEST, LEASES
 from meteora.state.keyspace.transaction import Put, alone

@@ -4,14 +4,14 @@ import asyncio
 from typing import Any, Final, cast
 
 from meteora.client import AsyncClient, Permission
-from meteora.client.etcd_methods import ETCD_AUTHENTICATE, RANGE
-from meteora.client.fate import Failure
+from meteora.client.core.etcd_methods import ETCD_AUTHENTICATE, RANGE
+from meteora.client.core.outcome import Failure
 from meteora.errors import Unauthenticated
 from meteora.http2 import Header
 from meteora.pb.etcd import rpc_pb2
 from meteora.state.users import ROOT
 from meteora.testing.api import Apis
-from meteora.testing.api_clients import SimulatedWire
+from meteora.testing.api_clients import SimulatedPool
 from meteora.testing.cluster import Machine
 from meteora.testing.invariants import Violation
 from meteora.testing.requests import ALL
@@ -46,14 +46,14 @@ def lacks_login(result: object) -> bool:
 class EtcdLogin:
     """The token of one client of etcd's API."""
 
-    def __init__(self, wire: SimulatedWire, name: str = USER) -> None:
-        self._wire = wire
+    def __init__(self, wire: SimulatedPool, name: str = USER) -> None:
+        self._pool = wire
         self._request = rpc_pb2.AuthenticateRequest(name=name, password=PASSWORD)
         self.headers: tuple[Header, ...] = ()
 
     async def log_in(self, machine: Machine) -> None:
         """Try once to get a new token."""
-        response = await self._wire.send(machine.kv_address, ETCD_AUTHENTICATE, lambda: self._request, CALL_SECONDS)
+        response = await self._pool.send(machine.kv_address, ETCD_AUTHENTICATE, lambda: self._request, CALL_SECONDS)
         if not isinstance(response, Failure):
             self.headers = ((b"authorization", response.token.encode()),)
 
@@ -61,7 +61,7 @@ class EtcdLogin:
 async def check_tokens(apis: Apis) -> None:
     """Raise `Violation` unless a used token lives on all nodes, and an unused one ends. Needs a healthy cluster."""
     cluster = apis.cluster
-    wire = SimulatedWire(apis, cluster.loop.outside)
+    wire = SimulatedPool(apis, cluster.loop.outside)
     used, unused = EtcdLogin(wire), EtcdLogin(wire)
 
     async def is_refused(login: EtcdLogin) -> bool:

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any
 from meteora.config import NodeConfig
 from meteora.errors import ChangeRefused, Corruption, JoinRefused, RequestError, StorageError
 from meteora.node import Member, Node, NodeSettings, Removal
-from meteora.node.recovery import create_cluster, replay
-from meteora.node.snapshots import Snapshots
+from meteora.node.disk.recovery import create_cluster, replay
+from meteora.node.disk.snapshots import Snapshots
 from meteora.pb import common_pb2, peer_pb2
 from meteora.server.directory_notes import note_failure
 from meteora.server.membership.finding import ANSWER_SECONDS, PeerSearch

@@ -6,7 +6,7 @@ from random import Random
 from typing import Final
 
 from meteora.pb.etcd import rpc_pb2
-from meteora.server.services.etcd.errors import EtcdError
+from meteora.server.requests.etcd_errors import EtcdError
 from meteora.server.services.etcd.requests import transaction_of
 
 KEYS: Final = (b"a", b"a\x00", b"a\x00\xff", b"ab", b"b", b"b\xff", b"c")

@@ -9,14 +9,14 @@ from collections import deque
 from collections.abc import Iterator, Sequence
 from typing import Final, NoReturn
 
-from meteora.client.bidi_stream import BidiStream
-from meteora.client.etcd_methods import WATCH
-from meteora.client.fate import Failure
+from meteora.client.core.etcd_methods import WATCH
+from meteora.client.core.outcome import Failure
+from meteora.client.net.bidi_stream import BidiStream
 from meteora.pb.etcd import kv_pb2, rpc_pb2
 from meteora.state.keyspace.transaction import is_in_range
 from meteora.testing.answers import key_value
 from meteora.testing.api import Apis
-from meteora.testing.api_clients import SimulatedWire
+from meteora.testing.api_clients import SimulatedPool
 from meteora.testing.cluster import Cluster
 from meteora.testing.keyspace import Change
 from meteora.testing.logins import EtcdLogin
@@ -137,8 +137,8 @@ class Watcher:
         self._random = cluster.random
         self._watches = {each: _Watch(cluster, each) for each in range(1, 2 + self._random.randrange(MAX_WATCHES))}
         self._process = cluster.loop.new_process(f"watcher{number}")
-        self._wire = SimulatedWire(apis, self._process)
-        self._login = EtcdLogin(self._wire)
+        self._pool = SimulatedPool(apis, self._process)
+        self._login = EtcdLogin(self._pool)
         self._needs_login = False
         self._is_over = False
         self._is_patient = True
@@ -175,7 +175,7 @@ class Watcher:
                 await self._login.log_in(machine)
                 self._needs_login = False
             first, *others = (watch.begin() for watch in self._watches.values())
-            call = await self._wire.converse(machine.kv_address, WATCH, first, self._login.headers)
+            call = await self._pool.converse(machine.kv_address, WATCH, first, self._login.headers)
             if not isinstance(call, Failure):
                 for request in others:
                     call.send(request)

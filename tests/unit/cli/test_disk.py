@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from meteora.features import LEVEL_OF_REVISIONS
-from meteora.node.members import Member, encode_context
+from meteora.node.cluster.members import Member, encode_context
 from meteora.raft import Change, ChangeKind, ConfChange, Entry, EntryKind, HardState
 from meteora.storage.data_directory import DataDirectory, read_identity
 from meteora.storage.disk_thread import DiskThread

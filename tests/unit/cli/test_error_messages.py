@@ -1,7 +1,8 @@
 import pytest
 
 from meteora.cli.error_messages import with_options
-from meteora.client import Conflict, reasons
+from meteora.client import Conflict
+from meteora.client.net import reasons
 from tests.unit.cli.conftest import Run
 
 

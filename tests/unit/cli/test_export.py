@@ -10,8 +10,8 @@ import pytest
 
 from meteora.cli.json_lines import encode_pair
 from tests.unit.cli.conftest import Run
+from tests.unit.client.aio.test_batching import BatchRemote
 from tests.unit.client.remote import INVALID, Remote
-from tests.unit.client.test_batching import BatchRemote
 
 MODULE = importlib.import_module("meteora.cli.export")
 """By its name it is the command, in its package."""

@@ -10,7 +10,7 @@ from typing import NoReturn, TypeVar
 
 import grpc
 
-from meteora.client.fate import OUTCOME_METADATA_KEY
+from meteora.client.core.outcome import OUTCOME_METADATA_KEY
 from meteora.pb import common_pb2, kv_pb2, kv_pb2_grpc, raft_pb2, raft_pb2_grpc
 
 Request = kv_pb2.GetReq | kv_pb2.PutReq | kv_pb2.DeleteReq | raft_pb2.ConfChange | raft_pb2.TransferReq

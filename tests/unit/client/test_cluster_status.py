@@ -1,5 +1,5 @@
 from meteora.client.cluster_status import NodeRoom, cluster_status
-from meteora.client.fate import AttemptOutcome, Failure
+from meteora.client.core.outcome import AttemptOutcome, Failure
 from meteora.pb import raft_pb2
 from tests.unit.client.remote import node_status
 

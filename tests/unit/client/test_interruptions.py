@@ -19,7 +19,7 @@ from types import FrameType
 import pytest
 
 from meteora.client import Client
-from meteora.client.request_ids import RequestIds
+from meteora.client.core.request_ids import RequestIds
 from meteora.errors import RequestError
 from tests.unit.client.remote import Remote, remotes
 

@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 
 from meteora.http1 import Http1Gateway, connection
 from meteora.http2 import Bounds, Endpoint, endpoint
-from meteora.rpc import listener
+from meteora.rpc.host import listener
 from meteora.tls import Certificates, IncomingTls
 from meteora.web import Http2Gateway, Request, Response, WebApplication, text_response
 from meteora.web import application as web_application

@@ -13,9 +13,9 @@ from types import MappingProxyType
 from meteora.errors import MeteoraError, StorageError
 from meteora.features import FIRST_RELEASE, Release
 from meteora.node import Member, Node, NodeSettings
-from meteora.node.members import encode_context
-from meteora.node.recovery import replay
-from meteora.node.snapshots import Snapshots
+from meteora.node.cluster.members import encode_context
+from meteora.node.disk.recovery import replay
+from meteora.node.disk.snapshots import Snapshots
 from meteora.raft import Change, ChangeKind, ConfChange, Entry, EntryKind, HardState, Message, MessageKind, Status
 from meteora.state.database import StateDatabase
 from meteora.state.machine import StateMachine

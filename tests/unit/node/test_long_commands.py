@@ -8,7 +8,8 @@ import pytest
 
 from meteora.errors import NotRead
 from meteora.features import OWN_RELEASE, SUPPORTED_LEVEL
-from meteora.node import loop, reads, upkeep
+from meteora.node import loop, upkeep
+from meteora.node.requests import reads
 from meteora.state.keyspace.dry_run import would_do
 from meteora.state.keyspace.events import Selection
 from meteora.state.keyspace.history import Span

@@ -24,10 +24,13 @@ from meteora.errors import (
     Overloaded,
 )
 from meteora.features import FIRST_RELEASE, OWN_RELEASE, SUPPORTED_LEVEL
-from meteora.node import Removal, addresses, log_write, reads
+from meteora.node import Removal
 from meteora.node import loop as loop_module
-from meteora.node.members import encode_context
-from meteora.node.writes import MAX_PENDING_WRITES
+from meteora.node.cluster import addresses
+from meteora.node.cluster.members import encode_context
+from meteora.node.disk import log_write
+from meteora.node.requests import reads
+from meteora.node.requests.writes import MAX_PENDING_WRITES
 from meteora.raft import Change, ChangeKind, ConfChange, Entry, EntryKind, Message, MessageKind
 from meteora.raft.errors import InvariantViolation
 from meteora.state.command import Command, CommandKind, decode_batch, encode_batch, raise_level
@@ -778,7 +781,7 @@ def test_reads_that_come_together_ask_the_leader_once(tmp_path: Path) -> None:
             assert len(trio.network.sent_by(follower.node.node_id, MessageKind.READ_INDEX)) == 1
             await asyncio.gather(*reads)
 
-    with patch("meteora.node.staleness.PROBE_SECONDS", 1000.0):
+    with patch("meteora.node.requests.staleness.PROBE_SECONDS", 1000.0):
         asyncio.run(run())
 
 

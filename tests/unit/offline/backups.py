@@ -4,8 +4,8 @@ import asyncio
 import io
 from pathlib import Path
 
-from meteora.node.backup import backup_pieces
-from meteora.node.members import Member, Members
+from meteora.node.cluster.members import Member, Members
+from meteora.node.requests.backup import backup_pieces
 from meteora.raft import Change, ChangeKind, ConfChange, Entry, EntryKind
 from meteora.state.command import Command
 from meteora.state.machine import StateMachine

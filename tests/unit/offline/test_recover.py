@@ -12,8 +12,8 @@ import pytest
 from meteora.config import NodeConfig
 from meteora.errors import ConfigurationError, Corruption, DataDirectoryError
 from meteora.features import LEVEL_OF_REVISIONS
-from meteora.node.members import Member, Members, encode_context
-from meteora.node.recovery import replay
+from meteora.node.cluster.members import Member, Members, encode_context
+from meteora.node.disk.recovery import replay
 from meteora.offline.recover import opened
 from meteora.offline.verify import verify
 from meteora.raft import Change, ChangeKind, ConfChange, Configuration, Entry, EntryKind, HardState

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from meteora import __version__
 from meteora.errors import BackupDamaged, DataDirectoryError, DiskFailure, DiskFull
 from meteora.features import SUPPORTED_LEVEL
-from meteora.node.members import Members
+from meteora.node.cluster.members import Members
 from meteora.offline import restore as restoration
 from meteora.offline.restore import Read, restore_backup, verify_backup
 from meteora.offline.verify import verify

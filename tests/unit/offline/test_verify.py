@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from meteora.errors import ConfigurationError, DataDirectoryError
-from meteora.node.members import Member, encode_context
-from meteora.node.recovery import replay
+from meteora.node.cluster.members import Member, encode_context
+from meteora.node.disk.recovery import replay
 from meteora.offline.verify import Verified, verify
 from meteora.raft import Change, ChangeKind, ConfChange, Entry, EntryKind, HardState
 from meteora.state.command import Command, CommandKind, encode_batch
@@ -21,9 +21,9 @@ from meteora.state.sessions import Session
 from meteora.storage import salvage
 from meteora.storage.data_directory import DataDirectory
 from meteora.storage.disk_thread import DiskThread
+from meteora.storage.legacy.raft_records import LOG_STATE_KEY, encode_log_state, entry_key, term_run_key
 from meteora.storage.log_frames import BLOCK_BYTES, Link, LogState, decode_frames
 from meteora.storage.raft_log import RaftLog
-from meteora.storage.raft_records import LOG_STATE_KEY, encode_log_state, entry_key, term_run_key
 from meteora.storage.rocks import KEY_VALUE, RAFT_LOG, Rocks, WriteBatch
 from meteora.storage.segments import FIRST_SEGMENT_BYTES
 from tests.unit.storage.earlier_logs import write_earlier_log

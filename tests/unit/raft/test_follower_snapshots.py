@@ -39,7 +39,7 @@ def answers(messages: list[Message]) -> list[tuple[int, int]]:
     return [(message.receiver, message.index) for message in messages if message.kind is kind and not message.reject]
 
 
-def standing(member: Member) -> tuple[int, int, int]:
+def permissions(member: Member) -> tuple[int, int, int]:
     status = member.raw.status()
     return status.applied_index, status.commit_index, status.last_index
 
@@ -64,7 +64,7 @@ def test_a_log_that_lacks_or_contradicts_a_snapshot_begins_anew_after_it(terms: 
     member = lone_member(entries=log_of(*terms), hard_state=HardState(term=2))
     left = receive(member, snapshot_of(1, 1, 3, 3, 3))
     assert answers(left) == [(2, 5)]
-    assert standing(member) == (5, 5, 5)
+    assert permissions(member) == (5, 5, 5)
     assert (member.disk.log.first_index(), member.disk.log.term(5)) == (6, 3)
     assert member.state == log_of(1, 1, 3, 3, 3)
     assert member.disk.hard_state == HardState(term=3, vote=0, commit=5)
@@ -74,7 +74,7 @@ def test_a_snapshot_of_what_is_committed_here_is_ignored() -> None:
     """etcd: restore ignores snapshot."""
     member = lone_member(entries=log_of(1, 1, 3), hard_state=HardState(term=3, commit=3))
     assert answers(receive(member, snapshot_of(1, 1))) == [(2, 3)]
-    assert standing(member) == (3, 3, 3)
+    assert permissions(member) == (3, 3, 3)
 
 
 def test_a_snapshot_of_what_was_cut_off_here_is_ignored() -> None:
@@ -89,7 +89,7 @@ def test_a_snapshot_of_what_is_in_the_log_only_tells_that_it_is_committed() -> N
     """etcd: restore ignores snapshot, the commit index is fast-forwarded. Later entries stay."""
     member = lone_member(entries=log_of(1, 1, 3), hard_state=HardState(term=3))
     assert answers(receive(member, snapshot_of(1, 1))) == [(2, 2)]
-    assert standing(member) == (2, 2, 3)
+    assert permissions(member) == (2, 2, 3)
     assert member.installed_snapshots == 0
 
 
@@ -130,7 +130,7 @@ def test_whoever_gets_a_snapshot_follows_its_sender(start: Callable[[], Member],
     member = start()
     receive(member, snapshot_of(1, 1), term=term)
     assert (member.role, member.raw.leader_id, member.raw.term) == (RoleName.FOLLOWER, 2, term)
-    assert standing(member) == (2, 2, 2)
+    assert permissions(member) == (2, 2, 2)
 
 
 def test_a_snapshot_of_another_leader_of_the_same_term_stops_a_leader() -> None:
@@ -144,13 +144,13 @@ def test_a_snapshot_that_was_long_on_its_way_is_taken_and_the_new_leader_told() 
     member = lone_member(hard_state=HardState(term=4))
     member.heard(MessageKind.HEARTBEAT, 3)
     assert answers(receive(member, snapshot_of(1, 1), term=3)) == [(3, 2)]
-    assert (member.raw.leader_id, member.raw.term, standing(member)) == (3, 4, (2, 2, 2))
+    assert (member.raw.leader_id, member.raw.term, permissions(member)) == (3, 4, (2, 2, 2))
 
 
 def test_a_snapshot_of_a_lower_term_means_nothing_to_one_who_stands_for_election() -> None:
     member = candidate()
     assert receive(member, snapshot_of(1, 1), term=1) == []
-    assert (member.role, standing(member)) == (RoleName.CANDIDATE, (0, 0, 0))
+    assert (member.role, permissions(member)) == (RoleName.CANDIDATE, (0, 0, 0))
 
 
 def test_a_snapshot_message_without_a_snapshot_is_a_bug() -> None:
@@ -173,9 +173,9 @@ def test_a_snapshot_is_acknowledged_when_it_is_installed() -> None:
     member = receiving(1, 1)
     assert member.writing is not None
     assert (member.writing.snapshot, member.writing.writes) == (snapshot_of(1, 1), True)
-    assert (standing(member), member.raw.configuration) == ((0, 2, 2), THREE)
+    assert (permissions(member), member.raw.configuration) == ((0, 2, 2), THREE)
     assert answers(member.finish_write()) == [(2, 2)]
-    assert standing(member) == (2, 2, 2)
+    assert permissions(member) == (2, 2, 2)
 
 
 def test_entries_after_a_snapshot_wait_for_it() -> None:
@@ -219,7 +219,7 @@ def test_what_was_handed_out_to_be_applied_is_dropped_with_a_snapshot() -> None:
     )
     assert len(member.to_apply) == 1
     receive(member, snapshot_of(1, 1, 1))
-    assert (list(member.to_apply), member.raw.configuration, standing(member)) == ([], THREE, (3, 3, 3))
+    assert (list(member.to_apply), member.raw.configuration, permissions(member)) == ([], THREE, (3, 3, 3))
 
 
 def test_entries_that_were_handed_out_may_be_applied_until_the_snapshot_is_handed_out() -> None:
@@ -233,7 +233,7 @@ def test_entries_that_were_handed_out_may_be_applied_until_the_snapshot_is_hande
     member.finish_write()
     member.work()
     member.finish_write()
-    assert standing(member) == (3, 3, 3)
+    assert permissions(member) == (3, 3, 3)
 
 
 def test_nobody_campaigns_before_its_snapshot_is_installed() -> None:
@@ -250,7 +250,7 @@ def test_a_crash_before_it_is_installed_leaves_all_as_it_was() -> None:
     member = receiving(1, 1)
     member.crash()
     member.start()
-    assert standing(member) == (0, 0, 0)
+    assert permissions(member) == (0, 0, 0)
 
 
 def test_a_crash_after_it_is_installed_leaves_the_snapshot() -> None:
@@ -259,7 +259,7 @@ def test_a_crash_after_it_is_installed_leaves_the_snapshot() -> None:
     member.finish_write()
     member.crash()
     member.start()
-    assert standing(member) == (2, 2, 2)
+    assert permissions(member) == (2, 2, 2)
     member.heard(MessageKind.APPEND, 2, term=3, index=2, log_term=1, entries=(Entry(3, 3),), commit=3)
     member.finish_write()
     member.work()
@@ -272,9 +272,9 @@ def test_a_newer_snapshot_that_comes_while_one_is_installed_is_installed_next() 
     receive(member, snapshot_of(1, 1, 3, 3, configuration=Configuration.of({1, 2})))
     member.finish_write()
     member.work()
-    assert (standing(member), member.raw.configuration) == ((2, 4, 4), THREE)
+    assert (permissions(member), member.raw.configuration) == ((2, 4, 4), THREE)
     member.finish_write()
-    assert (standing(member), member.raw.configuration) == ((4, 4, 4), Configuration.of({1, 2}))
+    assert (permissions(member), member.raw.configuration) == ((4, 4, 4), Configuration.of({1, 2}))
 
 
 def test_a_newer_snapshot_that_comes_before_the_first_is_handed_out_replaces_it() -> None:
@@ -286,7 +286,7 @@ def test_a_newer_snapshot_that_comes_before_the_first_is_handed_out_replaces_it(
     member.finish_write()
     member.work()
     member.finish_write()
-    assert (standing(member), member.installed_snapshots) == ((3, 3, 3), 1)
+    assert (permissions(member), member.installed_snapshots) == ((3, 3, 3), 1)
 
 
 def test_a_vote_speaks_for_the_snapshot_that_is_being_installed() -> None:

@@ -9,9 +9,9 @@ import grpc
 import pytest
 
 from meteora.features import OWN_RELEASE, SUPPORTED_LEVEL
-from meteora.node import staleness
 from meteora.node.node import Node
-from meteora.rpc.http2_host import Http2Server
+from meteora.node.requests import staleness
+from meteora.rpc.host.http2_host import Http2Server
 from meteora.server.requests.call import OwnCall
 from meteora.server.requests.gate import Gate
 from meteora.server.requests.limits import Limits

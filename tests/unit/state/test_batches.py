@@ -1,4 +1,4 @@
-from meteora.state.batches import REMEMBERED_BATCHES, Batches
+from meteora.state.batches import CACHED_BATCHES, Batches
 from meteora.state.command import Command, CommandKind, encode_batch
 
 COMMANDS = [
@@ -18,5 +18,5 @@ def test_batch_of_another_node_is_decoded():
 
 def test_forgotten_batch_is_decoded():
     batches = Batches()
-    encoded = [batches.encode(list(COMMANDS)) for _ in range(2 * REMEMBERED_BATCHES)]
+    encoded = [batches.encode(list(COMMANDS)) for _ in range(2 * CACHED_BATCHES)]
     assert [batches.decode(data) for data in encoded] == [COMMANDS] * len(encoded)

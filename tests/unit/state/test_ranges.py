@@ -11,11 +11,12 @@ from meteora.server.services.etcd.budget import DEFAULT_BUFFERED_BYTES, Budget
 from meteora.server.services.etcd.page_counts import PageCounts
 from meteora.server.services.etcd.ranges import range_answer
 from meteora.state.command import CommandKind, raise_level
-from meteora.state.keyspace import conversion, store
+from meteora.state.keyspace import store
+from meteora.state.keyspace.cache.view import NotCached
 from meteora.state.keyspace.copying import CopiedKeys, CopiedPair
 from meteora.state.keyspace.query import Query
-from meteora.state.keyspace.remembered import NotRemembered
 from meteora.state.keyspace.transaction import FROM_KEY
+from meteora.state.legacy import conversion
 from meteora.state.records import viewed
 from meteora.testing.keyspace import Model
 from tests.unit.state.keyspace.test_keyspace import KEYS
@@ -61,8 +62,8 @@ def test_ranges_in_memory_are_those_of_the_database(replica, monkeypatch, seed):
             answer = partial(answered, query)
             with viewed(replica.machine.database.rocks) as (view, revisions):
                 expected = answer(view, revisions)
-            with suppress(NotRemembered):
-                assert replica.machine.read_remembered(answer) == expected, query
+            with suppress(NotCached):
+                assert replica.machine.read_cached(answer) == expected, query
                 found += 1
             assert asyncio.run(replica.machine.read_keyspace([answer])) == [expected], query
     assert found > 30
@@ -72,11 +73,11 @@ def test_ranges_in_memory_end_with_a_copy(replica):
     replica.apply(entry_of(1, raise_level(LEVEL)))
     answer = partial(answered, Query(b"a", b"z"))
     asyncio.run(replica.machine.read_keyspace([answer]))
-    replica.machine.read_remembered(answer)
+    replica.machine.read_cached(answer)
     copied = CopiedKeys(9, (CopiedPair(b"key", b"value", 5, 5, 1, 0),))
     replica.apply(entry_of(2, command(CommandKind.COPY_KEYS, copied.encode())))
-    with pytest.raises(NotRemembered):
-        replica.machine.read_remembered(answer)
+    with pytest.raises(NotCached):
+        replica.machine.read_cached(answer)
 
 
 def test_long_answer_comes_from_a_thread(replica):
@@ -86,11 +87,11 @@ def test_long_answer_comes_from_a_thread(replica):
     halves = [partial(answered, Query(*places)) for places in ((b"a", b"b"), (b"b", b"c"))]
     asyncio.run(replica.machine.read_keyspace(halves))
     for half in halves:
-        replica.machine.read_remembered(half)
-    with pytest.raises(NotRemembered):
-        replica.machine.read_remembered(partial(answered, Query(b"a", b"c")))
+        replica.machine.read_cached(half)
+    with pytest.raises(NotCached):
+        replica.machine.read_cached(partial(answered, Query(b"a", b"c")))
     counted = partial(answered, Query(b"a", b"c", count_only=True))
-    assert asyncio.run(replica.machine.read_keyspace([counted])) == [replica.machine.read_remembered(counted)]
+    assert asyncio.run(replica.machine.read_keyspace([counted])) == [replica.machine.read_cached(counted)]
 
 
 def test_query_of_many_bytes_is_not_brief(replica):
@@ -112,7 +113,7 @@ def test_no_range_is_in_memory_before_all_keys_are_converted(replica, monkeypatc
         replica.apply(entry_of(index, put(b"d", b"4")))
         (expected,) = asyncio.run(replica.machine.read_keyspace([answer]))
         are_in_memory.append(False)
-        with suppress(NotRemembered):
-            assert replica.machine.read_remembered(answer) == expected
+        with suppress(NotCached):
+            assert replica.machine.read_cached(answer) == expected
             are_in_memory[-1] = True
     assert are_in_memory == [False] * 3 + [True] * 3

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from meteora.state.scan import PAGE_BYTES, Pairs, StateScan
-from meteora.storage.pace import Abandoned
+from meteora.storage.throttle import Abandoned
 from tests.unit.state.state_machines import entry_of, opened, put
 
 pytestmark = pytest.mark.usefixtures("no_leaks")

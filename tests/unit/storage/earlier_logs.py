@@ -5,8 +5,7 @@ from pathlib import Path
 
 from meteora.raft.entry import Entry
 from meteora.raft.message import HardState
-from meteora.storage.log_frames import Base, LogState
-from meteora.storage.raft_records import (
+from meteora.storage.legacy.raft_records import (
     LOG_STATE_KEY,
     STATE_DIRECTORY_KEY,
     encode_log_state,
@@ -15,6 +14,7 @@ from meteora.storage.raft_records import (
     entry_key,
     term_run_key,
 )
+from meteora.storage.log_frames import Base, LogState
 from meteora.storage.rocks import RAFT_LOG, Rocks, WriteBatch
 from meteora.storage.watermark import Watermark
 

@@ -8,10 +8,10 @@ from pathlib import Path
 
 from meteora.storage import snapshot_files
 from meteora.storage.disk_thread import DiskThread
-from meteora.storage.pace import Pace
 from meteora.storage.rocks import KEY_VALUE, TableWriter
 from meteora.storage.snapshot_files import Manifest, TablesWriter, make_empty, write_manifest
 from meteora.storage.snapshot_transfer import Position, SnapshotReceiver, SnapshotSource
+from meteora.storage.throttle import Throttle
 
 PAIRS = [(b"key%06d" % number, os.urandom(1000)) for number in range(200)]
 
@@ -25,7 +25,7 @@ def write_snapshot(directory: Path, table_bytes: int = 50_000, pairs: list[tuple
     make_empty(directory)
     before, snapshot_files.TABLE_BYTES = snapshot_files.TABLE_BYTES, table_bytes
     try:
-        writer = TablesWriter(directory, Pace(), new_table)
+        writer = TablesWriter(directory, Throttle(), new_table)
         writer.write(pairs)
     finally:
         snapshot_files.TABLE_BYTES = before

@@ -9,7 +9,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from meteora.errors import DiskFailure, DiskFull, SnapshotDamaged
-from meteora.storage.pace import Abandoned, Pace
 from meteora.storage.rocks import KEY_VALUE, Rocks
 from meteora.storage.snapshot_files import (
     DIGEST_BYTES,
@@ -26,6 +25,7 @@ from meteora.storage.snapshot_files import (
     table_path,
     write_manifest,
 )
+from meteora.storage.throttle import Abandoned, Throttle
 from tests.unit.storage.snapshots import PAIRS, new_table, write_snapshot
 
 pytestmark = pytest.mark.usefixtures("no_leaks")
@@ -74,28 +74,28 @@ def test_the_manifest_says_the_size_and_the_digest_of_each_table(tmp_path: Path)
 def test_the_pairs_that_are_to_be_noticed_are_wherever_they_stand(tmp_path: Path) -> None:
     make_empty(tmp_path / "snapshot")
     keys = [PAIRS[number][0] for number in (0, 100, 199)]
-    writer = TablesWriter(tmp_path / "snapshot", Pace(), new_table, [*keys, b"absent"])
+    writer = TablesWriter(tmp_path / "snapshot", Throttle(), new_table, [*keys, b"absent"])
     writer.write(PAIRS)
     assert writer.noticed == {key: dict(PAIRS)[key] for key in keys}
 
 
 def test_no_pairs_are_no_tables(tmp_path: Path) -> None:
-    writer = TablesWriter(tmp_path, Pace(), new_table)
+    writer = TablesWriter(tmp_path, Throttle(), new_table)
     writer.write([])
     assert (writer.tables, list(tmp_path.iterdir())) == ([], [])
 
 
 def test_writing_is_abandoned_on_the_way(tmp_path: Path) -> None:
-    pace = Pace()
-    pace.abandon()
+    throttle = Throttle()
+    throttle.abandon()
     with pytest.raises(Abandoned):
-        TablesWriter(tmp_path, pace, new_table).write(PAIRS)
+        TablesWriter(tmp_path, throttle, new_table).write(PAIRS)
 
 
 def test_a_disk_without_room_is_a_full_disk(tmp_path: Path) -> None:
     table_path(tmp_path, 0).symlink_to("/dev/full")
     with pytest.raises(DiskFull):
-        TablesWriter(tmp_path, Pace(), new_table).write(PAIRS)
+        TablesWriter(tmp_path, Throttle(), new_table).write(PAIRS)
 
 
 def test_a_disk_that_is_nearly_full_gets_no_snapshot(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -105,7 +105,7 @@ def test_a_disk_that_is_nearly_full_gets_no_snapshot(tmp_path: Path, monkeypatch
     refuse_without_room(tmp_path, TABLE_BYTES)
     monkeypatch.setattr(shutil, "disk_usage", lambda _: room._replace(free=room.free - 1))
     with pytest.raises(DiskFull, match="Make room"):
-        TablesWriter(tmp_path, Pace(), new_table).write(PAIRS)
+        TablesWriter(tmp_path, Throttle(), new_table).write(PAIRS)
     assert list(tmp_path.iterdir()) == []
 
 

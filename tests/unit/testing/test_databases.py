@@ -8,9 +8,9 @@ import pytest
 from meteora.errors import Corruption
 from meteora.raft.entry import Entry
 from meteora.raft.message import HardState
-from meteora.storage.pace import Abandoned
 from meteora.storage.raft_log import RaftLog
 from meteora.storage.snapshot_files import TABLE_BYTES
+from meteora.storage.throttle import Abandoned
 from meteora.testing.databases import (
     SimulatedBatch,
     SimulatedDatabase,
@@ -131,11 +131,11 @@ def test_a_table_says_that_it_is_full_once_it_has_what_it_is_to_have(tmp_path: P
 
 def test_work_that_was_abandoned_ends_at_the_next_pause_and_so_does_work_without_power(tmp_path: Path) -> None:
     disk = new_disk(tmp_path)
-    pace = SimulatedPace(disk)
-    pace.pause()
-    pace.abandon()
+    throttle = SimulatedPace(disk)
+    throttle.pause()
+    throttle.abandon()
     with pytest.raises(Abandoned):
-        pace.pause()
+        throttle.pause()
     disk.lose_power_after(1, of_snapshots_only=True)
     with pytest.raises(PowerLost):
         SimulatedPace(disk).pause()

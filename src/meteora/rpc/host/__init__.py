@@ -3,8 +3,8 @@
 `application` finds the method of a call. `serving` runs its handler, or `fast_path` its function if the method has
 one. `running` has the calls in progress, and `admission` limits their memory. `call` is one call, and `context` the
 handler's view of it. `http2_host` connects all this with `meteora.http2`. `grpcio_host` serves the same servicers by
-grpcio itself, and `grpcio_requests` rejects unreadable requests there. `server` is the interface of both. `plain_call`
-is a call by a plain HTTP request: `connect` serves these by the Connect protocol, `gateway` as grpc-gateway does.
+grpcio itself, and `grpcio_requests` rejects unreadable requests there. `server` is the interface of both. `json`
+serves calls by plain HTTP requests.
 
 Rule: servicers can't distinguish the hosts, and neither can clients that follow the protocol.
 """
@@ -15,13 +15,13 @@ from typing import assert_never
 from meteora.config import RpcServerKind
 from meteora.http2 import Bounds
 from meteora.http2.bounds import HeldBytes
-from meteora.rpc.connect import longest_body_bytes
-from meteora.rpc.context import called_host, each_request, interrupt
-from meteora.rpc.fast_path import FastMethod, Step, Wait, finished
-from meteora.rpc.grpcio_host import GrpcioServer
-from meteora.rpc.http2_host import Http2Server
-from meteora.rpc.places import places_of
-from meteora.rpc.server import Pressure, RpcServer
+from meteora.rpc.host.context import called_host, each_request, interrupt
+from meteora.rpc.host.fast_path import FastMethod, Step, Wait, finished
+from meteora.rpc.host.grpcio_host import GrpcioServer
+from meteora.rpc.host.http2_host import Http2Server
+from meteora.rpc.host.json.connect import longest_body_bytes
+from meteora.rpc.host.places import places_of
+from meteora.rpc.host.server import Pressure, RpcServer
 from meteora.rpc.wire.framing import frame
 from meteora.rpc.wire.parts import Messages, Parts, each_message
 from meteora.tls import IncomingTls

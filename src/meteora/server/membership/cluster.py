@@ -32,7 +32,7 @@ from meteora.errors import (
     OutcomeUnknown,
 )
 from meteora.features import Release, since
-from meteora.node.members import Member, encode_context
+from meteora.node.cluster.members import Member, encode_context
 from meteora.node.node import Node
 from meteora.observability.logs import get_logger
 from meteora.pb import common_pb2, peer_pb2, raft_pb2

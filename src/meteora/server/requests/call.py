@@ -14,7 +14,7 @@ from meteora.server.requests.caller import Caller, Kind
 from meteora.server.requests.methods import Needs, Service
 from meteora.server.requests.policy import Policy
 from meteora.server.requests.request import Request
-from meteora.server.requests.standing import Standing
+from meteora.server.requests.stream_permissions import StreamPermissions
 from meteora.state.command import RequestId
 
 FORWARDED_KEY = "meteora-forwarded"
@@ -139,9 +139,9 @@ class Call(Request):
         """Keep the caller's token alive while a block runs, if it is one of etcd's API."""
         return self._policy.gate.using(self._authorization)
 
-    def standing(self) -> Standing:
+    def permissions(self) -> StreamPermissions:
         """Return what the caller may do from now on, for a stream that outlasts its token."""
-        return Standing(self._policy.gate, self._authorization)
+        return StreamPermissions(self._policy.gate, self._authorization)
 
     def ensure_count(self, operations: int) -> None:
         """Raise `InvalidRequest` for a batch of too many operations."""

@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 import grpc
 
 from meteora.server.requests.errors import explain
-from meteora.server.services.etcd.errors import explain as explain_to_etcd
+from meteora.server.requests.etcd_errors import explain as explain_to_etcd
 
 
 class Needs(Enum):

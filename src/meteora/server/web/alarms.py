@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from meteora.node import Node
-from meteora.node.log_write import SLOW_DISK_SECONDS
+from meteora.node.disk.log_write import SLOW_DISK_SECONDS
 from meteora.server.web.recent import Sample
 
 LAG_ENTRIES: Final = 1_000

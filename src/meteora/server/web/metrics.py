@@ -8,7 +8,7 @@ from typing import Final
 import grpc
 
 import meteora
-from meteora.node.disk_space import Shortage
+from meteora.node.disk.disk_space import Shortage
 from meteora.node.node import Node
 from meteora.observability import metrics, standard_streams
 from meteora.observability.metrics import Exposition, Form, Sample, form_for

@@ -5,7 +5,7 @@ Rules:
 - A key changes at most once in a revision.
 - All that a command reads is the state before it. So a command over a range has a write of its own: a scan sees what is
   in the database, and not what waits to be written.
-- Memory use does not grow with the keys of a long command (see `meteora.state.keyspace.ahead`).
+- Memory use does not grow with the keys of a long command (see `meteora.state.keyspace.staging`).
 - Everything here is a function of the commands in their order. Caches only save reads.
 """
 
@@ -14,13 +14,13 @@ from itertools import islice
 from typing import Final
 
 from meteora.errors import Corruption
+from meteora.state.keyspace.cache.versions import LatestVersions
 from meteora.state.keyspace.compares import Compares
 from meteora.state.keyspace.copying import CopiedKeys
 from meteora.state.keyspace.covered import Covered
 from meteora.state.keyspace.database import Batch, Records
 from meteora.state.keyspace.effects import Effect, Refusal
 from meteora.state.keyspace.history import History
-from meteora.state.keyspace.latest import LatestVersions
 from meteora.state.keyspace.leases import Leases
 from meteora.state.keyspace.records import (
     LATEST,

@@ -5,7 +5,7 @@ All replicas must agree, so other limits need another feature level.
 
 from typing import Final, assert_never
 
-from meteora.state.keyspace.latest import LatestVersions
+from meteora.state.keyspace.cache.versions import LatestVersions
 from meteora.state.keyspace.records import decode_version, is_inline, latest_range
 from meteora.state.keyspace.transaction import Compare, Relation, Target, Transaction
 

@@ -3,10 +3,10 @@
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
+from meteora.state.keyspace.cache.versions import LatestVersions, go_on
 from meteora.state.keyspace.changes import refusal_of_reads
 from meteora.state.keyspace.compares import Compares
 from meteora.state.keyspace.effects import Effect, Refusal
-from meteora.state.keyspace.latest import LatestVersions, go_on
 from meteora.state.keyspace.reads import SteppedView, View
 from meteora.state.keyspace.transaction import Reach, Transaction, taken
 

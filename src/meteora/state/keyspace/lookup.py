@@ -6,9 +6,9 @@ It runs on a thread while the state machine writes.
 from collections.abc import Sequence
 
 from meteora.errors import Corruption
-from meteora.state.keyspace.conversion import UNCONVERTED, UNCONVERTED_KEY
 from meteora.state.keyspace.database import Records
 from meteora.state.keyspace.records import LATEST, inline_value, is_inline, value_key
+from meteora.state.legacy.conversion import UNCONVERTED, UNCONVERTED_KEY
 
 
 def values_of(records: Records, keys: Sequence[bytes]) -> list[bytes | None]:

@@ -17,6 +17,7 @@ from operator import itemgetter
 from typing import Final, NamedTuple, Protocol
 
 from meteora.errors import Corruption, TooCostly
+from meteora.state.keyspace.cache.ranges import Run
 from meteora.state.keyspace.query import Order, Query
 from meteora.state.keyspace.records import (
     CHANGES,
@@ -40,7 +41,6 @@ from meteora.state.keyspace.records import (
     revision_of,
     value_key,
 )
-from meteora.state.keyspace.runs import Run
 from meteora.state.keyspace.transaction import FROM_KEY
 
 # As in `meteora.state.command`: half the time of a class's own constructor.

@@ -15,6 +15,9 @@ from meteora.errors import Corruption
 from meteora.features import LEVEL_OF_FULL_COMPACTION
 from meteora.raft.entry import Entry
 from meteora.state.command import Command, CommandKind, transaction_in
+from meteora.state.keyspace.cache.ranges import RangeCache
+from meteora.state.keyspace.cache.versions import Lookup
+from meteora.state.keyspace.cache.view import CachedView
 from meteora.state.keyspace.changes import LONG_KEYS, Keyspace
 from meteora.state.keyspace.compaction import (
     Sweep,
@@ -22,13 +25,6 @@ from meteora.state.keyspace.compaction import (
     history_bytes_before,
     remove_changes,
     sweep_page,
-)
-from meteora.state.keyspace.conversion import (
-    FIRST_REVISION,
-    UNCONVERTED,
-    UNCONVERTED_KEY,
-    Unconverted,
-    unconverted_range,
 )
 from meteora.state.keyspace.copying import (
     CopiedKeys,
@@ -39,7 +35,6 @@ from meteora.state.keyspace.copying import (
 from meteora.state.keyspace.database import Batch, Database, Records
 from meteora.state.keyspace.effects import Effect, Refusal
 from meteora.state.keyspace.history import Span
-from meteora.state.keyspace.latest import Lookup
 from meteora.state.keyspace.lease_commands import Grant, decode_decision, decode_grant, decode_revocation
 from meteora.state.keyspace.leases import attached_keys
 from meteora.state.keyspace.records import (
@@ -54,9 +49,14 @@ from meteora.state.keyspace.records import (
     latest_key,
     latest_range,
 )
-from meteora.state.keyspace.remembered import RememberedView
-from meteora.state.keyspace.runs import Runs
 from meteora.state.keyspace.transaction import Put, Reach
+from meteora.state.legacy.conversion import (
+    FIRST_REVISION,
+    UNCONVERTED,
+    UNCONVERTED_KEY,
+    Unconverted,
+    unconverted_range,
+)
 
 SWEEP_KEY: Final = b"msweep"
 
@@ -115,9 +115,9 @@ class KeyspaceStore:
         leases = {decode_lease_key(key): decode_lease(record) for key, record in _all(records, LEASES)}
         self.keyspace = Keyspace(self._unconverted or records, *revisions, leases, attached_keys(records))
         self.leases = self.keyspace.leases
-        self.runs = Runs()
+        self.runs = RangeCache()
         """Ranges in memory. There are none before all keys are converted."""
-        self.remembered = RememberedView(self.keyspace.versions, self.runs, self.keyspace.leases)
+        self.cached = CachedView(self.keyspace.versions, self.runs, self.keyspace.leases)
         """The latest versions and the ranges that are in memory."""
         self.keyspace.history.size_bytes = history_bytes_before(records, revisions.latest + 1)
         self._compacted_bytes = history_bytes_before(records, revisions.compacted + self._compacts_fully)

@@ -8,13 +8,13 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from meteora.features import LEVEL_OF_REVISIONS
 from meteora.raft.entry import Entry
 from meteora.state.command import Command, CommandKind
+from meteora.state.keyspace.cache.ranges import RangeCache
+from meteora.state.keyspace.cache.versions import LatestVersions
+from meteora.state.keyspace.cache.view import CachedView
 from meteora.state.keyspace.database import Batch, Database
 from meteora.state.keyspace.history import Span
-from meteora.state.keyspace.latest import LatestVersions
 from meteora.state.keyspace.leases import Leases
 from meteora.state.keyspace.records import Change
-from meteora.state.keyspace.remembered import RememberedView
-from meteora.state.keyspace.runs import Runs
 from meteora.state.keyspace.store import HistorySize, KeyspaceStore
 from meteora.state.records import USER_PREFIX
 from meteora.state.result import Applied, Outcome, WriteResult, encode_outcome
@@ -28,9 +28,9 @@ class LegacyStore:
         self.revisions: None = None
         self.history_size = HistorySize(0, 0)
         self.has_work = self.is_converted = self.wants_read_ahead = False
-        self.leases = Leases({}, {})
-        self.runs = Runs()
-        self.remembered = RememberedView(LatestVersions(records), self.runs)
+        self.leases = Leases({}, ())
+        self.runs = RangeCache()
+        self.cached = CachedView(LatestVersions(records), self.runs, self.leases)
 
     def at_level(self, level: int, batch: Batch) -> "LegacyStore | KeyspaceStore":
         """Return the store for a higher feature level."""

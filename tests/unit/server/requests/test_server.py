@@ -11,7 +11,7 @@ import pytest
 from meteora.errors import NotApplied, Unauthenticated
 from meteora.features import OWN_RELEASE, SUPPORTED_LEVEL
 from meteora.raft.errors import InvariantViolation
-from meteora.rpc.http2_host import Http2Server
+from meteora.rpc.host.http2_host import Http2Server
 from meteora.server.requests.call import Call
 from meteora.server.requests.methods import SERVICES, Needs
 from meteora.server.requests.server import PolicyServer

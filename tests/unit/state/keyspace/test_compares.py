@@ -4,8 +4,8 @@ from contextlib import closing
 
 import pytest
 
+from meteora.state.keyspace.cache.versions import LatestVersions
 from meteora.state.keyspace.compares import Compares
-from meteora.state.keyspace.latest import LatestVersions
 from meteora.state.keyspace.records import Version
 from meteora.state.keyspace.transaction import Compare, Relation, Target
 from meteora.storage.rocks import KEY_VALUE, Rocks

@@ -4,7 +4,8 @@ from random import Random
 
 import pytest
 
-from meteora.state.keyspace import compaction, history, latest, reads, records
+from meteora.state.keyspace import compaction, history, reads, records
+from meteora.state.keyspace.cache import versions as latest
 from meteora.state.keyspace.changes import Keyspace
 from meteora.state.keyspace.compaction import Sweep, decode_sweep, remove_changes, sweep_page
 from meteora.state.keyspace.leases import attached_keys
@@ -119,7 +120,7 @@ def small(monkeypatch):
     """Bounds that a few changes reach."""
     monkeypatch.setattr(records, "MAX_CHANGES_BYTES", 200)
     monkeypatch.setattr(history, "MAX_CHANGES_BYTES", 200)
-    monkeypatch.setattr(latest, "REMEMBERED_KEYS", 4)
+    monkeypatch.setattr(latest, "CACHED_KEYS", 4)
     monkeypatch.setattr(records, "SKIPPED_VERSIONS", 4)
     monkeypatch.setattr(records, "INLINE_BYTES", 50)
     monkeypatch.setattr(reads, "PAGE_KEYS", 2)
@@ -265,7 +266,7 @@ def test_long_records_count_for_several_steps_of_a_scan(store):
 @pytest.mark.usefixtures("small")
 @pytest.mark.parametrize("seed", range(12))
 def test_versions_that_were_read_ahead_are_the_latest(store, monkeypatch, seed):
-    monkeypatch.setattr(latest, "REMEMBERED_KEYS", 2)
+    monkeypatch.setattr(latest, "CACHED_KEYS", 2)
     random = Random(seed)
     lookups = []
     for _ in range(120):

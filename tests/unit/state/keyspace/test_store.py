@@ -8,15 +8,16 @@ import pytest
 
 from meteora.features import LEVEL_OF_FULL_COMPACTION
 from meteora.state.command import Command, CommandKind, compact, raise_level, raise_revision
-from meteora.state.keyspace import compaction, conversion, history
-from meteora.state.keyspace.conversion import UNCONVERTED, UnconvertedView
+from meteora.state.keyspace import compaction, history
+from meteora.state.keyspace.cache.view import NotCached
 from meteora.state.keyspace.effects import Effect, Refusal
 from meteora.state.keyspace.events import Selection, read_page
 from meteora.state.keyspace.query import Query
 from meteora.state.keyspace.reads import read_range
 from meteora.state.keyspace.records import encode_revision
-from meteora.state.keyspace.remembered import NotRemembered
 from meteora.state.keyspace.transaction import FROM_KEY, Delete, Put, Reach, Transaction, encode
+from meteora.state.legacy import conversion
+from meteora.state.legacy.conversion import UNCONVERTED, UnconvertedView
 from meteora.state.machine import StateMachine
 from meteora.state.records import viewed
 from meteora.testing.keyspace import Model
@@ -79,7 +80,7 @@ class Replica:
         return asyncio.run(self.machine.database.get_many(keys))
 
     def remembered(self, query):
-        return found(self.machine.read_remembered(lambda view, _: read_range(view, query)))
+        return found(self.machine.read_cached(lambda view, _: read_range(view, query)))
 
     def records(self):
         return list(self.machine.database.rocks.scan(b"", b"\xff"))
@@ -149,7 +150,7 @@ def test_replicas_hold_what_a_plain_model_does_through_restarts(replicas, seed):
             latest = model.keys(b"", FROM_KEY)
             assert replica.values(KEYS) == [latest[key].value if key in latest else None for key in KEYS]
             for query in map(Query, KEYS):
-                with suppress(NotRemembered):
+                with suppress(NotCached):
                     assert replica.remembered(query) == expected(model, query)
         assert replicas[0].records() == replicas[1].records()
     assert replicas[0].machine.checkpoints() == replicas[1].machine.checkpoints()
@@ -167,7 +168,7 @@ def test_keys_that_were_written_lately_are_read_from_memory(replicas):
     pairs = [replica.remembered(Query(key))[0] for key in (b"a", b"b")]
     assert [[pair.value for _, pair in each] for each in pairs] == [[b"1"], []]
     for query in (Query(b"never named"), Query(b"long"), Query(b"a", FROM_KEY)):
-        with pytest.raises(NotRemembered):
+        with pytest.raises(NotCached):
             replica.remembered(query)
 
 

@@ -13,10 +13,11 @@ from typing import Final
 
 from meteora.errors import OutcomeUnknown, TooCostly
 from meteora.pb.etcd import kv_pb2
+from meteora.server.requests.etcd_errors import REASONS, EtcdError
 from meteora.server.services.etcd.budget import Budget
-from meteora.server.services.etcd.errors import REASONS, EtcdError
 from meteora.server.services.etcd.page_counts import PageCounts
 from meteora.server.services.etcd.ranges import PART_BYTES, Answer, range_answer
+from meteora.state.keyspace.cache.view import CachedView, NotCached
 from meteora.state.keyspace.covered import Covered
 from meteora.state.keyspace.dry_run import would_do
 from meteora.state.keyspace.effects import Effect, Refusal
@@ -24,7 +25,6 @@ from meteora.state.keyspace.pairs import encode_pair, varint
 from meteora.state.keyspace.query import Query
 from meteora.state.keyspace.reads import Found, KeyValue, View, read_replaced, value_of
 from meteora.state.keyspace.records import is_inline, latest_key
-from meteora.state.keyspace.remembered import NotRemembered, RememberedView
 from meteora.state.keyspace.store import Revisions
 from meteora.state.keyspace.transaction import Delete, Operation, Put, Read, Transaction, taken
 
@@ -201,10 +201,10 @@ class _Answering:
         return range_answer(query, self._report.counts, self._budget, self._view, self._revisions, changed_later)
 
     def _count_range(self, query: Query) -> None:
-        if isinstance(self._view, RememberedView):
+        if isinstance(self._view, CachedView):
             self._ranges += bool(query.end)
             if self._ranges > MAX_CACHED_RANGES:
-                raise NotRemembered
+                raise NotCached
         else:
             self._time.begin_range()
 

@@ -15,7 +15,7 @@ from meteora.pb.etcd import auth_pb2, rpc_pb2
 from meteora.server.access.administration import Administration
 from meteora.server.access.refusals import Obstacle, UsersChangeRefused
 from meteora.server.requests.call import Call
-from meteora.server.services.etcd.errors import EtcdError, Reason
+from meteora.server.requests.etcd_errors import EtcdError, Reason
 from meteora.server.services.etcd.headers import Headers
 from meteora.state.users import Access, Permission
 

@@ -14,10 +14,10 @@ from typing import Any, Final, NamedTuple
 
 from meteora.errors import NotApplied, OutcomeUnknown, Overloaded, RequestError
 from meteora.node.node import Node
-from meteora.node.watch_stream import Ending, WatchStream
+from meteora.node.watch.stream import Ending, WatchStream
 from meteora.server.requests.call import Call
-from meteora.server.requests.standing import Standing
-from meteora.server.services.etcd.errors import REASONS, EtcdError, Reason, effect_of
+from meteora.server.requests.etcd_errors import REASONS, EtcdError, Reason, effect_of
+from meteora.server.requests.stream_permissions import StreamPermissions
 from meteora.server.services.etcd.lease_access import ensure_may_write_keys_of
 from meteora.state.keyspace.effects import Effect, Refusal
 from meteora.state.keyspace.events import Event, Selection
@@ -99,14 +99,14 @@ class Claims:
         key = name.start + b"%x" % lease
         call.ensure_may(Access.READ, *name)
         call.ensure_may(Access.READWRITE, key)
-        standing = call.standing()
+        permissions = call.permissions()
         await ensure_may_write_keys_of(self._node, call, (lease,))
         claim = Claim(key, 0)
         try:
             effect = await self.change(if_made_in(claim, Put(key, value, lease)), call)
             claim = Claim(key, effect.revision if effect.branches[0] else await self._known(key, value, call))
             with call.using_token():
-                yield claim, await self._wait(name, claim, call, standing)
+                yield claim, await self._wait(name, claim, call, permissions)
         except BaseException as error:
             self._own(self._withdraw(claim, call))
             if isinstance(error, NotApplied | Overloaded) and claim.revision:
@@ -129,7 +129,7 @@ class Claims:
             await self.change(if_made_in(Claim(key, version.create_revision), put), call)
         return version.create_revision
 
-    async def _wait(self, name: Name, claim: Claim, call: Call, standing: Standing) -> int:
+    async def _wait(self, name: Name, claim: Claim, call: Call, permissions: StreamPermissions) -> int:
         """Wait until no older claim is there. Return the revision of the state that says so."""
         before = Query(
             *name,
@@ -147,7 +147,7 @@ class Claims:
 
         while True:
             is_there, older, revision = await self._node.read_keyspace(read, call.next_deadline())
-            standing.ensure_may(Access.READ, *name)
+            permissions.ensure_may(Access.READ, *name)
             if not is_there:
                 raise EtcdError(Reason.SESSION_EXPIRED)
             if not older:

@@ -9,14 +9,14 @@ from collections.abc import Callable, Collection, Mapping
 from typing import Any, Final, TypeVar
 
 from meteora.errors import ChangeRefused
-from meteora.node.members import Member
+from meteora.node.cluster.members import Member
 from meteora.node.node import Node
 from meteora.observability.logs import get_logger
 from meteora.pb import common_pb2, raft_pb2
 from meteora.pb.etcd import rpc_pb2
 from meteora.server.membership.cluster import Cluster
 from meteora.server.requests.call import Call
-from meteora.server.services.etcd.errors import EtcdError, Reason
+from meteora.server.requests.etcd_errors import EtcdError, Reason
 from meteora.server.services.etcd.headers import Headers
 from meteora.server.services.etcd.members import Schemes, address_in, listed
 

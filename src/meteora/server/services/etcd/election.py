@@ -4,12 +4,12 @@ from collections.abc import AsyncIterator
 from typing import Any, Final
 
 from meteora.node.node import Node
-from meteora.node.watch_stream import Events, WatchStream
+from meteora.node.watch.stream import Events, WatchStream
 from meteora.pb.etcd import election_pb2, kv_pb2, rpc_pb2
 from meteora.server.requests.call import Call
+from meteora.server.requests.etcd_errors import EtcdError, Reason
 from meteora.server.services.etcd.answers import fill
 from meteora.server.services.etcd.claims import Claim, Claims, if_made_in, next_item, range_of
-from meteora.server.services.etcd.errors import EtcdError, Reason
 from meteora.server.services.etcd.headers import Headers
 from meteora.server.services.etcd.watch import encode_event
 from meteora.state.keyspace.events import Selection
@@ -84,10 +84,10 @@ class ElectionService:
         name = range_of(request.name)
         await call.is_served_here()
         call.ensure_may(Access.READ, *name)
-        standing = call.standing()
+        permissions = call.permissions()
         while True:
             leader, revision = await self._claims.oldest(name, call)
-            standing.ensure_may(Access.READ, *name)
+            permissions.ensure_may(Access.READ, *name)
             async with self._claims.watching(needs_leader=call.wants_leader) as stream:
                 if leader is None:
                     stream.watch(Selection(encode_event, *name, has_deletes=False), revision + 1)
@@ -96,7 +96,7 @@ class ElectionService:
                 yield self._response(leader, revision)
                 stream.watch(Selection(encode_event, leader.key), revision + 1)
                 async for response in self._proclaimed(stream):
-                    standing.ensure_may(Access.READ, *name)
+                    permissions.ensure_may(Access.READ, *name)
                     yield response
 
     async def _proclaimed(self, stream: WatchStream) -> AsyncIterator[election_pb2.LeaderResponse]:

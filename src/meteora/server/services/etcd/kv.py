@@ -6,8 +6,8 @@ from functools import partial
 from meteora.node.node import Node
 from meteora.pb.etcd import rpc_pb2
 from meteora.server.requests.call import Call
+from meteora.server.requests.etcd_errors import REASONS, EtcdError, Reason
 from meteora.server.services.etcd.budget import DEFAULT_BUFFERED_BYTES
-from meteora.server.services.etcd.errors import REASONS, EtcdError, Reason
 from meteora.server.services.etcd.operations import KvOperations
 from meteora.server.services.etcd.ranges import range_chunk
 from meteora.server.services.etcd.requests import query_of
@@ -39,12 +39,12 @@ class KvService:
             raise EtcdError(Reason.STREAM_OPTIONS)
         await call.is_served_here(needs_leader=not query.is_serializable)
         call.ensure_may(Access.READ, query.key, query.end)
-        standing = call.standing()
+        permissions = call.permissions()
         read = partial(range_chunk, query, self._page_counts, 0)
         chunk = await self._node.read_keyspace(read, call.deadline, serializable=query.is_serializable)
         revision = chunk.answer.revision
         while True:
-            standing.ensure_may(Access.READ, query.key, query.end)
+            permissions.ensure_may(Access.READ, query.key, query.end)
             header = self._headers.alone(revision) if chunk.following is None else b""
             size_bytes = len(header) + chunk.answer.size_bytes()
             yield b"".join([b"\x0a", varint(size_bytes), header, *chunk.answer.parts, chunk.answer.rest])

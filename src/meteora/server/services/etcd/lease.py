@@ -1,6 +1,7 @@
 """`etcdserverpb.Lease`: keys that live as long as their owner gives signs of life.
 
-This is translation alone: `meteora.node.leases` knows when a lease ends, and `meteora.server.leases` asks the leader.
+This is translation alone: `meteora.node.lease.leases` knows when a lease ends, and `meteora.server.leases` asks the
+leader.
 """
 
 import asyncio
@@ -10,15 +11,15 @@ from heapq import heappop, heappush
 from typing import Any, Final, NamedTuple
 
 from meteora.features import LEVEL_OF_REVISIONS
-from meteora.node.leases import GONE
+from meteora.node.lease.leases import GONE
 from meteora.node.node import Node
 from meteora.pb.etcd import rpc_pb2
 from meteora.server.leases import MAX_IN_MESSAGE, LeaseRequests
 from meteora.server.requests.call import Call
 from meteora.server.requests.caller import Caller
-from meteora.server.requests.standing import Standing
+from meteora.server.requests.etcd_errors import REASONS, EtcdError, Reason
+from meteora.server.requests.stream_permissions import StreamPermissions
 from meteora.server.services.etcd.budget import DEFAULT_BUFFERED_BYTES, Budget
-from meteora.server.services.etcd.errors import REASONS, EtcdError, Reason
 from meteora.server.services.etcd.headers import Headers
 from meteora.server.services.etcd.lease_access import (
     ensure_may_decide,
@@ -142,22 +143,24 @@ class LeaseService:
         renewals: _Renewals,
         room: asyncio.Semaphore,
     ) -> None:
-        standing = call.standing()
+        permissions = call.permissions()
         try:
             async for request in requests:
                 await room.acquire()
-                if standing.caller().may_everything and not call.may_have_lost_rights:
+                if permissions.caller().may_everything and not call.may_have_lost_rights:
                     ttl_seconds = self._leases.renew(request.ID, call.next_deadline())
                 else:
-                    ttl_seconds = asyncio.create_task(self._renew_checked(request.ID, standing, call.next_deadline()))
+                    ttl_seconds = asyncio.create_task(
+                        self._renew_checked(request.ID, permissions, call.next_deadline())
+                    )
                 renewals.put_nowait(_Renewal(request.ID, self._node.revision, ttl_seconds))
         except Exception as error:  # noqa: BLE001  whatever it is, the stream ends with it
             renewals.put_nowait(error)
         else:
             renewals.put_nowait(None)
 
-    async def _renew_checked(self, lease: int, standing: Standing, deadline: float) -> int:
-        await ensure_may_decide(self._node, standing, (lease,), deadline)
+    async def _renew_checked(self, lease: int, permissions: StreamPermissions, deadline: float) -> int:
+        await ensure_may_decide(self._node, permissions, (lease,), deadline)
         return await self._leases.renew(lease, deadline)
 
     async def LeaseTimeToLive(  # noqa: N802
@@ -166,7 +169,7 @@ class LeaseService:
         """Tell how long a lease has left, and which keys hang on it."""
         await call.is_served_here()
         self._node.feature_level.ensure(LEVEL_OF_REVISIONS)
-        standing = call.standing()
+        permissions = call.permissions()
         remaining_seconds = await self._leases.remaining(request.ID, call.deadline)
 
         def read(view: View, caller: Caller) -> tuple[Lease | None, list[bytes]] | None:
@@ -178,9 +181,9 @@ class LeaseService:
                 keys.append(key)
             return read_lease(view, request.ID), keys
 
-        found, revision = await read_as(self._node, standing, read, call.deadline)
+        found, revision = await read_as(self._node, permissions, read, call.deadline)
         if found is None:
-            raise standing.refusal("may not see this lease: no role of it permits reading all its keys")
+            raise permissions.refusal("may not see this lease: no role of it permits reading all its keys")
         lease, keys = found
         if remaining_seconds == GONE or lease is None:
             return self._headed(rpc_pb2.LeaseTimeToLiveResponse(ID=request.ID, TTL=GONE), revision)
@@ -208,7 +211,7 @@ class LeaseService:
 
         # A list takes the memory of all leases, and keepalives wait behind its questions to the leader.
         async with self._listing:
-            leases, revision = await read_as(self._node, call.standing(), read, call.deadline)
+            leases, revision = await read_as(self._node, call.permissions(), read, call.deadline)
             return self._headed(await self._by_end(leases, call), revision)
 
     async def _by_end(self, leases: list[tuple[int, int]], call: Call) -> rpc_pb2.LeaseLeasesResponse:

@@ -12,16 +12,16 @@ from collections.abc import Callable, Collection
 from functools import partial
 from typing import Final, TypeVar
 
-from meteora.node.keyspace_changes import before_retry
 from meteora.node.node import Node
+from meteora.node.requests.keyspace_changes import before_retry
 from meteora.rpc.host import Step, Wait, finished
 from meteora.server.requests.call import Call
 from meteora.server.requests.caller import Caller, Ranges
 from meteora.server.requests.request import Request
-from meteora.server.requests.standing import Standing
+from meteora.server.requests.stream_permissions import StreamPermissions
+from meteora.state.keyspace.cache.view import CachedView
 from meteora.state.keyspace.lease_reads import first_attached
 from meteora.state.keyspace.reads import View
-from meteora.state.keyspace.remembered import RememberedView
 from meteora.state.keyspace.store import Revisions
 
 _REFUSAL: Final = "may not use this lease: no role of it permits writing all its keys"
@@ -40,7 +40,7 @@ def may_write(view: View, caller: Caller, lease: int) -> bool:
 
 
 def _hold_keys(ranges: Ranges, view: View, lease: int) -> bool:
-    if isinstance(view, RememberedView):
+    if isinstance(view, CachedView):
         prefix = view.leases.prefix(lease)
         if prefix is None or ranges.hold_prefix(prefix):
             return True
@@ -53,7 +53,7 @@ def may_see(view: View, caller: Caller, lease: int) -> bool:
 
 
 async def read_as(
-    node: Node, standing: Standing, query: Callable[[View, Caller], _T], deadline: float
+    node: Node, permissions: StreamPermissions, query: Callable[[View, Caller], _T], deadline: float
 ) -> tuple[_T, int]:
     """Return the result of a query for the caller as the state that answers has it, and that state's revision."""
 
@@ -61,9 +61,9 @@ async def read_as(
         return query(view, caller), revisions.latest
 
     while True:
-        caller = standing.caller()
+        caller = permissions.caller()
         result = await node.read_keyspace(partial(read, caller), deadline)
-        if standing.caller() is caller:
+        if permissions.caller() is caller:
             return result
 
 
@@ -71,11 +71,13 @@ def _may_write_all(leases: Collection[int], view: View, caller: Caller) -> bool:
     return all(may_write(view, caller, lease) for lease in leases)
 
 
-async def ensure_may_decide(node: Node, standing: Standing, leases: Collection[int], deadline: float) -> None:
+async def ensure_may_decide(
+    node: Node, permissions: StreamPermissions, leases: Collection[int], deadline: float
+) -> None:
     """Raise `Unauthenticated` or `PermissionDenied` unless a stream's caller may write every key of these leases."""
-    is_allowed, _ = await read_as(node, standing, partial(_may_write_all, leases), deadline)
+    is_allowed, _ = await read_as(node, permissions, partial(_may_write_all, leases), deadline)
     if not is_allowed:
-        raise standing.refusal(_REFUSAL)
+        raise permissions.refusal(_REFUSAL)
 
 
 def after_lease_check(node: Node, request: Request, leases: Collection[int], then: Callable[[], Step]) -> Step:

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from meteora.node.watch_stream import Events
+from meteora.node.watch.stream import Events
 from meteora.rpc.host import HeldBytes, interrupt
 from meteora.state.keyspace.events import MAX_REVISION_BYTES
 

@@ -9,12 +9,12 @@ from contextlib import aclosing
 from typing import Final
 
 from meteora.errors import ChangeRefused, InvalidRequest, TooCostly
-from meteora.node.backup import sealed_pieces
 from meteora.node.node import Node
+from meteora.node.requests.backup import sealed_pieces
 from meteora.pb.etcd import rpc_pb2
 from meteora.server.membership.cluster import Cluster
 from meteora.server.requests.call import Call
-from meteora.server.services.etcd.errors import EtcdError, Reason
+from meteora.server.requests.etcd_errors import EtcdError, Reason
 from meteora.server.services.etcd.headers import Headers
 from meteora.server.services.etcd.ranges import ensure_kept
 from meteora.server.services.etcd.version import VERSION

@@ -9,10 +9,10 @@ from typing import NamedTuple
 
 from meteora.addresses import Address, parse_address
 from meteora.errors import ConfigurationError
-from meteora.node.members import Member, Members
+from meteora.node.cluster.members import Member, Members
 from meteora.pb.etcd import rpc_pb2
 from meteora.server.requests.call import Call
-from meteora.server.services.etcd.errors import EtcdError, Reason
+from meteora.server.requests.etcd_errors import EtcdError, Reason
 
 _SCHEMES = ("http://", "https://")
 

@@ -10,13 +10,13 @@ from typing import Final
 
 from meteora.config import HIGHEST_MAX_REQUEST_BYTES, MAX_KEY_BYTES
 from meteora.features import LEVEL_OF_REVISIONS
-from meteora.node.keyspace_changes import seen
 from meteora.node.node import Node
+from meteora.node.requests.keyspace_changes import seen
 from meteora.rpc.host import Step, Wait
+from meteora.server.requests.etcd_errors import REASONS, REASONS_OF_PUT, EtcdError, Reason, effect_of
 from meteora.server.requests.request import Request
 from meteora.server.services.etcd.answers import Report, read_transaction
 from meteora.server.services.etcd.budget import Budget
-from meteora.server.services.etcd.errors import REASONS, REASONS_OF_PUT, EtcdError, Reason, effect_of
 from meteora.server.services.etcd.headers import Headers
 from meteora.server.services.etcd.lease_access import after_lease_check
 from meteora.server.services.etcd.page_counts import PageCounts

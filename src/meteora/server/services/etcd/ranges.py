@@ -1,20 +1,20 @@
 """Answers to range requests, encoded key by key without a message of protobuf for each.
 
-Ranges that were read before are in memory (`meteora.state.keyspace.runs`). The others are read by a thread.
+Ranges that were read before are in memory (`meteora.state.keyspace.cache.ranges`). The others are read by a thread.
 """
 
 from collections.abc import Container, Iterator
 from typing import Final, NamedTuple
 
+from meteora.server.requests.etcd_errors import EtcdError, Reason
 from meteora.server.services.etcd.budget import Budget
-from meteora.server.services.etcd.errors import EtcdError, Reason
 from meteora.server.services.etcd.page_counts import PageCounts, Place
+from meteora.state.keyspace.cache.ranges import Run
+from meteora.state.keyspace.cache.view import CachedView, NotCached
 from meteora.state.keyspace.pairs import encode_inline, encode_pair, varint, without_value
 from meteora.state.keyspace.query import Order, Query
 from meteora.state.keyspace.reads import Found, Reading, SteppedView, View, value_of, version_at
 from meteora.state.keyspace.records import latest_key, latest_range
-from meteora.state.keyspace.remembered import NotRemembered, RememberedView
-from meteora.state.keyspace.runs import Run
 from meteora.state.keyspace.store import Revisions
 
 PART_BYTES: Final = 1 << 20
@@ -26,7 +26,7 @@ JOINED_PAIRS: Final = 1_000
 SMALL_KEYS: Final = 32
 """Keys of a range that is read and cached as a whole, even if the request wants only some keys, or no values."""
 
-MAX_RUN_BYTES: Final = 1 << 20
+MAX_CACHED_BYTES: Final = 1 << 20
 """Bytes of a range that is remembered, or answered from memory. Longer answers come from a thread, one by one: made
 all at once, they would fill the memory faster than clients read."""
 
@@ -157,10 +157,10 @@ def _is_present(query: Query) -> bool:
 def _whole(query: Query, view: View) -> list[bytes] | None:
     """Return all pairs of a range if they are cached, or if they are few and the query alone would not cache them."""
     lower, upper = latest_range(query.key, query.end)
-    if isinstance(view, RememberedView):
+    if isinstance(view, CachedView):
         pairs = view.pairs(lower, upper)
         if query.keys_only and not query.count_only and min(query.limit or len(pairs), len(pairs)) > JOINED_PAIRS:
-            raise NotRemembered
+            raise NotCached
         return pairs
     is_partial = query.limit or query.keys_only or query.count_only or query.is_descending
     if not is_partial or query.limit > SMALL_KEYS or not isinstance(view, SteppedView) or view.runs is None:
@@ -188,8 +188,8 @@ def _selected(query: Query, pairs: list[bytes], budget: Budget, latest: int) -> 
     for first in range(0, len(pairs), JOINED_PAIRS):
         parts.append(b"".join(pairs[first : first + JOINED_PAIRS]))
         size_bytes += len(parts[-1])
-        if size_bytes > MAX_RUN_BYTES and count > SMALL_KEYS:
-            raise NotRemembered
+        if size_bytes > MAX_CACHED_BYTES and count > SMALL_KEYS:
+            raise NotCached
     budget.spend(size_bytes)
     return Answer(parts, _rest(len(pairs) < count, count), latest)
 
@@ -210,7 +210,7 @@ def _read(query: Query, reading: Reading, view: View, budget: Budget) -> Iterato
             if runs is not None:
                 pairs += some
                 size_bytes += len(part)
-                if size_bytes > MAX_RUN_BYTES:
+                if size_bytes > MAX_CACHED_BYTES:
                     runs = None
             yield part
     if runs is not None:

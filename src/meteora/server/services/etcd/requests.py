@@ -14,7 +14,7 @@ from google.protobuf.message import Message
 
 from meteora.errors import TooCostly
 from meteora.pb.etcd import rpc_pb2
-from meteora.server.services.etcd.errors import EtcdError, Reason
+from meteora.server.requests.etcd_errors import EtcdError, Reason
 from meteora.state.keyspace.query import Order, Query
 from meteora.state.keyspace.transaction import (
     Compare,

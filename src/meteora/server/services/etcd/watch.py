@@ -1,6 +1,6 @@
 """`etcdserverpb.Watch`: streams of the changes of keys.
 
-This is translation alone: `meteora.node.watches` knows who is told of what, and in which order.
+This is translation alone: `meteora.node.watch.watches` knows who is told of what, and in which order.
 
 Responses are put together from encoded parts, because watchers of the same keys share all but the watch id. In
 protobuf's encoding the parts of a message may follow one another in any order.
@@ -14,12 +14,12 @@ from typing import Any, Final, NamedTuple, TypeGuard
 from meteora.errors import RequestError, Unauthenticated
 from meteora.features import LEVEL_OF_REVISIONS
 from meteora.node.node import Node
-from meteora.node.watch_stream import Compacted, Ending, Events, Progress, Watch
+from meteora.node.watch.stream import Compacted, Ending, Events, Progress, Watch
 from meteora.pb.etcd import kv_pb2, rpc_pb2
 from meteora.rpc.host import Messages, Parts
 from meteora.server.requests.call import Call
+from meteora.server.requests.etcd_errors import EtcdError, Reason, in_words
 from meteora.server.services.etcd.answers import fill
-from meteora.server.services.etcd.errors import EtcdError, Reason, in_words
 from meteora.server.services.etcd.headers import Headers
 from meteora.server.services.etcd.long_events import LongEvents
 from meteora.state.keyspace.events import Event, Selection
@@ -113,7 +113,7 @@ class _Client:
         needs_leader = call.wants_leader
         self._call = call
         self._headers = headers
-        self._standing = call.standing()
+        self._permissions = call.permissions()
         self._stream = node.watches.open(needs_leader=needs_leader)
         self._known: dict[int, _Known] = {}
         self._known_by_watch: dict[Watch, _Known] = {}
@@ -208,7 +208,7 @@ class _Client:
                 if item is Ending.CLOSED:
                     return
                 raise EtcdError(Reason.NO_LEADER if item is Ending.NO_LEADER else Reason.STOPPED)
-            if self._standing.has_changed():
+            if self._permissions.has_changed():
                 for refusal in self._judge_again():
                     yield refusal
             with long_events.sending(item, self._call.context) if _is_long(item) else nullcontext():
@@ -221,7 +221,7 @@ class _Client:
         """End the watches of keys that the caller may no longer read."""
         for watch_id, (watch, *_) in list(self._known.items()):
             try:
-                self._standing.ensure_may(Access.READ, watch.selection.key, watch.selection.end)
+                self._permissions.ensure_may(Access.READ, watch.selection.key, watch.selection.end)
             except RequestError as error:
                 reason = in_words(self._call.context, error)
                 self._forget(watch_id)

@@ -3,7 +3,7 @@
 from functools import partial
 
 from meteora.node.node import Node
-from meteora.node.staleness import AppliedState
+from meteora.node.requests.staleness import AppliedState
 from meteora.pb import kv_pb2
 from meteora.rpc.host import Step, Wait
 from meteora.server.requests.call import Call

@@ -6,8 +6,8 @@ from typing import Any, Final
 
 from meteora.config import MAX_KEY_BYTES
 from meteora.errors import InvalidRequest, NotApplied
-from meteora.node.backup import backup_pieces
 from meteora.node.node import Node
+from meteora.node.requests.backup import backup_pieces
 from meteora.pb import maintenance_pb2
 from meteora.server.requests.call import Call
 

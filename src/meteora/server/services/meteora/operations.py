@@ -7,8 +7,8 @@ as `Request.admit_write` and `Node.write`, or their twins for reads.
 import asyncio
 
 from meteora.errors import InvalidRequest
-from meteora.node.keyspace_changes import Written
 from meteora.node.node import Node
+from meteora.node.requests.keyspace_changes import Written
 from meteora.pb import kv_pb2
 from meteora.server.requests.request import Request
 from meteora.state.command import Command, CommandKind

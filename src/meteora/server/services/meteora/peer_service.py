@@ -1,6 +1,6 @@
 """`meteora.peer.PeerService`: the peers' streams, their questions about leases, and nodes that ask to join or begin."""
 
-from meteora.node.leases import Leases
+from meteora.node.lease.leases import Leases
 from meteora.observability.logs import OnceLog, get_logger
 from meteora.pb import peer_pb2
 from meteora.server.membership.cluster import Cluster

@@ -1,7 +1,7 @@
 """`meteora.raft.RaftService`: the cluster, as this node sees it, and changes of its members and its leader."""
 
 import meteora
-from meteora.node.disk_space import Shortage
+from meteora.node.disk.disk_space import Shortage
 from meteora.node.node import Node
 from meteora.pb import common_pb2, raft_pb2
 from meteora.raft import RoleName

@@ -3,9 +3,9 @@
 import math
 from collections.abc import Iterable
 
-from meteora.node.members import Members
+from meteora.node.cluster.members import Members
 from meteora.node.node import Node
-from meteora.node.staleness import StaleRead
+from meteora.node.requests.staleness import StaleRead
 from meteora.pb import common_pb2, kv_pb2, raft_pb2
 from meteora.state.result import WriteResult
 

@@ -6,7 +6,7 @@ import pytest
 from google.protobuf.message import DecodeError
 
 from meteora.pb.etcd import rpc_pb2
-from meteora.server.services.etcd.errors import EtcdError
+from meteora.server.requests.etcd_errors import EtcdError
 from meteora.server.services.etcd.requests import transaction_of
 from meteora.state.keyspace.query import Order, Query
 from meteora.state.keyspace.transaction import (

@@ -7,8 +7,8 @@ from typing import Any
 import grpc
 import pytest
 
-from meteora.node import reads, staleness
 from meteora.node.node import Node
+from meteora.node.requests import reads, staleness
 from meteora.pb import common_pb2, kv_pb2
 from meteora.pb.kv_pb2_grpc import add_KvServiceServicer_to_server
 from meteora.server.services.meteora.kv_service import KvService

@@ -1,0 +1,1 @@
+"""The blocking twins of the asyncio client. `make fix` generates them: never edit them."""

@@ -1,0 +1,227 @@
+# Generated from aio/calls.py by `make fix`: never edit it.
+"""The requests of one client, with all their attempts.
+
+This file contains only code that waits. `retry`, `routing` and `outcome`
+make the decisions for both clients.
+"""
+
+import random
+import time
+from collections.abc import Callable, Generator, Sequence
+from contextlib import closing
+from dataclasses import replace
+from functools import partial
+from typing import Final
+
+from meteora.client.core.cluster_choice import (
+    Survey,
+    choose_cluster,
+    endpoints_to_compare,
+)
+from meteora.client.core.etcd_methods import AnswerT
+from meteora.client.core.login import Login
+from meteora.client.core.methods import (
+    AUTHENTICATE,
+    DELETE,
+    GET,
+    LONG_PUT,
+    MAX_BATCH_BYTES,
+    NODE_STATUS,
+    PROBE,
+    PUT,
+    SERIALIZABLE_GET,
+    Method,
+    ReplyT,
+    RequestT,
+)
+from meteora.client.core.outcome import AttemptOutcome, Failure
+from meteora.client.core.request_ids import RequestIds, request_id_header
+from meteora.client.core.retry import (
+    MIN_ATTEMPT_SECONDS,
+    Attempt,
+    Attempts,
+    FirstAttempt,
+    StreamAttempts,
+)
+from meteora.client.core.routing import Routes
+from meteora.client.net.blocking_pool import BlockingPool
+from meteora.client.reading import SerializableRead, serializable_read, value_of
+from meteora.client.tls import Target
+from meteora.clocks import seconds_awake_or_not
+from meteora.http2 import Header
+from meteora.pb import common_pb2, kv_pb2, raft_pb2
+
+
+class Calls:
+    """Makes the requests of one client. Raises `RequestError`."""
+
+    clock = staticmethod(time.monotonic)
+    """Seconds by a clock that only goes ahead."""
+    lease_clock = staticmethod(seconds_awake_or_not)
+    """Seconds by a clock that goes on while this machine sleeps, as the cluster's time for a lease does."""
+    chance = staticmethod(random.random)
+    """A number from 0 to 1 that spreads pauses."""
+
+    def __init__(self, target: Target, login: Login, timeout_seconds: float, routes: Routes | None = None) -> None:
+        """`timeout_seconds` is the limit for all attempts of a request together. Callers can share `routes`."""
+        self.target = target
+        self.login = login
+        routes = routes or Routes(target.endpoints)
+        self.routes: Final = routes
+        self.timeout_seconds = timeout_seconds
+        self.request_ids = RequestIds()
+        self.pool = BlockingPool(target, login, self.request_ids.renew, lambda: routes.cluster_id)
+
+    def get(self, key: bytes, first: FirstAttempt | None = None) -> bytes | None:
+        """Return the value of a key; None if there is no such key."""
+        request = kv_pb2.GetReq(key=key)
+        return value_of(self.call(GET, lambda _: request, first=first))
+
+    def get_serializable(self, key: bytes, first: FirstAttempt | None = None) -> SerializableRead:
+        """Return the value of a key on the first node that answers."""
+        request = kv_pb2.GetReq(key=key, serializable=True)
+        return serializable_read(self.call(SERIALIZABLE_GET, lambda _: request, first=first))
+
+    def put(self, key: bytes, value: bytes, first: FirstAttempt | None = None) -> int:
+        """Set a key. Return the revision, or 0 if the cluster has none."""
+        with self.request_ids.issue(first.name if first else None) as name:
+            reply = self.call(
+                PUT if len(value) <= MAX_BATCH_BYTES else LONG_PUT,
+                lambda retry: kv_pb2.PutReq(key=key, value=value, request_id=name(retry), tell_revision=True),
+                first=first,
+            )
+        return reply.revision
+
+    def delete(self, key: bytes, first: FirstAttempt | None = None) -> int:
+        """Remove a key. Return the revision, or 0 if the cluster has none."""
+        with self.request_ids.issue(first.name if first else None) as name:
+            reply = self.call(
+                DELETE, lambda retry: kv_pb2.DeleteReq(key=key, request_id=name(retry), tell_revision=True), first=first
+            )
+        return reply.revision
+
+    def ask(
+        self, method: Method[RequestT, AnswerT], request: RequestT, timeout_seconds: float | None = None
+    ) -> AnswerT:
+        """Return the reply to a request that may be sent repeatedly as it is."""
+        return self.call(method, lambda _: request, timeout_seconds)
+
+    def write(
+        self, method: Method[RequestT, AnswerT], request: RequestT, timeout_seconds: float | None = None
+    ) -> AnswerT:
+        """Return the reply to a write by etcd's API. It is applied once, however often it is sent."""
+        with self.request_ids.issue() as name:
+            return self.call(
+                method, lambda _: request, timeout_seconds, lambda retry: (request_id_header(name(retry)),)
+            )
+
+    def call(
+        self,
+        method: Method[RequestT, AnswerT],
+        request: Callable[[bool], RequestT],
+        timeout_seconds: float | None = None,
+        metadata: Callable[[bool], Sequence[Header]] | None = None,
+        first: FirstAttempt | None = None,
+    ) -> AnswerT:
+        """Return the reply to one request.
+
+        `request` and `metadata` make the message; their argument says whether an earlier attempt may have been applied.
+        """
+        timeout_seconds = self.timeout_seconds if timeout_seconds is None else timeout_seconds
+        began_at = self.clock() if first is None else first.began_at
+        attempts = Attempts(method, self.routes, timeout_seconds, began_at, self.chance)
+        if first is not None:
+            attempts.go_on(first, self.clock())
+        while True:
+            attempt = attempts.next_attempt(self.clock())
+            if attempt.pause_seconds:
+                self.pool.pause(attempt.pause_seconds)
+            if attempt.is_probe:
+                attempts.probed(attempt, self._probe(attempts, attempt), self.clock())
+                continue
+            sent = None if metadata is None else partial(metadata, attempt.is_retry)
+            result = self._send(attempt, method, partial(request, attempt.is_retry), sent)
+            if isinstance(result, Failure):
+                attempts.failed(attempt, result, self.clock())
+            elif attempts.is_answered(attempt, result, self.clock()):
+                return result
+
+    def _probe(self, attempts: Attempts, attempt: Attempt) -> raft_pb2.NodeStatusReply | Failure:
+        """Return the status of a node. If it is not of the client's cluster, choose the cluster again."""
+        routes, deadline_seconds = self.routes, self.clock() + attempt.timeout_seconds
+        status = self._send(attempt, NODE_STATUS, common_pb2.Null)
+        if isinstance(status, Failure) and status.is_foreign:
+            # Another cluster may refuse the login, which must not end the request.
+            found = self._send(attempt, PROBE, common_pb2.Null)
+            status = status if isinstance(found, Failure) else found
+        if not isinstance(status, Failure) and status.cluster_id != routes.cluster_id:
+            seconds = attempts.survey_seconds(deadline_seconds, self.clock())
+            others = self.survey(PROBE, endpoints_to_compare(routes, attempt.endpoint, status), seconds)
+            routes.use(choose_cluster(routes, {attempt.endpoint: status, **others}, seconds))
+        return status
+
+    def survey(
+        self, method: Method[common_pb2.Null, raft_pb2.NodeStatusReply], endpoints: Sequence[str], seconds: float
+    ) -> Survey:
+        """Ask all these endpoints for their status, at once."""
+        results = self.pool.send_each(dict(enumerate(endpoints)), method, common_pb2.Null(), seconds)
+        return dict(zip(endpoints, results.values(), strict=True))
+
+    def _send(
+        self,
+        attempt: Attempt,
+        method: Method[RequestT, ReplyT],
+        request: Callable[[], RequestT],
+        metadata: Callable[[], Sequence[Header]] | None = None,
+    ) -> ReplyT | Failure:
+        token, deadline_seconds = self.login.token, self.clock() + attempt.timeout_seconds
+        result = self._transmit(attempt.endpoint, method, request, attempt.timeout_seconds, metadata)
+        if not self.login.is_needed(result):
+            return result
+        failure = self._log_in(attempt, token)
+        if failure is not None:
+            return failure
+        left_seconds = max(deadline_seconds - self.clock(), MIN_ATTEMPT_SECONDS)
+        result = self._transmit(attempt.endpoint, method, request, left_seconds, metadata)
+        if isinstance(result, Failure) and self.login.is_needed(result):
+            # Another request's login has failed, or the token expired on its way. Only a refused login is final.
+            return Failure(AttemptOutcome.NOT_APPLIED, result.reason)
+        return result
+
+    def _transmit(
+        self,
+        endpoint: str,
+        method: Method[RequestT, ReplyT],
+        request: Callable[[], RequestT],
+        timeout_seconds: float,
+        metadata: Callable[[], Sequence[Header]] | None,
+    ) -> ReplyT | Failure:
+        """Send a request once. A subclass may put it into a batch."""
+        return self.pool.send(endpoint, method, request, timeout_seconds, metadata)
+
+    def _log_in(self, attempt: Attempt, token: str) -> Failure | None:
+        """Replace a token that a node has rejected. Return the failure of the login; None if it succeeded."""
+        with self.pool.logging_in:
+            if self.login.token != token:
+                return None
+            reply = self.pool.send(attempt.endpoint, AUTHENTICATE, lambda: self.login.request, attempt.timeout_seconds)
+            return self.login.took(reply)
+
+    def stream(self, method: Method[RequestT, ReplyT], request: RequestT) -> Generator[ReplyT, None, None]:
+        """Yield the replies of the first node that begins to answer."""
+        before = self.routes.order(self.clock())
+        # A stream that has begun is never repeated, so make sure of the cluster and of the token.
+        self.ask(replace(NODE_STATUS, name=method.name), common_pb2.Null())
+        # The node that the user has named stays before a leader that it has reported.
+        endpoints = dict.fromkeys((*filter(self.routes.is_answering, before), *self.routes.order(self.clock())))
+        attempts = StreamAttempts(method.name, list(endpoints))
+        for endpoint in attempts:
+            with closing(self.pool.stream(endpoint, method, request)) as replies:
+                for reply in replies:
+                    if isinstance(reply, Failure):
+                        attempts.failed(endpoint, reply)
+                        break
+                    attempts.has_begun = True
+                    yield reply
+                else:
+                    return

@@ -1,0 +1,141 @@
+# Generated from async_client.py by `make fix`: never edit it.
+"""The blocking client of a Meteora cluster."""
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from types import TracebackType
+from typing import Self
+
+from meteora.client._generated.admin import Administration
+from meteora.client._generated.reader import Reader
+from meteora.client._generated.writer import Writer
+from meteora.client.core.arguments import as_bytes, checked_seconds
+from meteora.client.core.etcd_methods import DELETE_RANGE
+from meteora.client.core.login import Login
+from meteora.client.entries import HasLeaseId
+from meteora.client.reading import SerializableRead
+from meteora.client.recipes.blocking import Coordination
+from meteora.client.tls import TlsConfig, target_of
+from meteora.client.users import end_of_prefix
+from meteora.pb.etcd import rpc_pb2
+
+
+class Client(Reader, Writer, Coordination, Administration):
+    """A client for any number of threads.
+
+        with Client("10.0.0.1:5000,10.0.0.2:5000") as client:
+            client.put("key", b"value")
+
+    `endpoints` are KV addresses of any members, one string with commas or several strings. The client learns the other
+    members and the leader from the responses. It sends a request to one member after another until one answers, for
+    `timeout_seconds` at most. A repeated write is applied once. Keys and values are bytes, or text that becomes UTF-8.
+
+    With `tls`, or with endpoints that begin with https://, it connects by TLS. With `username` and `password`, it logs
+    in when a node requires it, and again when the token has expired.
+
+    A request may raise these errors of `meteora.errors`:
+
+    - `InvalidRequest`: the request exceeds a limit.
+    - `NotApplied`: no node served the request in time. Nothing was done.
+    - `Overloaded`: the cluster is overloaded. Nothing was done.
+    - `OutcomeUnknown`: a write got no answer in time. It may have been applied, or may still be.
+    - `Unauthenticated`: auth is enabled, and this client has no username and password, or wrong ones.
+    - `PermissionDenied`: no role of the user permits the request. Nothing was done.
+
+    And these of `meteora.client`:
+
+    - `NotSupported`: the request needs revisions, and the cluster has none.
+    - `Conflict`: a condition of the request does not hold. Nothing was done.
+
+    The client looks names up at each new connection, and tries all their addresses. Copies and pickles of it have its
+    settings, the password included. After a process is restored several times from one saved memory image, make a new
+    client: two restored processes could number their first writes alike.
+    """
+
+    def __init__(
+        self,
+        endpoints: str | Sequence[str] = "127.0.0.1:5000",
+        *,
+        timeout_seconds: float = 5.0,
+        username: str | None = None,
+        password: str | None = None,
+        tls: TlsConfig | None = None,
+    ) -> None:
+        """Make a client. It connects when it makes its first request.
+
+        Raises `ConfigurationError` for a malformed endpoint or timeout, a username without a password, or certificates
+        that can't be used.
+        """
+        self._login = Login(username, password)
+        checked_seconds("timeout_seconds", timeout_seconds)
+        self._calls = self._make_calls(target_of(endpoints, tls), self._login, timeout_seconds)
+        self._as_made = partial(
+            type(self), endpoints, timeout_seconds=timeout_seconds, username=username, password=password, tls=tls
+        )
+
+    def __reduce__(self) -> tuple[Callable[[], object], tuple[()]]:
+        """Let copies, pickled ones included, be new clients with the same settings."""
+        return self._as_made, ()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        self.close()
+
+    def get(self, key: bytes | str, *, serializable: bool = False) -> bytes | None:
+        """Return the value of `key`, at least as new as each write acknowledged before the call; None if there is none.
+
+        With `serializable`, the value may be older, and a node needs no majority: see `get_serializable`.
+        """
+        if serializable:
+            return (self.get_serializable(key)).value
+        return self._calls.get(as_bytes(key))
+
+    def get_serializable(self, key: bytes | str) -> SerializableRead:
+        """Return the value of `key` on the first node that answers, and how old it may be.
+
+        The node answers at once from its own data, even without contact to the others. A second read may return an
+        older value from another node.
+        """
+        return self._calls.get_serializable(as_bytes(key))
+
+    def put(
+        self,
+        key: bytes | str,
+        value: bytes | str,
+        *,
+        if_revision: int | None = None,
+        if_absent: bool = False,
+        lease: HasLeaseId | None = None,
+    ) -> int:
+        """Set `key`. Return its new revision when the value is on the disks of a majority.
+
+        - `if_revision`: only if the key is at that revision. Raises `Conflict` otherwise.
+        - `if_absent`: only if there is no such key. Raises `Conflict` otherwise.
+        - `lease`: the key is deleted when the lease ends. Without one the key stays, even if it had a lease before.
+
+        Without these options, clusters of all releases accept it, and the revision is 0 if the cluster has none, or if
+        the write was sent again because its first answer got lost.
+        """
+        if if_absent or if_revision is not None or lease is not None:
+            return super().put(key, value, if_revision=if_revision, if_absent=if_absent, lease=lease)
+        return self._calls.put(as_bytes(key), as_bytes(value))
+
+    def delete(self, key: bytes | str, *, if_revision: int | None = None) -> int:
+        """Remove `key`, which need not exist. Return the revision when the change is on the disks of a majority.
+
+        With `if_revision`, only if the key is at that revision. Raises `Conflict` otherwise. Without it, clusters of
+        all releases accept the request, and the revision is 0 as for `put`.
+        """
+        if if_revision is not None:
+            return super().delete(key, if_revision=if_revision)
+        return self._calls.delete(as_bytes(key))
+
+    def delete_prefix(self, prefix: bytes | str) -> int:
+        """Remove all keys that begin with `prefix`, at one revision. Return how many there were."""
+        begin = as_bytes(prefix)
+        request = rpc_pb2.DeleteRangeRequest(key=begin or b"\x00", range_end=end_of_prefix(begin))
+        return (self._calls.write(DELETE_RANGE, request)).deleted

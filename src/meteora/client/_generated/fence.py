@@ -1,0 +1,48 @@
+# Generated from aio/fence.py by `make fix`: never edit it.
+"""Writes that are applied only while their lock is held."""
+
+from collections.abc import Sequence
+
+from meteora.client._generated.calls import Calls
+from meteora.client._generated.writer import Writer
+from meteora.client.core.arguments import as_bytes
+from meteora.client.core.processes import FORKED, Home
+from meteora.client.entries import Condition, Write, queue_key
+from meteora.client.errors import Conflict, LockLost
+from meteora.errors import printable
+
+
+class FencedWriter(Writer):
+    """A writer that holds a lock. The cluster rejects its writes if the lock is lost, even before it notices that."""
+
+    def __init__(self, calls: Calls, name: str, lease_id: int, fence: int) -> None:
+        self._calls = calls
+        self.name = name
+        self.lease_id = lease_id
+        """The lease that the lock ends with: `put(key, value, lease=lock)` lets a key end with the lock, too."""
+        self.key = queue_key(name, lease_id)
+        """The holder's own key in the queue of the lock."""
+        self.fence = fence
+        """A number that is higher than each earlier holder's. External resources can reject a lower number than the
+        last one."""
+        self._home = Home()
+
+    @property
+    def held(self) -> Condition:
+        """The condition that the lock is held, for transactions of others."""
+        return Condition(self.key, created=self.fence)
+
+    def transaction(self, *writes: Write, when: Sequence[Condition] = ()) -> int:
+        """Do as `Client.transaction`, but apply the writes only while the lock is held. Raise `LockLost` otherwise."""
+        if not self._home.is_here:
+            raise LockLost(f"lock {self.name} is lost: {FORKED}", self.lease_id)
+        queue = as_bytes(f"{self.name}/")
+        if any(as_bytes(write.key).startswith(queue) for write in writes):
+            raise ValueError(printable(f"keys under {self.name}/ are the queue of lock {self.name}: write elsewhere"))
+        try:
+            return super().transaction(*writes, when=[self.held, *when])
+        except Conflict as conflict:
+            own = conflict.found[self.key]
+            if own is None or own.created != self.fence:
+                raise LockLost(f"lock {self.name} is lost: nothing was done", self.lease_id) from None
+            raise Conflict({key: entry for key, entry in conflict.found.items() if key != self.key}) from None

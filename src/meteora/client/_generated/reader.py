@@ -1,0 +1,100 @@
+# Generated from aio/reader.py by `make fix`: never edit it.
+"""Reads of entries."""
+
+import sys
+from contextlib import suppress
+from typing import Final
+
+from meteora.client._generated.calls import Calls
+from meteora.client.core.arguments import as_bytes, checked_limit
+from meteora.client.core.etcd_methods import RANGE
+from meteora.client.entries import Entry, entry_of
+from meteora.client.errors import HistoryGone
+from meteora.client.users import end_of_prefix
+from meteora.errors import InvalidRequest
+from meteora.pb.etcd import rpc_pb2
+
+FIRST_PAGE_ENTRIES: Final = 100
+MAX_PAGE_ENTRIES: Final = 10_000
+PAGE_BYTES: Final = 1 << 20
+"""Approximate size of a response. So the amount of data affects neither a node nor a request's time-out."""
+
+LISTINGS: Final = 10
+"""Attempts to read all pages before the cluster compacts the revision of the first one."""
+
+
+class Reader:
+    """A store whose entries can be read."""
+
+    _calls: Calls
+
+    def entry(self, key: bytes | str) -> Entry | None:
+        """Return a key with its value and revision; None if there is no such key.
+
+        The answer is at least as new as every write acknowledged before this call.
+        """
+        return read_entry(self._calls, key)
+
+    def entries(self, prefix: bytes | str, *, limit: int | None = None) -> list[Entry]:
+        """Return all keys that begin with `prefix`, in their order and at one revision; or the first `limit`."""
+        return (read_entries(self._calls, prefix, checked_limit("limit", limit)))[0]
+
+    def leader(self, name: str) -> Entry | None:
+        """Return the entry of the client that leads, or has the lock, with its `value`; None if there is none."""
+        return read_holder(self._calls, name)
+
+
+def read_entry(calls: Calls, key: bytes | str) -> Entry | None:
+    """Return a key with its value and revision; None if there is no such key."""
+    response = calls.ask(RANGE, rpc_pb2.RangeRequest(key=as_bytes(key)))
+    return entry_of(response.kvs[0]) if response.kvs else None
+
+
+def read_holder(calls: Calls, name: str) -> Entry | None:
+    """Return the entry of the client that has a lock; None if it is free."""
+    queue = as_bytes(f"{name}/")
+    request = rpc_pb2.RangeRequest(
+        key=queue,
+        range_end=end_of_prefix(queue),
+        limit=1,
+        sort_order=rpc_pb2.RangeRequest.ASCEND,
+        sort_target=rpc_pb2.RangeRequest.CREATE,
+    )
+    response = calls.ask(RANGE, request)
+    return entry_of(response.kvs[0]) if response.kvs else None
+
+
+def read_revision(calls: Calls, key: bytes) -> int:
+    """Return the revision of the cluster. The user needs permission to read `key`."""
+    response = calls.ask(RANGE, rpc_pb2.RangeRequest(key=key, count_only=True))
+    return response.header.revision
+
+
+def read_entries(calls: Calls, prefix: bytes | str, most: int = sys.maxsize) -> tuple[list[Entry], int]:
+    """Return the first keys that begin with `prefix`, `most` at most, and the revision that they are from."""
+    for _ in range(LISTINGS - 1):
+        with suppress(HistoryGone):
+            return _read_pages(calls, as_bytes(prefix), most)
+    return _read_pages(calls, as_bytes(prefix), most)
+
+
+def _read_pages(calls: Calls, prefix: bytes, most: int) -> tuple[list[Entry], int]:
+    key, end = prefix or b"\x00", end_of_prefix(prefix)
+    entries: list[Entry] = []
+    revision, limit = 0, FIRST_PAGE_ENTRIES
+    while True:
+        request = rpc_pb2.RangeRequest(key=key, range_end=end, revision=revision, limit=min(limit, most - len(entries)))
+        try:
+            response = calls.ask(RANGE, request)
+        except InvalidRequest:
+            # Long values after short ones can make a page exceed the node's limit for a response.
+            if request.limit == 1:
+                raise
+            limit = 1
+            continue
+        entries += map(entry_of, response.kvs)
+        revision = revision or response.header.revision
+        if not response.more or len(entries) == most:
+            return entries, revision
+        key = response.kvs[-1].key + b"\x00"
+        limit = min(max(limit * PAGE_BYTES // response.ByteSize(), 1), 2 * limit, MAX_PAGE_ENTRIES)

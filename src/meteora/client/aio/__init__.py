@@ -1,0 +1,1 @@
+"""The requests of the asyncio client. `meteora.client._generated` has their blocking twins."""

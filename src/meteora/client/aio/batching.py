@@ -1,0 +1,396 @@
+"""The batcher of the asyncio client: plain gets, puts and deletes that tasks make at the same time share a message.
+
+It makes single attempts, and `meteora.client.core.retry` decides on each of them. While the leader answers, a first
+attempt takes the fast path: it needs no objects of its own. There is no timer: a batch leaves at the end of the loop's
+iteration. Rules:
+
+- A request in a batch ends as it would alone. A request that is alone is sent by its own method.
+- While a batch is in progress, new requests wait behind it, so load makes batches longer.
+- Only requests with the same endpoint, requirements and timeout share a queue. Reads don't wait for writes,
+  serializable reads don't wait for a majority, and no request waits for one that ends much later.
+- A cancelled request leaves the others alone; the last one cancels the call.
+"""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from functools import partial
+from operator import itemgetter
+from typing import Any, Final, NamedTuple, cast
+
+from google.protobuf.message import Message
+
+from meteora.client.aio.calls import AsyncCalls
+from meteora.client.core.methods import (
+    BATCH,
+    DELETE,
+    GET,
+    MAX_BATCH_BYTES,
+    PUT,
+    SERIALIZABLE_GET,
+    Method,
+    ReplyT,
+    RequestT,
+)
+from meteora.client.core.outcome import AttemptOutcome, Failure, failure_of, failure_of_result
+from meteora.client.core.request_ids import RequestName
+from meteora.client.core.retry import FirstAttempt, first_attempt, is_too_late, kv_addresses
+from meteora.client.reading import SerializableRead, serializable_read
+from meteora.http2 import Header
+from meteora.pb import common_pb2, kv_pb2
+from meteora.rpc.wire.status import CallFailed, StatusCode
+
+MAX_OPERATIONS: Final = 1024
+"""Operations that a node accepts in one batch."""
+
+OVERHEAD_BYTES: Final = 64
+"""Bytes of a message per request, beside its key and value: at most its tags, lengths and request id."""
+
+LIKE_TIMEOUTS_SECONDS: Final = 0.1
+"""Longest difference in seconds between the deadlines in one batch. A node answers earlier than that before the
+deadline, so all callers get its reason and not their own timeout."""
+
+MAX_IN_PROGRESS: Final = 2
+"""Batches of one queue at a time; the second leaves only if it is full. A round costs the nodes the same for a full
+batch as for half of one, so two that alternate are slower than one."""
+
+MAX_IDLE_QUEUES: Final = 32
+"""Queues from which a new one evicts the idle ones. Retries have timeouts of all lengths, and each gets a queue."""
+
+WITHOUT_BATCHES_SECONDS: Final = 60.0
+"""Seconds without batches to a node that does not support them. After that, it may run a later release."""
+
+TOO_LATE: Final = Failure(AttemptOutcome.UNSERVED, "no answer in time to what was sent before")
+"""The failure of a request that was never sent, because its time was over when its turn came."""
+
+Request = tuple[bytes, bytes | None, kv_pb2.RequestId | None, "asyncio.Future[Any]", float, int]
+"""Key, value (of a put), request id (of a write, unless the batch draws it), answer, deadline, and size in bytes."""
+
+Reply = kv_pb2.BatchReply | kv_pb2.GetReply | kv_pb2.PutReply | kv_pb2.DeleteReply
+
+_ANSWER: Final = 3
+_deadline_of: Final = itemgetter(4)
+_SERVED: Final = frozenset({common_pb2.OK, common_pb2.NOT_FOUND})
+_METHODS: Final[dict[str, Method[Any, Any]]] = {method.operation: method for method in (GET, PUT, DELETE)}
+
+
+class Unserved(NamedTuple):
+    """The answer to a request that has no result."""
+
+    failure: Failure | None
+    """None: nothing was done, and the request must be sent alone."""
+    name: RequestName | None = None
+    """The id that the batch has drawn for a write. It stays outstanding."""
+
+
+class Batch:
+    """The requests in one message."""
+
+    def __init__(self, calls: AsyncCalls, method: Method[Any, Any], requests: list[Request]) -> None:
+        """`method` is that of any of the requests."""
+        self.requests = requests
+        self.cancel: Callable[[], None] | None = None
+        """Cancels the call; None unless an answer may come."""
+        self._method = method
+        self._request_ids = calls.request_ids
+        self._series = calls.request_ids.current() if method.is_write else None
+        self._sequences: dict[int, int] = {}
+        """The sequences that this batch has drawn, by the place of their writes."""
+        if self._series is not None:
+            places = [place for place, request in enumerate(requests) if request[2] is None]
+            self._sequences = dict(zip(places, self._series.begin_all(len(places)), strict=True))
+
+    def message(self) -> tuple[Method[Any, Any], Message]:
+        """Return the message, and the method that takes it."""
+        batch = kv_pb2.BatchReq()
+        add = batch.operations.add
+        if self._method.is_write:
+            self._add_writes(add)
+        elif self._method.needs_majority:
+            for request in self.requests:
+                add().get.key = request[0]
+        else:
+            for request in self.requests:
+                get = add().get
+                get.key, get.serializable = request[0], True
+        if len(self.requests) > 1:
+            return BATCH, batch
+        name = batch.operations[0].WhichOneof("operation")
+        assert name is not None
+        return _METHODS[name], getattr(batch.operations[0], name)
+
+    def _add_writes(self, add: Callable[[], kv_pb2.Operation]) -> None:
+        series, sequences = self._series, self._sequences
+        assert series is not None
+        client_id, first = series.client_id, series.first_outstanding if sequences else 0
+        for place, (key, value, given_id, _, _, _) in enumerate(self.requests):
+            # Fields that are set in place cost a fifth of messages that are made and copied.
+            write: kv_pb2.PutReq | kv_pb2.DeleteReq
+            if value is None:
+                write = add().delete
+            else:
+                write = put = add().put
+                put.value = value
+            write.key = key
+            write.tell_revision = True
+            sent_id = write.request_id
+            if given_id is None:
+                sent_id.client_id, sent_id.sequence, sent_id.first_outstanding = client_id, sequences[place], first
+            else:
+                sent_id.CopyFrom(given_id)
+
+    def settle(self, results: Sequence[Any]) -> None:
+        """Give each request its result."""
+        if len(results) != len(self.requests):
+            self.fail(Failure(AttemptOutcome.UNKNOWN, f"answered {len(results)} of {len(self.requests)} operations"))
+            return
+        for place, (request, result) in enumerate(zip(self.requests, results, strict=True)):
+            answer = request[_ANSWER]
+            if answer.done():
+                continue
+            answer.set_result(result if result.state in _SERVED else self._unserved(place, failure_of_result(result)))
+        self._finish()
+
+    def fail(self, failure: Failure | None) -> None:
+        """Give all requests this failure. Without one, none was sent."""
+        for place, request in enumerate(self.requests):
+            if not request[_ANSWER].done():
+                request[_ANSWER].set_result(self._unserved(place, failure))
+        self._finish()
+
+    def abort(self, error: Exception) -> None:
+        """Raise an unexpected error in each waiting caller."""
+        for request in self.requests:
+            if not request[_ANSWER].done():
+                request[_ANSWER].set_exception(error)
+        self._finish()
+
+    def _unserved(self, place: int, failure: Failure | None) -> Unserved:
+        """Return the answer to a request without a result. Its caller owns its id from now on."""
+        sequence = self._sequences.pop(place, None)
+        return Unserved(failure, None if sequence is None else RequestName(self._request_ids, self._series, sequence))
+
+    def _finish(self) -> None:
+        if self._series is not None:
+            self._series.finish(*self._sequences.values())
+
+    @property
+    def is_abandoned(self) -> bool:
+        """Return whether no caller waits for an answer."""
+        return all(request[_ANSWER].done() for request in self.requests)
+
+
+class _Queue:
+    """The requests of one event loop that may share a batch."""
+
+    def __init__(
+        self, calls: AsyncCalls, endpoint: str, method: Method[Any, Any], timeout_seconds: float, *, is_fast: bool
+    ) -> None:
+        """`is_fast`: the queue is the fast path. Other queues return a lone request, so that none waits behind it."""
+        self._min_requests = 1 if is_fast else 2
+        self._calls = calls
+        self._endpoint = endpoint
+        self._method = method
+        self._timeout_seconds = timeout_seconds
+        self._loop = asyncio.get_running_loop()
+        self._waiting: list[Request] = []
+        self._waiting_bytes = 0
+        self._in_progress: list[Batch] = []
+        self._is_tick_awaited = False
+        self._unbatched_until = float("-inf")
+
+    @property
+    def is_idle(self) -> bool:
+        """Return whether the queue has no requests."""
+        return not (self._waiting or self._in_progress)
+
+    def add(
+        self, key: bytes, value: bytes | None, request_id: kv_pb2.RequestId | None, deadline: float
+    ) -> "asyncio.Future[Any]":
+        """Add a request. Return the future of its result, or of `Unserved`."""
+        answer = self._loop.create_future()
+        size_bytes = len(key) + OVERHEAD_BYTES + (0 if value is None else len(value))
+        self._waiting.append((key, value, request_id, answer, deadline, size_bytes))
+        self._waiting_bytes += size_bytes
+        if not self._is_tick_awaited:
+            self._is_tick_awaited = True
+            self._loop.call_soon(self._end_tick)
+        return answer
+
+    def note_cancelled(self, answer: "asyncio.Future[Any]") -> None:
+        """Release the id of a cancelled request, and cancel the calls that no caller waits for."""
+        if not answer.cancelled() and answer.exception() is None:
+            # The answer came in the same iteration in which the task was cancelled.
+            result = answer.result()
+            if isinstance(result, Unserved) and result.name is not None:
+                result.name.finish()
+        for batch in self._in_progress:
+            if batch.cancel is not None and batch.is_abandoned:
+                batch.cancel()
+                batch.fail(None)
+                self._end(batch)
+
+    def _end_tick(self) -> None:
+        self._is_tick_awaited = False
+        self._send_waiting()
+
+    @property
+    def _may_send(self) -> bool:
+        """Return whether another message may leave now."""
+        if not self._in_progress:
+            return bool(self._waiting)
+        is_full = self._waiting_bytes >= MAX_BATCH_BYTES or len(self._waiting) >= MAX_OPERATIONS
+        return is_full and len(self._in_progress) < MAX_IN_PROGRESS
+
+    def _send_waiting(self) -> None:
+        while self._may_send:
+            requests = self._take()
+            if requests:
+                self._send(Batch(self._calls, self._method, requests))
+
+    def _take(self) -> list[Request]:
+        """Remove and return the requests that fit into the next message, and have about the same deadline."""
+        taken_bytes = count = 0
+        last_deadline = _deadline_of(self._waiting[0]) + LIKE_TIMEOUTS_SECONDS
+        for _, _, _, _, deadline, size_bytes in self._waiting:
+            is_full = taken_bytes + size_bytes > MAX_BATCH_BYTES or count == MAX_OPERATIONS
+            if count and (is_full or deadline > last_deadline):
+                break
+            taken_bytes += size_bytes
+            count += 1
+        self._waiting_bytes -= taken_bytes
+        taken, self._waiting = self._waiting[:count], self._waiting[count:]
+        return [request for request in taken if not request[_ANSWER].done()]
+
+    def _send(self, batch: Batch) -> None:
+        calls, now = self._calls, self._calls.clock()
+        left_seconds = min(map(_deadline_of, batch.requests)) - now
+        if is_too_late(left_seconds, self._timeout_seconds):
+            batch.fail(TOO_LATE)
+            return
+        is_batched = len(batch.requests) >= self._min_requests and now >= self._unbatched_until
+        if is_batched and calls.routes.is_answering(self._endpoint):
+            on_result = partial(self._take_result, batch)
+            try:
+                batch.cancel = calls.pool.begin(self._endpoint, *batch.message(), left_seconds, on_result)
+            except Exception as error:  # noqa: BLE001  the waiting callers get it
+                batch.abort(error)
+                return
+        if batch.cancel is None:
+            batch.fail(None)
+        else:
+            self._in_progress.append(batch)
+
+    def _take_result(self, batch: Batch, result: Reply | CallFailed | Failure) -> None:
+        try:
+            self._settle(batch, result)
+        except Exception as error:  # noqa: BLE001  as above
+            batch.abort(error)
+        self._end(batch)
+
+    def _settle(self, batch: Batch, result: Reply | CallFailed | Failure) -> None:
+        if isinstance(result, CallFailed) and result.code is StatusCode.UNIMPLEMENTED:
+            # The node does not support batches, and has done nothing.
+            self._unbatched_until = self._calls.clock() + WITHOUT_BATCHES_SECONDS
+            batch.fail(None)
+        elif isinstance(result, CallFailed | Failure):
+            batch.fail(failure_of(result) if isinstance(result, CallFailed) else result)
+        else:
+            self._calls.routes.learn(self._endpoint, kv_addresses(result), result.leader_id)
+            batch.settle(result.results if isinstance(result, kv_pb2.BatchReply) else [result])
+
+    def _end(self, batch: Batch) -> None:
+        batch.cancel = None
+        # Runs after the tasks that have got their answers, so that their next requests join those that wait.
+        self._loop.call_soon(self._make_way, batch)
+
+    def _make_way(self, batch: Batch) -> None:
+        self._in_progress.remove(batch)
+        self._send_waiting()
+
+
+class BatchingCalls(AsyncCalls):
+    """Makes the requests of one client, plain ones in batches."""
+
+    async def get(self, key: bytes, first: FirstAttempt | None = None) -> bytes | None:
+        """Return the value of a key; None if there is no such key."""
+        answer = first or await self._attempt(GET, key)
+        if isinstance(answer, FirstAttempt):
+            return await super().get(key, answer)
+        return answer.value if answer.state == common_pb2.OK else None
+
+    async def get_serializable(self, key: bytes, first: FirstAttempt | None = None) -> SerializableRead:
+        """Return the value of a key on the first node that answers."""
+        answer = first or await self._attempt(SERIALIZABLE_GET, key)
+        if isinstance(answer, FirstAttempt):
+            return await super().get_serializable(key, answer)
+        return serializable_read(answer)
+
+    async def put(self, key: bytes, value: bytes, first: FirstAttempt | None = None) -> int:
+        """Set a key. Return the revision, or 0 if the cluster has none."""
+        if len(value) > MAX_BATCH_BYTES:
+            return await super().put(key, value, first)
+        answer = first or await self._attempt(PUT, key, value)
+        return await super().put(key, value, answer) if isinstance(answer, FirstAttempt) else answer.revision
+
+    async def delete(self, key: bytes, first: FirstAttempt | None = None) -> int:
+        """Remove a key. Return the revision, or 0 if the cluster has none."""
+        answer = first or await self._attempt(DELETE, key)
+        return await super().delete(key, answer) if isinstance(answer, FirstAttempt) else answer.revision
+
+    async def _attempt(
+        self, method: Method[Any, Any], key: bytes, value: bytes | None = None
+    ) -> kv_pb2.Result | FirstAttempt:
+        """Make the first attempt by the fast path. Return its result, or the state from which `call` continues."""
+        now = self.clock()
+        endpoint, timeout_seconds = first_attempt(self.routes, self.timeout_seconds)
+        if endpoint is None:
+            return FirstAttempt(now)
+        queue = self._queue(endpoint, method, timeout_seconds, is_fast=True)
+        answer = queue.add(key, value, None, now + timeout_seconds)
+        try:
+            result: kv_pb2.Result | Unserved = await answer
+        except asyncio.CancelledError:
+            queue.note_cancelled(answer)
+            raise
+        if not isinstance(result, Unserved):
+            return result
+        # `call` logs in when it gets the same rejection.
+        return FirstAttempt(
+            now, endpoint, None if self.login.is_needed(result.failure) else result.failure, result.name
+        )
+
+    async def _transmit(
+        self,
+        endpoint: str,
+        method: Method[RequestT, ReplyT],
+        request: Callable[[], RequestT],
+        timeout_seconds: float,
+        metadata: Callable[[], Sequence[Header]] | None,
+    ) -> ReplyT | Failure:
+        deadline = self.clock() + timeout_seconds
+        if method.operation and self.routes.is_answering(endpoint):
+            message: Any = request()
+            value = message.value if method is PUT else None
+            queue = self._queue(endpoint, method, timeout_seconds, is_fast=False)
+            answer = queue.add(message.key, value, message.request_id if method.is_write else None, deadline)
+            try:
+                result = await answer
+            except asyncio.CancelledError:
+                queue.note_cancelled(answer)
+                raise
+            if not isinstance(result, Unserved):
+                return cast("ReplyT", result)  # A `Result` has the fields of each reply that callers read.
+            if result.failure is not None:
+                return result.failure
+        return await self.pool.send(endpoint, method, request, deadline - self.clock(), metadata)
+
+    def _queue(self, endpoint: str, method: Method[Any, Any], timeout_seconds: float, *, is_fast: bool) -> _Queue:
+        queues: dict[object, _Queue] = self.pool.queues
+        kind = (endpoint, method.is_write, method.needs_majority, is_fast, timeout_seconds // LIKE_TIMEOUTS_SECONDS)
+        queue = queues.get(kind)
+        if queue is None:
+            if len(queues) >= MAX_IDLE_QUEUES:
+                for idle in [each for each in queues if queues[each].is_idle]:
+                    del queues[idle]
+            queue = queues[kind] = _Queue(self, endpoint, method, timeout_seconds, is_fast=is_fast)
+        return queue

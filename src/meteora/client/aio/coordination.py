@@ -1,0 +1,134 @@
+"""Methods of the asyncio client for programs that coordinate their work. Each feature has its own module."""
+
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractAsyncContextManager
+from typing import TypeVar
+
+from meteora.client.aio.batching import BatchingCalls
+from meteora.client.aio.calls import AsyncCalls
+from meteora.client.recipes.announcement import AsyncAnnouncement, announcing
+from meteora.client.recipes.jobs import AsyncJob, taking
+from meteora.client.recipes.lease import AsyncLease, leasing
+from meteora.client.recipes.lock import AsyncLock, Reminder, lead, locking
+from meteora.client.recipes.mirror import AsyncMirror, mirroring
+from meteora.client.recipes.watch import AsyncChanges, watching
+
+T = TypeVar("T")
+
+
+class AsyncCoordination:
+    """The part of a client for watches, leases and locks. It needs a cluster with revisions."""
+
+    _make_calls = BatchingCalls
+    _calls: AsyncCalls
+
+    async def close(self) -> None:
+        """End all connections. Requests in progress end with an error that says what is known of their outcome."""
+        await self._calls.pool.close()
+
+    def watch(
+        self,
+        key: bytes | str | None = None,
+        *,
+        prefix: bytes | str | None = None,
+        after: int | None = None,
+        wait_seconds: float | None = None,
+    ) -> AbstractAsyncContextManager[AsyncChanges]:
+        """Watch a key, or all keys that begin with `prefix`, while a block runs.
+
+            async with client.watch(prefix="settings/") as changes:
+                async for change in changes:
+                    print(change.key, change.entry)
+
+        The watch begins before the block, so the changes include the block's own writes; or it begins after a revision.
+        Each change comes once and in order, also after a lost connection. Raises `HistoryGone` rather than omit one.
+        The iteration ends after `wait_seconds` without a change, and can be begun again.
+        """
+        return watching(self._calls, key, prefix, after, wait_seconds)
+
+    def lease(self, *, ttl_seconds: float = 10.0) -> AbstractAsyncContextManager[AsyncLease]:
+        """Hold a lease while a block runs. Keys that are put with it end with it.
+
+            async with client.lease(ttl_seconds=5) as lease:
+                await client.put("alive/host-3", "", lease=lease)
+
+        The cluster ends the lease after `ttl_seconds` without contact to this process. Before that, the block is
+        cancelled and `LeaseLost` raised.
+        """
+        return leasing(self._calls, ttl_seconds)
+
+    def mirror(self, prefix: bytes | str) -> AbstractAsyncContextManager[AsyncMirror]:
+        """Follow all keys that begin with `prefix` while a block runs: a mapping of entries by the rest of their keys.
+
+            async with client.mirror("settings/") as settings:
+                print(settings["greeting"].text)
+                async for state in settings.states():
+                    configure(state)
+
+        The mirror is complete when the block begins. During an outage it keeps the last state, and `age_seconds` rises.
+        """
+        return mirroring(self._calls, prefix)
+
+    def announce(
+        self, key: bytes | str, value: bytes | str = b"", *, ttl_seconds: float = 10.0
+    ) -> AbstractAsyncContextManager[AsyncAnnouncement]:
+        """Keep a key while a block runs, and for `ttl_seconds` at most after this process has died.
+
+            async with client.announce("services/web/host-3", "10.0.0.3:80"):
+                await serve()
+
+        A key that was lost, as by an outage, is put again. The block is never disturbed.
+        """
+        return announcing(self._calls, key, value, ttl_seconds)
+
+    def take(self, prefix: bytes | str, *, ttl_seconds: float = 10.0) -> AbstractAsyncContextManager[AsyncJob]:
+        """Wait for an entry under `prefix` that no other client works on, and claim it while a block runs.
+
+            async with client.take("jobs/") as job:
+                await job.put("results/" + job.item.text, await work(job.item))
+
+        The entry is deleted if the block ends well; otherwise another client takes it. A job is a lock, so what it
+        writes is applied only while it is held. The claims are keys under `PREFIX.claims/`.
+        """
+        return taking(self._calls, prefix, ttl_seconds)
+
+    def lock(
+        self, name: str, *, value: bytes | str = b"", ttl_seconds: float = 10.0, wait_seconds: float | None = None
+    ) -> AbstractAsyncContextManager[AsyncLock]:
+        """Hold a lock while a block runs. No other client has it then.
+
+            async with client.lock("locks/printer") as lock:
+                lock.check()
+                print_page(fence=lock.fence)
+                await lock.put("printer/last", "page 7")
+
+        The lock's own `put`, `delete`, `update` and `transaction` are applied only while it is held. After
+        `ttl_seconds` without contact to this process, another client gets the lock. Before that, the block is cancelled
+        and `LockLost` raised. Others can read `value` with `leader`.
+
+        Waits until the lock is free; after `wait_seconds` it raises `LockBusy`, or `timeout_seconds` later if no node
+        answers. No name of a lock may contain another one, as `a/b` does `a`.
+        """
+        return locking(self._calls, name, value, ttl_seconds, wait_seconds, reminder=Reminder(name))
+
+    async def lead(
+        self,
+        name: str,
+        act: Callable[[AsyncLock], Awaitable[T]],
+        *,
+        value: bytes | str = b"",
+        ttl_seconds: float = 10.0,
+    ) -> T:
+        """Run `act` whenever this client is elected: one client at a time leads under a name.
+
+            async def schedule(term):
+                while True:
+                    await term.update("ticks", lambda old: str(int(old or 0) + 1))
+                    await asyncio.sleep(1)
+
+            await client.lead("scheduler", schedule, value="host-3")
+
+        A term is a lock that is held. If it is lost, `act` is cancelled, and runs again after the next election.
+        Returns what `act` returns. Another client leads then, and also if this task is cancelled.
+        """
+        return await lead(self._calls, name, act, value, ttl_seconds)

@@ -1,0 +1,71 @@
+"""The methods of etcd's API that a client calls, for revisions, watches and leases."""
+
+from dataclasses import replace
+from typing import Final, TypeVar
+
+from meteora.client.core.methods import MemberReply, Method, ReplyT, RequestT, path_of
+from meteora.pb.etcd import copy_pb2, rpc_pb2
+
+EtcdResponse = (
+    rpc_pb2.RangeResponse
+    | rpc_pb2.TxnResponse
+    | rpc_pb2.DeleteRangeResponse
+    | rpc_pb2.CompactionResponse
+    | rpc_pb2.LeaseGrantResponse
+    | rpc_pb2.LeaseRevokeResponse
+    | rpc_pb2.LeaseKeepAliveResponse
+    | rpc_pb2.LeaseTimeToLiveResponse
+    | rpc_pb2.LeaseLeasesResponse
+)
+"""Responses to single requests. The header of each has the node's term."""
+
+Answer = MemberReply | EtcdResponse
+AnswerT = TypeVar("AnswerT", bound=Answer)
+
+
+def _method(
+    service: str, method: str, name: str, request: type[RequestT], response: type[ReplyT], *, is_write: bool = False
+) -> Method[RequestT, ReplyT]:
+    path = path_of(rpc_pb2.DESCRIPTOR, service, method)
+    return Method(path, name, request, response, is_write=is_write, needs_revisions=True)
+
+
+RANGE: Final = _method("KV", "Range", "read", rpc_pb2.RangeRequest, rpc_pb2.RangeResponse)
+TRANSACTION: Final = _method("KV", "Txn", "transaction", rpc_pb2.TxnRequest, rpc_pb2.TxnResponse, is_write=True)
+READ_TRANSACTION: Final = replace(TRANSACTION, name="read", is_write=False)
+"""A transaction that changes nothing."""
+DELETE_RANGE: Final = _method(
+    "KV", "DeleteRange", "delete", rpc_pb2.DeleteRangeRequest, rpc_pb2.DeleteRangeResponse, is_write=True
+)
+COMPACT: Final = _method(
+    "KV", "Compact", "compaction", rpc_pb2.CompactionRequest, rpc_pb2.CompactionResponse, is_write=True
+)
+ETCD_AUTHENTICATE: Final = _method(
+    "Auth", "Authenticate", "login", rpc_pb2.AuthenticateRequest, rpc_pb2.AuthenticateResponse
+)
+WATCH: Final = _method("Watch", "Watch", "watch", rpc_pb2.WatchRequest, rpc_pb2.WatchResponse)
+LEASE_GRANT: Final = _method(
+    "Lease", "LeaseGrant", "grant of a lease", rpc_pb2.LeaseGrantRequest, rpc_pb2.LeaseGrantResponse
+)
+"""Not a write: if the answer is lost, so is the lease, and it ends unused."""
+LEASE_REVOKE: Final = _method(
+    "Lease", "LeaseRevoke", "end of a lease", rpc_pb2.LeaseRevokeRequest, rpc_pb2.LeaseRevokeResponse, is_write=True
+)
+LEASE_KEEP_ALIVE: Final = _method(
+    "Lease", "LeaseKeepAlive", "renewal of a lease", rpc_pb2.LeaseKeepAliveRequest, rpc_pb2.LeaseKeepAliveResponse
+)
+"""One request on a stream of its own, so it has one response."""
+LEASE_TIME_TO_LIVE: Final = _method(
+    "Lease", "LeaseTimeToLive", "look at a lease", rpc_pb2.LeaseTimeToLiveRequest, rpc_pb2.LeaseTimeToLiveResponse
+)
+LEASES: Final = _method(
+    "Lease", "LeaseLeases", "look at the leases", rpc_pb2.LeaseLeasesRequest, rpc_pb2.LeaseLeasesResponse
+)
+COPY: Final = Method(
+    path_of(copy_pb2.DESCRIPTOR, "CopyService", "Copy"),
+    "copy",
+    copy_pb2.CopyReq,
+    copy_pb2.CopyReply,
+    is_write=True,
+    needs_revisions=True,
+)

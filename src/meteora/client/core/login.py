@@ -1,0 +1,56 @@
+"""A user's name and password, and the token from the last login.
+
+Rule: the client logs in only when a node requires it. When a token is rejected, one login replaces it for all requests.
+"""
+
+from dataclasses import replace
+
+from meteora.client.core.outcome import AttemptOutcome, Failure
+from meteora.errors import ChangeRefused, ConfigurationError, Unauthenticated
+from meteora.pb import auth_pb2
+
+
+class Login:
+    """The credentials of a client."""
+
+    def __init__(self, username: str | None, password: str | None) -> None:
+        """Raise `ConfigurationError` for a username without a password, or the reverse."""
+        if (username is None) != (password is None):
+            raise ConfigurationError("username and password go together: give both, or neither")
+        self._username = username
+        self._password = password
+        self.token = ""
+        """Empty before the first login."""
+
+    @property
+    def is_given(self) -> bool:
+        """Return whether there is a user to log in."""
+        return self._username is not None
+
+    @property
+    def metadata(self) -> tuple[tuple[str, str], ...] | None:
+        """Return the metadata of each request."""
+        return (("authorization", f"Bearer {self.token}"),) if self.token else None
+
+    @property
+    def request(self) -> auth_pb2.AuthenticateReq:
+        """Return the login request."""
+        return auth_pb2.AuthenticateReq(name=self._username or "", password=self._password or "")
+
+    def is_needed(self, result: object) -> bool:
+        """Return whether a request has failed for lack of a valid token, and a login could help."""
+        is_refused = isinstance(result, Failure) and result.error is Unauthenticated
+        return is_refused and self._username is not None
+
+    def took(self, result: auth_pb2.AuthenticateReply | Failure) -> Failure | None:
+        """Keep the token of a login. Return the failure if there is none."""
+        if not isinstance(result, Failure):
+            self.token = result.token
+            return None
+        self.token = ""
+        if result.error is ChangeRefused:
+            return None  # Auth was disabled: the request needs no token.
+        # The request itself was not sent.
+        return (
+            replace(result, outcome=AttemptOutcome.NOT_APPLIED) if result.outcome is AttemptOutcome.UNKNOWN else result
+        )

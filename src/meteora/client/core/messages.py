@@ -1,0 +1,36 @@
+"""Conversion of requests to bytes, and of bytes to replies.
+
+A request that can't be encoded was certainly not applied. A reply that can't be decoded says nothing about its request.
+"""
+
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+from google.protobuf.message import DecodeError, EncodeError
+
+from meteora.client.core.methods import Method, ReplyT
+from meteora.client.core.outcome import AttemptOutcome, Failure
+from meteora.errors import InvalidRequest, NotApplied
+from meteora.rpc.wire.status import CallFailed, StatusCode
+
+T = TypeVar("T")
+
+
+def made(make: Callable[[], T]) -> T | Failure:
+    """Return a request, or its bytes, or why it can't be sent."""
+    try:
+        return make()
+    except MemoryError:
+        return Failure(AttemptOutcome.REFUSED, "this process lacks the memory for it", NotApplied)
+    except EncodeError:
+        # Protobuf raises the same error for both.
+        reason = "it is longer than 2 GiB, protobuf's limit, or this process lacks the memory for it"
+        return Failure(AttemptOutcome.REFUSED, reason, InvalidRequest)
+
+
+def reply_of(method: Method[Any, ReplyT], data: bytes) -> ReplyT | CallFailed:
+    """Return the reply in `data`."""
+    try:
+        return method.reply_type.FromString(data)
+    except DecodeError:
+        return CallFailed(StatusCode.INTERNAL, "an answer that can't be read")

@@ -1,0 +1,312 @@
+"""The retry policy: whether, where and when a request gets another attempt, and its final error.
+
+Time and chance are arguments; this module does no I/O. Rules:
+
+- All attempts share one deadline. Each gets an equal share of the remaining time among the endpoints not asked in this
+  round. So after a node that hangs, there is time to ask another.
+- Each endpoint is asked once per round. Between rounds, and after an overloaded node, there is a pause that doubles,
+  with jitter, so that clients that failed together don't return together.
+- A write goes only to an endpoint that has answered before; the client first asks others for their status. So an
+  unreachable node never causes an unknown outcome, and the first write already goes to the leader.
+- The same holds for requests that need revisions: the status says whether the cluster has them.
+- Reads ask for the status before the first request, and at an endpoint that has failed: it names the cluster.
+- If a node of another cluster rejects a request, the client asks it for its status at once: it may be the restored one,
+  and the other endpoints may use up the time.
+- If the outcome of a write is unknown after one attempt, it stays unknown until an attempt gets an answer.
+- Certificates that don't fit are a lasting failure. If every endpoint has one, the request ends at once.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from typing import Final, NamedTuple, cast
+
+from meteora.client.core.cluster_choice import STATUS_SECONDS
+from meteora.client.core.etcd_methods import Answer, AnswerT, EtcdResponse
+from meteora.client.core.methods import MemberReply, Method, RequestT
+from meteora.client.core.outcome import AttemptOutcome, Failure, failure_of_state, of_other_cluster
+from meteora.client.core.request_ids import RequestName
+from meteora.client.core.routing import Routes
+from meteora.client.errors import NotSupported
+from meteora.errors import NotApplied, OutcomeUnknown, Overloaded, RequestError
+from meteora.features import LEVEL_OF_REVISIONS, since
+from meteora.pb import kv_pb2, raft_pb2
+
+MIN_ATTEMPT_SECONDS: Final = 0.1
+"""Seconds that each attempt gets at least, and that must be left for another one. A busy node must have a chance to
+answer, because the outcome of an unanswered write is unknown."""
+
+FIRST_PAUSE_SECONDS: Final = 0.05
+MAX_PAUSE_SECONDS: Final = 0.5
+"""Half of the shortest election, so that clients find a new leader soon."""
+
+TRANSIENT: Final = (NotApplied, Overloaded, OutcomeUnknown)
+"""Final errors after which a new request may succeed."""
+
+RETRY_SECONDS: Final = 0.1
+"""Seconds before such a new request, for work that outlasts an outage."""
+
+TURN_SECONDS: Final = 2.0
+"""Seconds that an update of a key waits for others by the same client. If no node answers, all learn it together."""
+
+
+class Attempt(NamedTuple):
+    """The next step: pause, then send to the endpoint and wait for the answer."""
+
+    endpoint: str
+    pause_seconds: float
+    timeout_seconds: float
+    is_probe: bool
+    """Whether to ask the node for its status instead of sending the request."""
+    is_retry: bool
+    """Whether an earlier attempt may have been applied, or may still be: `retry` in the request id of a write."""
+
+
+class FirstAttempt(NamedTuple):
+    """An attempt that was made before by the fast path (`batching`)."""
+
+    began_at: float
+    endpoint: str = ""
+    failure: Failure | None = None
+    """None: the request was not sent."""
+    name: RequestName | None = None
+    """The id of a write."""
+
+
+def first_attempt(routes: Routes, timeout_seconds: float) -> tuple[str | None, float]:
+    """Return the endpoint and the timeout that `Attempts` would begin with; no endpoint unless the leader answers."""
+    return routes.answering_leader, _share_seconds(timeout_seconds, len(routes.endpoints))
+
+
+def _share_seconds(left_seconds: float, endpoints: int) -> float:
+    share_seconds = left_seconds / endpoints
+    return share_seconds if share_seconds >= MIN_ATTEMPT_SECONDS else min(MIN_ATTEMPT_SECONDS, left_seconds)
+
+
+def is_too_late(left_seconds: float, timeout_seconds: float) -> bool:
+    """Return whether an attempt has waited so much of its timeout that sending it is useless."""
+    return left_seconds < min(MIN_ATTEMPT_SECONDS, timeout_seconds / 2)
+
+
+def pause_seconds(earlier_pauses: int, chance: float) -> float:
+    """Return the next pause after `earlier_pauses`. `chance`, from 0 to 1, spreads it over the upper half."""
+    longest_seconds = min(MAX_PAUSE_SECONDS, FIRST_PAUSE_SECONDS * 2.0 ** min(earlier_pauses, 10))
+    return longest_seconds * (0.5 + 0.5 * chance)
+
+
+class Attempts:
+    """The attempts of one request, until it is answered or fails."""
+
+    def __init__(
+        self,
+        method: Method[RequestT, AnswerT],
+        routes: Routes,
+        timeout_seconds: float,
+        now_seconds: float,
+        chance: Callable[[], float],
+    ) -> None:
+        self._method_name = method.name
+        self._is_write = method.is_write
+        self._needs_revisions = method.needs_revisions
+        self._is_guarded = method.is_write or method.needs_revisions
+        """Whether to send the request only to an endpoint that has answered before."""
+        self._names_cluster = method.names_cluster
+        self._needs_majority = method.needs_majority
+        self._routes = routes
+        self._timeout_seconds = timeout_seconds
+        self._deadline_seconds = now_seconds + timeout_seconds
+        self._chance = chance
+        self._asked_this_round: set[str] = set()
+        self._next_endpoint = ""
+        """The endpoint of the next attempt, if the last attempt has decided it."""
+        self._has_met_other_cluster = False
+        self._is_begun = False
+        self._pauses = 0
+        self._must_pause = False
+        self._is_in_doubt = False
+        self._is_overloaded = False
+        self._is_reached = False
+        """Whether a node has got the request, or answered for its status."""
+        self._reasons: dict[str, str] = {}
+        self._unusable: set[str] = set()
+        """Endpoints whose last failure was a lasting one."""
+
+    def go_on(self, first: FirstAttempt, now_seconds: float) -> None:
+        """Count an attempt that was made before. Raise the final error if another attempt is useless."""
+        if first.failure is not None:
+            self._is_begun = True
+            self._asked_this_round.add(first.endpoint)
+            self.failed(Attempt(first.endpoint, 0.0, 0.0, False, False), first.failure, now_seconds)
+
+    def next_attempt(self, now_seconds: float) -> Attempt:
+        """Return the next attempt. Raise the final error, a `RequestError`, if there is no time left."""
+        if self._unusable and self._unusable.issuperset(self._routes.order(now_seconds)):
+            raise self._given_up("by any endpoint")
+        candidates = self._candidates(now_seconds)
+        pause = self._next_pause_seconds()
+        left_seconds = self._deadline_seconds - now_seconds - pause
+        if left_seconds < MIN_ATTEMPT_SECONDS and self._is_begun:
+            raise self._given_up(f"within {self._timeout_seconds:g} s")
+        self._is_begun = True
+        endpoint, self._next_endpoint = self._next_endpoint or candidates[0], ""
+        timeout_seconds = _share_seconds(left_seconds, len(candidates))
+        is_guarded = self._is_guarded or (self._names_cluster and self._routes.is_doubtful(endpoint))
+        is_probe = is_guarded and not self._routes.is_answering(endpoint)
+        if self._needs_revisions and self._routes.level < LEVEL_OF_REVISIONS:
+            is_probe = True
+        if not is_probe:
+            self._asked_this_round.add(endpoint)
+        return Attempt(endpoint, pause, timeout_seconds, is_probe, self._is_in_doubt)
+
+    def _candidates(self, now_seconds: float) -> list[str]:
+        order = self._routes.order(now_seconds)
+        if not self._asked_this_round:
+            return order
+        candidates = [endpoint for endpoint in order if endpoint not in self._asked_this_round]
+        if candidates:
+            return candidates
+        self._asked_this_round.clear()
+        self._must_pause = True
+        return order
+
+    def _next_pause_seconds(self) -> float:
+        if not self._must_pause:
+            return 0.0
+        self._must_pause = False
+        self._pauses += 1
+        return pause_seconds(self._pauses - 1, self._chance())
+
+    def survey_seconds(self, attempt_end_seconds: float, now_seconds: float) -> float:
+        """Return the timeout of a survey: the full one if an attempt can follow it, else the rest of this attempt."""
+        if self._deadline_seconds - now_seconds >= STATUS_SECONDS + 2 * MIN_ATTEMPT_SECONDS:
+            return STATUS_SECONDS
+        return min(max(attempt_end_seconds - now_seconds, MIN_ATTEMPT_SECONDS), STATUS_SECONDS)
+
+    def probed(self, attempt: Attempt, result: raft_pb2.NodeStatusReply | Failure, now_seconds: float) -> None:
+        """Process the result of a status request. Raise the final `RequestError` if another attempt is useless."""
+        if not isinstance(result, Failure) and result.cluster_id != self._routes.cluster_id:
+            result = of_other_cluster(result.cluster_id)
+        if not isinstance(result, Failure):
+            self._is_reached = True
+            self._routes.learn(attempt.endpoint, kv_addresses(result), result.leader_id)
+            # A read may be meant for this node.
+            self._next_endpoint = "" if self._is_guarded else attempt.endpoint
+            self._routes.level = max(self._routes.level, result.level)
+            if self._needs_revisions and result.level < LEVEL_OF_REVISIONS:
+                self._note_missing_revisions(attempt, result, now_seconds)
+            return
+        self._asked_this_round.add(attempt.endpoint)
+        # The write itself was not sent.
+        outcome = AttemptOutcome.UNSERVED if result.outcome is AttemptOutcome.UNKNOWN else result.outcome
+        self.failed(attempt, replace(result, outcome=outcome), now_seconds)
+
+    def _note_missing_revisions(self, attempt: Attempt, status: raft_pb2.NodeStatusReply, now_seconds: float) -> None:
+        """Raise `NotSupported` unless the cluster is about to have revisions."""
+        if status.supported_level < LEVEL_OF_REVISIONS:
+            raise NotSupported(
+                f"the {self._method_name} needs revisions, which this cluster does not have: all members must run"
+                f" {since(LEVEL_OF_REVISIONS)} ({attempt.endpoint} runs an older one)"
+            )
+        self._asked_this_round.add(attempt.endpoint)
+        reason = f"the cluster has no revisions yet: {status.older_members or 'they are about to begin'}"
+        self.failed(attempt, Failure(AttemptOutcome.NOT_APPLIED, reason), now_seconds)
+
+    def is_answered(self, attempt: Attempt, reply: Answer | kv_pb2.Result, now_seconds: float) -> bool:
+        """Learn from a reply. Return False if it refers the client elsewhere, as WRONG_LEADER does."""
+        if isinstance(reply, kv_pb2.Result):
+            return True  # The batcher has learned from the reply, and returns only results that were served.
+        if self._needs_revisions:
+            self._routes.note_term(cast("EtcdResponse", reply).header.raft_term)
+            return True
+        reply = cast("MemberReply", reply)
+        if self._names_cluster:
+            self._routes.learn(attempt.endpoint, kv_addresses(reply), reply.leader_id)
+        failure = None if isinstance(reply, raft_pb2.NodeStatusReply) else failure_of_state(reply.state)
+        if failure is not None:
+            self.failed(attempt, failure, now_seconds)
+        return failure is None
+
+    def failed(self, attempt: Attempt, failure: Failure, now_seconds: float) -> None:
+        """Process a failed attempt. Raise the final `RequestError` if another attempt is useless."""
+        self._reasons[attempt.endpoint] = failure.reason
+        (self._unusable.add if failure.is_lasting else self._unusable.discard)(attempt.endpoint)
+        if failure.outcome in {AttemptOutcome.UNSERVED, AttemptOutcome.UNKNOWN}:
+            self._routes.distrust(attempt.endpoint, now_seconds)
+        if failure.is_foreign and not (attempt.is_probe or self._has_met_other_cluster):
+            # Only once: a balancer may lead to two clusters in turn.
+            self._has_met_other_cluster, self._next_endpoint = True, attempt.endpoint
+            self._asked_this_round.discard(attempt.endpoint)
+        if failure.outcome is not AttemptOutcome.UNSERVED:
+            self._is_reached = True
+            self._is_overloaded = self._must_pause = failure.outcome is AttemptOutcome.OVERLOADED
+        self._is_in_doubt |= self._is_write and failure.outcome is AttemptOutcome.UNKNOWN
+        if failure.outcome is AttemptOutcome.REFUSED:
+            raise self._refused(failure)
+
+    def _refused(self, failure: Failure) -> RequestError:
+        if self._is_in_doubt:
+            return self._given_up("before it was rejected")
+        return failure.error(f"the {self._method_name} was rejected: {failure.reason}")
+
+    def _given_up(self, when: str) -> RequestError:
+        asked = "; ".join(f"{endpoint}: {reason}" for endpoint, reason in self._reasons.items()) or "no answer"
+        if self._is_in_doubt:
+            return OutcomeUnknown(
+                f"no answer to the {self._method_name} {when}: it may have been applied, may still be, or may fail"
+                f" ({asked}). Read the data before trying again"
+            )
+        if self._is_overloaded:
+            return Overloaded(
+                f"the {self._method_name} was not accepted {when}: the cluster is overloaded ({asked})."
+                f" {self._advice('try again later')}"
+            )
+        if self._unusable and self._unusable.issuperset(self._reasons):
+            return NotApplied(
+                f"no node can serve the {self._method_name} ({asked}). {self._advice('correct that first')}"
+            )
+        needed = "a majority of the nodes runs" if self._needs_majority and self._is_reached else "a node runs there"
+        return NotApplied(
+            f"no node served the {self._method_name} {when} ({asked})."
+            f" {self._advice(f'check that {needed} and can be reached, then try again')}"
+        )
+
+    def _advice(self, step: str) -> str:
+        """Return the next step for the user. A write's advice begins with the fact that nothing was done."""
+        return f"Nothing was done; {step}" if self._is_write else step.capitalize()
+
+
+def kv_addresses(reply: MemberReply | kv_pb2.BatchReply) -> dict[int, str]:
+    """Return the KV address of each member that a reply names, by its node id."""
+    if isinstance(reply, raft_pb2.NodeStatusReply):
+        return {member.id: member.address.kv_address for member in reply.members}
+    return {node_id: address.kv_address for node_id, address in reply.address_map.items()}
+
+
+class StreamAttempts:
+    """The attempts of one request. Iterate over it for the endpoints to ask, until one begins to answer."""
+
+    def __init__(self, method_name: str, endpoints: Sequence[str]) -> None:
+        self._method_name = method_name
+        self._endpoints = endpoints
+        self._reasons: dict[str, str] = {}
+        self._is_overloaded = False
+        self.has_begun = False
+        """Whether a reply has arrived."""
+
+    def __iter__(self) -> Iterator[str]:
+        """Yield the endpoints in order. Raise the final error after the last one."""
+        yield from self._endpoints
+        raise self._given_up()
+
+    def failed(self, endpoint: str, failure: Failure) -> None:
+        """Process a failed attempt. Raise a `RequestError` if another one is useless."""
+        if failure.outcome is AttemptOutcome.REFUSED:
+            raise failure.error(f"the {self._method_name} was rejected: {failure.reason}")
+        if self.has_begun:
+            raise NotApplied(f"the {self._method_name} ended before it was complete ({endpoint}: {failure.reason})")
+        self._is_overloaded = failure.outcome is AttemptOutcome.OVERLOADED
+        self._reasons[endpoint] = failure.reason
+
+    def _given_up(self) -> RequestError:
+        asked = "; ".join(f"{endpoint}: {reason}" for endpoint, reason in self._reasons.items())
+        kind = Overloaded if self._is_overloaded else NotApplied
+        return kind(f"no node served the {self._method_name} ({asked})")

@@ -1,0 +1,437 @@
+"""The connections of the asyncio client, and single attempts on them. `blocking_pool` is its twin for threads.
+
+Each event loop has its own connections, so a client works in one `asyncio.run` after another. The connections end with
+their loop, even if the program does not close the client.
+"""
+
+import asyncio
+import socket
+from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from time import monotonic
+from typing import Any, Final
+from weakref import WeakValueDictionary
+
+from google.protobuf.message import Message
+
+from meteora.addresses import parse_address
+from meteora.client.core.login import Login
+from meteora.client.core.messages import made, reply_of
+from meteora.client.core.methods import Method, ReplyT, RequestT
+from meteora.client.core.outcome import CLIENT_CLOSED, CLIENT_CLOSING, Failure, failure_of, not_connected, not_taken
+from meteora.client.core.processes import PerProcess
+from meteora.client.core.retry import TURN_SECONDS
+from meteora.client.net.bidi_stream import BidiStream
+from meteora.client.net.connection import KEEPALIVE_SECONDS, NodeConnection
+from meteora.client.net.dialling import DIAL_SECONDS, connected_socket, in_thread
+from meteora.client.recipes.lock_names import LockNames
+from meteora.client.tls import Target
+from meteora.http2 import Header, StreamEnded
+from meteora.http2.dialling import connect_protocol
+from meteora.http2.headers import encode_headers
+from meteora.rpc.client.call import Call, request_headers
+from meteora.rpc.wire.status import CallFailed
+
+STANDSTILL_SECONDS: Final = 4 * KEEPALIVE_SECONDS
+"""Seconds of silence after which a connection may be lost. Normally, pings prevent such a silence; so the event loop
+has not run."""
+
+
+Dial = asyncio.Task[NodeConnection | Exception]
+"""An attempt to connect. It returns an error instead of raising it, because there may be no caller left."""
+
+
+class _Links:
+    """The connections of one event loop."""
+
+    def __init__(self) -> None:
+        self.logging_in = asyncio.Lock()
+        self.open: dict[str, list[NodeConnection]] = {}
+        self._dials: dict[str, tuple[Dial, float]] = {}
+        """The latest attempt to connect to each endpoint, with its start."""
+        self.dialling: set[Dial] = set()
+        """All attempts in progress."""
+        self.finishing: set[asyncio.Task[None]] = set()
+        """Last requests of contexts that were left."""
+        self.turns: WeakValueDictionary[bytes, asyncio.Lock] = WeakValueDictionary()
+        """Locks for the keys that tasks update."""
+        self.lock_names = LockNames()
+        self.queues: dict[object, Any] = {}
+        self._until_loop_ends: AsyncGenerator[None, None] | None = None
+
+    def usable(self, endpoint: str) -> NodeConnection | None:
+        """Return an open connection that takes a call."""
+        for connection in self.open.get(endpoint, ()):
+            if connection.has_room and monotonic() - connection.heard_seconds < STANDSTILL_SECONDS:
+                return connection
+        return None
+
+    def dial(self, endpoint: str, begin: Callable[[], Coroutine[Any, Any, NodeConnection | Exception]]) -> Dial:
+        """Return the attempt to connect that is in progress. Replace one whose name look-up takes too long."""
+        dial, begun_seconds = self._dials.get(endpoint, (None, 0.0))
+        if dial is None or dial.done() or monotonic() - begun_seconds > DIAL_SECONDS:
+            dial = asyncio.create_task(begin())
+            self.dialling.add(dial)
+            dial.add_done_callback(self.dialling.discard)
+            self._dials[endpoint] = dial, monotonic()
+        return dial
+
+    async def add(self, endpoint: str, connection: NodeConnection) -> None:
+        """Keep a connection, until the loop ends at the latest."""
+        self.open.setdefault(endpoint, []).append(connection)
+        if self._until_loop_ends is None:
+            self._until_loop_ends = self._end_with_loop()
+            await anext(self._until_loop_ends)
+
+    async def _end_with_loop(self) -> AsyncGenerator[None, None]:
+        """End the connections when the loop ends: `asyncio.run` closes all asynchronous generators then."""
+        try:
+            yield
+        finally:
+            self.abort()
+
+    def abort(self) -> None:
+        """End all connections at once."""
+        connections = [connection for each in self.open.values() for connection in each]
+        self.open.clear()
+        for connection in connections:
+            connection.abort()
+
+    async def close(self) -> None:
+        """End the connections and all attempts to connect."""
+        for dial in self.dialling:
+            dial.cancel()
+        if self.dialling:
+            await asyncio.wait(self.dialling)
+        connections = [connection for each in self.open.values() for connection in each]
+        self.abort()
+        for connection in connections:
+            await connection.closed
+        if self._until_loop_ends is not None:
+            await self._until_loop_ends.aclose()
+
+
+class AsyncPool:
+    """The connections of a client: one per endpoint, opened on first use, and more if the node takes no more calls."""
+
+    def __init__(
+        self, target: Target, login: Login, on_lost: Callable[[], object], cluster_id: Callable[[], int] = lambda: 0
+    ) -> None:
+        """`on_lost` is called after a connection has ended that this end did not close.
+
+        `cluster_id` returns the cluster that requests name; 0 for none.
+        """
+        self._cluster_id = cluster_id
+        self._target = target
+        self._login = login
+        self._on_lost = on_lost
+        self._links_by_loop: PerProcess[dict[asyncio.AbstractEventLoop, _Links]] = PerProcess(dict)
+        self._is_closed = False
+
+    @property
+    def logging_in(self) -> asyncio.Lock:
+        """Held by the task that logs in."""
+        return self._links().logging_in
+
+    def _links(self) -> _Links:
+        links_by_loop, loop = self._links_by_loop.get(), asyncio.get_running_loop()
+        links = links_by_loop.get(loop)
+        if links is None:
+            for ended in [each for each in links_by_loop if each.is_closed()]:
+                del links_by_loop[ended]
+            links = links_by_loop[loop] = _Links()
+        return links
+
+    async def pause(self, seconds: float) -> None:
+        """Let `seconds` pass, or nothing if it is 0."""
+        if seconds > 0:
+            await asyncio.sleep(seconds)
+
+    @asynccontextmanager
+    async def turn(self, key: bytes) -> AsyncGenerator[None, None]:
+        """Let tasks update a key one after the other, for a limited time: simultaneous updates would conflict."""
+        lock = self._links().turns.setdefault(key, asyncio.Lock())
+        has_turn = False
+        with suppress(TimeoutError):
+            async with asyncio.timeout(TURN_SECONDS):
+                has_turn = await lock.acquire()
+        try:
+            yield
+        finally:
+            if has_turn:
+                lock.release()
+
+    @property
+    def queues(self) -> dict[object, Any]:
+        """The batcher's queues on this event loop."""
+        return self._links().queues
+
+    @property
+    def lock_names(self) -> LockNames:
+        """The names of the locks that tasks hold or wait for."""
+        return self._links().lock_names
+
+    @property
+    def tasks(self) -> set[asyncio.Task[Any]]:
+        """The tasks that `close` waits for or ends: last requests of contexts, and attempts to connect."""
+        links = self._links()
+        return {*links.finishing, *links.dialling}
+
+    def finish(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Run the last requests of a context, even if the caller is cancelled. `close` waits for them."""
+        task = asyncio.create_task(work)
+        finishing = self._links().finishing
+        finishing.add(task)
+        task.add_done_callback(finishing.discard)
+        return task
+
+    async def send(
+        self,
+        endpoint: str,
+        method: Method[RequestT, ReplyT],
+        request: Callable[[], RequestT],
+        timeout_seconds: float,
+        metadata: Callable[[], Sequence[Header]] | None = None,
+    ) -> ReplyT | Failure:
+        """Return the reply to one attempt, or why there is none.
+
+        `request` and `metadata` are called once there is a connection.
+        """
+        end_seconds = monotonic() + timeout_seconds
+        connection = await self._connection(self._links(), endpoint, end_seconds)
+        if isinstance(connection, Failure):
+            return connection
+        message = made(lambda: request().SerializeToString())
+        if isinstance(message, Failure):
+            return message
+        left_seconds = max(end_seconds - monotonic(), 0.0)
+        try:
+            headers = self._headers(endpoint, method, left_seconds) + encode_headers(metadata() if metadata else ())
+            answer = await _call(connection, headers, message, left_seconds)
+        except StreamEnded as ended:
+            return not_taken(ended)
+        reply = answer if isinstance(answer, CallFailed) else reply_of(method, answer)
+        if isinstance(reply, CallFailed):
+            return CLIENT_CLOSING if self._has_closed() else failure_of(reply)
+        return reply
+
+    def begin(
+        self,
+        endpoint: str,
+        method: Method[Any, ReplyT],
+        request: Message,
+        timeout_seconds: float,
+        on_result: Callable[[ReplyT | CallFailed | Failure], object],
+    ) -> Callable[[], None] | None:
+        """Start an attempt on an open connection, without a task. `on_result` gets its result.
+
+        Return a function that cancels the attempt without a result; None if there is no such connection.
+        """
+        connection = self._links().usable(endpoint)
+        if connection is None or self._is_closed:
+            return None
+
+        def end(answer: bytes | CallFailed) -> None:
+            if isinstance(answer, bytes):
+                on_result(reply_of(method, answer))
+            else:
+                on_result(CLIENT_CLOSING if self._is_closed else answer)
+
+        message = request.SerializeToString()
+        try:
+            return _begin_call(
+                connection, self._headers(endpoint, method, timeout_seconds), message, timeout_seconds, end
+            )
+        except StreamEnded:
+            return None
+
+    async def stream(
+        self, endpoint: str, method: Method[RequestT, ReplyT], request: RequestT
+    ) -> AsyncGenerator[ReplyT | Failure, None]:
+        """Yield the replies to one attempt as they arrive. The last one is the failure, if there is one."""
+        stream = await self.converse(endpoint, method, request)
+        if isinstance(stream, Failure):
+            yield stream
+            return
+        try:
+            while (reply := await stream.next()) is not None:
+                yield reply
+                if isinstance(reply, Failure):
+                    return
+        finally:
+            stream.close()
+
+    async def converse(
+        self,
+        endpoint: str,
+        method: Method[RequestT, ReplyT],
+        request: RequestT,
+        metadata: Sequence[Header] = (),
+        *,
+        has_more: bool = False,
+    ) -> BidiStream[RequestT, ReplyT] | Failure:
+        """Begin a call with several replies, or return its failure.
+
+        `has_more`: other requests may follow.
+        """
+        connection = await self._connection(self._links(), endpoint, monotonic() + 2 * DIAL_SECONDS)
+        if isinstance(connection, Failure):
+            return connection
+        headers = self._headers(endpoint, method, None) + encode_headers(metadata)
+        try:
+            call = Call(connection, headers, request.SerializeToString(), has_more=has_more)
+        except StreamEnded as ended:
+            return not_taken(ended)
+        return BidiStream(connection, call, method, self._has_closed)
+
+    async def send_each(
+        self,
+        endpoints: Mapping[int, str],
+        method: Method[RequestT, ReplyT],
+        request: RequestT,
+        timeout_seconds: float,
+    ) -> dict[int, ReplyT | Failure]:
+        """Make one attempt at each endpoint, all at once. Return the results by the keys of `endpoints`."""
+        attempts = (self.send(endpoint, method, lambda: request, timeout_seconds) for endpoint in endpoints.values())
+        return dict(zip(endpoints, await asyncio.gather(*attempts), strict=True))
+
+    async def close(self) -> None:
+        """End all connections after the last requests of contexts. Can be called again."""
+        links = self._links()
+        if links.finishing:
+            await asyncio.wait(links.finishing)
+        self._is_closed = True
+        await links.close()
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the client was closed."""
+        return self._is_closed
+
+    def _has_closed(self) -> bool:
+        """A method, so that type checkers expect the value to change: another task may close the client."""
+        return self._is_closed
+
+    def _headers(self, endpoint: str, method: Method[Any, Any], timeout_seconds: float | None) -> bytes:
+        authority = self._target.authority_of(endpoint)
+        cluster_id = self._cluster_id() if method.names_cluster else 0
+        return request_headers(
+            self._target.scheme, authority, method.path, timeout_seconds, self._login.token, cluster_id=cluster_id
+        )
+
+    async def _connection(self, links: _Links, endpoint: str, end_seconds: float) -> NodeConnection | Failure:
+        """Return a connection that takes a call, or why there is none."""
+        if self._has_closed():
+            return CLIENT_CLOSED
+        usable = links.usable(endpoint)
+        if usable is not None:
+            return usable
+        self._forget_lost(links, endpoint)
+        dial = links.dial(endpoint, partial(self._dial, links, endpoint))
+        done, _ = await asyncio.wait([dial], timeout=max(end_seconds - monotonic(), 0.0))
+        if self._has_closed() or dial.cancelled():
+            return CLIENT_CLOSED
+        opened = dial.result() if done else TimeoutError("no answer")
+        return not_connected(opened) if isinstance(opened, Exception) else opened
+
+    def _forget_lost(self, links: _Links, endpoint: str) -> None:
+        connections = links.open.get(endpoint, [])
+        for connection in list(connections):
+            is_silent = monotonic() - connection.heard_seconds >= STANDSTILL_SECONDS
+            if not connection.is_open or is_silent:
+                connections.remove(connection)
+                connection.retire()
+                self._on_lost()
+
+    async def _dial(self, links: _Links, endpoint: str) -> NodeConnection | Exception:
+        try:
+            connection = await self._open(endpoint)
+        except (OSError, ValueError) as error:
+            return error
+        await links.add(endpoint, connection)
+        return connection
+
+    async def _open(self, endpoint: str) -> NodeConnection:
+        address, target = parse_address(endpoint), self._target
+        dialling = in_thread(
+            partial(connected_socket, address.host, address.port, self._has_closed), socket.socket.close
+        )
+        sock = await asyncio.wrap_future(dialling)
+        connection = NodeConnection(target.scheme)
+        try:
+            async with asyncio.timeout(DIAL_SECONDS):
+                # If this fails, asyncio closes the socket.
+                await connect_protocol(
+                    connection,
+                    sock,
+                    ssl=target.tls,
+                    server_hostname=(target.server_name or address.host) if target.tls else None,
+                )
+                await _ready(connection)
+        except TimeoutError:
+            raise TimeoutError("no answer") from None
+        connection.ping_after(KEEPALIVE_SECONDS)
+        return connection
+
+
+async def _ready(connection: NodeConnection) -> None:
+    """Wait until the node has shown that it speaks HTTP/2. Raises `OSError` if it ends the connection."""
+    try:
+        await connection.ready
+    except BaseException:
+        connection.abort()
+        raise
+    if connection.is_closing:
+        raise connection.ending_error()
+
+
+async def _call(
+    connection: NodeConnection, headers: bytes, message: bytes, timeout_seconds: float
+) -> bytes | CallFailed:
+    """Return the reply to one message. Raises `StreamEnded` if the connection takes no more calls."""
+    reply: asyncio.Future[bytes | CallFailed] = asyncio.get_running_loop().create_future()
+
+    def settle(answer: bytes | CallFailed) -> None:
+        if not reply.done():
+            reply.set_result(answer)
+
+    give_up = _begin_call(connection, headers, message, timeout_seconds, settle)
+    try:
+        return await reply
+    except asyncio.CancelledError:
+        give_up()
+        raise
+
+
+def _begin_call(
+    connection: NodeConnection,
+    headers: bytes,
+    message: bytes,
+    timeout_seconds: float,
+    on_result: Callable[[bytes | CallFailed], object],
+) -> Callable[[], None]:
+    """Have `on_result` called with the reply to one message. Return a function that gives the call up before that.
+
+    Raises `StreamEnded` if the connection takes no more calls.
+    """
+    call = Call(connection, headers, message)
+
+    def end() -> None:
+        timer.cancel()
+        call.cancel()
+        connection.end_if_retired()
+
+    def progress() -> None:
+        if call.gather():
+            end()
+            on_result(call.result())
+
+    def time_out() -> None:
+        failure = call.give_up()
+        end()
+        on_result(failure)
+
+    call.tell(progress)
+    timer = connection.loop.call_later(timeout_seconds, time_out)
+    return end

@@ -1,0 +1,506 @@
+"""A connection that threads share, without an event loop and without a thread of its own.
+
+One of the waiting threads reads for all of them. When it has its own answer, it passes the reading on to another one.
+So a single caller sends and receives by itself, and nothing runs in the background.
+
+Invariants:
+
+- Only `_do` touches the state of the connection and of TLS. It runs in one thread at a time, and never waits.
+- A signal handler can interrupt a thread anywhere. If a handler raises within `_do`, the state may be inconsistent, so
+  the connection ends. If it uses the same client, it finds `is_interrupted`, and takes another connection.
+- No thread relies on the reader for longer than `READER_TIMEOUT_SECONDS`.
+"""
+
+import asyncio
+import selectors
+import socket
+import ssl
+import threading
+import weakref
+from collections import deque
+from collections.abc import Callable, Generator
+from contextlib import suppress
+from functools import partial
+from time import monotonic
+from typing import Any, Final, TypeVar, cast
+
+from meteora.client.net.connection import KEEPALIVE_SECONDS, NodeConnection
+from meteora.client.net.dialling import Selector
+from meteora.http2 import StreamEnded
+from meteora.rpc.client.call import Call
+from meteora.rpc.wire.status import CallFailed
+
+T = TypeVar("T")
+
+RECEIVE_BYTES: Final = 256 << 10
+
+MAX_UNSENT_BYTES: Final = 256 << 10
+"""Bytes that may wait for the socket. Above this, streams pause."""
+
+TRUSTED_SECONDS: Final = KEEPALIVE_SECONDS
+"""Seconds of silence after which the client pings a connection before it uses it."""
+
+WRITER_SECONDS: Final = 0.05
+"""Seconds after which a thread that waits for space in the socket's buffer checks whether it must read, too."""
+
+READER_TIMEOUT_SECONDS: Final = 0.25
+"""Seconds after which a waiting thread checks whether the reader works. A signal handler or a debugger can block it."""
+
+_AGAIN: Final = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
+
+
+class Timer:
+    """A call that is due at a time."""
+
+    def __init__(self, due_seconds: float, callback: Callable[..., object], arguments: tuple[Any, ...]) -> None:
+        self.due_seconds = due_seconds
+        self.callback = callback
+        self.arguments = arguments
+        self.is_cancelled = False
+
+    def cancel(self) -> None:
+        """Cancel the call."""
+        self.is_cancelled = True
+
+
+class Turns:
+    """The part of an event loop that an HTTP/2 connection uses. It runs nothing by itself."""
+
+    def __init__(self) -> None:
+        self._soon: deque[tuple[Callable[..., object], tuple[Any, ...]]] = deque()
+        self._later: list[Timer] = []
+
+    def call_soon(self, callback: Callable[..., object], *arguments: Any) -> None:
+        """Call it in the next iteration."""
+        self._soon.append((callback, arguments))
+
+    def call_later(self, seconds: float, callback: Callable[..., object], *arguments: Any) -> Timer:
+        """Call it in the first iteration after so many seconds."""
+        timer = Timer(monotonic() + seconds, callback, arguments)
+        self._later.append(timer)
+        return timer
+
+    def create_future(self) -> "asyncio.Future[Any]":
+        """Return a future, which no task awaits here."""
+        return asyncio.Future(loop=cast(asyncio.AbstractEventLoop, self))
+
+    def get_debug(self) -> bool:
+        """Return False; futures ask for it."""
+        return False
+
+    def seconds_left(self) -> float:
+        """Return how long it is until the next timer is due."""
+        return min((timer.due_seconds for timer in self._later), default=float("inf")) - monotonic()
+
+    def run(self) -> None:
+        """Run all pending callbacks."""
+        while self._soon:
+            callback, arguments = self._soon.popleft()
+            callback(*arguments)
+
+    def run_timers(self) -> None:
+        """Run the callbacks of all timers that are due."""
+        if self.seconds_left() > 0:
+            return
+        now_seconds = monotonic()
+        due = [timer for timer in self._later if timer.due_seconds <= now_seconds]
+        self._later = [timer for timer in self._later if timer.due_seconds > now_seconds]
+        for timer in due:
+            if not timer.is_cancelled:
+                timer.callback(*timer.arguments)
+
+
+class SocketTransport(asyncio.Transport):
+    """A non-blocking socket as the transport of an HTTP/2 connection."""
+
+    def __init__(self, sock: socket.socket, protocol: asyncio.Protocol, turns: Turns) -> None:
+        super().__init__()
+        self._socket = sock
+        self._pending: Callable[[], int] = getattr(sock, "pending", int)
+        """Returns the bytes that TLS has decrypted and nobody has read. The socket does not report them."""
+        self._protocol = protocol
+        self._turns = turns
+        self._unsent: deque[memoryview] = deque()
+        self._unsent_bytes = 0
+        self._is_paused = self._is_closing = False
+
+    @property
+    def has_unsent(self) -> bool:
+        """Return whether data waits for the socket."""
+        return self._unsent_bytes > 0
+
+    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
+        """Do nothing: the limit is `MAX_UNSENT_BYTES`."""
+
+    def is_closing(self) -> bool:
+        """Return whether the connection is closing."""
+        return self._is_closing
+
+    def write(self, data: bytes | bytearray | memoryview) -> None:
+        """Send as much as the socket accepts, and keep the rest."""
+        if self._is_closing:
+            return
+        self._unsent.append(memoryview(data))
+        self._unsent_bytes += len(data)
+        self.send()
+        if self._unsent_bytes > MAX_UNSENT_BYTES and not self._is_paused:
+            self._is_paused = True
+            self._protocol.pause_writing()
+
+    def send(self) -> None:
+        """Send as much of the kept data as the socket accepts."""
+        try:
+            while self._unsent:
+                count = self._socket.send(self._unsent[0])
+                self._unsent_bytes -= count
+                if count < len(self._unsent[0]):
+                    self._unsent[0] = self._unsent[0][count:]
+                else:
+                    self._unsent.popleft()
+        except _AGAIN:
+            return
+        except OSError as error:
+            self._lose(error)
+            return
+        if self._is_paused:
+            self._is_paused = False
+            self._protocol.resume_writing()
+
+    def receive(self) -> None:
+        """Pass all available data to the protocol."""
+        while not self._is_closing:
+            try:
+                data = self._socket.recv(RECEIVE_BYTES)
+            except _AGAIN:
+                return
+            except OSError as error:
+                self._lose(error)
+                return
+            if not data:
+                self._lose(None)
+                return
+            self._protocol.data_received(data)
+            if not self._pending():
+                return
+
+    def close(self) -> None:
+        """End the connection."""
+        self._lose(None)
+
+    def abort(self) -> None:
+        """End the connection."""
+        self._lose(None)
+
+    def _lose(self, error: OSError | None) -> None:
+        if not self._is_closing:
+            self._is_closing = True
+            self._unsent.clear()
+            self._unsent_bytes = 0
+            # Called later, as by an event loop: not from within a call of the protocol.
+            self._turns.call_soon(self._protocol.connection_lost, error)
+
+
+class Watch:
+    """Waits for events of one socket. Used by one thread at a time."""
+
+    def __init__(self, sock: socket.socket) -> None:
+        self._socket = sock
+        self._selector: selectors.BaseSelector = Selector()
+        self._events = selectors.EVENT_READ
+        self._selector.register(sock, self._events)
+
+    def wait(self, events: int, seconds: float) -> int:
+        """Return the events that have occurred, after `seconds` at the latest."""
+        if events != self._events:
+            self._selector.modify(self._socket, events)
+            self._events = events
+        ready = self._selector.select(max(0.0, seconds))
+        return ready[0][1] if ready else 0
+
+
+class Caller:
+    """A thread that waits on a connection."""
+
+    __slots__ = ("_is_woken", "_signal", "thread_id", "watch")
+
+    def __init__(self) -> None:
+        self.thread_id = 0
+        self.watch: Watch | None = None
+        """Waits for the socket, if this thread is or was the reader."""
+        self._is_woken = False
+        self._signal = threading.Lock()
+        self._signal.acquire()
+
+    def wake(self) -> None:
+        """Make the thread check again. Called from within `_do`."""
+        if not self._is_woken:
+            self._is_woken = True
+            self._signal.release()
+
+    def sleep(self, seconds: float) -> bool:
+        """Wait for `wake`. Return False after `seconds` without it."""
+        if not self._signal.acquire(timeout=seconds):
+            return False
+        self._is_woken = False
+        return True
+
+
+class BlockingConnection:
+    """A connection to a node, for any number of threads."""
+
+    def __init__(self, sock: socket.socket, scheme: bytes) -> None:
+        """`sock` is connected, and does not block."""
+        self._socket = sock
+        # Closes the socket of a client that the program does not close. If that is used again while the program ends,
+        # it connects again.
+        weakref.finalize(self, sock.close)
+        # Reentrant, because a signal handler can come before `_owner_id` is set, and after it was cleared.
+        self._lock = threading.RLock()
+        self._owner_id: int | None = None
+        """The thread that runs `_do`."""
+        self._turns = Turns()
+        self._http2 = NodeConnection(scheme, cast(asyncio.AbstractEventLoop, self._turns))
+        self._transport = SocketTransport(sock, self._http2, self._turns)
+        self._watch = Watch(sock)
+        self._reader: Caller | None = None
+        self._callers: set[Caller] = set()
+        """All waiting threads, the reader included."""
+        self._asking: set[Caller] = set()
+        """Threads that wait for any data from the node."""
+        self._is_retired = False
+        self._http2.connection_made(self._transport)
+        self._http2.ping_after(KEEPALIVE_SECONDS)
+        self._turns.run()
+
+    def is_ready_within(self, seconds: float) -> bool:
+        """Wait until the node has shown that it speaks HTTP/2. Raise `OSError` if it ends the connection."""
+        self._wait(Caller(), self._http2.ready.done, monotonic() + seconds)
+        if not self._http2.is_closing:
+            return self._http2.ready.done()
+        raise self._http2.ending_error()
+
+    @property
+    def is_interrupted(self) -> bool:
+        """Return whether this thread was interrupted in `_do`, and can't use the connection until that continues."""
+        return self._owner_id == threading.get_ident()
+
+    @property
+    def has_room(self) -> bool:
+        """Return whether the node takes another call now."""
+        return self._http2.has_room
+
+    def is_alive(self, timeout_seconds: float) -> bool:
+        """Return whether the node responds. After a silence, ping it."""
+        asked_seconds = monotonic()
+        is_known = self._do(partial(self._is_known_alive, asked_seconds))
+        if is_known is not None:
+            return is_known
+        caller = Caller()
+        self._do(partial(self._asking.add, caller))
+        end_seconds = asked_seconds + min(KEEPALIVE_SECONDS, timeout_seconds)
+        return self._wait(caller, lambda: self._http2.heard_seconds >= asked_seconds, end_seconds)
+
+    def _is_known_alive(self, now_seconds: float) -> bool | None:
+        if self._reader is None:
+            # No thread has read since the last call.
+            self._transport.receive()
+            self._turns.run()
+        if not self._http2.is_open or now_seconds - self._http2.heard_seconds < TRUSTED_SECONDS:
+            return self._http2.is_open
+        self._http2.ping()
+        return None
+
+    def call(self, headers: bytes, message: bytes, timeout_seconds: float) -> bytes | CallFailed:
+        """Return the reply to one message. Raises `StreamEnded` if the connection takes no more calls."""
+        end_seconds = monotonic() + timeout_seconds
+        caller = Caller()
+        call = self._do(partial(_begin, caller, self._http2, headers, message))
+        try:
+            if self._wait(caller, call.gather, end_seconds):
+                return call.result()
+            return self._do(call.give_up)
+        finally:
+            self._end(call)
+
+    def stream(self, headers: bytes, message: bytes) -> Generator[bytes | CallFailed, None, None]:
+        """Yield the replies to one message as they arrive. The last one is the failure, if there is one.
+
+        Raise `StreamEnded` if the connection takes no more calls.
+        """
+        caller = Caller()
+        call = self._do(partial(_begin, caller, self._http2, headers, message))
+        found: list[bytes] = []
+
+        def has_next() -> bool:
+            if (reply := call.take()) is not None:
+                found.append(reply)
+            return bool(found) or call.is_over
+
+        try:
+            while self._wait(caller, has_next, float("inf")) and found:
+                yield found.pop()
+            if failure := call.failure():
+                yield failure
+        finally:
+            self._end(call)
+
+    def _end(self, call: Call) -> None:
+        def end() -> None:
+            call.cancel()
+            self._close_if_done()
+
+        self._do_later_if_interrupted(end)
+
+    # One thread at a time
+
+    def _do(self, work: Callable[[], T]) -> T:
+        """Run `work` and the callbacks that it causes, in one thread at a time."""
+        thread_id = threading.get_ident()
+        with self._lock:
+            self._owner_id = thread_id
+            try:
+                result = work()
+                self._turns.run()
+            except StreamEnded:
+                # Nothing was begun.
+                raise
+            except BaseException:
+                self._cut()
+                raise
+            finally:
+                self._owner_id = None
+            return result
+
+    def _do_later_if_interrupted(self, work: Callable[[], object]) -> None:
+        """Run `work`, at the end of the interrupted `_do` if this thread is in one.
+
+        Signal handlers close clients, and the garbage collector ends streams.
+        """
+        if self.is_interrupted:
+            self._turns.call_soon(work)
+        else:
+            self._do(work)
+
+    # Waiting
+
+    def _wait(self, caller: Caller, is_done: Callable[[], bool], end_seconds: float) -> bool:
+        """Wait until `is_done`, which runs within `_do`. Return False at the end of the time."""
+        look = partial(self._look, caller, is_done)
+        caller.thread_id = threading.get_ident()
+        try:
+            while (is_over := self._do(look)) is None:
+                left_seconds = min(end_seconds - monotonic(), READER_TIMEOUT_SECONDS)
+                if left_seconds <= 0:
+                    return False
+                if self._reader is caller:
+                    self._read(caller, left_seconds)
+                elif self._transport.has_unsent:
+                    self._write(min(left_seconds, WRITER_SECONDS))
+                elif not caller.sleep(left_seconds):
+                    self._do(partial(self._stand_in, caller))
+            return is_over
+        finally:
+            self._do(partial(self._leave, caller))
+
+    def _look(self, caller: Caller, is_done: Callable[[], bool]) -> bool | None:
+        """Return whether the caller has its answer; None if it must wait."""
+        if is_done():
+            return True
+        if self._http2.is_closing:
+            return False
+        self._callers.add(caller)
+        if self._reader is None:
+            self._reader = caller
+            caller.watch = self._watch
+        elif self._reader is not caller and self._reader.thread_id == caller.thread_id:
+            # This is a signal handler, which has interrupted the reader.
+            self._replace_reader(caller)
+        return None
+
+    def _stand_in(self, caller: Caller) -> None:
+        """Read in place of a reader that has not read the available data."""
+        heard_seconds = self._http2.heard_seconds
+        self._transport.receive()
+        self._turns.run_timers()
+        if self._http2.heard_seconds != heard_seconds and self._reader is not caller:
+            self._replace_reader(caller)
+
+    def _replace_reader(self, caller: Caller) -> None:
+        # The other thread may still wait with its own selector.
+        self._watch = caller.watch = Watch(self._socket)
+        self._reader = caller
+
+    def _leave(self, caller: Caller) -> None:
+        self._callers.discard(caller)
+        self._asking.discard(caller)
+        if self._reader is caller:
+            self._reader = None
+        if self._reader is None and self._callers:
+            # If the next reader has its answer, too, it wakes another one.
+            next(iter(self._callers)).wake()
+        self._close_if_done()
+
+    def _read(self, reader: Caller, seconds: float) -> None:
+        """Wait for the socket, and process its events."""
+        assert reader.watch is not None
+        events = selectors.EVENT_READ | (selectors.EVENT_WRITE if self._transport.has_unsent else 0)
+        ready = reader.watch.wait(events, min(seconds, self._turns.seconds_left()))
+        self._do(partial(self._go_on, reader, ready))
+
+    def _go_on(self, reader: Caller, ready: int) -> None:
+        if self._reader is not reader:
+            # Another thread reads, and waits for the same bytes.
+            return
+        if ready & selectors.EVENT_WRITE:
+            self._transport.send()
+        if ready & selectors.EVENT_READ:
+            self._transport.receive()
+            for caller in self._asking:
+                caller.wake()
+        self._turns.run()
+        self._turns.run_timers()
+
+    def _write(self, seconds: float) -> None:
+        """Wait until the socket accepts more data, and send it: the reader does not know about this data."""
+        Watch(self._socket).wait(selectors.EVENT_WRITE, seconds)
+        self._do(self._transport.send)
+
+    # The end
+
+    def retire(self) -> None:
+        """End the connection when its calls have ended. The client starts no more on it."""
+        self._is_retired = True
+        self._do_later_if_interrupted(self._close_if_done)
+
+    def close(self) -> None:
+        """End the connection and all calls on it."""
+
+        def close() -> None:
+            self._cut()
+            self._close_if_done()
+
+        self._do_later_if_interrupted(close)
+
+    def _cut(self) -> None:
+        """End the connection and all calls on it, in any state."""
+        if not self._http2.closed.done():
+            self._http2.abort()
+            self._http2.connection_lost(None)
+            with suppress(OSError):
+                # This wakes the reader, and informs the node even if a child process has the socket, too.
+                self._socket.shutdown(socket.SHUT_RDWR)
+
+    def _close_if_done(self) -> None:
+        """Close the socket when no thread uses it."""
+        if (self._is_retired or self._http2.is_closing) and not self._http2.streams and not self._callers:
+            self._socket.close()
+
+    def abandon(self) -> None:
+        """Close this process's copy of a parent's socket, without sending anything."""
+        self._socket.close()
+
+
+def _begin(caller: Caller, connection: NodeConnection, headers: bytes, message: bytes) -> Call:
+    call = Call(connection, headers, message)
+    call.tell(caller.wake)
+    return call

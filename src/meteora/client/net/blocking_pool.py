@@ -1,0 +1,237 @@
+"""The connections of the blocking client, and single attempts on them. Thread-safe. Its twin is `async_pool`."""
+
+import threading
+import time
+from collections.abc import Callable, Generator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager
+from functools import partial
+from time import monotonic
+from weakref import WeakValueDictionary
+
+from meteora.addresses import parse_address
+from meteora.client.core.login import Login
+from meteora.client.core.messages import made, reply_of
+from meteora.client.core.methods import Method, ReplyT, RequestT
+from meteora.client.core.outcome import CLIENT_CLOSED, CLIENT_CLOSING, Failure, failure_of, not_connected, not_taken
+from meteora.client.core.processes import PerProcess
+from meteora.client.core.retry import TURN_SECONDS
+from meteora.client.core.threads import Flag
+from meteora.client.net.blocking_connection import BlockingConnection
+from meteora.client.net.dialling import DIAL_SECONDS, connected_socket, in_thread, with_tls
+from meteora.client.tls import Target
+from meteora.http2 import Header, StreamEnded
+from meteora.http2.dialling import ATTEMPT_DELAY_SECONDS
+from meteora.http2.headers import encode_headers
+from meteora.rpc.client.call import request_headers
+from meteora.rpc.wire.status import CallFailed
+
+
+class _Dial:
+    """An attempt to connect, in a thread of its own."""
+
+    def __init__(self, connect: Callable[[], BlockingConnection]) -> None:
+        self.begun_seconds = monotonic()
+        self.done = Flag()
+        self.result: BlockingConnection | Failure = not_connected("no answer")
+        in_thread(partial(self._run, connect), lambda _: None)
+
+    def _run(self, connect: Callable[[], BlockingConnection]) -> None:
+        try:
+            self.result = connect()
+        except Exception as error:  # noqa: BLE001  the request's error names it
+            self.result = not_connected(error)
+        self.done.set()
+
+
+class _Links:
+    """The connections of one process."""
+
+    def __init__(self) -> None:
+        # Reentrant, because signal handlers may use the client, too.
+        self.dialling = threading.RLock()
+        self.logging_in = threading.RLock()
+        self.open: dict[str, list[BlockingConnection]] = {}
+        self.dials: dict[str, _Dial] = {}
+        self.turns: WeakValueDictionary[bytes, threading.RLock] = WeakValueDictionary()
+        """Locks for the keys that threads update."""
+
+    def abandon(self) -> None:
+        """Close a child process's copies of its parent's connections."""
+        for connections in list(self.open.values()):
+            for connection in list(connections):
+                connection.abandon()
+
+
+class BlockingPool:
+    """The connections of a client: one per endpoint, opened on first use, and more if the node takes no more calls."""
+
+    def __init__(
+        self, target: Target, login: Login, on_lost: Callable[[], object], cluster_id: Callable[[], int] = lambda: 0
+    ) -> None:
+        """`on_lost` is called after a connection has ended that this end did not close.
+
+        `cluster_id` returns the cluster that requests name; 0 for none.
+        """
+        self._cluster_id = cluster_id
+        self._target = target
+        self._login = login
+        self._on_lost = on_lost
+        self._links = PerProcess(_Links, _Links.abandon)
+        self._is_closed = False
+
+    @property
+    def logging_in(self) -> AbstractContextManager[bool]:
+        """Held by the thread that logs in."""
+        return self._links.get().logging_in
+
+    def pause(self, seconds: float) -> None:
+        """Let `seconds` pass, or nothing if it is 0."""
+        if seconds > 0:
+            time.sleep(seconds)
+
+    @contextmanager
+    def turn(self, key: bytes) -> Generator[None, None, None]:
+        """Let threads update a key one after the other, for a limited time: simultaneous updates would conflict."""
+        lock = self._links.get().turns.setdefault(key, threading.RLock())
+        has_turn = lock.acquire(timeout=TURN_SECONDS)
+        try:
+            yield
+        finally:
+            if has_turn:
+                lock.release()
+
+    def send(
+        self,
+        endpoint: str,
+        method: Method[RequestT, ReplyT],
+        request: Callable[[], RequestT],
+        timeout_seconds: float,
+        metadata: Callable[[], Sequence[Header]] | None = None,
+    ) -> ReplyT | Failure:
+        """Return the reply to one attempt, or why there is none.
+
+        `request` and `metadata` are called once there is a connection.
+        """
+        end_seconds = monotonic() + timeout_seconds
+        connection = self._connection(endpoint, end_seconds)
+        if isinstance(connection, Failure):
+            return connection
+        message = made(lambda: request().SerializeToString())
+        if isinstance(message, Failure):
+            return message
+        left_seconds = max(end_seconds - monotonic(), 0.0)
+        try:
+            headers = self._headers(endpoint, method, left_seconds)
+            answer = connection.call(headers + encode_headers(metadata() if metadata else ()), message, left_seconds)
+        except StreamEnded as ended:
+            return not_taken(ended)
+        reply = answer if isinstance(answer, CallFailed) else reply_of(method, answer)
+        if isinstance(reply, CallFailed):
+            return CLIENT_CLOSING if self._has_closed() else failure_of(reply)
+        return reply
+
+    def stream(
+        self, endpoint: str, method: Method[RequestT, ReplyT], request: RequestT
+    ) -> Generator[ReplyT | Failure, None, None]:
+        """Yield the replies to one attempt as they arrive. The last one is the failure, if there is one."""
+        connection = self._connection(endpoint, monotonic() + 2 * DIAL_SECONDS)
+        if isinstance(connection, Failure):
+            yield connection
+            return
+        try:
+            for answer in connection.stream(self._headers(endpoint, method, None), request.SerializeToString()):
+                reply = answer if isinstance(answer, CallFailed) else reply_of(method, answer)
+                yield failure_of(reply) if isinstance(reply, CallFailed) else reply
+        except StreamEnded as ended:
+            yield not_taken(ended)
+
+    def send_each(
+        self,
+        endpoints: Mapping[int, str],
+        method: Method[RequestT, ReplyT],
+        request: RequestT,
+        timeout_seconds: float,
+    ) -> dict[int, ReplyT | Failure]:
+        """Make one attempt at each endpoint, all at once. Return the results by the keys of `endpoints`."""
+        attempts = {
+            key: in_thread(partial(self.send, endpoint, method, lambda: request, timeout_seconds), lambda _: None)
+            for key, endpoint in endpoints.items()
+        }
+        return {key: attempt.result() for key, attempt in attempts.items()}
+
+    def close(self) -> None:
+        """End all connections. Can be called again."""
+        self._is_closed = True
+        links = self._links.get()
+        while links.open:
+            _, connections = links.open.popitem()
+            for connection in connections:
+                connection.close()
+
+    def _has_closed(self) -> bool:
+        """A method, so that type checkers expect the value to change: another thread may close the client."""
+        return self._is_closed
+
+    def _headers(self, endpoint: str, method: Method[RequestT, ReplyT], timeout_seconds: float | None) -> bytes:
+        authority = self._target.authority_of(endpoint)
+        cluster_id = self._cluster_id() if method.names_cluster else 0
+        return request_headers(
+            self._target.scheme, authority, method.path, timeout_seconds, self._login.token, cluster_id=cluster_id
+        )
+
+    def _connection(self, endpoint: str, end_seconds: float) -> BlockingConnection | Failure:
+        """Return a connection that takes a call, or why there is none."""
+        links = self._links.get()
+        for connection in list(links.open.get(endpoint, ())):
+            if connection.is_interrupted:
+                continue
+            if not connection.is_alive((end_seconds - monotonic()) / 2):
+                self._forget(links, endpoint, connection)
+            elif connection.has_room:
+                return connection
+        if self._has_closed():
+            return CLIENT_CLOSED
+        dial = self._dial(links, endpoint)
+        dial.done.wait(end_seconds - monotonic())
+        return CLIENT_CLOSED if self._has_closed() else dial.result
+
+    def _forget(self, links: _Links, endpoint: str, connection: BlockingConnection) -> None:
+        try:
+            links.open[endpoint].remove(connection)
+        except (KeyError, ValueError):
+            return  # Another thread was first.
+        connection.retire()
+        self._on_lost()
+
+    def _dial(self, links: _Links, endpoint: str) -> _Dial:
+        """Return the attempt to connect that is in progress. Replace one whose name look-up takes too long."""
+        with links.dialling:
+            dial = links.dials.get(endpoint)
+            if dial is None or dial.done.is_set() or monotonic() - dial.begun_seconds > DIAL_SECONDS:
+                dial = links.dials[endpoint] = _Dial(partial(self._open, links, endpoint))
+            return dial
+
+    def _open(self, links: _Links, endpoint: str) -> BlockingConnection:
+        """Connect, in a thread of its own. Raises `OSError`."""
+        address = parse_address(endpoint)
+        sock = connected_socket(address.host, address.port, self._has_closed)
+        connection = None
+        try:
+            if self._target.tls is not None:
+                name = self._target.server_name or address.host
+                sock = with_tls(self._target.tls, sock, name, self._has_closed)
+            connection = BlockingConnection(sock, self._target.scheme)
+            self._ensure_ready(connection)
+        except BaseException:
+            sock.close() if connection is None else connection.close()
+            raise
+        links.open.setdefault(endpoint, []).append(connection)
+        if self._has_closed():
+            connection.close()
+        return connection
+
+    def _ensure_ready(self, connection: BlockingConnection) -> None:
+        end_seconds = monotonic() + DIAL_SECONDS
+        while not connection.is_ready_within(ATTEMPT_DELAY_SECONDS):
+            if self._has_closed() or monotonic() > end_seconds:
+                raise ConnectionError("no answer")

@@ -1,0 +1,111 @@
+"""An HTTP/2 connection to a node, for both clients."""
+
+import asyncio
+import ssl
+from time import monotonic
+from typing import Final
+
+from meteora.http2 import ClientConnection
+from meteora.http2.frames import PING, ErrorCode, frame
+from meteora.http2.header_decoder import HeaderDecoder
+from meteora.http2.headers import Headers
+
+KEEPALIVE_SECONDS: Final = 1.5
+"""Seconds without data after which a connection is pinged. It ends if the answer takes as long again.
+
+The whole check takes three times as long at most, less than the default deadline. So a peer that vanished costs a
+request some time, but does not make it fail."""
+
+CONNECTION_WINDOW_BYTES: Final = 1 << 30
+"""The program decides how many streams it reads slowly. Each has its own window, so none blocks other calls."""
+
+MAX_CACHED_BLOCKS: Final = 64
+"""Blocks of headers that a connection remembers. A node sends a few of them repeatedly."""
+
+
+NO_HTTP2: Final = "no HTTP/2 there: expected the KV address of a node"
+
+
+class CachingDecoder(HeaderDecoder):
+    """Decodes equal blocks of headers only once."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._known: dict[tuple[int, bytes], Headers] = {}
+
+    def decode(self, block: bytes) -> Headers:
+        """Return the headers in a block, which callers must not change. Raise `ConnectionFault`."""
+        before = self.generation
+        headers = self._known.get((before, block))
+        if headers is None:
+            headers = super().decode(block)
+            if self.generation == before:
+                if len(self._known) >= MAX_CACHED_BLOCKS:
+                    self._known.clear()
+                self._known[before, block] = headers
+        return headers
+
+
+class NodeConnection(ClientConnection):
+    """A connection to a node."""
+
+    window_bytes = CONNECTION_WINDOW_BYTES
+
+    def __init__(self, scheme: bytes, loop: asyncio.AbstractEventLoop | None = None) -> None:
+        super().__init__(scheme, loop)
+        self._decoder = CachingDecoder()
+        self.heard_seconds = monotonic()
+        """Time at which data arrived last."""
+        self.ready: asyncio.Future[None] = self.loop.create_future()
+        """Done when the node has shown that it speaks HTTP/2, or the connection has ended."""
+        self.why_lost: OSError | str = "the node has closed the connection"
+        """The reason why the connection has ended, if it has."""
+        self._is_retired = False
+
+    @property
+    def is_open(self) -> bool:
+        """Return whether the node speaks HTTP/2, and will take more requests after others have ended."""
+        return self._has_settings and not self._is_closing and not self._is_refusing
+
+    def ending_error(self) -> OSError:
+        """Return why the connection has ended, as an error."""
+        return self.why_lost if isinstance(self.why_lost, OSError) else ConnectionError(self.why_lost)
+
+    def retire(self) -> None:
+        """End the connection when its calls have ended. The client starts no more on it."""
+        self._is_retired = True
+        self.end_if_retired()
+
+    def end_if_retired(self) -> None:
+        """End a retired connection without calls."""
+        if self._is_retired and not self.streams and not self._is_closing:
+            self.abort()
+
+    def ping(self) -> None:
+        """Ask the node for an answer."""
+        self._write(frame(PING, 0, 0, bytes(8)))
+
+    def data_received(self, data: bytes) -> None:
+        """Note the time, and whether the node speaks HTTP/2."""
+        self.heard_seconds = monotonic()
+        super().data_received(data)
+        if self._has_settings and not self.ready.done():
+            self.ready.set_result(None)
+
+    def fail(self, code: ErrorCode, reason: str) -> None:
+        """End the connection, and send the node the reason."""
+        self.why_lost = reason if self._has_settings else NO_HTTP2
+        super().fail(code, reason)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Keep an error of TLS as the reason."""
+        if isinstance(exc, ssl.SSLError):
+            self.why_lost = exc
+        super().connection_lost(exc)
+        if not self.ready.done():
+            self.ready.set_result(None)
+
+    def _on_goaway(self, last_stream_id: int, code: int, reason: bytes) -> None:
+        if reason:
+            self.why_lost = reason.decode(errors="replace")
+        super()._on_goaway(last_stream_id, code, reason)

@@ -1,0 +1,61 @@
+"""Reasons why a client can't connect to a node, for users.
+
+Each phrase with a name here belongs to an option of the command line, and the command adds that option to the message.
+Programs have no such options.
+"""
+
+import ssl
+from typing import Final
+
+from meteora.client.net.dialling import NameNotFound
+from meteora.tls import TlsFailure
+from meteora.tls.failure import failure_of
+from meteora.tls.layer import NO_TLS
+
+CA_TO_TRUST: Final = "name the CA to trust"
+TRUSTED_CA: Final = "a CA that this client trusts"
+EXPECTED_NAME: Final = "give the name in its certificate"
+TOO_LONG: Final = "it is longer than the node's limit"
+OWN_CERTIFICATE: Final = "the certificate of this client"
+WANTED_CERTIFICATE: Final = "the other end requires a certificate"
+
+_OF_ANOTHER_HOST: Final = frozenset({62, 64})
+"""OpenSSL's codes for a certificate without the name or the address of the host."""
+
+_NOT_SIGNED: Final = frozenset({18, 19, 20, 21})
+"""OpenSSL's codes for a certificate that is self-signed, or signed by an unknown CA."""
+
+
+def why_not_connected(error: BaseException | str) -> str:
+    """Return the reason for an error, or for the node's last message."""
+    if isinstance(error, NameNotFound):
+        return f"its name can't be looked up: {error.strerror}"
+    return f"can't connect: {_cause(error)}"
+
+
+def is_tls_mistake(error: BaseException | str) -> bool:
+    """Return whether certificates or the use of TLS are wrong, so that another attempt would fail, too."""
+    if isinstance(error, ssl.SSLError):
+        return not isinstance(error, ssl.SSLZeroReturnError | ssl.SSLEOFError)
+    return str(error) == NO_TLS
+
+
+def _cause(error: BaseException | str) -> str:
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return _why_not_trusted(error)
+    if isinstance(error, ssl.SSLError):
+        return str(failure_of(error)).replace("this certificate", OWN_CERTIFICATE)
+    if isinstance(error, OSError) and not isinstance(error, TlsFailure) and error.strerror:
+        return error.strerror
+    text = str(error)
+    if text == NO_TLS:
+        return f"it speaks TLS only: connect by https://, or {CA_TO_TRUST}"
+    return text or type(error).__name__
+
+
+def _why_not_trusted(error: ssl.SSLCertVerificationError) -> str:
+    if error.verify_code in _OF_ANOTHER_HOST:
+        return f"its certificate is for another host: connect by a name in the certificate, or {EXPECTED_NAME}"
+    if error.verify_code in _NOT_SIGNED:
+        return f"its certificate is not accepted: it is not signed by {TRUSTED_CA}"
+    return f"its certificate is not accepted: {error.verify_message.rstrip('.')}"

@@ -1,0 +1,236 @@
+"""An event loop in a thread of its own, for the blocking client's watches, leases and locks.
+
+Rules:
+
+- A client has one such thread in each process. The thread starts on first use.
+- A signal handler can raise anywhere in a caller. So callers share no lock with the loop, and start a task only inside
+  the `try` that cancels it.
+- One task on the loop enters and leaves the context of a block, as asyncio requires.
+"""
+
+import asyncio
+import threading
+import weakref
+from collections.abc import Callable, Coroutine, Generator
+from contextlib import AbstractAsyncContextManager, suppress
+from typing import Any, Final, Generic, TypeVar
+
+from meteora.client._generated.calls import Calls
+from meteora.client.aio.calls import AsyncCalls
+from meteora.client.core.outcome import CLIENT_CLOSED
+from meteora.client.core.processes import Home, PerProcess
+from meteora.client.core.threads import Flag, start_thread
+from meteora.errors import NotApplied
+
+T = TypeVar("T")
+U = TypeVar("U")
+
+END_SECONDS: Final = 5.0
+"""Seconds for the thread to end after `close`."""
+
+
+class _BlockFailed(Exception):
+    """An error has ended the block. The thread of the block raises it, and the loop needs not know which it was."""
+
+
+class _Loop:
+    """The loop of one process, and its thread."""
+
+    def __init__(self, calls: Calls) -> None:
+        self.calls = AsyncCalls(calls.target, calls.login, calls.timeout_seconds, calls.routes)
+        self.ended = Flag()
+        self.is_closed = False
+        self._home = Home()
+        self._stop = asyncio.Event()
+        self._loops: list[asyncio.AbstractEventLoop] = []
+        """Callers may start several threads at once. The first loop stays, and the others end."""
+        self._thread_id = 0
+        self._joins: list[Callable[[float], object]] = []
+
+    def start(self) -> None:
+        """Start the thread, unless it runs. Raise `NotApplied` if the client is closed, or the thread's error."""
+        if not self._loops and not self.is_closed:
+            started = Flag()
+            errors: list[Exception] = []
+            self._joins.append(start_thread(lambda: self._run(started, errors), "meteora client"))
+            started.wait()
+            if errors:
+                raise errors[0]
+        if self.is_closed:
+            raise _closed()
+
+    def _run(self, started: Flag, errors: list[Exception]) -> None:
+        loop = None
+        try:
+            # The program's own kind of loop, such as uvloop, may not work with gevent.
+            with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
+                loop = runner.get_loop()
+                runner.run(self._serve(loop, started))
+        except Exception as error:  # noqa: BLE001  `start` raises it
+            errors.append(error)
+        finally:
+            if self._loops[:1] == [loop]:
+                self.ended.set()
+            started.set()
+
+    async def _serve(self, loop: asyncio.AbstractEventLoop, started: Flag) -> None:
+        self._loops.append(loop)
+        started.set()
+        if self._loops[0] is not loop or self.is_closed:
+            return
+        self._thread_id = threading.get_ident()
+        await self._stop.wait()
+        # Contexts release their leases and locks, and need the connections for that.
+        others = asyncio.all_tasks() - {asyncio.current_task()} - self.calls.pool.tasks
+        for task in others:
+            task.cancel()
+        if others:
+            await asyncio.wait(others)
+        await self.calls.pool.close()
+
+    @property
+    def can_wait(self) -> bool:
+        """Whether the caller can wait for the loop: a child process can't, nor the garbage collector in the loop."""
+        return self._home.is_here and (self.ended.is_set() or self._thread_id != threading.get_ident())
+
+    def call(self, callback: Callable[[], object]) -> None:
+        """Call `callback` on the loop, if that runs in this process."""
+        if self._loops and self._home.is_here:
+            with suppress(RuntimeError):  # The loop has ended.
+                self._loops[0].call_soon_threadsafe(callback)
+
+    def close(self) -> None:
+        """End the thread, and the work in it."""
+        self.is_closed = True
+        self.call(self._stop.set)
+        if self._loops and self.can_wait and self.ended.wait(END_SECONDS):
+            for join in self._joins:
+                with suppress(RuntimeError):  # The garbage collector runs in that thread.
+                    join(END_SECONDS)
+
+
+class _Task(Generic[T]):
+    """A task on the loop, for a caller in another thread."""
+
+    def __init__(self, loop: _Loop) -> None:
+        self.done = Flag()
+        self._loop = loop
+        self._task: asyncio.Task[T] | None = None
+
+    def start(self, work: Callable[[], Coroutine[Any, Any, T]]) -> None:
+        """Start the task."""
+        self._loop.start()
+        self._loop.call(lambda: self._create(work))
+
+    def _create(self, work: Callable[[], Coroutine[Any, Any, T]]) -> None:
+        if not self._loop.is_closed:
+            self._task = asyncio.create_task(work())
+            self._task.add_done_callback(self._note_end)
+
+    def _note_end(self, task: "asyncio.Task[T]") -> None:
+        if not task.cancelled():
+            task.exception()  # Or asyncio logs the error that an interrupted caller has left.
+        self.done.set()
+
+    def result(self) -> T:
+        """Wait for the task, and return its result or raise its error."""
+        if not self.done.wait(None, self._loop.ended) or self._task is None or self._task.cancelled():
+            raise _closed()
+        return self._task.result()
+
+    def cancel(self) -> None:
+        """Cancel the task if it runs, without waiting."""
+        if not self.done.is_set():
+            self._loop.call(lambda: self._task and self._task.cancel())
+
+
+class _Stay(_Task[None], Generic[T]):
+    """A task that stays in an asynchronous context while a thread is in its block."""
+
+    def __init__(self, loop: _Loop, context: Callable[[AsyncCalls], AbstractAsyncContextManager[T]]) -> None:
+        super().__init__(loop)
+        self._context = context
+        self._entered = Flag()
+        self._left = asyncio.Event()
+        self._ended = Flag()
+        """Set when the context ends. The program gets it, and may set it, too."""
+        self._is_failed = False
+        self._value: T
+
+    async def _hold(self) -> None:
+        with suppress(_BlockFailed):
+            async with self._context(self._loop.calls) as self._value:
+                self._entered.set()
+                try:
+                    await self._left.wait()
+                finally:
+                    # The block must learn it before the context releases its lock.
+                    self._ended.set()
+                if self._is_failed:
+                    raise _BlockFailed
+
+    def enter(self) -> tuple[T, Flag]:
+        """Return the value of the context, and the flag of its end."""
+        self.start(self._hold)
+        if not self._entered.wait(None, self.done, self._loop.ended):
+            self.result()
+        return self._value, self._ended
+
+    def leave(self, error: BaseException | None) -> None:
+        """Leave the context, and raise its error. `error` has ended the block."""
+        self._is_failed = error is not None
+        self._loop.call(self._left.set)
+        if not self._loop.can_wait:
+            return
+        self.done.wait(None, self._loop.ended)
+        if error is None or isinstance(error, Exception):
+            try:
+                self.result()
+            except Exception as ending:
+                raise ending from error
+
+
+class Background:
+    """The loop of one blocking client."""
+
+    def __init__(self, calls: Calls) -> None:
+        loops = self._loops = PerProcess(lambda: _Loop(calls))
+        # For a client that nobody closes.
+        weakref.finalize(self, lambda: loops.get().close())
+
+    def close(self) -> None:
+        """End the thread, if there is one. Blocks that are still in a context learn that it has ended."""
+        self._loops.get().close()
+
+    def run(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+        """Return what `work` returns."""
+        task: _Task[T] = _Task(self._loops.get())
+        try:
+            task.start(work)
+            return task.result()
+        finally:
+            task.cancel()
+
+    def stay(
+        self, context: Callable[[AsyncCalls], AbstractAsyncContextManager[T]], wrap: Callable[[T, Flag], U]
+    ) -> Generator[U, None, None]:
+        """Yield once, for a block of the calling thread, while a task on the loop stays in `context`.
+
+        `wrap` makes the block's value of the context's value, and of a flag that is set when the context ends.
+        """
+        stay = _Stay(self._loops.get(), context)
+        try:
+            value = wrap(*stay.enter())
+            try:
+                yield value
+            except BaseException as error:
+                stay.leave(error)
+                raise
+            stay.leave(None)
+        finally:
+            stay.cancel()
+
+
+def _closed() -> NotApplied:
+    """Return the error of work that the client can't do, or has cancelled, because it is closed."""
+    return NotApplied(CLIENT_CLOSED.reason)

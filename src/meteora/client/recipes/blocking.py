@@ -1,0 +1,337 @@
+"""Methods of the blocking client for programs that coordinate their work.
+
+The client's background thread runs the asyncio client's watches, leases and locks. These are their blocking
+counterparts.
+"""
+
+import threading
+from collections.abc import Callable, Generator, Iterator, Sequence
+from contextlib import AbstractContextManager
+from functools import cached_property, partial
+from time import monotonic
+from typing import Self, TypeVar
+
+from meteora.client._generated.calls import Calls
+from meteora.client._generated.fence import FencedWriter
+from meteora.client.core.processes import Home
+from meteora.client.entries import Change, Condition, Write
+from meteora.client.errors import LockLost
+from meteora.client.recipes.announcement import AsyncAnnouncement, announcing
+from meteora.client.recipes.background import Background
+from meteora.client.recipes.blocks import block
+from meteora.client.recipes.jobs import AsyncJob, taking
+from meteora.client.recipes.lease import AsyncLease, leasing
+from meteora.client.recipes.lock import AsyncLock, Reminder, locking
+from meteora.client.recipes.mirror import AsyncMirror, LiveMapping, State, mirroring
+from meteora.client.recipes.watch import ChangeStream, watching
+
+
+class Lease:
+    """A lease of the cluster. It ends, with its keys, when this process stops renewing it."""
+
+    def __init__(self, lease: AsyncLease, lost: threading.Event | None = None) -> None:
+        self.lease_id = lease.lease_id
+        """The id that the cluster knows the lease by."""
+        self.ttl_seconds = lease.ttl_seconds
+        """The time after the last renewal at which the cluster ends the lease."""
+        self._home = Home()
+        self._lost = lost or threading.Event()
+        self._lease = lease
+
+    @property
+    def lost(self) -> threading.Event:
+        """Set when the lease is lost or revoked. Nothing can interrupt a thread, so the block must check this."""
+        if self._home.is_here:
+            return self._lost
+        lost = threading.Event()
+        lost.set()
+        return lost
+
+    @property
+    def seconds_left(self) -> float:
+        """The time for which the lease is certain; 0 once it is lost."""
+        return self._lease.seconds_left
+
+    def check(self) -> None:
+        """Raise the error of the loss if the lease is lost: for the last line before work outside the cluster."""
+        self._lease.check()
+
+
+class Lock(FencedWriter, Lease):
+    """A lock that is held. Its writes are applied only while it is held.
+
+    `fence` is its number, higher than that of each earlier holder: external resources can reject a lower one.
+    """
+
+    def __init__(self, calls: Calls, lock: AsyncLock, lost: threading.Event | None = None) -> None:
+        FencedWriter.__init__(self, calls, lock.name, lock.lease_id, lock.fence)
+        Lease.__init__(self, lock.lease, lost)
+        self.lease = Lease(lock.lease, self._lost)
+        """The lease that the lock ends with."""
+
+
+class Job(Lock):
+    """An entry that no other client works on."""
+
+    def __init__(self, calls: Calls, job: AsyncJob, lost: threading.Event | None = None) -> None:
+        super().__init__(calls, job, lost)
+        self.item = job.item
+        """The entry to process."""
+        self._job = job
+
+    def transaction(self, *writes: Write, when: Sequence[Condition] = ()) -> int:
+        """As `Lock` does it."""
+        revision = super().transaction(*writes, when=when)
+        self._job._note(writes, revision)  # noqa: SLF001  it is the same job
+        return revision
+
+
+class Changes(Iterator[Change]):
+    """The changes of some keys, in their order. None is left out: the iteration raises `HistoryGone` before that."""
+
+    def __init__(self, background: Background, changes: ChangeStream) -> None:
+        self._background = background
+        self._changes = changes
+        self._home = Home()
+
+    @property
+    def revision(self) -> int:
+        """The revision up to which all changes were returned. A later watch can go on `after` it."""
+        return self._changes.revision
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Change:
+        self._home.ensure_here("watch")
+        while (change := self._changes.pop()) is None:
+            if not self._background.run(self._changes.receive):
+                raise StopIteration
+        return change
+
+
+class Mirror(LiveMapping):
+    """The entries under a prefix, by their keys without it, kept up to date."""
+
+    def __init__(self, background: Background, mirror: AsyncMirror) -> None:
+        self._background = background
+        self._mirror = mirror
+        self._home = Home()
+
+    @property
+    def now(self) -> State:
+        """Return all entries at one revision. Later changes make another state."""
+        self._home.ensure_here("mirror")
+        return self._mirror.now
+
+    @property
+    def age_seconds(self) -> float:
+        """Return how old the state may be. It has all changes that were acknowledged earlier than that.
+
+        The age stays below about ten seconds, and rises while no node answers.
+        """
+        return self._mirror.age_seconds
+
+    def next_state(self, seen: State | None = None, wait_seconds: float | None = None) -> State:
+        """Return the state once it is another one than `seen`. Raises `TimeoutError` after `wait_seconds`."""
+        self._home.ensure_here("mirror")
+        return self._background.run(lambda: self._mirror.next_state(seen, wait_seconds))
+
+    def states(self, wait_seconds: float | None = None) -> Generator[State, None, None]:
+        """Yield the state, and then the newest one whenever it has changed.
+
+        A slow reader misses states between, and never the last. The iteration ends after `wait_seconds` without a
+        change.
+        """
+        seen: State | None = None
+        while True:
+            try:
+                seen = self.next_state(seen, wait_seconds)
+            except TimeoutError:
+                return
+            yield seen
+
+    def until(self, condition: Callable[[State], object], wait_seconds: float | None = None) -> State:
+        """Return the first state for which `condition` is true. Raises `TimeoutError` after `wait_seconds`."""
+        end_seconds = None if wait_seconds is None else monotonic() + wait_seconds
+        state = self.now
+        while not condition(state):
+            left_seconds = None if end_seconds is None else max(0.0, end_seconds - monotonic())
+            if left_seconds == 0:
+                raise TimeoutError
+            state = self.next_state(state, left_seconds)
+        return state
+
+
+T = TypeVar("T")
+
+
+class Announcement:
+    """A key that is there for as long as its block runs."""
+
+    def __init__(self, background: Background, announcement: AsyncAnnouncement) -> None:
+        self._background = background
+        self._announcement = announcement
+        self._home = Home()
+
+    def set(self, value: bytes | str) -> None:
+        """Give the key another value. It still ends with the block."""
+        self._home.ensure_here("announcement")
+        self._background.run(lambda: self._announcement.set(value))
+
+
+class Coordination:
+    """The part of a client for watches, leases and locks. It needs a cluster with revisions."""
+
+    _make_calls = Calls
+    _calls: Calls
+
+    @cached_property
+    def _background(self) -> Background:
+        return Background(self._calls)
+
+    def close(self) -> None:
+        """End all connections. Requests in progress end with an error that says what is known of their outcome."""
+        self._background.close()
+        self._calls.pool.close()
+
+    @block("client.watch(...) as changes")
+    def watch(
+        self,
+        key: bytes | str | None = None,
+        *,
+        prefix: bytes | str | None = None,
+        after: int | None = None,
+        wait_seconds: float | None = None,
+    ) -> Generator[Changes, None, None]:
+        """Watch a key, or all keys that begin with `prefix`, while a block runs.
+
+            with client.watch(prefix="settings/", wait_seconds=60) as changes:
+                for change in changes:
+                    print(change.key, change.entry)
+
+        The watch begins before the block, so the changes include the block's own writes; or it begins after a revision.
+        Each change comes once and in order, also after a lost connection. Raises `HistoryGone` rather than omit one.
+        The iteration ends after `wait_seconds` without a change, and can be begun again.
+        """
+        yield from self._background.stay(
+            lambda calls: watching(calls, key, prefix, after, wait_seconds),
+            lambda changes, _: Changes(self._background, changes),
+        )
+
+    @block("client.lease(...) as lease")
+    def lease(self, *, ttl_seconds: float = 10.0) -> Generator[Lease, None, None]:
+        """Hold a lease while a block runs. Keys that are put with it end with it.
+
+            with client.lease(ttl_seconds=5) as lease:
+                client.put("alive/host-3", "", lease=lease)
+                while not lease.lost.is_set():
+                    ...
+
+        The cluster ends the lease after `ttl_seconds` without contact to this process. Before that, `lease.lost` is
+        set, and the block raises `LeaseLost` at its end.
+        """
+        yield from self._background.stay(lambda calls: leasing(calls, ttl_seconds), Lease)
+
+    @block("client.mirror(...) as mirror")
+    def mirror(self, prefix: bytes | str) -> Generator[Mirror, None, None]:
+        """Follow all keys that begin with `prefix` while a block runs: a mapping of entries by the rest of their keys.
+
+            with client.mirror("settings/") as settings:
+                print(settings["greeting"].text)
+                for state in settings.states():
+                    configure(state)
+
+        The mirror is complete when the block begins; all threads can use it. During an outage it keeps the last state,
+        and `age_seconds` rises.
+        """
+        yield from self._background.stay(
+            lambda calls: mirroring(calls, prefix), lambda mirror, _: Mirror(self._background, mirror)
+        )
+
+    @block("client.announce(...) as announcement")
+    def announce(
+        self, key: bytes | str, value: bytes | str = b"", *, ttl_seconds: float = 10.0
+    ) -> Generator[Announcement, None, None]:
+        """Keep a key while a block runs, and for `ttl_seconds` at most after this process has died.
+
+            with client.announce("services/web/host-3", "10.0.0.3:80"):
+                serve()
+
+        A key that was lost, as by an outage, is put again. The block is never disturbed.
+        """
+        yield from self._background.stay(
+            lambda calls: announcing(calls, key, value, ttl_seconds),
+            lambda announcement, _: Announcement(self._background, announcement),
+        )
+
+    @block("client.take(...) as job")
+    def take(self, prefix: bytes | str, *, ttl_seconds: float = 10.0) -> Generator[Job, None, None]:
+        """Wait for an entry under `prefix` that no other client works on, and claim it while a block runs.
+
+            with client.take("jobs/") as job:
+                job.put("results/" + job.item.text, work(job.item))
+
+        The entry is deleted if the block ends well; otherwise another client takes it. A job is a lock, so what it
+        writes is applied only while it is held. The claims are keys under `PREFIX.claims/`.
+        """
+        yield from self._background.stay(lambda calls: taking(calls, prefix, ttl_seconds), partial(Job, self._calls))
+
+    def lock(
+        self, name: str, *, value: bytes | str = b"", ttl_seconds: float = 10.0, wait_seconds: float | None = None
+    ) -> AbstractContextManager[Lock]:
+        """Hold a lock while a block runs. No other client has it then.
+
+            with client.lock("locks/printer") as lock:
+                lock.check()
+                print_page(fence=lock.fence)
+                lock.put("printer/last", "page 7")
+
+        The lock's own `put`, `delete`, `update` and `transaction` are applied only while it is held. After
+        `ttl_seconds` without contact to this process, another client gets the lock. Before that, `lock.lost` is set,
+        and the block raises `LockLost` at its end. Others can read `value` with `leader`.
+
+        Waits until the lock is free; after `wait_seconds` it raises `LockBusy`, or `timeout_seconds` later if no node
+        answers. No name of a lock may contain another one, as `a/b` does `a`.
+        """
+        return self._lock(name, value, ttl_seconds, wait_seconds, is_known=False, reminder=Reminder(name))
+
+    @block("client.lock(...) as lock")
+    def _lock(
+        self,
+        name: str,
+        value: bytes | str,
+        ttl_seconds: float,
+        wait_seconds: float | None,
+        *,
+        is_known: bool,
+        reminder: Reminder | None = None,
+    ) -> Generator[Lock, None, None]:
+        if reminder is not None:
+            reminder.is_entered = True
+        yield from self._background.stay(
+            lambda calls: locking(calls, name, value, ttl_seconds, wait_seconds, is_known=is_known),
+            partial(Lock, self._calls),
+        )
+
+    def lead(self, name: str, act: Callable[[Lock], T], *, value: bytes | str = b"", ttl_seconds: float = 10.0) -> T:
+        """Run `act` whenever this client is elected: one client at a time leads under a name.
+
+            def schedule(term):
+                while not term.lost.wait(1):
+                    term.update("ticks", lambda old: str(int(old or 0) + 1))
+
+            client.lead("scheduler", schedule, value="host-3")
+
+        A term is a lock that is held. `act` runs in the calling thread, and has to return once `term.lost` is set. Then
+        it runs again after the next election. Returns what `act` returns if the term was not lost.
+        """
+        term: Lock | None = None
+        while True:
+            try:
+                with self._lock(name, value, ttl_seconds, None, is_known=term is not None) as term:
+                    return act(term)
+            except LockLost as lost:
+                if term is None or lost.lease_id != term.lease_id:
+                    # It is another lock, within `act`.
+                    raise

@@ -1,0 +1,278 @@
+"""Locks and elections on asyncio, with etcd's layout of keys: programs with etcd's own clients can take part.
+
+The holder of a lock and those that wait are a queue of keys, `NAME/LEASE` with the lease's id in hexadecimal digits.
+The key that was created first has the lock. Rules:
+
+- A waiting client watches the key before its own alone. So a release wakes one client.
+- A client that loses its lease while it waits goes to the end of the queue.
+- A holder watches its own key: an operator can take the lock from it.
+- A key that no client has queued would block the lock forever. So a client that finds one raises.
+"""
+
+import asyncio
+import warnings
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
+from math import inf
+from typing import Final, TypeVar
+
+from meteora.client.aio.calls import AsyncCalls
+from meteora.client.aio.fence import AsyncFencedWriter
+from meteora.client.aio.reader import read_holder
+from meteora.client.aio.retrying import retry_forever
+from meteora.client.core.arguments import as_bytes, checked_number
+from meteora.client.core.etcd_methods import RANGE, READ_TRANSACTION, TRANSACTION
+from meteora.client.core.retry import RETRY_SECONDS, TRANSIENT
+from meteora.client.entries import Entry, Put, absent, entry_of, queue_key, revision_of, transaction_of
+from meteora.client.errors import Conflict, HistoryGone, LeaseLost, LockBusy, LockLost
+from meteora.client.recipes.blocks import async_block
+from meteora.client.recipes.lease import AsyncLease, HeldLease, grant
+from meteora.client.recipes.watch import watching
+from meteora.client.users import end_of_prefix
+from meteora.errors import InvalidRequest, RequestError
+from meteora.pb.etcd import rpc_pb2
+
+GUARD_SECONDS: Final = 1.0
+"""Seconds before a holder begins to watch its key. Most locks are held for less."""
+
+
+class AsyncLock(AsyncFencedWriter):
+    """A lock that is held. Its writes are applied only while it is held.
+
+    `fence` is its number, higher than that of each earlier holder: external resources can reject a lower one.
+    """
+
+    def __init__(self, calls: AsyncCalls, name: str, lease: AsyncLease, fence: int) -> None:
+        super().__init__(calls, name, lease.lease_id, fence)
+        self.lease = lease
+        """The lease that the lock ends with."""
+
+    @property
+    def seconds_left(self) -> float:
+        """The time for which the lock is certain; 0 once it is lost."""
+        return self.lease.seconds_left
+
+    def check(self) -> None:
+        """Raise `LockLost` if the lock is lost: for the last line before work outside the cluster."""
+        self.lease.check()
+
+
+class _Applicant:
+    """A client that wants a lock."""
+
+    def __init__(self, calls: AsyncCalls, name: str, value: bytes | str, wait_seconds: float | None) -> None:
+        self._calls = calls
+        self._name = name
+        self._value = value
+        self._waits_until = (
+            inf if wait_seconds is None else calls.clock() + checked_number("wait_seconds", wait_seconds)
+        )
+        self.is_known = False
+        """Whether the cluster has answered before. Then the client waits for a cluster that does not answer."""
+
+    async def lease(self, ttl_seconds: float) -> HeldLease:
+        """Return a new lease."""
+        while True:
+            try:
+                lease = await grant(self._calls, ttl_seconds)
+            except TRANSIENT as error:
+                if not self.is_known:
+                    raise
+                await self.back_off(error)
+            else:
+                self.is_known = True
+                return lease
+
+    async def back_off(self, error: RequestError) -> None:
+        """Pause before another attempt. Raise `LockBusy` if the time is over."""
+        if self._calls.pool.is_closed:
+            raise error
+        if self._calls.clock() >= self._waits_until:
+            raise LockBusy(f"lock {self._name} was not free in time: {error}") from error
+        await self._calls.pool.pause(RETRY_SECONDS)
+
+    async def lock(self, lease: AsyncLease) -> AsyncLock:
+        """Return the lock once it is free. Raises `LockBusy`, or `LeaseLost` if the place in the queue is lost."""
+        lock: AsyncLock | None = None
+        while True:
+            try:
+                if lock is None:
+                    lock, before, revision = await self._queue(lease)
+                else:
+                    before, revision = await self._one_before(lock)
+                if before is None:
+                    # The process may have stood still since the cluster answered.
+                    lease.check()
+                    return lock
+                if self._calls.clock() >= self._waits_until:
+                    raise LockBusy(await self._describe_holder())
+                await self._until_deleted(before.key, revision)
+            except TRANSIENT as error:
+                await self.back_off(error)
+
+    async def _queue(self, lease: AsyncLease) -> tuple[AsyncLock, Entry | None, int]:
+        """Put this client's key at the end of the queue. Return the lock to come, and what `_one_before` does."""
+        key = queue_key(self._name, lease.lease_id)
+        when = [absent(key)]
+        request = transaction_of([Put(key, self._value, lease)], when)
+        request.success.insert(0, self._read_last())
+        response = await self._calls.write(TRANSACTION, request)
+        try:
+            fence = revision_of(response, when)
+        except Conflict as conflict:
+            # An attempt without an answer has put the key.
+            entry = conflict.found[key]
+            assert entry is not None
+            lock = AsyncLock(self._calls, self._name, lease, entry.created)
+            return lock, *await self._one_before(lock)
+        return AsyncLock(self._calls, self._name, lease, fence), self._waiting_in(response), fence
+
+    async def _one_before(self, lock: AsyncLock) -> tuple[Entry | None, int]:
+        """Return the entry before this client in the queue, and the revision that this was true at.
+
+        Raises `LeaseLost` if this client is not in the queue.
+        """
+        request = rpc_pb2.TxnRequest(compare=[lock.held.to_message()], success=[self._read_last(lock.fence - 1)])
+        response = await self._calls.ask(READ_TRANSACTION, request)
+        if not response.succeeded:
+            raise LeaseLost(f"the place in the queue of lock {self._name} is lost")
+        return self._waiting_in(response), response.header.revision
+
+    def _read_last(self, max_created: int = 0) -> rpc_pb2.RequestOp:
+        """Return the read of the last entry in the queue; with `max_created`, of those created until that revision."""
+        queue = as_bytes(f"{self._name}/")
+        read = rpc_pb2.RangeRequest(
+            key=queue,
+            range_end=end_of_prefix(queue),
+            limit=1,
+            sort_order=rpc_pb2.RangeRequest.DESCEND,
+            sort_target=rpc_pb2.RangeRequest.CREATE,
+            max_create_revision=max_created,
+        )
+        return rpc_pb2.RequestOp(request_range=read)
+
+    def _waiting_in(self, response: rpc_pb2.TxnResponse) -> Entry | None:
+        """Return the entry that the first read of a response has found. Raise if no client has queued it."""
+        pairs = response.responses[0].response_range.kvs
+        if not pairs:
+            return None
+        entry = entry_of(pairs[0])
+        if entry.key != queue_key(self._name, entry.lease_id):
+            raise InvalidRequest(
+                f"key {entry.key} would block lock {self._name} forever: keys under {self._name}/ are the queue of the"
+                " lock. Delete that key, or give the lock another name"
+            )
+        return entry
+
+    async def _until_deleted(self, key: str, revision: int) -> None:
+        """Wait until a key is deleted after a revision, or the time is over."""
+        left_seconds = self._waits_until - self._calls.clock()
+        with suppress(HistoryGone, TimeoutError):
+            async with asyncio.timeout(None if left_seconds == inf else left_seconds):
+                async with watching(self._calls, key, after=revision) as changes:
+                    async for change in changes:
+                        if change.entry is None:
+                            return
+
+    async def _describe_holder(self) -> str:
+        holder = await read_holder(self._calls, self._name)
+        value = f" ({holder.value!r})" if holder and holder.value else ""
+        return f"lock {self._name} is held" + (f" by {holder.key}{value}" if holder else "")
+
+
+class Reminder:
+    """Warns if a lock's context manager is dropped without a `with` block: the program does not hold the lock."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+        self.is_entered = False
+
+    def __del__(self) -> None:
+        if not self.is_entered:
+            message = f"lock {self._name} was never taken: use it in a `with` block"
+            warnings.warn(message, ResourceWarning, stacklevel=2, source=self)
+
+
+@async_block("client.lock(...) as lock")
+async def locking(
+    calls: AsyncCalls,
+    name: str,
+    value: bytes | str,
+    ttl_seconds: float,
+    wait_seconds: float | None,
+    *,
+    is_known: bool = False,
+    reminder: Reminder | None = None,
+) -> AsyncIterator[AsyncLock]:
+    """Hold a lock while a block runs. `is_known`: the cluster has answered before, so wait until it does again."""
+    if reminder is not None:
+        reminder.is_entered = True
+    with calls.pool.lock_names.use(name):
+        applicant = _Applicant(calls, name, value, wait_seconds)
+        applicant.is_known = is_known
+        lock: AsyncLock | None = None
+        while True:
+            lease = await applicant.lease(ttl_seconds)
+            try:
+                async with lease.hold():
+                    lock = await applicant.lock(lease)
+                    lease.lock_name = name
+                    async with _guarded(calls, lock, lease):
+                        yield lock
+                return
+            except LeaseLost as lost:
+                if lock is not None:
+                    raise
+                await applicant.back_off(lost)
+
+
+@asynccontextmanager
+async def _guarded(calls: AsyncCalls, lock: AsyncLock, lease: HeldLease) -> AsyncIterator[None]:
+    """End the lease if the key of the holder is deleted while a block runs."""
+    guard = asyncio.create_task(_guard(calls, lock, lease))
+    try:
+        yield
+    finally:
+        guard.cancel()
+        await asyncio.wait([guard])
+
+
+async def _guard(calls: AsyncCalls, lock: AsyncLock, lease: HeldLease) -> None:
+    await calls.pool.pause(GUARD_SECONDS)
+    revision, read = lock.fence, rpc_pb2.RangeRequest(key=as_bytes(lock.key))
+    # If the watch is refused, the cluster still refuses the writes of a holder whose key is gone.
+    with suppress(RequestError):
+        while await _is_kept(calls, lock.key, revision):
+            response = await retry_forever(calls, lambda: calls.ask(RANGE, read))
+            if not response.kvs or response.kvs[0].create_revision != lock.fence:
+                break
+            revision = response.header.revision
+        lease.lose("its key was deleted")
+
+
+async def _is_kept(calls: AsyncCalls, key: str, revision: int) -> bool:
+    """Return False once a key is deleted after a revision, and True if the cluster can't tell."""
+    with suppress(HistoryGone):
+        async with watching(calls, key, after=revision) as changes:
+            async for change in changes:
+                if change.entry is None:
+                    return False
+    return True
+
+
+T = TypeVar("T")
+
+
+async def lead(
+    calls: AsyncCalls, name: str, act: Callable[[AsyncLock], Awaitable[T]], value: bytes | str, ttl_seconds: float
+) -> T:
+    """Run `act` whenever this client is elected, until it returns."""
+    term: AsyncLock | None = None
+    while True:
+        try:
+            async with locking(calls, name, value, ttl_seconds, None, is_known=term is not None) as term:
+                return await act(term)
+        except LockLost as lost:
+            if term is None or lost.lease_id != term.lease_id:
+                # It is another lock, within `act`.
+                raise

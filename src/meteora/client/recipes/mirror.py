@@ -1,0 +1,207 @@
+"""A mapping that follows the store, on asyncio.
+
+Rules:
+
+- Each state is that of one revision, and is never changed: a reader can keep it.
+- A mirror that misses changes lists the entries again. Its readers see the difference as one new state.
+- During an outage a mirror has the last state, and says how old it may be.
+"""
+
+import asyncio
+from abc import abstractmethod
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, ItemsView, Iterator, Mapping, ValuesView
+from contextlib import suppress
+from itertools import islice
+from types import MappingProxyType
+from typing import Final
+
+from meteora.client.aio.calls import AsyncCalls
+from meteora.client.aio.reader import read_entries
+from meteora.client.aio.retrying import retry_forever
+from meteora.client.core.arguments import as_bytes, key_text
+from meteora.client.entries import Change, Entry, change_of
+from meteora.client.errors import HistoryGone
+from meteora.client.recipes.blocks import async_block
+from meteora.client.recipes.mirror_state import MirrorState
+from meteora.client.recipes.watch import ChangeStream
+from meteora.client.users import end_of_prefix
+from meteora.errors import RequestError
+
+CHANGES_AT_ONCE: Final = 5_000
+"""Entries that a mirror loads or changes in one turn of the event loop, which also renews leases."""
+
+State = Mapping[str, Entry]
+"""Entries by their keys without the prefix, as they were at one revision."""
+
+
+class LiveMapping(Mapping[str, Entry]):
+    """A mapping that shows the latest state. An iteration stays with the state that it began with."""
+
+    @property
+    @abstractmethod
+    def now(self) -> State:
+        """Return the latest state."""
+
+    def __getitem__(self, key: str) -> Entry:
+        return self.now[key]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self.now)
+
+    def __len__(self) -> int:
+        return len(self.now)
+
+    def items(self) -> ItemsView[str, Entry]:
+        """Return a view of the keys with their entries."""
+        return _Items(self)
+
+    def values(self) -> ValuesView[Entry]:
+        """Return a view of the entries."""
+        return _Values(self)
+
+
+class _Items(ItemsView[str, Entry]):
+    _mapping: LiveMapping
+
+    def __iter__(self) -> Iterator[tuple[str, Entry]]:
+        return iter(self._mapping.now.items())
+
+
+class _Values(ValuesView[Entry]):
+    _mapping: LiveMapping
+
+    def __iter__(self) -> Iterator[Entry]:
+        return iter(self._mapping.now.values())
+
+
+class AsyncMirror(LiveMapping):
+    """The entries under a prefix, by their keys without it, kept up to date."""
+
+    def __init__(self, calls: AsyncCalls) -> None:
+        self._calls = calls
+        self._entries = MirrorState()
+        self._state: State = {}
+        self._error: RequestError | None = None
+        """The reason why the mirror can't follow the store; None while it can."""
+        self._changed = asyncio.Event()
+        """Set, and replaced, with each new state."""
+        self._complete_until = 0.0
+        """The state has all changes that were acknowledged before this time, by the calls' lease clock."""
+
+    @property
+    def now(self) -> State:
+        """Return all entries at one revision. Later changes make another state."""
+        if self._error is not None:
+            raise self._error
+        return self._state
+
+    @property
+    def age_seconds(self) -> float:
+        """Return how old the state may be. It has all changes that were acknowledged earlier than that.
+
+        The age stays below about ten seconds, and rises while no node answers.
+        """
+        return self._calls.lease_clock() - self._complete_until
+
+    async def next_state(self, seen: State | None = None, wait_seconds: float | None = None) -> State:
+        """Return the state once it is another one than `seen`. Raises `TimeoutError` after `wait_seconds`."""
+        async with asyncio.timeout(wait_seconds):
+            while self.now is seen:
+                await self._changed.wait()
+        return self.now
+
+    async def states(self, wait_seconds: float | None = None) -> AsyncGenerator[State, None]:
+        """Yield the state, and then the newest one whenever it has changed.
+
+        A slow reader misses states between, and never the last. The iteration ends after `wait_seconds` without a
+        change.
+        """
+        seen: State | None = None
+        while True:
+            try:
+                seen = await self.next_state(seen, wait_seconds)
+            except TimeoutError:
+                return
+            yield seen
+
+    async def until(self, condition: Callable[[State], object], wait_seconds: float | None = None) -> State:
+        """Return the first state for which `condition` is true. Raises `TimeoutError` after `wait_seconds`."""
+        state = self.now
+        async with asyncio.timeout(wait_seconds):
+            while not condition(state):
+                state = await self.next_state(state)
+        return state
+
+    def _show(self, entries: MirrorState) -> None:
+        self._entries = entries
+        self._state = MappingProxyType(entries)
+        self._wake()
+
+    def _wake(self) -> None:
+        self._changed.set()
+        self._changed = asyncio.Event()
+
+
+class _Follower(AsyncMirror):
+    """A mirror that keeps itself up to date."""
+
+    _changes: ChangeStream
+
+    def __init__(self, calls: AsyncCalls, prefix: bytes | str) -> None:
+        super().__init__(calls)
+        self._prefix = as_bytes(prefix)
+
+    async def load(self) -> None:
+        """Read all entries, and begin to watch from there."""
+        listed_at = self._calls.lease_clock()
+        entries, revision = await read_entries(self._calls, self._prefix)
+        state = await self._changed_by(MirrorState(), (Change(entry.key, entry, revision) for entry in entries))
+        self._complete_until = listed_at
+        self._changes = ChangeStream(self._calls, self._prefix or b"\x00", end_of_prefix(self._prefix), revision)
+        self._changes.on_progress = self._note_progress
+        self._show(state)
+
+    async def follow(self) -> None:
+        """Keep the state up to date, for as long as that is possible."""
+        try:
+            while True:
+                try:
+                    events = await self._changes.next_batch()
+                    self._show(await self._changed_by(self._entries, map(change_of, events)))
+                except HistoryGone:
+                    # If the listing is compacted, too, the old watch fails again.
+                    with suppress(HistoryGone):
+                        await retry_forever(self._calls, self.load)
+        except RequestError as error:
+            self._error = error
+            self._wake()
+        finally:
+            self._changes.close()
+
+    async def _changed_by(self, state: MirrorState, changes: Iterator[Change]) -> MirrorState:
+        """Return the state after all `changes`. Other tasks run between the parts."""
+        named = ((self._name(change.key), change.entry) for change in changes)
+        for number, part in enumerate(iter(lambda: list(islice(named, CHANGES_AT_ONCE)), [])):
+            if number:
+                await asyncio.sleep(0)
+            state = state.changed(part)
+        return state
+
+    def _note_progress(self, complete_until: float) -> None:
+        self._complete_until = complete_until
+
+    def _name(self, key: str) -> str:
+        return key_text(as_bytes(key)[len(self._prefix) :])
+
+
+@async_block("client.mirror(...) as mirror")
+async def mirroring(calls: AsyncCalls, prefix: bytes | str) -> AsyncIterator[AsyncMirror]:
+    """Follow the entries under a prefix while a block runs."""
+    mirror = _Follower(calls, prefix)
+    await mirror.load()
+    following = asyncio.create_task(mirror.follow())
+    try:
+        yield mirror
+    finally:
+        following.cancel()
+        await asyncio.wait([following])

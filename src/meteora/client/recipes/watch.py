@@ -1,0 +1,230 @@
+"""Changes of keys as they happen, on asyncio.
+
+Rules:
+
+- A watch knows the revision up to which it has returned all changes. After a lost connection, it continues from there,
+  at any node that has a leader. If the cluster has compacted that revision, or is another one (as after `meteora
+  recover`), the watch raises `HistoryGone`. It never omits a change silently.
+- Without changes there are no responses, and the watch's revision must not fall behind the compaction. So the watch
+  regularly asks for the node's progress.
+"""
+
+import asyncio
+from abc import abstractmethod
+from collections import deque
+from collections.abc import AsyncIterator, Callable, Sequence
+from typing import Final, Self
+
+from meteora.client.aio.calls import AsyncCalls
+from meteora.client.aio.reader import read_revision
+from meteora.client.core.arguments import as_bytes, checked_int
+from meteora.client.core.etcd_methods import WATCH
+from meteora.client.core.outcome import AttemptOutcome, Failure, failure_of_status
+from meteora.client.core.retry import TRANSIENT, pause_seconds
+from meteora.client.entries import Change, change_of
+from meteora.client.errors import HistoryGone
+from meteora.client.net.bidi_stream import BidiStream
+from meteora.client.recipes.blocks import async_block
+from meteora.client.users import end_of_prefix
+from meteora.errors import Unauthenticated
+from meteora.features import LEVEL_OF_REVISIONS
+from meteora.pb.etcd import kv_pb2, rpc_pb2
+from meteora.rpc.wire.status import StatusCode
+
+PROGRESS_SECONDS: Final = 10.0
+"""Seconds between requests for the node's progress. The cluster keeps changes for ten minutes."""
+
+_NEEDS_LEADER: Final = ((b"hasleader", b"true"),)
+"""Makes a node end the watch if it loses contact to the cluster."""
+
+_OF_ALL: Final = -1
+"""The watch id in the response to a request for progress."""
+
+
+class AsyncChanges(AsyncIterator[Change]):
+    """The changes of some keys, in their order. None is left out: the iteration raises `HistoryGone` before that."""
+
+    @property
+    @abstractmethod
+    def revision(self) -> int:
+        """The revision up to which all changes were returned. A later watch can go on `after` it."""
+
+
+class ChangeStream(AsyncChanges):
+    """A watch, through any number of connections."""
+
+    def __init__(
+        self, calls: AsyncCalls, key: bytes, end: bytes, revision: int, wait_seconds: float | None = None
+    ) -> None:
+        """Begin after a revision. `key` and `end` are a range of etcd's API."""
+        self._calls = calls
+        self._create = rpc_pb2.WatchCreateRequest(key=key, range_end=end)
+        self._revision = revision
+        self._wait_seconds = wait_seconds
+        self._buffer: deque[kv_pb2.Event] = deque()
+        """Events become changes one by one: a revision can have a million, and the loop also renews leases."""
+        self._reading = asyncio.Lock()
+        """Held by the task that waits for the next response."""
+        self._endpoint = ""
+        self._stream: BidiStream[rpc_pb2.WatchRequest, rpc_pb2.WatchResponse] | None = None
+        self._failures = 0
+        """Failures since the last response."""
+        self._next_question = 0.0
+        """Time of the next request for progress, by the calls' clock."""
+        self._asked_at: float | None = None
+        """Time of the oldest request for progress without a response."""
+        self._cluster_id = 0
+        """The cluster that the revisions are from; 0 before the first response."""
+        self.on_progress: Callable[[float], None] = lambda _: None
+        """Called with a time by the calls' lease clock: all changes acknowledged before it were returned."""
+
+    @property
+    def revision(self) -> int:
+        """As `AsyncChanges` has it."""
+        return self._buffer[0].kv.mod_revision - 1 if self._buffer else self._revision
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Change:
+        while (change := self.pop()) is None:
+            if not await self.receive():
+                raise StopAsyncIteration
+        return change
+
+    def pop(self) -> Change | None:
+        """Return the next change if it is here. Safe for threads."""
+        try:
+            return change_of(self._buffer.popleft())
+        except IndexError:
+            return None
+
+    async def receive(self) -> bool:
+        """Wait until a change is here. Return False if none has come in time."""
+        async with self._reading:
+            if not self._buffer:
+                try:
+                    async with asyncio.timeout(self._wait_seconds):
+                        self._buffer.extend(await self.next_batch())
+                except TimeoutError:
+                    return False
+        return True
+
+    async def next_batch(self) -> Sequence[kv_pb2.Event]:
+        """Return the next events together. All events of a revision come at once."""
+        while True:
+            stream = self._stream or await self._open()
+            response = await stream.next(max(self._next_question - self._calls.clock(), 0.0))
+            # Rounding may leave the clock just short of the time that was waited for.
+            is_due = response is None or self._calls.clock() >= self._next_question
+            if isinstance(response, rpc_pb2.WatchResponse):
+                self._failures = 0
+                self._take(response)
+                if response.events:
+                    return response.events
+            elif response is not None or stream.is_over:
+                self._failed(response or Failure(AttemptOutcome.NOT_APPLIED, "the node has ended the watch"))
+            if self._stream is not None and is_due:
+                self._ask_progress()
+
+    def _take(self, response: rpc_pb2.WatchResponse) -> None:
+        cluster_id = response.header.cluster_id
+        if self._cluster_id and cluster_id != self._cluster_id:
+            self.close()
+            raise HistoryGone(f"changes after revision {self._revision} are missing: another cluster is there")
+        self._cluster_id = cluster_id
+        if response.canceled:
+            self._cancelled(response)
+        elif response.events:
+            self._revision = response.events[-1].kv.mod_revision
+        elif response.watch_id == _OF_ALL:
+            self._revision = max(self._revision, response.header.revision)
+            if self._asked_at is not None:
+                self.on_progress(self._asked_at)
+                self._asked_at = None
+
+    def _cancelled(self, response: rpc_pb2.WatchResponse) -> None:
+        """Raise why the node has ended the watch, unless another login may help."""
+        self.close()
+        if response.compact_revision:
+            raise HistoryGone(
+                f"changes after revision {self._revision} are missing: the cluster keeps those from"
+                f" {response.compact_revision} on"
+            )
+        words = response.cancel_reason.partition("desc = ")[2] or response.cancel_reason
+        failure = failure_of_status(StatusCode.INVALID_ARGUMENT, words, None)
+        if failure.error is not Unauthenticated:
+            raise failure.error(f"the watch was rejected: {failure.reason}")
+        self._failures += 1
+
+    def _ask_progress(self) -> None:
+        assert self._stream is not None
+        now = self._calls.clock()
+        self._next_question = now + PROGRESS_SECONDS
+        if self._asked_at is None:
+            self._asked_at = self._calls.lease_clock()
+        self._stream.send(rpc_pb2.WatchRequest(progress_request=rpc_pb2.WatchProgressRequest()))
+
+    async def _open(self) -> BidiStream[rpc_pb2.WatchRequest, rpc_pb2.WatchResponse]:
+        """Begin the watch at a node that serves, however long it takes to find one. Raises `RequestError`."""
+        while True:
+            if self._failures:
+                await self._calls.pool.pause(pause_seconds(self._failures - 1, self._calls.chance()))
+            routes = self._calls.routes
+            if self._failures or routes.answering_leader is None or routes.level < LEVEL_OF_REVISIONS:
+                try:
+                    # This finds a node that serves, and renews the login if need be.
+                    await read_revision(self._calls, self._create.key)
+                except TRANSIENT:
+                    self._failures += 1
+                    if self._calls.pool.is_closed:
+                        raise
+                    continue
+            self._endpoint = routes.order(self._calls.clock())[0]
+            self._create.start_revision = self._revision + 1
+            request = rpc_pb2.WatchRequest(create_request=self._create)
+            stream = await self._calls.pool.converse(self._endpoint, WATCH, request, _NEEDS_LEADER, has_more=True)
+            if isinstance(stream, Failure):
+                self._failed(stream)
+                continue
+            self._stream, self._asked_at = stream, None
+            # After an outage, the reader of a mirror waits to know that the state is current.
+            self._next_question = self._calls.clock() + (0.0 if self._failures else PROGRESS_SECONDS)
+            return stream
+
+    def _failed(self, failure: Failure) -> None:
+        """Take note of a lost connection. Raises a `RequestError` if no other node would serve the watch."""
+        self.close()
+        self._failures += 1
+        if failure.outcome is AttemptOutcome.REFUSED:
+            raise failure.error(f"the watch was rejected: {failure.reason}")
+        self._calls.routes.distrust(self._endpoint, self._calls.clock())
+
+    def close(self) -> None:
+        """End the watch. An iteration begins it again, after the last change that was returned."""
+        if self._stream is not None:
+            self._stream.close()
+            self._stream = None
+
+
+@async_block("client.watch(...) as changes")
+async def watching(
+    calls: AsyncCalls,
+    key: bytes | str | None = None,
+    prefix: bytes | str | None = None,
+    after: int | None = None,
+    wait_seconds: float | None = None,
+) -> AsyncIterator[ChangeStream]:
+    """Watch a key or a prefix while the block runs."""
+    if (key is None) == (prefix is None):
+        raise ValueError('watch one key or a prefix: watch("a key") or watch(prefix="settings/")')
+    begin = as_bytes(prefix or b"") if key is None else as_bytes(key)
+    end = end_of_prefix(begin) if key is None else b""
+    begin = begin or b"\x00"
+    if after is None:
+        after = await read_revision(calls, begin)
+    changes = ChangeStream(calls, begin, end, checked_int("after", after), wait_seconds)
+    try:
+        yield changes
+    finally:
+        changes.close()

@@ -1,0 +1,1 @@
+"""Copies of a store from an etcd, and to one. `copying` is the entry."""

@@ -1,0 +1,120 @@
+"""Copies all data of a store with etcd's API to another one, and follows its changes until it is stopped.
+
+It copies the keys as they are at one revision, and then the events of all later revisions, each after its lease. When
+stopped, the copier asks the source for its revision. Once the copy has reached it, the copier compares both stores.
+
+Rule: a copy ends without an error only if that comparison has found no difference.
+"""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import aclosing, closing
+from math import inf
+from time import monotonic
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from meteora.migrate.comparison import compare
+from meteora.migrate.etcd_store import EtcdStore, Warn
+from meteora.migrate.feed import Feed
+from meteora.migrate.leases import CopiedLeases
+from meteora.migrate.long_revisions import ensure_revision
+from meteora.migrate.targets import CopyTarget, by_revision, in_parts
+
+if TYPE_CHECKING:
+    from meteora.client._generated.client import Client
+    from meteora.client.async_client import AsyncClient
+
+LIST_SECONDS: Final = 5.0
+"""Seconds between two lists of the source's leases."""
+
+
+class Copied(NamedTuple):
+    """The size of the source at the beginning of a copy."""
+
+    revision: int
+    keys: int
+    leases: int
+
+
+class Copier:
+    """One copy of `source` in the store `target_store`, which `target` fills."""
+
+    def __init__(
+        self, source: EtcdStore, target: CopyTarget, target_store: EtcdStore, warn: Warn = lambda _: None
+    ) -> None:
+        self._source = source
+        self._target = target
+        self._target_store = target_store
+        self._warn = warn
+        self._leases = CopiedLeases(source, target_store)
+        self.revision = 0
+        """The last revision of the source that is copied."""
+        self.compared_keys = 0
+        """Keys that were equal in both stores at the end."""
+
+    async def run(self, stopped: asyncio.Event, on_begun: Callable[[Copied], object]) -> int:
+        """Copy until `stopped` is set. Return the last revision of the source that was copied.
+
+        `on_begun` is called when the copy has all data that existed at the start. Raises a `RequestError`.
+        """
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                renewing = tasks.create_task(self._leases.keep())
+                on_begun(await self._copy_keys())
+                await self._follow(stopped)
+                await self._compare()
+                renewing.cancel()
+        except ExceptionGroup as errors:
+            raise errors.exceptions[0] from None
+        return self.revision
+
+    async def _copy_keys(self) -> Copied:
+        """Copy all keys as they are at one revision, and all leases."""
+        if not await self._target_store.has_auth() and await self._source.has_auth():
+            self._warn("auth is enabled at the source, but not in the copy: every client can read and change its keys")
+        revision, count = await self._source.revision(), 0
+        async with aclosing(self._source.pages(revision)) as pages:
+            async for page in pages:
+                count += len(page)
+                await self._leases.ensure(each.lease for each in page)
+                await self._target.take_keys(revision, page)
+        await self._target.end_keys(revision)
+        await self._leases.list_anew()
+        self.revision = revision
+        return Copied(revision, count, len(self._leases))
+
+    async def _follow(self, stopped: asyncio.Event) -> None:
+        """Repeat all later revisions, at least up to the one that the source has when `stopped` is set."""
+        last, list_at = inf, monotonic() + LIST_SECONDS
+        with closing(Feed(self._source, self.revision)) as feed:
+            while self.revision < last:
+                for events in in_parts(by_revision(await feed.next())):
+                    await self._leases.ensure(each.kv.lease for each in events)
+                    await self._target.take_events(events, self._leases)
+                    self.revision = events[-1].kv.mod_revision
+                if monotonic() >= list_at:
+                    await self._leases.list_anew()
+                    list_at = monotonic() + LIST_SECONDS
+                if stopped.is_set() and last == inf:
+                    last = await self._source.revision()
+
+    async def _compare(self) -> None:
+        """Raise a `RequestError` unless the copy equals the source at the last revision that was copied."""
+        await self._leases.list_anew()
+        await self._leases.compare()
+        revision, fields = await self._target_store.revision(), ["value", "lease"]
+        if self._target.keeps_revisions:
+            ensure_revision(revision, self.revision)
+            fields += ["mod_revision", "create_revision", "version"]
+        self.compared_keys = await compare(self._source, self.revision, self._target_store, revision, fields)
+        if (latest := await self._source.revision()) > self.revision:
+            self._warn(
+                f"the copy lacks revisions {self.revision + 1} to {latest}, which the source made after the stop"
+            )
+        await self._leases.renew()
+
+
+def store_of(client: "AsyncClient | Client", warn: Warn = lambda _: None) -> EtcdStore:
+    """Return the cluster of a client as a store, by connections of its own."""
+    calls = client._calls  # noqa: SLF001  the same cluster and login
+    return EtcdStore(calls.target, calls.login, warn)

@@ -1,0 +1,169 @@
+"""Stores that can become copies of another one. A Meteora cluster copies revisions, too; an etcd only keys."""
+
+from abc import abstractmethod
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from itertools import groupby
+from typing import Final, Protocol, TypeVar
+
+from google.protobuf.message import Message
+
+from meteora.client.core.etcd_methods import COPY, RANGE, TRANSACTION
+from meteora.config import MAX_KEY_BYTES
+from meteora.errors import ChangeRefused, InvalidRequest
+from meteora.migrate.etcd_store import ALL, EtcdStore, named
+from meteora.migrate.leases import CopiedLeases, for_each
+from meteora.migrate.long_revisions import TXN_OPERATIONS, delete_of, is_delete, put_of, repeat_by_cause
+from meteora.pb.etcd import copy_pb2, kv_pb2, rpc_pb2
+
+REQUEST_BYTES: Final = 1 << 20
+"""Bytes of keys and values in one request, unless a single one is longer."""
+
+REQUEST_ITEMS: Final = 500
+"""Keys or events in one request, unless a single revision has more."""
+
+MAX_TRANSACTIONS: Final = 8
+"""Transactions with different keys that an etcd processes at a time."""
+
+_Item = TypeVar("_Item", bound=Message)
+
+
+class CopyTarget(Protocol):
+    """A store that becomes a copy."""
+
+    keeps_revisions: bool
+    """Whether the store and its keys have the revisions of the source."""
+
+    @abstractmethod
+    async def take_keys(self, revision: int, keys: Sequence[kv_pb2.KeyValue]) -> None:
+        """Store some of the keys as they are at `revision`."""
+
+    @abstractmethod
+    async def end_keys(self, revision: int) -> None:
+        """Finish after the last keys."""
+
+    @abstractmethod
+    async def take_events(self, events: Sequence[kv_pb2.Event], leases: CopiedLeases) -> None:
+        """Repeat the events of whole revisions: one list of `in_parts`."""
+
+
+def in_parts(items: Iterable[Sequence[_Item]], max_items: int = REQUEST_ITEMS) -> Iterator[list[_Item]]:
+    """Join sequences to lists that fit into one request. No sequence is split."""
+    part: list[_Item] = []
+    size_bytes = 0
+    for each in items:
+        each_bytes = sum(item.ByteSize() for item in each)
+        if part and (size_bytes + each_bytes > REQUEST_BYTES or len(part) + len(each) > max_items):
+            yield part
+            part, size_bytes = [], 0
+        part += each
+        size_bytes += each_bytes
+    if part:
+        yield part
+
+
+def by_revision(events: Iterable[kv_pb2.Event]) -> Iterator[list[kv_pb2.Event]]:
+    """Return the events of each revision."""
+    return (list(each) for _, each in groupby(events, lambda event: event.kv.mod_revision))
+
+
+class MeteoraTarget(CopyTarget):
+    """A new Meteora cluster. It has the same revisions as the source."""
+
+    keeps_revisions = True
+
+    def __init__(self, store: EtcdStore) -> None:
+        self._store = store
+
+    async def take_keys(self, revision: int, keys: Sequence[kv_pb2.KeyValue]) -> None:
+        """Store some of the keys, with their revisions."""
+        for part in in_parts([each] for each in keys):
+            _ensure_short(part)
+            with _naming_longest(part):
+                await self._store.ask(COPY, copy_pb2.CopyReq(revision=revision, keys=part))
+
+    async def end_keys(self, revision: int) -> None:
+        """Set the revision, which a store without keys has, too."""
+        await self._store.ask(COPY, copy_pb2.CopyReq(revision=revision))
+
+    async def take_events(self, events: Sequence[kv_pb2.Event], leases: CopiedLeases) -> None:
+        """Repeat the events, with their revisions."""
+        _ensure_short(each.kv for each in events)
+        events = [each for revision in by_revision(events) for each in _once_each(revision)]
+        lengths = [len(each.kv.key) for each in events if is_delete(each)]
+        is_long = len(lengths) > REQUEST_ITEMS or sum(lengths) > REQUEST_BYTES
+        with _naming_longest(each.kv for each in events):
+            if not (is_long and await repeat_by_cause(self._store, leases, events)):
+                await self._store.ask(COPY, copy_pb2.CopyReq(events=events))
+
+
+class EtcdTarget(CopyTarget):
+    """An etcd without keys. Its revisions are its own."""
+
+    keeps_revisions = False
+
+    def __init__(self, store: EtcdStore) -> None:
+        self._store = store
+        self._leased: list[kv_pb2.KeyValue] = []
+        """Keys with leases, which are put last and in order of creation, because clients wait for locks in that order.
+        """
+
+    async def ensure_empty(self) -> None:
+        """Raise `ChangeRefused` if there are keys: the copy would mix with them."""
+        found = await self._store.ask(RANGE, rpc_pb2.RangeRequest(key=ALL, range_end=ALL, count_only=True))
+        if found.count:
+            raise ChangeRefused(f"the etcd has {found.count} keys: delete them first, or take a new etcd")
+
+    async def take_keys(self, revision: int, keys: Sequence[kv_pb2.KeyValue]) -> None:  # noqa: ARG002
+        """Put the keys without leases, several transactions at a time."""
+        self._leased += (each for each in keys if each.lease)
+        parts = in_parts(([each] for each in keys if not each.lease), TXN_OPERATIONS)
+        await for_each(self._put, parts, MAX_TRANSACTIONS)
+
+    async def end_keys(self, revision: int) -> None:  # noqa: ARG002
+        """Put the keys with leases, in the order in which they were created."""
+        leased, self._leased = sorted(self._leased, key=lambda each: each.create_revision), []
+        for each in leased:
+            await self._put([each])
+
+    async def take_events(self, events: Sequence[kv_pb2.Event], leases: CopiedLeases) -> None:  # noqa: ARG002
+        """Repeat the events. A revision with too many events for one transaction becomes several."""
+        for revision in by_revision(events):
+            for part in in_parts(([each] for each in revision), TXN_OPERATIONS):
+                operations = (delete_of(each.kv.key) if is_delete(each) else put_of(each.kv) for each in part)
+                with _naming_longest(each.kv for each in part):
+                    await self._store.ask(TRANSACTION, rpc_pb2.TxnRequest(success=operations))
+
+    async def _put(self, pairs: Sequence[kv_pb2.KeyValue]) -> None:
+        with _naming_longest(pairs):
+            await self._store.ask(TRANSACTION, rpc_pb2.TxnRequest(success=map(put_of, pairs)))
+
+
+@contextmanager
+def _naming_longest(pairs: Iterable[kv_pb2.KeyValue]) -> Iterator[None]:
+    """Add the longest pair of a request to the error if the request exceeds a limit."""
+    try:
+        yield
+    except InvalidRequest as error:
+        pair = max(pairs, key=lambda each: each.ByteSize())
+        what = f"{named(pair.key)} of revision {pair.mod_revision}, with a value of {len(pair.value)} bytes"
+        raise InvalidRequest(f"can't copy {what}: {error}") from None
+
+
+def _ensure_short(pairs: Iterable[kv_pb2.KeyValue]) -> None:
+    """Reject a key that no request to Meteora could name."""
+    for each in pairs:
+        if len(each.key) > MAX_KEY_BYTES:
+            raise InvalidRequest(f"can't copy {named(each.key)}: it has {len(each.key)} bytes, above {MAX_KEY_BYTES}")
+
+
+def _once_each(revision: Iterable[kv_pb2.Event]) -> Iterable[kv_pb2.Event]:
+    """Return one event for each key. An etcd overlooks some transactions that change a key twice."""
+    events: dict[bytes, kv_pb2.Event] = {}
+    for each in revision:
+        key = each.kv.key
+        if events.pop(key, None) is not None and not is_delete(each):
+            # One put would give the key another version.
+            raise InvalidRequest(f"can't copy {named(key)}: revision {each.kv.mod_revision} changes it twice")
+        events[key] = each
+    return events.values()

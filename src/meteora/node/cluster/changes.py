@@ -1,0 +1,247 @@
+"""Changes of the membership at the leader: it makes one after another.
+
+A change takes effect when its entry is applied. It is reported as made once a majority of the resulting members has on
+disk that it is committed. Before, the others might count on a removed member if this node were lost.
+"""
+
+import asyncio
+from contextlib import suppress
+from typing import Final
+
+from meteora.errors import ChangeRefused, NotApplied, OutcomeUnknown, RequestError
+from meteora.node.cluster.members import encode_context
+from meteora.node.cluster.membership import Membership
+from meteora.node.cluster.removal import OwnRemoval
+from meteora.node.lifecycle import Lifecycle
+from meteora.raft import Change, ChangeKind, ConfChange, RawNode
+from meteora.raft.errors import InvalidConfChange, ProposalDropped
+from meteora.raft.membership import Configuration
+
+PROMOTION_LAG_ENTRIES: Final = 100
+"""Entries that a learner may lack when it is made a voter: they are on their way."""
+
+SPREAD_SECONDS: Final = 1.0
+"""Longest wait for a majority to learn of a promotion. The members must be listed without a majority, too."""
+
+
+class PendingChanges:
+    """The proposed changes that callers wait for, by index. The core allows one at a time, so there are few."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._pending: dict[int, tuple[int, float, asyncio.Future[None]]] = {}
+
+    def add(self, index: int, term: int, deadline: float) -> asyncio.Future[None]:
+        """Return a future that is done when the entry (index, term) is applied.
+
+        It raises `NotApplied` if another entry takes its place. It raises `OutcomeUnknown` if neither happens before
+        the deadline, in the event loop's time, or if this node first proposes another change at the same index.
+        """
+        displaced = self._pending.pop(index, None)
+        if displaced is not None:
+            _fail_as_unknown(displaced[2], "this node lost the lead meanwhile")
+        result: asyncio.Future[None] = self._loop.create_future()
+        self._pending[index] = (term, deadline, result)
+        return result
+
+    def applied(self, index: int, term: int) -> None:
+        """Answer the caller that waits for the entry at `index`, which is of `term`."""
+        if index not in self._pending:
+            return
+        proposed_term, _, result = self._pending.pop(index)
+        if result.done():
+            return
+        if proposed_term == term:
+            result.set_result(None)
+        else:
+            result.set_exception(NotApplied("another leader's entry took the change's place: try again"))
+
+    def skipped(self, index: int) -> None:
+        """Answer the callers that wait for entries up to `index`: a snapshot replaced them, so their terms are lost."""
+        for each, (_, _, result) in list(self._pending.items()):
+            if each <= index:
+                del self._pending[each]
+                if not result.done():
+                    result.set_exception(OutcomeUnknown("the change may be applied: look at the status"))
+
+    def expire(self, now: float, why: str) -> None:
+        """Answer the callers whose deadline is over."""
+        for index, (_, deadline, result) in list(self._pending.items()):
+            if deadline <= now or result.done():
+                del self._pending[index]
+                _fail_as_unknown(result, why)
+
+    def give_up_all(self, why: str) -> None:
+        """Answer all callers: the node stops."""
+        self.expire(float("inf"), why)
+
+
+def _fail_as_unknown(result: asyncio.Future[None], why: str) -> None:
+    if not result.done():
+        result.set_exception(OutcomeUnknown(f"{why}: the change may yet be applied, look at the status"))
+
+
+class MembershipChanges:
+    """Makes the changes that callers want, and promotes learners. Deadlines are in the event loop's time."""
+
+    def __init__(
+        self, raw: RawNode, lifecycle: Lifecycle, membership: Membership, pending: PendingChanges, removal: OwnRemoval
+    ) -> None:
+        """`removal` is that of this node."""
+        self._raw = raw
+        self._lifecycle = lifecycle
+        self._membership = membership
+        self._pending = pending
+        self._removal = removal
+        self._promoted_at_index = self._spread_index = 0
+        """Indexes of this node's last proposed promotion, and of the last change that `spread_promotions` covered."""
+        self._loop = asyncio.get_running_loop()
+
+    async def make(self, change: ConfChange, deadline: float) -> None:
+        """Make a change, here at the leader, once all earlier changes are applied.
+
+        When this returns, the change can't be lost. Raises `ChangeRefused` if the change makes no sense, or adds a
+        voter that has yet to catch up; `NotApplied` if this node doesn't lead, or has not proposed the change in time;
+        `OutcomeUnknown`.
+        """
+        await self.wait_for_others(deadline)
+        self._ensure_know_themselves_in(self._after(change).voters - self._raw.configuration.voters)
+        self._propose(change)
+        await self._applied_here(deadline)
+        await self._spread_commit(deadline)
+
+    async def wait_for_others(self, deadline: float) -> None:
+        """Wait until no change is under way at this leader.
+
+        A caller that decides on a change then, and calls `make` without another `await` between, decides on the current
+        members. Raises `NotApplied` after the deadline, or if this node doesn't lead.
+        """
+        self._lifecycle.ensure_goes_on()
+        while self._raw.has_pending_change:
+            if self._loop.time() >= deadline:
+                raise NotApplied("another membership change is still under way: try again later")
+            await self._lifecycle.next_tick()
+            self._lifecycle.ensure_goes_on()
+        if not self._raw.leads:
+            raise NotApplied("the change was not made: only the leader changes the membership")
+
+    def silent_voters_after(self, change: ConfChange) -> frozenset[int]:
+        """Return the voters after `change` that this leader has not heard lately, if the others are no majority.
+
+        Returns none if the change leaves the voters as they are. Raises `ChangeRefused` if it can't be made at all.
+        """
+        after, heard = self._after(change), self._raw.heard
+        is_same = after.voters == self._raw.configuration.voters
+        return frozenset() if is_same or after.has_majority(heard) else after.voters - heard
+
+    def promote_learners(self) -> None:
+        """Make a voter of a learner that asked for it and has caught up."""
+        members = self._membership.members
+        if not self._raw.leads or not members.configuration.learners:
+            return
+        status = self._raw.status()
+        for learner in sorted(status.configuration.learners):
+            member, peer = members.by_id[learner], status.peers[learner]
+            if not (member.promote and peer.recent_active and self._knows_itself_in(learner)):
+                continue
+            if peer.match_index + PROMOTION_LAG_ENTRIES >= status.commit_index:
+                context = encode_context({learner: member._replace(promote=False)})
+                # If the core refuses it, the next tick tries again.
+                with suppress(InvalidConfChange, ProposalDropped):
+                    self._raw.propose_conf_change(ConfChange((Change(ChangeKind.ADD_VOTER, learner),), context=context))
+                    self._promoted_at_index = status.last_index + 1
+                return
+
+    async def wait_for_promotion(self, learner: int, deadline: float) -> None:
+        """Wait until a learner is a voter, on any node. Raises `OutcomeUnknown`."""
+        while learner not in self._membership.members.configuration.voters:
+            if self._lifecycle.is_over or self._loop.time() >= deadline:
+                raise OutcomeUnknown(f"node {learner} becomes a voter when it has caught up")
+            await self._lifecycle.next_tick()
+        await self.spread_promotions(deadline)
+
+    async def spread_promotions(self, deadline: float) -> None:
+        """Wait briefly until a majority knows of the promotions that this leader has applied.
+
+        Before that, the new voters can't replace this node.
+        """
+        deadline = min(deadline, self._loop.time() + SPREAD_SECONDS)
+        with suppress(NotApplied, OutcomeUnknown):
+            while self._raw.leads and self._spread_index < min(
+                self._promoted_at_index, self._membership.changed_at_index
+            ):
+                index = self._membership.changed_at_index
+                await self._spread_commit(deadline)
+                self._spread_index = index
+
+    def _after(self, change: ConfChange) -> Configuration:
+        try:
+            return self._raw.configuration.after(change)
+        except InvalidConfChange as error:
+            raise ChangeRefused(str(error)) from error
+
+    def _ensure_know_themselves_in(self, voters: frozenset[int]) -> None:
+        """Raise `ChangeRefused` if one of the new voters could not vote yet."""
+        for each in sorted(voters):
+            if not self._knows_itself_in(each):
+                raise ChangeRefused(
+                    f"node {each} has yet to learn that it was let in: as a learner it catches up first"
+                )
+
+    def _knows_itself_in(self, peer: int) -> bool:
+        """Return whether a peer has the entry that admitted it. Before, it would be a voter that doesn't vote.
+
+        See `Raft.is_stranger`. The entry of the last change stands for that one.
+        """
+        progress = self._raw.status().peers.get(peer)
+        return progress is not None and progress.match_index >= self._membership.changed_at_index
+
+    def _propose(self, change: ConfChange) -> None:
+        refusal: RequestError | None = None
+        with self._lifecycle.stops_on_error():
+            try:
+                self._raw.propose_conf_change(change)
+            except InvalidConfChange as error:
+                refusal = ChangeRefused(str(error))
+            except ProposalDropped as error:
+                refusal = NotApplied(f"the change was not made: {error}")
+        if refusal is not None:
+            raise refusal
+
+    def _applied_here(self, deadline: float) -> asyncio.Future[None]:
+        """Return a future that is done when the newest entry is applied. It raises as `PendingChanges.add` says."""
+        self._lifecycle.ensure_goes_on()
+        status = self._raw.status()
+        result = self._pending.add(status.last_index, status.term, deadline)
+        self._lifecycle.wake()
+        return result
+
+    async def _spread_commit(self, deadline: float) -> None:
+        """Wait until a majority of the current members has on disk that the last change is committed.
+
+        A member that has the empty entry after the change has, by the same write, the commit index that came with it.
+        Raises `OutcomeUnknown`.
+        """
+        # A leader that removed itself stays until as many know it.
+        while not (self._removal.over.done() if self._removal.is_applied else self._has_proposed_nothing()):
+            await self._lifecycle.next_tick()
+            has_lost_lead = not self._raw.leads and not self._removal.is_applied
+            if self._lifecycle.is_over or has_lost_lead or self._loop.time() >= deadline:
+                me = self._raw.status().node_id
+                raise OutcomeUnknown(f"node {me} can't tell whether the change will last: look at the status")
+        if self._removal.is_applied:
+            return
+        try:
+            await self._applied_here(deadline)
+        except NotApplied as error:
+            raise OutcomeUnknown("another leader took over, which may or may not know of the change") from error
+
+    def _has_proposed_nothing(self) -> bool:
+        """Propose an empty entry. Return whether the core took it: during a transfer, for one, it does not."""
+        if not self._raw.leads:
+            return False
+        is_proposed = False
+        with self._lifecycle.stops_on_error(), suppress(ProposalDropped):
+            self._raw.propose([b""])
+            is_proposed = True
+        return is_proposed

@@ -1,0 +1,166 @@
+"""The leader as one node knows it, and transfers of leadership.
+
+Writes wait during a transfer, until the successor leads or the transfer is given up.
+"""
+
+import asyncio
+from collections.abc import Callable
+
+from meteora.errors import NotApplied, OutcomeUnknown
+from meteora.node.cluster.membership import Membership
+from meteora.node.counts import NodeCounts
+from meteora.node.lifecycle import Lifecycle
+from meteora.observability.events import RecentEvents
+from meteora.observability.logs import get_logger
+from meteora.raft import RawNode, RoleName
+
+View = tuple[int, int, RoleName]
+"""The term, the leader (0: none is known), and the role of this node."""
+
+_log = get_logger("node")
+
+
+class LeadershipLog:
+    """Logs each change of the leader: one line when a leader is lost, with the reason, and one for the next leader."""
+
+    def __init__(self, counts: NodeCounts, events: RecentEvents, term: int) -> None:
+        """`counts` and `events` get each change, too."""
+        self._counts = counts
+        self._events = events
+        self.last: View = (term, 0, RoleName.FOLLOWER)
+        self.has_known_leader = False
+        """Whether the node has heard of a leader in this run."""
+        self._is_search_logged = False
+
+    def note(self, now: View) -> bool:
+        """Note a view that differs from the last one. Return whether a leader was elected since."""
+        before, self.last = self.last, now
+        is_elected = now[1] != 0 and now[:2] != before[:2]
+        self.has_known_leader |= now[1] != 0
+        self._counts.leader_changes += is_elected
+        if now[1:] != before[1:]:
+            self._log_change(before, now)
+        return is_elected
+
+    def _log_change(self, before: View, now: View) -> None:
+        term, leader_id, role = now
+        if role is RoleName.LEADER:
+            _log.info("became leader", term=term)
+            self._events.note(f"this node became leader in term {term}")
+        elif leader_id:
+            _log.info("following a leader", leader=leader_id, term=term)
+            self._events.note(f"node {leader_id} leads in term {term}")
+        elif not self._is_search_logged:
+            why = _why_no_leader(before, now)
+            _log.info(why, role=role.value, term=term)
+            subject = "" if why.startswith("no leader") else "this node is "
+            self._events.note(f"{subject}{why} (term {term})")
+        self._is_search_logged = leader_id == 0
+
+
+def _why_no_leader(before: View, now: View) -> str:
+    (old_term, old_leader_id, old_role), (term, _, role) = before, now
+    if role is RoleName.CANDIDATE and old_role is RoleName.FOLLOWER and old_leader_id:
+        return "asking for votes: the leader hands over"
+    if role is not RoleName.FOLLOWER:
+        return "asking for votes: no leader was heard"
+    if term > old_term:
+        return "no leader is known: an election has begun"
+    if old_role is RoleName.LEADER:
+        return "no longer leading: no majority of the voters was heard, or this node is none of them any more"
+    return "no leader is known"
+
+
+class Leadership:
+    """The leadership as one node knows it. Deadlines are in the event loop's time, in seconds."""
+
+    def __init__(
+        self, raw: RawNode, lifecycle: Lifecycle, membership: Membership, log: LeadershipLog, *, heartbeat_ticks: int
+    ) -> None:
+        self._raw = raw
+        self._lifecycle = lifecycle
+        self._membership = membership
+        self._log = log
+        self._heartbeat_ticks = heartbeat_ticks
+        self._node_id = raw.status().node_id
+        self._loop = asyncio.get_running_loop()
+
+    def has_new_leader(self) -> bool:
+        """Return whether a leader was elected since the last call."""
+        now = (self._raw.term, self._raw.leader_id, self._raw.role)
+        return now != self._log.last and self._log.note(now)
+
+    def hears(self, peer: int) -> bool:
+        """Return whether this leader has heard `peer` within the last one to two election timeouts."""
+        return peer in self._raw.heard
+
+    async def wait_for_leader(self, deadline: float) -> bool:
+        """Wait until a leader and its address are known. Return False if that takes beyond the deadline."""
+        while self._raw.leader_id not in self._membership.members.by_id:
+            if self._lifecycle.is_over or self._loop.time() >= deadline:
+                return False
+            await self._lifecycle.next_tick()
+        return True
+
+    def why_unanswered(self) -> str:
+        """Return why a request got no answer in time, as the beginning of a sentence."""
+        if self._lifecycle.is_over:
+            return "the node is stopping"
+        if self._raw.leader_id:
+            return f"no answer in time (the leader is node {self._raw.leader_id})"
+        return "no leader: a majority of the members can't be reached"
+
+    # Transfer
+
+    def best_successor(self, is_fit: Callable[[int], bool] = lambda _: True) -> int:
+        """Return the recently active voter whose log is longest, of those that are fit; 0 if there is none."""
+        status = self._raw.status()
+        others = status.configuration.voters - {self._node_id}
+        alive = [peer for peer in sorted(others) if status.peers[peer].recent_active and is_fit(peer)]
+        return max(alive, key=lambda peer: status.peers[peer].match_index, default=0)
+
+    async def hand_over(self, timeout_seconds: float) -> bool:
+        """Transfer the leadership to the best successor. Return whether this node has ceased to lead."""
+        deadline = self._loop.time() + timeout_seconds
+        patience_ticks = self._heartbeat_ticks + 2
+        while self._raw.leads and self._loop.time() < deadline and not self._lifecycle.is_over:
+            successor = self.best_successor()
+            if successor and not self._raw.transferee:
+                self._transfer(successor)
+            if not successor:
+                # A leader that has just checked its quorum takes no peer for active before the next heartbeat.
+                patience_ticks -= 1
+                if patience_ticks < 0 or self._raw.configuration.voters == {self._node_id}:
+                    return False
+            await self._lifecycle.next_tick()
+        return not self._raw.leads
+
+    async def hand_over_to(self, successor: int, deadline: float) -> None:
+        """Transfer the leadership to `successor`, another voter: it leads when this returns.
+
+        This is one attempt, for an election timeout, because writes wait during it. Raises `NotApplied` if this node
+        doesn't lead, `OutcomeUnknown` if `successor` has not taken over in time: it may still do so.
+        """
+        self._lifecycle.ensure_goes_on()
+        if not self._raw.leads:
+            raise NotApplied(f"node {self._node_id} doesn't lead; nothing was changed, try again")
+        self._transfer(successor)
+        while self._raw.leader_id != successor:
+            self._ensure_may_succeed(successor, deadline)
+            await self._lifecycle.next_tick()
+
+    def _transfer(self, successor: int) -> None:
+        with self._lifecycle.stops_on_error():
+            self._raw.transfer_leader(successor)
+        self._lifecycle.wake()
+
+    def _ensure_may_succeed(self, successor: int, deadline: float) -> None:
+        """Raise as `hand_over_to` does, unless `successor` may be about to lead."""
+        leader_id = self._raw.leader_id
+        if self._lifecycle.is_over:
+            raise OutcomeUnknown(f"node {self._node_id} is stopping: node {successor} may yet lead")
+        if leader_id not in (0, self._node_id):
+            raise NotApplied(f"node {leader_id} was elected meanwhile, and not node {successor}")
+        has_given_up = self._raw.leads and self._raw.transferee != successor
+        if has_given_up or self._loop.time() >= deadline:
+            raise OutcomeUnknown(f"node {successor} did not take over in time: it may be far behind, or just stopped")

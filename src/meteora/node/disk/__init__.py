@@ -1,0 +1,1 @@
+"""The disk of a node: its start, snapshots, history and space."""

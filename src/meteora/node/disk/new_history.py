@@ -1,0 +1,96 @@
+"""Turns the log and state of a stopped node into those of a new cluster: the common part of restore and recover.
+
+All changes are log entries, so the state stays a function of the log. After a crash the caller repeats the whole.
+"""
+
+from collections.abc import Sequence
+
+from meteora.features import LEVEL_OF_NEW_HISTORIES
+from meteora.node.cluster.members import Member, Members, encode_context
+from meteora.node.disk.recovery import members_at_end, replay
+from meteora.raft import Change, ChangeKind, ConfChange, Entry, EntryKind, HardState
+from meteora.state.command import Command, CommandKind, compact, encode_batch, raise_level, raise_revision
+from meteora.state.keyspace.reads import value_of, versions
+from meteora.state.keyspace.records import decode_version, revision_of
+from meteora.state.keyspace.transaction import FROM_KEY, Put, Transaction, encode
+from meteora.state.machine import StateMachine
+from meteora.state.records import viewed
+from meteora.state.renewal import Bump
+from meteora.storage.raft_log import RaftLog
+
+
+async def begin_history(
+    log: RaftLog, state_machine: StateMachine, node_id: int, member: Member, bump: Bump, *, committed_revision: int = 0
+) -> int:
+    """Commit the whole log, make this node the only member, and raise the revision; durably. Return that revision.
+
+    `committed_revision` is the last one known to be committed; 0 if all are. The old cluster may have given the later
+    ones to other writes, so their keys are created or put again after the jump.
+
+    Blocks its event loop. Raises `StorageError`, or as `Bump.above`.
+    """
+    term = log.hard_state.term + 1
+
+    async def commit(kind: EntryKind, contents: Sequence[bytes]) -> None:
+        entries = [Entry(term, index, data, kind) for index, data in enumerate(contents, log.last_index() + 1)]
+        await log.append(entries, HardState(term=term, vote=0, commit=entries[-1].index))
+        replay(log, state_machine)
+
+    members = members_at_end(log, Members.decode(state_machine.membership), state_machine.applied_index)
+    await commit(EntryKind.CONF_CHANGE, [change.encode() for change in _changes_to(node_id, member, members)])
+    # Also for data without revisions: their cluster may have been upgraded later.
+    await commit(EntryKind.COMMAND, [encode_batch([raise_level(LEVEL_OF_NEW_HISTORIES)])])
+    rewrites = _rewrites_after(state_machine, committed_revision) if committed_revision else []
+    jump = first_revision(state_machine, bump)
+    revision = jump + sum(map(len, rewrites))
+    # One write to the log, so no crash leaves a key deleted. The compaction ends the watches of earlier histories.
+    await commit(EntryKind.COMMAND, [*map(encode_batch, [[raise_revision(jump)], *rewrites, [compact(revision)]])])
+    await state_machine.database.flush()
+    # New members must begin with a snapshot. One that replayed the old entries would accept such watches on its way.
+    log.release(state_machine.applied_index)
+    await log.compact(state_machine.applied_index)
+    return revision
+
+
+def first_revision(state_machine: StateMachine, bump: Bump) -> int:
+    """Return the revision at which a new history of this state begins. Raises as `Bump.above`."""
+    revisions = state_machine.revisions()
+    return bump.above(0 if revisions is None else revisions.latest)
+
+
+def _rewrites_after(state_machine: StateMachine, revision: int) -> list[list[Command]]:
+    """Return batches that replace each create and mod revision above `revision`. Each command makes one revision.
+
+    They keep the order of these revisions: waiters for a lock queue by it.
+    """
+    rewrites: list[tuple[int, list[Command]]] = []
+    with viewed(state_machine.database.rocks) as (view, revisions):
+        # The history can't tell: the end of the log may have compacted it.
+        found = versions(view, FROM_KEY, FROM_KEY, 0) if revisions.latest > revision else ()
+        for key, record in found:
+            if revision_of(record) <= revision:
+                continue
+            version = decode_version(record)
+            if version.create_revision > revision:
+                delete = Command(CommandKind.DELETE, 0, 0, 0, False, key, b"")
+                create = _command_of(Put(key, value_of(view, key, record), version.lease))
+                rewrites.append((version.create_revision, [delete, create]))
+            if version.mod_revision > version.create_revision:
+                rewrites.append((version.mod_revision, [_command_of(Put(key, keeps_value=True, keeps_lease=True))]))
+    return [commands for _, commands in sorted(rewrites, key=lambda rewrite: rewrite[0])]
+
+
+def _command_of(put: Put) -> Command:
+    return Command(CommandKind.TRANSACTION, 0, 0, 0, False, b"", encode(Transaction((), (put,), ())))
+
+
+def _changes_to(node_id: int, member: Member, members: Members) -> list[ConfChange]:
+    """The changes that lead from `members` to this one alone: one after the other, as if all had agreed."""
+    leave = ConfChange()
+    others = sorted(members.configuration.members - {node_id})
+    changes = (
+        Change(ChangeKind.ADD_VOTER, node_id),
+        *(Change(ChangeKind.REMOVE, other) for other in others),
+    )
+    alone = ConfChange(changes, context=encode_context({node_id: member}))
+    return [*([leave] if members.configuration.is_joint else []), alone, *([leave] if alone.enters_joint else [])]

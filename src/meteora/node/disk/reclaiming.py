@@ -1,0 +1,80 @@
+"""Decides when a node merges its tables to free the disk space of removed data.
+
+RocksDB merges by itself only while it gets writes. A merge can rewrite the whole state, so the node waits until a sweep
+has removed enough: the less space is left, the less is enough.
+"""
+
+import asyncio
+from typing import Final
+
+from meteora.node.disk.disk_space import CHECK_SECONDS, SpaceMonitor, size_text
+from meteora.node.lifecycle import Lifecycle
+from meteora.observability.logs import get_logger
+from meteora.state.machine import StateMachine
+
+LEAST_REMOVED_BYTES: Final = 1 << 20
+REMOVED_SHARE: Final = 1 / 4
+"""Removed history that is worth a merge, as a share of the stored bytes."""
+
+NEAR_QUOTA: Final = 0.9
+REMOVED_SHARE_NEAR_QUOTA: Final = 1 / 100
+"""The same once the state takes `NEAR_QUOTA` of the quota."""
+
+PAUSE_FACTOR: Final = 9
+"""Pause after a merge, as a multiple of the time that it took. A node that is short of space pauses for a second."""
+
+_log = get_logger("node")
+
+
+class Reclaiming:
+    """Runs one merge at a time for one node. Times are the event loop's, in seconds."""
+
+    def __init__(self, monitor: SpaceMonitor, state_machine: StateMachine, lifecycle: Lifecycle) -> None:
+        self._monitor = monitor
+        self._state_machine = state_machine
+        self._lifecycle = lifecycle
+        self._is_under_way = False
+        self._was_short = False
+        self._merged_bytes = 0
+        """Bytes of history that were removed before the last merge. A start can't know them, and assumes none."""
+        self._urgent_at = self._usual_at = 0.0
+        """Earliest time of the next merge, with and without a shortage."""
+        self._is_blocked = False
+        """Whether the last merge lacked disk space."""
+
+    def check(self, now: float) -> None:
+        """Begin a merge, if one is due."""
+        if not self._is_under_way and not self._state_machine.has_work and self._is_due(now):
+            self._is_under_way = True
+            self._lifecycle.own(self._run(now))
+
+    def _is_due(self, now: float) -> bool:
+        removed_bytes = self._state_machine.history_size.removed_bytes - self._merged_bytes
+        was_short, self._was_short = self._was_short, self._monitor.is_short
+        if self._monitor.is_short:
+            # With revisions only a compaction removes data: a merge after a delete would delay the one that helps.
+            may_help = self._is_blocked or removed_bytes > 0 or not self._state_machine.history_size.kept_bytes
+            return not was_short or (may_help and now >= self._urgent_at)
+        if removed_bytes <= 0 or now < self._usual_at:
+            return False
+        stored_bytes = self._state_machine.database.stored_bytes
+        if stored_bytes > self._monitor.own.quota_bytes * NEAR_QUOTA > 0:
+            return removed_bytes >= stored_bytes * REMOVED_SHARE_NEAR_QUOTA
+        return removed_bytes >= max(stored_bytes * REMOVED_SHARE, LEAST_REMOVED_BYTES)
+
+    async def _run(self, began_at: float) -> None:
+        if self._lifecycle.is_over or self._state_machine.has_work:
+            # A stop has ended only the work that had begun before, and a new sweep has yet to remove its history.
+            self._is_under_way = False
+            return
+        history, free_bytes = self._state_machine.history_size, self._monitor.free_bytes
+        needed_bytes = await self._state_machine.database.reclaim(free_bytes, history.kept_bytes)
+        if not needed_bytes:
+            self._merged_bytes = history.removed_bytes
+        elif not self._is_blocked:
+            _log.warning("merging tables needs more free disk space", needed=size_text(needed_bytes))
+        self._is_blocked = bool(needed_bytes)
+        now = asyncio.get_running_loop().time()
+        self._urgent_at = now + CHECK_SECONDS
+        self._usual_at = now + max((now - began_at) * PAUSE_FACTOR, CHECK_SECONDS)
+        self._is_under_way = False

@@ -1,0 +1,1 @@
+"""The times of leases, which the leader keeps."""

@@ -1,0 +1,258 @@
+"""The leases of a cluster, as its leader keeps them: who has given a sign of life, and whose time is over.
+
+Rules:
+
+- No lease ends early. Its end is put off as soon as its owner's sign comes in, and the sign is answered after a round
+  of ReadIndex that began later. So a leader that was deposed promises nothing.
+- Signs of life write nothing to the log, unless less than the whole time is on record. Then a command takes that back
+  before the sign is answered.
+- A lease whose time is over is never revived. Its owner learns what has come of it: `UNDECIDED` means "ask again".
+- A new leader begins once an entry of its own term is applied, since all that its predecessors decided is applied then.
+  Each lease has its recorded remaining time, or its whole time.
+- Every node counts a recorded time down from when it applies the record, so a change of the leader does not extend it.
+  That is safe, because no leader answers a renewal while the record stands.
+- Time stands still while this node does, or knows no leader: owners can't renew then.
+
+All work is done in parts, since there may be many thousands of leases.
+"""
+
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from itertools import islice
+from math import inf
+from typing import Final
+
+from meteora.errors import NotApplied
+from meteora.node.lease.times import LeaseTimes
+from meteora.node.lifecycle import Lifecycle
+from meteora.raft import RawNode
+from meteora.raft.errors import ProposalDropped
+from meteora.state.command import Command, CommandKind, encode_batch
+from meteora.state.keyspace.lease_commands import Decision, Granted
+from meteora.state.keyspace.records import Lease
+from meteora.state.machine import StateMachine
+
+UNDECIDED: Final = -2
+"""In place of a time: whether the lease has ended is not decided."""
+
+GONE: Final = -1
+"""In place of a remaining time: there is no such lease."""
+
+LEASES_IN_PART: Final = 2_000
+"""Leases that are looked at, or taken over, in one turn of the event loop: some milliseconds."""
+
+ENDED_AT_ONCE: Final = 200
+"""Leases that one command ends: applying it holds up the loop."""
+
+RECORDED_AT_ONCE: Final = 500
+"""Remaining times that one command records."""
+
+
+class Leases:
+    """The leases of one node: it answers for them while it leads."""
+
+    def __init__(
+        self,
+        raw: RawNode,
+        state_machine: StateMachine,
+        lifecycle: Lifecycle,
+        catch_up: Callable[[float], Awaitable[None]],
+        *,
+        clock: Callable[[], float],
+        election_seconds: float,
+    ) -> None:
+        """`catch_up` is done after a round of ReadIndex, once all is applied here that was committed before it."""
+        self._raw = raw
+        self._state_machine = state_machine
+        self._lifecycle = lifecycle
+        self._catch_up = catch_up
+        self._election_seconds = election_seconds
+        self._clock = clock
+        self._ticked_at = clock()
+        self._time = 0.0
+        """The time of leases at the last tick."""
+        self._term = 0
+        """The term that this node has taken the leases over in."""
+        self._times = LeaseTimes(0.0)
+        self._applied_term = state_machine.applied_term
+        self._term_began_at = 0.0
+        self._last_term_seconds = 0.0
+        """Seconds that this node has seen of the term before the applied one."""
+        self._counted: tuple[Mapping[int, Lease], dict[int, float]] = (state_machine.leases, {})
+        """The leases of one state, and their `_recorded_ends`."""
+        self._to_take_over: Iterator[int] = iter(())
+        self._has_more = False
+        """Whether some leases are due, or are to be taken over, and were not looked at."""
+        self._over: dict[int, None] = {}
+        """Leases whose time is over, and that no command ends yet."""
+        self._ending: set[int] = set()
+        """Leases that a command under way ends."""
+        self._to_record: dict[int, int] = {}
+        """Remaining seconds to be recorded; 0: the whole time again."""
+        self._taken_back: set[int] = set()
+        """Leases whose whole time is to be on record again, and is not yet."""
+        state_machine.on_lease = self._changed
+
+    # Time
+
+    def check(self) -> None:
+        """Find the leases that are due. Called at each tick."""
+        if self._raw.leader_id:
+            self._time = self._now()
+        self._ticked_at = self._clock()
+        if not self._raw.leads and self._term:
+            self._begin_term(0)
+        if self._leads():
+            self._find_due()
+
+    def _find_due(self) -> None:
+        """Look at the next part of the leases. If there are more, the next pass goes on."""
+        leases, taken_over = self._state_machine.leases, 0
+        for lease in islice(self._to_take_over, LEASES_IN_PART):
+            taken_over += 1
+            self._find(lease)
+        over, to_record, has_more = self._times.come_up(leases, self._time, LEASES_IN_PART)
+        self._to_record.update(each for each in to_record if each[0] not in self._taken_back)
+        for lease in over:
+            self._over[lease] = None
+            self._to_record.pop(lease, None)
+        self._has_more = has_more or taken_over == LEASES_IN_PART
+        if self._has_more:
+            self._lifecycle.wake()
+
+    def _now(self) -> float:
+        return self._time + min(self._clock() - self._ticked_at, self._election_seconds)
+
+    def _leads(self) -> bool:
+        """Return whether this node may answer for leases, and take them over if it has just begun to."""
+        if self._applied_term != self._state_machine.applied_term:
+            self._applied_term = self._state_machine.applied_term
+            self._last_term_seconds, self._term_began_at = self._time - self._term_began_at, self._time
+        if not self._raw.leads or self._state_machine.applied_term != self._raw.term:
+            return False
+        if self._term != self._raw.term:
+            self._begin_term(self._raw.term)
+            self._to_take_over = iter(list(self._state_machine.leases))
+        return True
+
+    def _begin_term(self, term: int) -> None:
+        self._term = term
+        self._times = LeaseTimes(self._now(), self._last_term_seconds)
+        self._to_take_over = iter(())
+        self._over.clear()
+        self._ending.clear()
+        self._to_record.clear()
+        self._taken_back.clear()
+
+    def _recorded_ends(self) -> dict[int, float]:
+        """Return the ends of the leases whose records this node has applied."""
+        if self._counted[0] is not self._state_machine.leases:
+            # A snapshot has replaced the state, and may have skipped renewals.
+            self._counted = (self._state_machine.leases, {})
+        return self._counted[1]
+
+    # Commands
+
+    def propose(self) -> None:
+        """Propose what is due. Called when the log can take entries."""
+        if self._has_more and self._leads():
+            self._find_due()
+        if not (self._to_record or self._over) or not self._leads():
+            return
+        recorded = dict(islice(self._to_record.items(), RECORDED_AT_ONCE))
+        ending = {} if self._ending else dict.fromkeys(islice(self._over, ENDED_AT_ONCE), 0)
+        payloads = [
+            self._decision(kind, times)
+            for kind, times in ((CommandKind.RECORD_REMAINING, recorded), (CommandKind.EXPIRE_LEASES, ending))
+            if times
+        ]
+        if not payloads:
+            return
+        try:
+            self._raw.propose(payloads)
+        except ProposalDropped:
+            return  # The next pass tries again.
+        for lease in recorded:
+            del self._to_record[lease]
+        for lease in ending:
+            del self._over[lease]
+        self._ending.update(ending)
+
+    def _decision(self, kind: CommandKind, times: dict[int, int]) -> bytes:
+        """Return an entry's data about leases with their remaining seconds."""
+        leases = self._state_machine.leases
+        granted = tuple(Granted(lease, leases[lease].granted_at, seconds) for lease, seconds in times.items())
+        return encode_batch([Command(kind, 0, 0, 0, False, b"", Decision(self._term, granted).encode())])
+
+    def _changed(self, lease: int, times: Lease | None) -> None:
+        """Take note of a lease that a command has changed."""
+        if times is not None and times.remaining_seconds:
+            # Later records are rounded up again.
+            self._recorded_ends().setdefault(lease, self._now() + times.remaining_seconds)
+        else:
+            self._recorded_ends().pop(lease, None)
+        if not self._term:
+            return
+        if times is None:
+            self._times.remove(lease)
+            self._over.pop(lease, None)
+            self._to_record.pop(lease, None)
+            self._taken_back.discard(lease)
+            self._ending.discard(lease)
+            if self._over and not self._ending:
+                self._lifecycle.wake()
+        elif lease not in self._times:
+            self._times.begin(lease, times, self._now())
+        elif not times.remaining_seconds:
+            self._taken_back.discard(lease)
+            self._times.take_back(lease)
+
+    # Answers
+
+    async def answer(
+        self, renewed: Sequence[int], asked: Sequence[int], deadline: float
+    ) -> tuple[list[int], list[int]]:
+        """Renew leases, and tell the remaining time of others, in seconds.
+
+        For each that is renewed, return its whole time, 0 if there is no such lease, or `UNDECIDED`; for each other
+        one what is left, or `GONE`. Raises `NotApplied` if this node does not lead; and as `Node.get`.
+        """
+        self._ensure_leads()
+        term = self._term
+        for lease in renewed:
+            if self._renew(lease) == UNDECIDED:
+                self._take_back(lease)
+        await self._catch_up(deadline)
+        self._ensure_leads()
+        if self._term != term:
+            raise NotApplied("another node has led meanwhile: ask again")
+        return [self._renew(lease) for lease in renewed], [self._remaining(lease) for lease in asked]
+
+    def _ensure_leads(self) -> None:
+        if not self._leads():
+            raise NotApplied("this node does not lead, or has just begun to: ask again")
+
+    def _find(self, lease: int) -> Lease | None:
+        """Return a lease. Its time runs from then on when this node took over."""
+        found = self._state_machine.leases.get(lease)
+        if found is not None and lease not in self._times:
+            self._times.take_over(lease, found, self._recorded_ends().get(lease, inf))
+        return found
+
+    def _renew(self, lease: int) -> int:
+        """Put off the end of a lease. Return what its owner may be told."""
+        found = self._find(lease)
+        if found is None:
+            return 0
+        is_renewed = self._times.renew(lease, found.ttl_seconds, self._now())
+        return found.ttl_seconds if is_renewed and not self._times.is_recorded(lease) else UNDECIDED
+
+    def _take_back(self, lease: int) -> None:
+        """Have the whole time of a lease on record again, unless it is about to end."""
+        is_over = not self._times.remaining_seconds(lease, self._now())
+        if self._times.is_recorded(lease) and lease not in self._taken_back and not is_over:
+            self._taken_back.add(lease)
+            self._to_record[lease] = 0
+            self._lifecycle.wake()
+
+    def _remaining(self, lease: int) -> int:
+        return GONE if self._find(lease) is None else int(self._times.remaining_seconds(lease, self._now()))

@@ -1,0 +1,1 @@
+"""The writes, reads and scans that wait for one node."""

@@ -1,0 +1,184 @@
+"""Changes of the keyspace with revisions: transactions, leases, compaction, and what is copied from other stores."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, Final, TypeVar
+
+from meteora.errors import NotApplied, OutcomeUnknown, Overloaded
+from meteora.features import LEVEL_OF_REVISIONS
+from meteora.node.cluster.releases import FeatureLevel
+from meteora.node.disk.disk_space import SpaceMonitor, size_text
+from meteora.node.requests.writes import PendingWrites
+from meteora.state.command import Command, CommandKind, RequestId
+from meteora.state.kept_results import read_result
+from meteora.state.keyspace.copying import CopiedKeys, CopiedRevisions
+from meteora.state.keyspace.lease_commands import Grant, encode_revocation
+from meteora.state.keyspace.records import encode_revision
+from meteora.state.keyspace.transaction import Reach, Transaction, encode
+from meteora.state.reclaiming import deletion_fits
+from meteora.state.result import WriteResult
+
+SMALL_DELETION_BYTES: Final = 1 << 20
+"""History of a delete that is accepted however full a disk is."""
+
+_T = TypeVar("_T")
+
+Written = asyncio.Future[WriteResult | None]
+
+
+class KeyspaceChanges:
+    """The door to them on one node.
+
+    All raise as `Node.write`, and `ChangeRefused` below the feature level of revisions. A retry under the same request
+    id gets the first result.
+    """
+
+    def __init__(
+        self,
+        write: Callable[[Command, float], Written],
+        write_own: Callable[[CommandKind, bytes, bytes, float, Transaction | None], Written],
+        report: Callable[[Callable[..., Any], float], Awaitable[Any]],
+        pending: PendingWrites,
+        feature_level: FeatureLevel,
+        *,
+        read: Callable[[Callable[..., Any], float], Awaitable[Any]],
+        space: SpaceMonitor,
+    ) -> None:
+        """`write_own` applies a command under a request id of the node, `report` reads what applying it gave.
+
+        `read` runs a query on this node's state before a write.
+        """
+        self._write = write
+        self._write_own = write_own
+        self._report = report
+        self._read = read
+        self._pending = pending
+        self._feature_level = feature_level
+        self._space = space
+
+    def transact(
+        self, transaction: Transaction, deadline: float, request_id: RequestId | None = None, reach: Reach | None = None
+    ) -> Written:
+        """Apply a transaction. The future ends as that of `Node.write`; if its result is None, that may be `kept`."""
+        reach = reach or Reach(transaction)
+        if reach.deleted_ranges:
+            return asyncio.ensure_future(self._delete_ranges(transaction, reach, deadline, request_id))
+        return self._begin_transaction(transaction, reach, deadline, request_id)
+
+    def kept(self, transaction: Transaction, deadline: float, request_id: RequestId) -> Awaitable[WriteResult]:
+        """Read the result of a transaction that was applied before, under its request id."""
+        return self._kept(_kind_of(Reach(transaction)), encode(transaction), deadline, request_id)
+
+    def _begin_transaction(
+        self, transaction: Transaction, reach: Reach, deadline: float, request_id: RequestId | None
+    ) -> Written:
+        self._ensure_taken(request_id, needs_room=reach.has_puts)
+        return self._begin(_kind_of(reach), encode(transaction), deadline, request_id, transaction)
+
+    async def _delete_ranges(
+        self, transaction: Transaction, reach: Reach, deadline: float, request_id: RequestId | None
+    ) -> WriteResult | None:
+        now = asyncio.get_running_loop().time
+        left_seconds = deadline - now()
+        # The check is a long read, which goes on as long as its caller waits.
+        await self._ensure_history_fits(reach.deleted_ranges, deadline, request_id)
+        return await self._begin_transaction(transaction, reach, now() + left_seconds, request_id)
+
+    async def _ensure_history_fits(
+        self, ranges: list[tuple[bytes, bytes]], deadline: float, request_id: RequestId | None
+    ) -> None:
+        """Refuse a delete whose history would fill a disk: its node would stop, and again at each start."""
+        fullest = self._space.fullest_disk()
+        if fullest is None:
+            return
+        free_bytes, member = fullest
+        limit_bytes = max(free_bytes // 2, SMALL_DELETION_BYTES)
+        is_retry = request_id is not None and request_id.retry
+        read = partial(self._read, lambda view, _: deletion_fits(view, ranges, limit_bytes), deadline)
+        if await (before_retry(read) if is_retry else read()):
+            return
+        why = f"the history of this delete needs over {size_text(limit_bytes)} on the disk of node {member}"
+        raise self._pending.no_room(f"{why}: delete fewer keys at a time", is_retry=is_retry)
+
+    def _begin(
+        self,
+        kind: CommandKind,
+        value: bytes,
+        deadline: float,
+        request_id: RequestId | None,
+        transaction: Transaction | None = None,
+    ) -> Written:
+        if request_id is None:
+            return self._write_own(kind, b"", value, deadline, transaction)
+        return self._write(_named(kind, value, request_id, transaction), deadline)
+
+    def _kept(self, kind: CommandKind, value: bytes, deadline: float, request_id: RequestId) -> Awaitable[WriteResult]:
+        return self._report(partial(read_result, command=_named(kind, value, request_id)), deadline)
+
+    def _ensure_taken(self, request_id: RequestId | None, *, needs_room: bool) -> None:
+        if needs_room:
+            self._pending.ensure_room(is_retry=request_id is not None and request_id.retry)
+        self._feature_level.ensure(LEVEL_OF_REVISIONS)
+
+    async def compact(self, revision: int, deadline: float, request_id: RequestId | None = None) -> WriteResult:
+        """Make `revision` the oldest one that can be read."""
+        return await self.write(CommandKind.COMPACT, encode_revision(revision), deadline, request_id)
+
+    async def grant_lease(
+        self, lease: int, ttl_seconds: int, deadline: float, request_id: RequestId | None = None
+    ) -> WriteResult:
+        """Begin a lease."""
+        value = Grant(lease, ttl_seconds).encode()
+        return await self.write(CommandKind.GRANT_LEASE, value, deadline, request_id, needs_room=True)
+
+    async def revoke_lease(self, lease: int, deadline: float, request_id: RequestId | None = None) -> WriteResult:
+        """End a lease and delete its keys."""
+        return await self.write(CommandKind.REVOKE_LEASE, encode_revocation(lease), deadline, request_id)
+
+    async def copy(
+        self, copied: CopiedKeys | CopiedRevisions, deadline: float, request_id: RequestId | None = None
+    ) -> WriteResult:
+        """Take over what another store has, in which `problem` finds nothing."""
+        kind = CommandKind.COPY_KEYS if isinstance(copied, CopiedKeys) else CommandKind.COPY_REVISIONS
+        return await self.write(kind, copied.encode(), deadline, request_id, needs_room=True)
+
+    async def write(
+        self,
+        kind: CommandKind,
+        value: bytes,
+        deadline: float,
+        request_id: RequestId | None,
+        *,
+        needs_room: bool = False,
+    ) -> WriteResult:
+        """Apply any command that has revisions."""
+        self._ensure_taken(request_id, needs_room=needs_room)
+        result = await self._begin(kind, value, deadline, request_id)
+        if result is None and request_id is not None:
+            return await self._kept(kind, value, deadline, request_id)
+        return seen(result)
+
+
+def _named(kind: CommandKind, value: bytes, request_id: RequestId, transaction: Transaction | None = None) -> Command:
+    return Command(kind, *request_id, b"", value, True, transaction)
+
+
+def _kind_of(reach: Reach) -> CommandKind:
+    """Return the kind that has an entry of its own, if the work of a transaction can far exceed its length."""
+    return CommandKind.RANGE_TRANSACTION if reach.ranges or reach.read_values else CommandKind.TRANSACTION
+
+
+async def before_retry(read: Callable[[], Awaitable[_T]]) -> _T:
+    """Run a read that checks a retried write. If it fails, the outcome of the write is unknown."""
+    try:
+        return await read()
+    except (NotApplied, Overloaded) as cause:
+        raise OutcomeUnknown(f"{cause}; an earlier attempt may have been applied") from None
+
+
+def seen(result: WriteResult | None) -> WriteResult:
+    """Return the result of a write. Raises `OutcomeUnknown` if this node has not seen it applied."""
+    if result is None:
+        raise OutcomeUnknown("the write was applied, but this node has its effect only as a part of a snapshot")
+    return result

@@ -1,0 +1,64 @@
+"""Scans of the whole state, for backups and exports: one at a time.
+
+A scan keeps RocksDB from removing old data, and takes half a core. Two scans would take twice of both.
+"""
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from functools import partial
+
+from meteora.errors import NotApplied, Overloaded
+from meteora.state.machine import StateMachine
+from meteora.state.scan import StateScan
+from meteora.storage.throttle import Abandoned
+
+
+class Scans:
+    """Allows one scan at a time, and begins it once the state is new enough."""
+
+    def __init__(self, state_machine: StateMachine, catch_up: Callable[[float], Awaitable[None]]) -> None:
+        """`catch_up`: see `Node.catch_up`."""
+        self._state_machine = state_machine
+        self._catch_up = catch_up
+        self.is_busy = False
+        """Whether a scan is under way."""
+
+    def estimated_records(self) -> int:
+        """Return about how many records a scan of everything has."""
+        return self._state_machine.database.estimated_records()
+
+    def everything(self, deadline: float, *, serializable: bool) -> AbstractAsyncContextManager[StateScan]:
+        """Scan all records, of whatever kind. They have all writes that were acknowledged before the call.
+
+        With `serializable` they are those of this node, and may be older. The scan has to begin before the deadline, in
+        the event loop's time. Raises `Overloaded` during another scan. Raises `NotApplied` if there is no leader, or if
+        the state is replaced or the node stops before the end.
+        """
+        return self._opened(self._state_machine.database.scan, deadline, serializable=serializable)
+
+    def keys(self, prefix: bytes, deadline: float, *, serializable: bool) -> AbstractAsyncContextManager[StateScan]:
+        """Scan the users' keys that begin with `prefix`, with their values. Else as `everything`."""
+        scan = partial(self._state_machine.database.scan_values, prefix)
+        return self._opened(scan, deadline, serializable=serializable)
+
+    @asynccontextmanager
+    async def _opened(
+        self, begin: Callable[[], Awaitable[StateScan]], deadline: float, *, serializable: bool
+    ) -> AsyncIterator[StateScan]:
+        if self.is_busy:
+            raise Overloaded("another backup or export is under way at this node: wait for it, or ask another node")
+        self.is_busy = True
+        try:
+            if not serializable:
+                await self._catch_up(deadline)
+            if not self._state_machine.applied_index:
+                raise NotApplied("this node has no state yet: ask another one")
+            scan = await begin()
+            try:
+                yield scan
+            finally:
+                await scan.close()
+        except Abandoned:
+            raise NotApplied("the node stops, or its state is being replaced: try again, or ask another one") from None
+        finally:
+            self.is_busy = False

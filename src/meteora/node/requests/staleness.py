@@ -1,0 +1,141 @@
+"""Stale reads, and how old a node's state may be.
+
+A linearizable read that is answered proves that the state has all writes that were acknowledged anywhere before the
+read began (`meteora.node.requests.reads`). So a node regularly makes a linearizable read of no key: a probe. Heartbeats
+prove less: their sender may have been deposed without knowing it, and they commit no more than the follower has.
+
+Rule: the stated age is never too low, whatever is lost or late on the way. It is too high by about `PROBE_SECONDS`.
+"""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from typing import NamedTuple
+
+from meteora.errors import Overloaded
+from meteora.node.lifecycle import Lifecycle
+from meteora.node.requests.reads import ReadRounds
+from meteora.state.machine import StateMachine
+
+PROBE_SECONDS = 1.0
+"""Seconds between two probes of an idle node. Each costs the leader a round of heartbeats."""
+
+BEHIND_SECONDS = 3.0
+"""The age at which a state decides on nobody's permissions: it allows for one lost probe, and a late one."""
+
+
+class AppliedState(NamedTuple):
+    """The state of a node at one moment."""
+
+    applied_index: int
+    whole_until: float | None
+    """The state has all writes that were acknowledged before this time. None: not known."""
+
+
+class StaleRead(NamedTuple):
+    """A value that may be old."""
+
+    value: bytes | None
+    applied_index: int
+    """The value is from a state at this index or a later one."""
+    staleness_seconds: float | None
+    """The state had all writes that were acknowledged longer than this before the answer. None: not known."""
+
+
+class Staleness:
+    """The time up to which a node's state is known to be whole. Times are those of `NodeSettings.clock`, in seconds."""
+
+    def __init__(self) -> None:
+        self.whole_until: float | None = None
+        """The state has all writes that were acknowledged before this time. None: not known."""
+        self.is_behind = True
+        """Whether the state may lack writes that were acknowledged longer than `BEHIND_SECONDS` ago: after a start, and
+        while the node has no contact with the leader, or catches up."""
+        self._probed_at = float("-inf")
+        self._probe: asyncio.Future[bytes | None] | None = None
+
+    def note_time(self, now: float) -> None:
+        """Update `is_behind`. Call this regularly: no event marks the absence of an answer."""
+        self.is_behind = self.whole_until is None or now - self.whole_until > BEHIND_SECONDS
+
+    def is_probe_due(self, now: float) -> bool:
+        """Return whether it is time for another probe."""
+        return not self.is_probing and now - self._probed_at >= PROBE_SECONDS
+
+    @property
+    def is_probing(self) -> bool:
+        """Whether a probe is under way."""
+        return self._probe is not None and not self._probe.done()
+
+    def begin(self, now: float, probe: asyncio.Future[bytes | None]) -> None:
+        """Note a linearizable read that began at `now`."""
+        self._probed_at = now
+        self._probe = probe
+        probe.add_done_callback(lambda done: self._end(now, done))
+
+    def _end(self, began_at: float, probe: asyncio.Future[bytes | None]) -> None:
+        # A probe that failed proves nothing.
+        if not probe.cancelled() and probe.exception() is None:
+            self.whole_until = began_at
+
+
+class StaleReads:
+    """Reads of the state as this node has it. They wait for no other node."""
+
+    def __init__(
+        self,
+        reads: ReadRounds,
+        state_machine: StateMachine,
+        lifecycle: Lifecycle,
+        *,
+        clock: Callable[[], float],
+    ) -> None:
+        """`clock`: see `NodeSettings.clock`."""
+        self.staleness = Staleness()
+        self._reads = reads
+        self._state_machine = state_machine
+        self._lifecycle = lifecycle
+        self._clock = clock
+        self._loop = asyncio.get_running_loop()
+
+    async def get(self, key: bytes, deadline: float) -> StaleRead:
+        """Return the value of a key as this node has it, and how old it may be.
+
+        `deadline` is in the event loop's time. Raises `Overloaded`, or `NotApplied` if this node has stopped.
+        """
+        state = self.state()
+        return self.result(await self.queue(key, deadline), state)
+
+    def queue(self, key: bytes, deadline: float) -> asyncio.Future[bytes | None]:
+        """Return the future of a value, for many reads at once: `state` before the first, `result` after each."""
+        self._lifecycle.ensure_goes_on()
+        if not self.staleness.is_probing:
+            self._probe()
+        value = self._reads.add_stale(key, deadline)
+        self._lifecycle.wake()
+        return value
+
+    def state(self) -> AppliedState:
+        """Return the state at this moment. A stale read that is queued later reads none that is older."""
+        return AppliedState(self._state_machine.applied_index, self.staleness.whole_until)
+
+    def result(self, value: bytes | None, state: AppliedState) -> StaleRead:
+        """Return a value that was just read, with its age. `state` is from before the read was queued."""
+        # The time that the read took counts, too.
+        whole_until = state.whole_until
+        staleness_seconds = None if whole_until is None else self._clock() - whole_until
+        return StaleRead(value, state.applied_index, staleness_seconds)
+
+    def check(self, *, has_leader: bool) -> None:
+        """Find out how old the state may be, if that is due."""
+        now = self._clock()
+        self.staleness.note_time(now)
+        if has_leader and self.staleness.is_probe_due(now):
+            self._probe()
+
+    def _probe(self) -> None:
+        with suppress(Overloaded):
+            # An answer that comes later would not bring the node in touch.
+            probe = self._reads.add(b"", self._loop.time() + BEHIND_SECONDS)
+            self.staleness.begin(self._clock(), probe)
+            probe.add_done_callback(lambda _: self.staleness.note_time(self._clock()))

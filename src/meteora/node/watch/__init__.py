@@ -1,0 +1,1 @@
+"""The watches of one node, and their streams."""

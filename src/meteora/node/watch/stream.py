@@ -1,0 +1,234 @@
+"""One stream of watches: all that its reader has yet to take, in order.
+
+Beyond `MAX_STREAM_BYTES` the stream drops the events that wait, and its watches go back to the first of them: they go
+on from the disk once the reader takes something again (see `meteora.node.watch.watches`). So nothing is lost, and a
+reader that stands still costs little memory.
+
+Rule: an answer about progress promises that all earlier events were sent. So it is dropped together with them.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Sequence
+from enum import Enum
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from meteora.state.keyspace.events import Selection, Told
+
+if TYPE_CHECKING:
+    from meteora.node.watch.watches import Watches
+
+MAX_STREAM_BYTES: Final = 1 << 20
+"""Bytes of events that wait for one stream. A single response may be longer."""
+
+MAX_ANSWERS: Final = 1_000
+"""Answers to requests that wait for one stream. With more, the stream takes no further request."""
+
+ITEM_BYTES: Final = 200
+"""Memory that events take beside their own bytes."""
+
+
+class Watch:
+    """The range of one watcher, and its progress."""
+
+    __slots__ = ("is_over", "is_quiet", "next_revision", "selection", "stream")
+
+    def __init__(self, stream: "WatchStream", selection: Selection, next_revision: int) -> None:
+        self.stream = stream
+        self.selection = selection
+        self.next_revision = next_revision
+        """The first revision that the watch has not been told of, unless it is told of each change as it happens."""
+        self.is_over = False
+        self.is_quiet = True
+        """Whether no event came since the last answer about its progress was due."""
+
+
+class Events(NamedTuple):
+    """Events of watches that want the same, as responses that each have a revision of their own in the header."""
+
+    watches: Sequence[Watch]
+    first_revision: int
+    """The revision of the first event."""
+    responses: Sequence[Told]
+    size_bytes: int
+    """Memory that the events take, once for all watches."""
+
+
+class Progress(NamedTuple):
+    """A promise that no event up to a revision is still to come."""
+
+    watch: Watch | None
+    """None: the promise is for all watches of the stream."""
+    revision: int
+
+
+class Compacted(NamedTuple):
+    """The end of a watch whose next events were removed."""
+
+    watch: Watch
+    compacted_revision: int
+
+
+class Ending(Enum):
+    """Why a stream has ended: the last item that it has."""
+
+    STOPPED = "the node is stopping"
+    CLOSED = "its reader has gone"
+    NO_LEADER = "there has been no leader for long, and the watcher wants to know that"
+
+
+class WatchStream:
+    """The watches of one client's stream. Use `Watches.open`."""
+
+    def __init__(self, watches: "Watches", *, needs_leader: bool) -> None:
+        self._watches = watches
+        self.needs_leader = needs_leader
+        """Whether the stream ends when there is no leader."""
+        self.watches: dict[Watch, None] = {}
+        self.behind: dict[Watch, None] = {}
+        """Those that are not told of changes as they happen, but from the disk."""
+        self.size_bytes = 0
+        """Bytes of the events that wait."""
+        self.owes_progress = False
+        """Whether an answer about the progress of all watches is due as soon as none is behind."""
+        self._queue: deque[bytes | Events | Progress | Compacted] = deque()
+        self._answers = 0
+        self._ending: Ending | None = None
+        self._reader: asyncio.Future[None] | None = None
+        self._writer: asyncio.Future[None] | None = None
+
+    @property
+    def revision(self) -> int:
+        """The revision that all watches have been told of, or will be before any later one."""
+        return self._watches.revision
+
+    def watch(self, selection: Selection, start_revision: int = 0, *, notifies: bool = False) -> Watch:
+        """Begin a watch at `start_revision`; 0: with the next revision. Raises `Overloaded` if there are too many.
+
+        `notifies`: the watch is told of its progress from time to time while nothing else happens.
+        """
+        return self._watches.add(self, selection, start_revision, notifies=notifies)
+
+    def cancel(self, watch: Watch) -> None:
+        """End a watch. Its events that still wait are dropped."""
+        self._watches.remove(watch)
+
+    def ask_progress(self) -> None:
+        """Answer with `Progress` once all watches have got to the latest revision that anybody knows at this moment.
+
+        There is no answer while a watch begins beyond the next revision.
+        """
+        self._watches.ask_progress(self)
+
+    def close(self) -> None:
+        """End the stream with all its watches. The reader has gone."""
+        self._watches.close(self)
+
+    # For the service
+
+    async def next(self) -> "bytes | Events | Progress | Compacted | Ending":
+        """Return the next item, once there is one: an answer of the service itself, or what the class says."""
+        while True:
+            if self._ending is not None:
+                return self._ending
+            if self._queue:
+                item = self._queue.popleft()
+                if isinstance(item, Events):
+                    self._release(item)
+                elif isinstance(item, bytes):
+                    self._answers -= 1
+                    _wake(self._writer)
+                if not _is_void(item):
+                    return item
+                continue
+            self._reader = asyncio.get_running_loop().create_future()
+            if self.behind:
+                self._watches.serve_behind(self)
+            await self._reader
+
+    def answer(self, response: bytes) -> None:
+        """Add an answer of the service, behind all that waits."""
+        self._answers += 1
+        self._push(response)
+
+    async def room(self) -> None:
+        """Return once not too many answers wait."""
+        while self._answers >= MAX_ANSWERS and self._ending is None:
+            self._writer = asyncio.get_running_loop().create_future()
+            await self._writer
+
+    @property
+    def is_read(self) -> bool:
+        """Whether the reader has taken everything, and waits for more."""
+        return self._reader is not None and not self._reader.done()
+
+    @property
+    def is_ended(self) -> bool:
+        """Whether the reader gets nothing but the reason why the stream has ended."""
+        return self._ending is not None
+
+    # For the watches
+
+    def push_events(self, events: Events) -> None:
+        """Add events of some watches."""
+        self.size_bytes += events.size_bytes
+        self._watches.queued_bytes += events.size_bytes
+        for watch in events.watches:
+            watch.is_quiet = False
+        self._push(events)
+
+    def push(self, item: Progress | Compacted) -> None:
+        """Add anything else. For a reader that stands still, an answer about progress replaces the one before."""
+        last = self._queue[-1] if len(self._queue) >= MAX_ANSWERS else None
+        if isinstance(last, Progress) and last.watch is item.watch:
+            self._queue.pop()
+        self._push(item)
+
+    def _push(self, item: bytes | Events | Progress | Compacted) -> None:
+        self._queue.append(item)
+        self.wake()
+
+    def wake(self) -> None:
+        """Have the reader look at the stream again."""
+        _wake(self._reader)
+
+    def _release(self, events: Events) -> None:
+        self.size_bytes -= events.size_bytes
+        self._watches.queued_bytes -= events.size_bytes
+
+    def drop_events(self) -> dict[Watch, int]:
+        """Drop all events that wait. Return the revision from which on each watch has to be told again."""
+        starts: dict[Watch, int] = {}
+        kept: deque[bytes | Events | Progress | Compacted] = deque()
+        for item in self._queue:
+            if isinstance(item, Events):
+                self._release(item)
+                for watch in item.watches:
+                    if not watch.is_over:
+                        starts.setdefault(watch, item.first_revision)
+            elif isinstance(item, Progress):
+                self.owes_progress |= item.watch is None
+            else:
+                kept.append(item)
+        self._queue = kept
+        return starts
+
+    def end(self, ending: Ending) -> None:
+        """Let the reader take no more than `ending`."""
+        self.drop_events()
+        self._queue.clear()
+        self._ending = self._ending or ending
+        self.wake()
+        _wake(self._writer)
+
+
+def _is_void(item: bytes | Events | Progress | Compacted) -> bool:
+    """Return whether the watches that an item tells of are over."""
+    if isinstance(item, Events):
+        return all(watch.is_over for watch in item.watches)
+    return isinstance(item, Progress) and item.watch is not None and item.watch.is_over
+
+
+def _wake(waiter: "asyncio.Future[None] | None") -> None:
+    if waiter is not None and not waiter.done():
+        waiter.set_result(None)

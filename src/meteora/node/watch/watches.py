@@ -1,0 +1,518 @@
+"""The watches of one node: each is told of every change that it wants to know, once and in order.
+
+A watch is in one of three places:
+
+- **Live**: in the step of the event loop that applies a change, and before its writer is answered, the watch is told.
+  Live watches with equal selections are a group, and share the encoded events; those of one stream are told at once.
+- **Behind**: it begins in the past, its reader is slow, or a change is too long for the event loop. Then the watch
+  knows its next revision, and a thread reads the history for all such watches whose readers wait for more.
+- **Waiting** for a revision that is yet to come.
+
+Rule: a watch goes from one place to another by its next revision alone, within one step of the loop. So no event falls
+between the two, and none comes twice.
+
+An installed snapshot has the history, too: all live watches are behind then.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from heapq import heapify, heappop, heappush
+from itertools import count, islice
+from math import inf
+from typing import Final
+
+from meteora.errors import Overloaded, RequestError
+from meteora.node.lifecycle import Lifecycle
+from meteora.node.watch.stream import (
+    ITEM_BYTES,
+    MAX_STREAM_BYTES,
+    Compacted,
+    Ending,
+    Events,
+    Progress,
+    Watch,
+    WatchStream,
+)
+from meteora.state.keyspace.events import (
+    Page,
+    Selection,
+    Told,
+    long_values_bytes,
+    read_page,
+    read_rest,
+    selected,
+    told_of,
+)
+from meteora.state.keyspace.history import Span
+from meteora.state.keyspace.range_index import RangeIndex
+from meteora.state.keyspace.records import Change, revision_of
+from meteora.state.machine import StateMachine
+from meteora.state.records import viewed
+from meteora.storage.rocks import Rocks
+
+MAX_QUEUED_BYTES: Final = 64 << 20
+"""Bytes of events that wait for all streams together. Beyond, the longest queues are dropped."""
+
+KEPT_SHARE: Final = 7 / 8
+"""The part of these bytes that stays then."""
+
+MAX_WATCHES_BYTES: Final = 256 << 20
+"""Memory for watches: `WATCH_BYTES` and the bounds of its range for each."""
+
+WATCH_BYTES: Final = 1024
+
+LIVE_BYTES: Final = 1 << 20
+"""Bytes that are encoded for live watches in one step of the event loop, with `EVENT_BYTES` for each event."""
+
+EVENT_BYTES: Final = 256
+
+WATCHES_AT_ONCE: Final = 1_000
+"""Watches for which one page of history is read."""
+
+PATIENCE_SECONDS: Final = 5.0
+"""Seconds after which the leader's answer to a question about progress has failed to come: clients ask again."""
+
+LEADERLESS_TIMEOUTS: Final = 3
+"""Election timeouts without a leader, after which streams end that need one."""
+
+
+class Agenda:
+    """Watches by a number at which something is due, in its order."""
+
+    def __init__(self) -> None:
+        self._heap: list[tuple[float, int, Watch]] = []
+        self._numbers = count()
+        self._max_length = 64
+
+    @property
+    def next(self) -> float:
+        """The lowest number; infinity if there is none."""
+        return self._heap[0][0] if self._heap else inf
+
+    def add(self, number: float, watch: Watch) -> None:
+        """Add a watch at its number."""
+        if len(self._heap) >= self._max_length:
+            self._heap = [each for each in self._heap if not each[2].is_over]
+            heapify(self._heap)
+            self._max_length = max(64, 2 * len(self._heap))
+        heappush(self._heap, (number, next(self._numbers), watch))
+
+    def take(self, last: float) -> Iterator[Watch]:
+        """Remove and return the watches up to a number, but for those that are over."""
+        while self.next <= last:
+            watch = heappop(self._heap)[2]
+            if not watch.is_over:
+                yield watch
+
+
+class Watches:
+    """All watches of one node. Call it on the event loop. Times are the event loop's, in seconds."""
+
+    def __init__(
+        self,
+        state_machine: StateMachine,
+        lifecycle: Lifecycle,
+        *,
+        ask_leader: Callable[[float], "asyncio.Future[bytes | None]"],
+        random_below: Callable[[int], int],
+        seed: int,
+        election_seconds: float,
+        progress_seconds: float,
+    ) -> None:
+        """`seed` is a number that clients can't know.
+
+        `ask_leader` begins a linearizable read, with a deadline. It is done once this node has caught up.
+        """
+        revisions = state_machine.revisions()
+        self.revision = 0 if revisions is None else revisions.latest
+        """The latest revision of which live watches have been told."""
+        self.queued_bytes = 0
+        """Bytes of the events that wait, of all streams. Streams count them."""
+        self.progress_seconds = progress_seconds
+        """Seconds after which a quiet watch is told of its progress, and up to a tenth more."""
+        self._state_machine = state_machine
+        self._lifecycle = lifecycle
+        self._ask_leader = ask_leader
+        self._random_below = random_below
+        self._loop = asyncio.get_running_loop()
+        self._leaderless_seconds = LEADERLESS_TIMEOUTS * election_seconds
+        self.leaderless_at = self._loop.time() + self._leaderless_seconds
+        """Loop time after which calls and streams that need a leader fail, unless one is known by then."""
+        self._ending: Ending | None = None
+        self._streams: dict[WatchStream, None] = {}
+        self._watches_bytes = 0
+        self._groups: dict[Selection, dict[WatchStream, dict[Watch, None]]] = {}
+        """The live watches, by their streams."""
+        self._index: RangeIndex[Selection] = RangeIndex(seed)
+        """The selections of the groups."""
+        self._waiting = Agenda()
+        """Watches that begin at a later revision."""
+        self._notified = Agenda()
+        """Watches that are told of their progress, by time."""
+        self._served: dict[WatchStream, None] = {}
+        """Streams that wait for more, and have watches that are behind."""
+        self._is_reading = False
+        self._full: dict[WatchStream, None] = {}
+        """Streams to which events were added beyond a bound in this turn of the event loop."""
+        self._asking: dict[WatchStream, bool] = {}
+        """Streams for which the leader is being asked, and whether another question came since then."""
+        state_machine.on_changes = self._dispatch
+        state_machine.on_replaced = self._restart
+
+    def __len__(self) -> int:
+        return sum(len(stream.watches) for stream in self._streams)
+
+    @property
+    def behind(self) -> int:
+        """How many watches are behind."""
+        return sum(len(stream.behind) for stream in self._streams)
+
+    # Streams and their watches
+
+    def open(self, *, needs_leader: bool = False) -> WatchStream:
+        """Begin a stream. If it needs a leader, it ends once there has been none for some election timeouts."""
+        stream = WatchStream(self, needs_leader=needs_leader)
+        self._streams[stream] = None
+        if self._ending is not None:
+            stream.end(self._ending)
+        return stream
+
+    def close(self, stream: WatchStream) -> None:
+        """See `WatchStream.close`."""
+        for watch in list(stream.watches):
+            self.remove(watch)
+        stream.end(Ending.CLOSED)
+        self._streams.pop(stream, None)
+        self._served.pop(stream, None)
+
+    def end(self, ending: Ending = Ending.STOPPED) -> None:
+        """End all streams, and those that are opened from now on."""
+        self._ending = ending
+        for stream in self._streams:
+            stream.end(ending)
+
+    def add(self, stream: WatchStream, selection: Selection, start_revision: int, *, notifies: bool) -> Watch:
+        """See `WatchStream.watch`."""
+        size_bytes = _size_bytes(selection)
+        if self._watches_bytes + size_bytes > MAX_WATCHES_BYTES:
+            raise Overloaded("this node has too many watches already: end some, or ask another node")
+        self._watches_bytes += size_bytes
+        watch = Watch(stream, selection, start_revision or self.revision + 1)
+        stream.watches[watch] = None
+        self._place(watch)
+        if notifies:
+            self._notify_later(watch)
+        return watch
+
+    def remove(self, watch: Watch) -> None:
+        """See `WatchStream.cancel`."""
+        if watch.is_over:
+            return
+        watch.is_over = True
+        self._watches_bytes -= _size_bytes(watch.selection)
+        self._leave_group(watch)
+        stream = watch.stream
+        del stream.watches[watch]
+        stream.behind.pop(watch, None)
+        self._answer_progress(stream)
+
+    # The three places of a watch
+
+    def _place(self, watch: Watch) -> None:
+        """Put a watch where its next revision says."""
+        if watch.next_revision <= self.revision:
+            self._fall_behind(watch, watch.next_revision)
+            return
+        watch.stream.behind.pop(watch, None)
+        if watch.next_revision == self.revision + 1:
+            self._join_group(watch)
+        else:
+            self._waiting.add(watch.next_revision, watch)
+
+    def _join_group(self, watch: Watch) -> None:
+        selection = watch.selection
+        group = self._groups.get(selection)
+        if group is None:
+            group = self._groups[selection] = {}
+            self._index.add(selection.key, selection.end, selection)
+        group.setdefault(watch.stream, {})[watch] = None
+
+    def _leave_group(self, watch: Watch) -> None:
+        selection = watch.selection
+        if not self._is_live(watch):
+            return
+        group = self._groups[selection]
+        del group[watch.stream][watch]
+        if not group[watch.stream]:
+            del group[watch.stream]
+        if not group:
+            del self._groups[selection]
+            self._index.remove(selection.key, selection.end, selection)
+
+    def _is_live(self, watch: Watch) -> bool:
+        return watch in self._groups.get(watch.selection, {}).get(watch.stream, ())
+
+    def _members(self, selection: Selection) -> list[Watch]:
+        """Return the live watches of a group."""
+        return [watch for watches in self._groups[selection].values() for watch in watches]
+
+    def _fall_behind(self, watch: Watch, next_revision: int) -> None:
+        self._leave_group(watch)
+        watch.next_revision = next_revision
+        stream = watch.stream
+        # Behind the others: all of them have their turn.
+        stream.behind.pop(watch, None)
+        stream.behind[watch] = None
+        if stream.is_read:
+            self.serve_behind(stream)
+
+    # Live
+
+    def _dispatch(self, changes: Iterator[Change] | Span, revision: int) -> None:
+        """Tell of the changes that one write has made. `revision` is the latest one after it."""
+        if isinstance(changes, Span):
+            self._dispatch_many(changes, revision)
+            return
+        if self._waiting.next <= revision:
+            changes = self._begin_waiting(list(changes), revision)
+        if self._groups:
+            self._tell(changes)
+        self.revision = revision
+
+    def _dispatch_many(self, span: Span, revision: int) -> None:
+        """Let the watches that a long command may concern go on from the disk: it has too many changes to tell here."""
+        self.revision = revision
+        for selection in [each for each in self._groups if each.meets(span.first_key, span.last_key)]:
+            for watch in self._members(selection):
+                self._fall_behind(watch, span.first_revision)
+        for watch in list(self._waiting.take(revision + 1)):
+            self._place(watch)
+
+    def _begin_waiting(self, changes: list[Change], revision: int) -> Iterator[Change]:
+        """Let the watches begin whose revision comes with these changes. Return the changes that are left to tell."""
+        while (start := self._waiting.next) <= revision:
+            self._tell(each for each in changes if revision_of(each.new) < start)
+            changes = [each for each in changes if revision_of(each.new) >= start]
+            for watch in self._waiting.take(start):
+                self._join_group(watch)
+        return iter(changes)
+
+    def _tell(self, changes: Iterable[Change]) -> None:
+        room_bytes = LIVE_BYTES
+        for selection, wanted in selected(changes, self._index).items():
+            told, size_bytes = self._encoded(selection, wanted, room_bytes) if room_bytes > 0 else (None, 0)
+            room_bytes -= size_bytes
+            first_revision = revision_of(wanted[0].new)
+            if told is None:
+                for watch in self._members(selection):
+                    self._fall_behind(watch, first_revision)
+                continue
+            for stream, watches in self._groups[selection].items():
+                stream.push_events(Events(tuple(watches), first_revision, told, size_bytes))
+                self._check_size(stream)
+
+    def _encoded(self, selection: Selection, changes: list[Change], room_bytes: int) -> tuple[list[Told] | None, int]:
+        """Return the events with their size; None if they are too long for the event loop."""
+        if long_values_bytes(changes, has_previous=selection.has_previous) > room_bytes:
+            return None, 0
+        told: list[Told] = []
+        size_bytes = ITEM_BYTES
+        for each in told_of(self._state_machine.database.rocks, selection, changes):
+            told.append(each)
+            size_bytes += sum(map(len, each.events)) + EVENT_BYTES * len(each.events)
+            if size_bytes > room_bytes:
+                return None, size_bytes
+        return told, size_bytes
+
+    # Bounds
+
+    def _check_size(self, stream: WatchStream) -> None:
+        """Have the queues checked once all readers that wait have had a turn: those that read need not go back."""
+        if stream.size_bytes > MAX_STREAM_BYTES or self.queued_bytes > MAX_QUEUED_BYTES:
+            if not self._full:
+                self._loop.call_soon(self._drop_excess)
+            self._full[stream] = None
+
+    def _drop_excess(self) -> None:
+        full, self._full = self._full, {}
+        for stream in full:
+            if stream.size_bytes > MAX_STREAM_BYTES:
+                self._drop_events(stream)
+        if self.queued_bytes > MAX_QUEUED_BYTES:
+            for stream in sorted(self._streams, key=lambda each: each.size_bytes, reverse=True):
+                if self.queued_bytes <= MAX_QUEUED_BYTES * KEPT_SHARE:
+                    return
+                self._drop_events(stream)
+
+    def _drop_events(self, stream: WatchStream) -> None:
+        for watch, revision in stream.drop_events().items():
+            self._fall_behind(watch, revision)
+        self._answer_progress(stream)
+
+    # Behind
+
+    def serve_behind(self, stream: WatchStream) -> None:
+        """Read the history for the watches of a stream that are behind: the stream waits for more."""
+        self._served[stream] = None
+        if not self._is_reading and not self._lifecycle.is_over:
+            self._is_reading = True
+            self._lifecycle.own(self._read_history())
+
+    async def _read_history(self) -> None:
+        try:
+            while self._served and not self._lifecycle.is_over:
+                starts = self._next_behind()
+                if starts:
+                    await self._read_for(starts)
+        finally:
+            self._is_reading = False
+
+    def _next_behind(self) -> dict[Watch, int]:
+        """Return some watches to read for, of the streams that have waited longest, with their next revisions."""
+        starts: dict[Watch, int] = {}
+        for stream in list(self._served):
+            del self._served[stream]
+            if stream.is_read:
+                chosen = islice(stream.behind, WATCHES_AT_ONCE - len(starts))
+                starts.update((watch, watch.next_revision) for watch in chosen)
+            if len(starts) >= WATCHES_AT_ONCE:
+                break
+        return starts
+
+    async def _read_for(self, starts: dict[Watch, int]) -> None:
+        page = await self._state_machine.database.read_history(partial(_read_page, _by_selection(starts)))
+        if page is not None:
+            self._take(page, starts)
+            self._read_rest([watch for watch in starts if self._is_behind(watch)])
+        for watch in starts:
+            if self._is_behind(watch):
+                self._place(watch)
+        for stream in {watch.stream: None for watch in starts}:
+            self._answer_progress(stream)
+            if stream.behind and stream.is_read:
+                self.serve_behind(stream)
+
+    def _is_behind(self, watch: Watch) -> bool:
+        return watch in watch.stream.behind
+
+    def _read_rest(self, watches: list[Watch]) -> None:
+        """Read what was written while the thread was reading, so that the watches can go on live."""
+        starts = {watch: watch.next_revision for watch in watches if watch.next_revision <= self.revision}
+        if starts and self.revision - min(starts.values()) < WATCHES_AT_ONCE:
+            with viewed(self._state_machine.database.rocks) as (view, revisions):
+                page = read_rest(view, revisions, _by_selection(starts))
+            if page is not None:
+                self._take(page, starts)
+
+    def _take(self, page: Page, starts: dict[Watch, int]) -> None:
+        """Tell the watches what a page has for them, from the revisions on that it was read for."""
+        told: dict[tuple[Selection, int, WatchStream], list[Watch]] = {}
+        for watch, start in starts.items():
+            # A watch may have ended, or gone back, while the thread was reading.
+            if not self._is_behind(watch) or watch.next_revision != start:
+                continue
+            is_too_long = watch.selection == page.too_long and start == page.next_revisions[watch.selection]
+            if start < page.revisions.compacted or is_too_long:
+                watch.stream.push(Compacted(watch, max(page.revisions.compacted, start + 1)))
+                self.remove(watch)
+                continue
+            told.setdefault((watch.selection, start, watch.stream), []).append(watch)
+        shared: dict[tuple[Selection, int], Events | None] = {}
+        for (selection, start, stream), watches in told.items():
+            if stream.size_bytes > MAX_STREAM_BYTES:
+                continue
+            if (selection, start) not in shared:
+                shared[selection, start] = self._events_of(page, selection, start)
+            events = shared[selection, start]
+            for watch in watches:
+                watch.next_revision = max(start, page.next_revisions[selection])
+            if events is not None:
+                stream.push_events(events._replace(watches=watches))
+                self._check_size(stream)
+
+    def _events_of(self, page: Page, selection: Selection, start: int) -> Events | None:
+        """Return one response with all events, which has the current revision in its header."""
+        told = [each for each in page.told[selection] if each.revision >= start]
+        if not told:
+            return None
+        events = [event for each in told for event in each.events]
+        response = Told(max(self.revision, told[-1].revision), events)
+        return Events((), told[0].revision, [response], ITEM_BYTES + sum(map(len, events)))
+
+    def _restart(self) -> None:
+        """Go on after a snapshot was installed: its changes are in its history."""
+        revisions = self._state_machine.revisions()
+        if revisions is None:
+            return
+        told, self.revision = self.revision, revisions.latest
+        for selection in list(self._groups):
+            for watch in self._members(selection):
+                self._leave_group(watch)
+                watch.next_revision = told + 1
+                self._place(watch)
+        for watch in list(self._waiting.take(self.revision + 1)):
+            self._place(watch)
+
+    # Progress
+
+    def ask_progress(self, stream: WatchStream) -> None:
+        """See `WatchStream.ask_progress`. Questions that come while the leader is being asked share the next round."""
+        if stream in self._asking:
+            self._asking[stream] = True
+            return
+        try:
+            answer = self._ask_leader(self._loop.time() + PATIENCE_SECONDS)
+        except RequestError:
+            return
+        self._asking[stream] = False
+        answer.add_done_callback(partial(self._asked, stream))
+
+    def _asked(self, stream: WatchStream, answer: "asyncio.Future[bytes | None]") -> None:
+        is_asked_again = self._asking.pop(stream)
+        if not answer.cancelled() and answer.exception() is None:
+            stream.owes_progress = True
+            self._answer_progress(stream)
+        if is_asked_again and stream in self._streams:
+            self.ask_progress(stream)
+
+    def _answer_progress(self, stream: WatchStream) -> None:
+        if stream.owes_progress and not stream.behind:
+            stream.owes_progress = False
+            # A client resumes after the revision of the answer, and would get events from before a watch's start.
+            if self._waiting.next == inf or all(each.next_revision <= self.revision + 1 for each in stream.watches):
+                stream.push(Progress(None, self.revision))
+
+    def _notify_later(self, watch: Watch) -> None:
+        seconds = self.progress_seconds * (1 + self._random_below(100) / 1000)
+        self._notified.add(self._loop.time() + seconds, watch)
+
+    def check(self, now: float, *, has_leader: bool) -> None:
+        """Do what is due by time."""
+        for watch in list(self._notified.take(now)):
+            if watch.is_quiet and self._is_live(watch):
+                watch.stream.push(Progress(watch, self.revision))
+            watch.is_quiet = True
+            self._notify_later(watch)
+        if has_leader:
+            self.leaderless_at = now + self._leaderless_seconds
+        elif now > self.leaderless_at:
+            for stream in [each for each in self._streams if each.needs_leader]:
+                stream.end(Ending.NO_LEADER)
+
+
+def _size_bytes(selection: Selection) -> int:
+    return WATCH_BYTES + len(selection.key) + len(selection.end)
+
+
+def _by_selection(starts: dict[Watch, int]) -> dict[Selection, int]:
+    """Return the lowest revision for each selection."""
+    lowest: dict[Selection, int] = {}
+    for watch, start in starts.items():
+        lowest[watch.selection] = min(start, lowest.get(watch.selection, start))
+    return lowest
+
+
+def _read_page(starts: dict[Selection, int], rocks: Rocks, step: Callable[[], None]) -> Page:
+    with viewed(rocks) as (view, revisions):
+        return read_page(view, revisions, starts, step)

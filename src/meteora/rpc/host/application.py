@@ -1,0 +1,139 @@
+"""Finds the method of a request, or rejects the request.
+
+Rule: requests that are not gRPC's get a plain HTTP response, others a gRPC status. The connection stays open either
+way.
+"""
+
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+import grpc
+
+from meteora.http2 import Header, Headers, Route, ServerStream, encode_headers
+from meteora.rpc.host.call import send_status
+from meteora.rpc.host.fast_path import FastMethod, FastRoute
+from meteora.rpc.host.method import Handler, Method, method_of, methods_of
+from meteora.rpc.host.running import Running, stopping
+from meteora.rpc.host.serving import serve_streaming, serve_unary
+from meteora.rpc.wire.metadata import MetadataValue, decode_metadata, encode_metadata
+from meteora.rpc.wire.status import CallFailed, StatusCode, number_of, status_headers
+
+_EXHAUSTED: Final = number_of(grpc.StatusCode.RESOURCE_EXHAUSTED)
+
+_TEXT: Final = (b"content-type", b"text/plain; charset=utf-8")
+
+
+@dataclass(slots=True)
+class CallDetails:
+    """A call as generic handlers see it: a `grpc.HandlerCallDetails`."""
+
+    method: str
+    invocation_metadata: tuple[tuple[str, MetadataValue], ...]
+
+
+class Application:
+    """Serves the registered methods. `max_message_bytes` is the longest request, compressed or not."""
+
+    def __init__(
+        self,
+        max_message_bytes: int,
+        *,
+        reserved_services: Collection[str] = (),
+        refusal_metadata: Sequence[tuple[str, str]] = (),
+    ) -> None:
+        """Requests for `reserved_services` are served beyond the limit; others are rejected with `refusal_metadata`."""
+        self._reserved = frozenset(reserved_services)
+        self._refusal_headers = encode_metadata(refusal_metadata)
+        self.running = Running(max_message_bytes, self._refusal_headers)
+        self._methods: dict[str, Method] = {}
+        self._fast: dict[str, FastRoute] = {}
+        self._generic_handlers: list[grpc.GenericRpcHandler] = []
+        self.route_other: Callable[[Headers], Route] | None = None
+        """Returns the route of a request that is not gRPC's. Without it, such requests are rejected."""
+
+    @property
+    def methods(self) -> Mapping[str, Method]:
+        """Return the registered methods by path."""
+        return self._methods
+
+    def add_generic_rpc_handlers(self, generic_rpc_handlers: Iterable[grpc.GenericRpcHandler]) -> None:
+        """Register handlers, as `grpc.aio.Server`."""
+        self._generic_handlers.extend(generic_rpc_handlers)
+
+    def add_registered_method_handlers(self, service_name: str, method_handlers: Mapping[str, Handler]) -> None:
+        """Register the methods of a service, as `grpc.aio.Server`."""
+        self._methods.update(methods_of(service_name, method_handlers))
+
+    def add_fast_methods(self, service_name: str, methods: Mapping[str, FastMethod]) -> None:
+        """Give registered methods a fast path, as `meteora.rpc.host.server.RpcServer`."""
+        for name, fast in methods.items():
+            path = f"/{service_name}/{name}"
+            self._fast[path] = FastRoute(self._methods[path], fast, self.running)
+
+    def route(self, request: Headers) -> Route:
+        """Return the route of a request by its headers, for an `Endpoint`."""
+        fields = dict(request)
+        is_call = fields[b":method"] == b"POST" and _is_grpc(fields.get(b"content-type", b""))
+        if not is_call and self.route_other is not None:
+            return self.route_other(request)
+        if fields[b":method"] != b"POST":
+            return _refusal(405, "gRPC calls are POST requests", (b"allow", b"POST"))
+        if not _is_grpc(fields.get(b"content-type", b"")):
+            return _refusal(415, "the content type of gRPC calls is application/grpc")
+        if fields.get(b"te") != b"trailers":
+            return _refusal(400, "gRPC calls have the header te: trailers")
+        path = fields[b":path"].decode("latin-1")
+        fast = self._fast.get(path)
+        is_reserved = path[1:].partition("/")[0] in self._reserved
+        whole = None if fast is None else fast.take
+        return Route(partial(self._serve, path), whole, partial(self._refuse, path), is_reserved)
+
+    def _refuse(self, path: str, stream: ServerStream, reason: str) -> None:
+        """Reject a call of which nothing was done."""
+        if path in self._methods and not stream.is_opened:
+            self._methods[path].counts.count(_EXHAUSTED)
+        send_status(stream, status_headers(_EXHAUSTED, reason, self._refusal_headers))
+
+    def _serve(self, path: str, stream: ServerStream) -> None:
+        headers = stream.known.headers
+        try:
+            method = self._find(path, headers)
+        except CallFailed as failure:
+            send_status(stream, status_headers(number_of(failure.code), failure.details))
+            return
+        context = self.running.context(method, stream, headers)
+        is_streaming = method.request_streaming or method.response_streaming
+        self.running.serve(stream, serve_streaming(context) if is_streaming else serve_unary(context))
+
+    def _find(self, path: str, headers: Headers) -> Method:
+        """Return the method at a path, including those of generic handlers. Raise `CallFailed` if there is none."""
+        if self.running.is_stopping:
+            raise stopping()
+        if path in self._methods:
+            return self._methods[path]
+        details = CallDetails(path, decode_metadata(headers))
+        offers = (generic.service(details) for generic in self._generic_handlers)
+        handler = next((offer for offer in offers if offer is not None), None)
+        if handler is None:
+            raise CallFailed(StatusCode.UNIMPLEMENTED, "Method not found!")
+        return method_of(path, handler)
+
+
+def _is_grpc(content_type: bytes) -> bool:
+    """Return whether a content type is application/grpc, in any case, with or without parameters or an encoding."""
+    essence = content_type.partition(b";")[0].strip().lower()
+    return essence == b"application/grpc" or essence.startswith(b"application/grpc+")
+
+
+def _refusal(status: int, reason: str, *headers: Header) -> Route:
+    """Return a route that rejects a request that is not gRPC's."""
+    block = encode_headers([(b":status", b"%d" % status), _TEXT, *headers])
+    text = f"{reason}\n".encode()
+
+    def refuse(stream: ServerStream) -> None:
+        stream.send_headers(block)
+        stream.send(text, is_end=True)
+
+    return Route(refuse)

@@ -1,0 +1,303 @@
+"""One call: its response, its deadline, its end.
+
+Invariants:
+
+- The status is sent once, and last, unless the client has disconnected.
+- Interrupting a call cancels its handler, and drops the handler's response. A call is interrupted by its deadline, or
+  by a server that stops. If the client disconnects, the stream cancels the task.
+- A handler that sends messages waits while the client does not read. The server keeps at most one message per call.
+"""
+
+import asyncio
+from collections.abc import Callable
+from typing import Any, Final
+
+import grpc
+
+from meteora.http2 import Header, Headers, ServerStream, StreamEnded, encode_headers
+from meteora.observability.histogram import MEASURED_OF
+from meteora.observability.logs import get_logger
+from meteora.rpc.host.admission import Admission, TurnedAway
+from meteora.rpc.host.method import Method
+from meteora.rpc.wire.deadline import expiry, parse_timeout_seconds
+from meteora.rpc.wire.framing import (
+    ACCEPTED_ENCODINGS,
+    MessageReader,
+    TooManyMessages,
+    UnknownEncoding,
+    frame,
+)
+from meteora.rpc.wire.parts import Messages, Parts
+from meteora.rpc.wire.status import OK, CallFailed, number_of, status_headers
+
+_START_HEADERS: Final[Headers] = [(b":status", b"200"), (b"content-type", b"application/grpc")]
+
+START: Final = encode_headers(_START_HEADERS)
+"""Encoded start of each response with messages but without initial metadata."""
+
+TRAILERS_OK: Final = encode_headers(status_headers(OK, ""))
+
+_CANCELLED: Final = number_of(grpc.StatusCode.CANCELLED)
+_UNKNOWN: Final = number_of(grpc.StatusCode.UNKNOWN)
+
+_log = get_logger("rpc")
+
+
+class Call:
+    """One call of a method, from the headers of its request to the trailers of its response."""
+
+    __slots__ = (
+        "_admission",
+        "_admitted_bytes",
+        "_awaits_end",
+        "_deadline",
+        "_done_callbacks",
+        "_has_ended",
+        "_has_started",
+        "_headers",
+        "_interruption",
+        "_is_aborted",
+        "_is_plain",
+        "_loop",
+        "_reader",
+        "_running",
+        "_status",
+        "_status_details",
+        "_timer",
+        "_trailers",
+        "max_message_bytes",
+        "method",
+        "stream",
+        "task",
+    )
+
+    def __init__(
+        self,
+        method: Method,
+        stream: ServerStream,
+        headers: Headers,
+        *,
+        max_message_bytes: int,
+        running: "set[Call]",
+        admission: Admission,
+        loop: asyncio.AbstractEventLoop,
+    ) -> None:
+        self.method = method
+        self.stream = stream
+        self.max_message_bytes = max_message_bytes
+        self.task: asyncio.Task[Any] | None = None
+        # The handler has changed nothing: the response is one message, OK, and no metadata.
+        self._is_plain = True
+        self._headers = headers
+        self._reader: MessageReader | None = None
+        self._running = running
+        self._admission = admission
+        self._admitted_bytes = 0
+        self._loop = loop
+        self._status = OK
+        self._status_details = ""
+        self._trailers: list[Header] = []
+        self._awaits_end = False
+        self._has_started = False
+        self._has_ended = False
+        self._is_aborted = False
+        self._interruption: CallFailed | None = None
+        self._deadline: float | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        self._done_callbacks: list[Callable[[], None]] | None = None
+
+    # The request
+
+    @property
+    def reader(self) -> MessageReader:
+        """Return the reader of the request's messages."""
+        if self._reader is None:
+            encoding = self._header(b"grpc-encoding") or b"identity"
+            self._reader = MessageReader(self._read, encoding, self.max_message_bytes, self.stream.keep)
+        return self._reader
+
+    async def _read(self) -> bytes | None:
+        try:
+            return await self.stream.read()
+        except StreamEnded:
+            # The client has disconnected: the stream has cancelled this task, or is about to.
+            raise asyncio.CancelledError from None
+
+    def _header(self, name: bytes) -> bytes | None:
+        return dict(self._headers).get(name)
+
+    def begin(self) -> None:
+        """Register the call. Runs first, in the task of the call. Raise `CallFailed` if the deadline is malformed."""
+        self.task = asyncio.current_task(self._loop)
+        self._running.add(self)
+        self._measure()
+        timeout = self._header(b"grpc-timeout")
+        if timeout is not None:
+            self._limit_time(parse_timeout_seconds(timeout))
+
+    async def read_only(self) -> bytes:
+        """Return the one message of the request, which stays in memory until the call is answered.
+
+        Raise `CallFailed` if there is another one. One that comes later interrupts the call.
+        """
+        message = await self.reader.read_only()
+        if self.stream.has_received:
+            raise TooManyMessages
+        if not self.stream.is_remote_done:
+            self._awaits_end = True
+            self.stream.on_received = self._refuse_more
+        self.admit(len(message))
+        self.stream.begin()
+        return message
+
+    def _refuse_more(self) -> None:
+        if self.stream.has_received:
+            self.interrupt(TooManyMessages())
+
+    def admit(self, count: int) -> None:
+        """Replace the memory that is counted for the request. Raise `CallFailed` if it would exceed the limit."""
+        self._admission.leave(self._admitted_bytes)
+        self._admitted_bytes = 0
+        self._admitted_bytes = self._admission.enter(count)
+
+    def _measure(self) -> None:
+        method, counts = self.method, self.method.counts
+        counts.seen += 1
+        is_due = not counts.measured or counts.seen % MEASURED_OF == 0
+        if is_due and not (method.request_streaming or method.response_streaming):
+            counts.begin(self.stream)
+
+    def _limit_time(self, timeout_seconds: float) -> None:
+        if timeout_seconds <= 0:
+            raise expiry()
+        self._deadline = self._loop.time() + timeout_seconds
+        self._timer = self._loop.call_at(self._deadline, self.interrupt, expiry())
+
+    def interrupt(self, reason: CallFailed) -> None:
+        """Cancel the handler. The call ends with `reason`, whatever the handler does."""
+        if self._interruption is None and not self._has_ended and self.task is not None:
+            self._interruption = reason
+            self._is_plain = False
+            self.task.cancel()
+
+    # The response
+
+    def start(self, metadata: Headers) -> None:
+        """Send the headers of the response."""
+        self._is_plain = False
+        self._has_started = True
+        self.stream.send_headers(encode_headers(_START_HEADERS + metadata) if metadata else START)
+
+    async def respond(self, response: Any) -> None:
+        """Send a message; wait while the client has too many to read."""
+        await self._send(self.method.serialize(response))
+
+    async def _send(self, message: bytes | Parts | Messages) -> None:
+        if not self._has_started:
+            self.start([])
+        if isinstance(message, Parts):
+            for piece in message.framed():
+                self.stream.send(piece)
+        else:
+            self.stream.send(message.framed() if isinstance(message, Messages) else frame(message))
+        try:
+            await self.stream.drained()
+        except StreamEnded:
+            raise asyncio.CancelledError from None
+
+    # The end
+
+    async def answer(self, response: Any) -> None:
+        """Send the only response, if the handler left the status at OK, and end the call."""
+        if self._is_plain:
+            message = self.method.serialize(response)
+            if isinstance(message, bytes):
+                self._has_ended = True
+                self.stream.respond(START, frame(message), TRAILERS_OK)
+                return
+            await self._send(message)
+        elif self._interruption is None and self._status == OK:
+            await self.respond(response)
+        self.finish()
+
+    def finish(self) -> None:
+        """End the call with the status that its handler has set."""
+        if self._interruption is not None:
+            self._fail_with(self._interruption)
+        else:
+            self._end(self._status, self._status_details)
+
+    def fail(self, error: BaseException) -> bool:
+        """End the call after an error. Return False if the caller must raise it, because no client waits.
+
+        This method does not raise it. An error with a traceback to a frame that holds the error would keep the whole
+        call, with its request, in memory until the next garbage collection.
+        """
+        if self._has_ended:
+            return False
+        if isinstance(error, Exception) and not isinstance(error, CallFailed | grpc.aio.AbortError):
+            _log.exception("handler failed", method=self.method.path)
+        if self._interruption is not None or self._is_aborted:
+            self.finish()
+        elif isinstance(error, CallFailed):
+            self._fail_with(error)
+        elif isinstance(error, asyncio.CancelledError):
+            return self._fail_cancelled()
+        elif isinstance(error, Exception):
+            self._end(self._status or _UNKNOWN, f"Unexpected {type(error)}: {error}")
+        else:
+            return False
+        return True
+
+    def leave(self) -> None:
+        """Unregister the call. Runs last, however the call ended."""
+        self._has_ended = True
+        if self._awaits_end:
+            self.stream.on_received = None
+        self._running.discard(self)
+        self._admission.leave(self._admitted_bytes)
+        counts = self.method.counts
+        if self.stream in counts.measured:
+            counts.end(self.stream)
+        counts.count(self._status)
+        # A failed task keeps its error, whose traceback would keep this call and its reader in memory.
+        self.task = self._reader = None
+        if self._timer is not None:
+            self._timer.cancel()
+        for callback in self._done_callbacks or ():
+            try:
+                callback()
+            except Exception:  # noqa: BLE001  the other callbacks must run, too
+                _log.exception("done callback failed", method=self.method.path)
+
+    def _fail_with(self, failure: CallFailed) -> None:
+        if failure is self._interruption and self.task is not None:
+            # This class requested the cancellation, and it is complete, so the task continues.
+            self.task.uncancel()
+        if isinstance(failure, TurnedAway):
+            self._trailers += self._admission.refusal_headers
+        if isinstance(failure, UnknownEncoding):
+            self._trailers.append((b"grpc-accept-encoding", ACCEPTED_ENCODINGS))
+        self._end(number_of(failure.code), failure.details)
+
+    def _fail_cancelled(self) -> bool:
+        self._status = _CANCELLED
+        if self.task is not None and self.task.cancelling():
+            return False
+        # The handler awaited a task that another one has cancelled. Without an answer, the client would wait on.
+        self._end(_CANCELLED, "the call was cancelled by the server")
+        return True
+
+    def _end(self, code: int, details: str) -> None:
+        self._has_ended = True
+        self._status = code
+        headers = status_headers(code, details, self._trailers)
+        if self._has_started:
+            self.stream.send_headers(encode_headers(headers), is_end=True)
+        else:
+            send_status(self.stream, headers)
+
+
+def send_status(stream: ServerStream, headers: Headers) -> None:
+    """Send a response that consists of a status only."""
+    stream.send_headers(encode_headers(_START_HEADERS + headers), is_end=True)

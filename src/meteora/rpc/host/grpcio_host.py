@@ -1,0 +1,157 @@
+"""gRPC on grpcio's own asynchronous server: much slower, for cases in which Meteora's own causes problems."""
+
+import asyncio
+import socket
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from typing import Any, Final
+
+import grpc
+
+from meteora.http2 import Bounds
+from meteora.rpc.host import listener
+from meteora.rpc.host.fast_path import FastMethod
+from meteora.rpc.host.grpcio_requests import with_readable_requests
+from meteora.rpc.host.grpcio_tls import credentials_of, with_allowed_names
+from meteora.rpc.host.method import Handler
+from meteora.rpc.host.server import RpcServer
+from meteora.tls import IncomingTls
+from meteora.web import WebApplication
+
+OPTIONS: Final = (
+    # Two servers on one port are an error.
+    ("grpc.so_reuseport", 0),
+    ("grpc.max_send_message_length", -1),
+    # Clients that lose their power do not close connections. So these are pinged after a minute of silence, and closed
+    # after half a minute without an answer.
+    ("grpc.keepalive_time_ms", 60_000),
+    ("grpc.keepalive_timeout_ms", 30_000),
+    # Clients may ping as often as they like: peers do, to notice within seconds that a node is dead.
+    ("grpc.http2.max_ping_strikes", 0),
+)
+
+
+class _Calls(grpc.aio.ServerInterceptor):
+    """Wraps the handler of each call to check its requests, and keeps the tasks of running calls.
+
+    grpcio cancels these tasks when it stops, but does not wait for their end.
+    """
+
+    def __init__(self, tls: IncomingTls | None) -> None:
+        self.tasks: set[asyncio.Task[Any]] = set()
+        self._tls = tls
+
+    async def intercept_service(
+        self,
+        continuation: Callable[[grpc.HandlerCallDetails], Awaitable["Handler | None"]],
+        handler_call_details: grpc.HandlerCallDetails,
+    ) -> "Handler | None":
+        """Return the handler of a call. grpcio calls this in the task of the call."""
+        task = asyncio.current_task()
+        assert task is not None
+        self.tasks.add(task)
+        task.add_done_callback(self.tasks.discard)
+        handler = await continuation(handler_call_details)
+        if handler is None:
+            return None
+        readable = with_readable_requests(handler)
+        return readable if self._tls is None else with_allowed_names(readable, self._tls)
+
+
+class GrpcioServer(RpcServer):
+    """An `RpcServer` on `grpc.aio`."""
+
+    def __init__(
+        self,
+        host: str,
+        port: int,
+        max_message_bytes: int,
+        tls: IncomingTls | None = None,
+        bounds: Bounds | None = None,
+        *,
+        second_port: int | None = None,
+    ) -> None:
+        self._host = host
+        self._second_port = second_port
+        self._port = port
+        self._tls = tls
+        self._max_requests = None if bounds is None else bounds.max_requests
+        self._options = (*OPTIONS, ("grpc.max_receive_message_length", max_message_bytes))
+        self._generic_handlers: list[grpc.GenericRpcHandler] = []
+        self._method_handlers: list[tuple[str, Mapping[str, Handler]]] = []
+        self._reservations: list[socket.socket] = []
+        self._calls = _Calls(tls)
+        self._server: grpc.aio.Server | None = None
+
+    def serve_web(
+        self,
+        application: WebApplication,  # noqa: ARG002  not supported
+        routes: Mapping[str, str] | None = None,  # noqa: ARG002
+    ) -> bool:
+        """Return False: grpcio's server supports only gRPC."""
+        return False
+
+    @property
+    def port(self) -> int:
+        """Return the port. If it was 0, return the real one after `bind`."""
+        return self._port
+
+    def add_generic_rpc_handlers(self, generic_rpc_handlers: Iterable[grpc.GenericRpcHandler]) -> None:
+        """Register handlers before `start`."""
+        self._generic_handlers.extend(generic_rpc_handlers)
+
+    def add_registered_method_handlers(self, service_name: str, method_handlers: Mapping[str, Handler]) -> None:
+        """Register the methods of a service before `start`."""
+        self._method_handlers.append((service_name, method_handlers))
+
+    def add_fast_methods(self, service_name: str, methods: Mapping[str, FastMethod]) -> None:
+        """Do nothing: grpcio has no fast path, and the methods' handlers serve them, too."""
+
+    def bind(self) -> None:
+        """Reserve the port. Raise `AddressInUse`."""
+        if not self._reservations:
+            self._reservations = listener.bind(self._host, self._port)
+            self._port = self._reservations[0].getsockname()[1]
+            if self._second_port is not None:
+                self._reservations += listener.bind(self._host, self._second_port)
+
+    async def start(self) -> None:
+        """Return when clients can connect. Raise `AddressInUse`."""
+        self.bind()
+        # Created here, because grpcio never frees a server that was not started.
+        server = grpc.aio.server(
+            handlers=self._generic_handlers,
+            interceptors=[self._calls],
+            options=self._options,
+            maximum_concurrent_rpcs=self._max_requests,
+        )
+        for service_name, method_handlers in self._method_handlers:
+            server.add_registered_method_handlers(service_name, method_handlers)
+        try:
+            # grpcio binds its own sockets. It can, because no socket listens on the reserved ones.
+            for reservation in self._reservations:
+                self._add_port(server, listener.numeric_address_of(reservation))
+        except RuntimeError as error:
+            raise listener.refusal(self._host, self._port, str(error)) from error
+        finally:
+            self._release()
+        await server.start()
+        self._server = server
+
+    def _add_port(self, server: grpc.aio.Server, address: str) -> None:
+        if self._tls is None:
+            server.add_insecure_port(address)
+        else:
+            server.add_secure_port(address, credentials_of(self._tls))
+
+    async def stop(self, grace_seconds: float | None) -> None:
+        """Take no more calls. Wait `grace_seconds` for running ones (None: 0), and then cancel them."""
+        self._release()
+        server, self._server = self._server, None
+        if server is not None:
+            await server.stop(grace_seconds)
+            if self._calls.tasks:
+                await asyncio.wait(self._calls.tasks)
+
+    def _release(self) -> None:
+        while self._reservations:
+            self._reservations.pop().close()

@@ -1,0 +1,212 @@
+"""Unary calls as plain HTTP requests, by the Connect protocol (connectrpc.com/docs/protocol): for curl and browsers.
+
+A method has the same path as for gRPC. The request is a message in JSON, or in protobuf's binary format. The response
+has the same format. If the call fails, the response is the error in JSON, with a matching HTTP status. Trailers become
+headers that begin with `trailer-`.
+
+Rules:
+
+- Requests from another site's page are rejected: see `refuse_foreign_pages`.
+- Memory is reserved for the decompressed length of a body, because two kibibytes may unpack to the longest accepted
+  body.
+"""
+
+import json
+import zlib
+from collections.abc import Iterable, Mapping
+from concurrent.futures import Executor
+from functools import partial
+from typing import Final
+
+from google.protobuf import json_format
+from google.protobuf.descriptor import MethodDescriptor
+from google.protobuf.message import DecodeError, Message
+
+from meteora.http2 import Header, Headers
+from meteora.rpc.host.json.plain_call import (
+    HTTP_STATUSES,
+    PlainCall,
+    PlainMethod,
+    check_objects,
+    described,
+    invalid,
+    joined_json,
+    too_long,
+)
+from meteora.rpc.host.method import Method
+from meteora.rpc.host.running import Running, stopping
+from meteora.rpc.wire.status import CallFailed, StatusCode, shortened
+from meteora.web import Request, Response, WebApplication
+from meteora.web.origins import Origins, is_foreign_page
+
+JSON: Final = b"application/json"
+PROTO: Final = b"application/proto"
+
+_NAMES_BYTES: Final = 64 * 1024
+"""Bytes for the names of fields in JSON."""
+
+_OF_HTTP: Final = frozenset([b"connection", b"host", b"keep-alive", b"te", b"transfer-encoding", b"upgrade"])
+_CHALLENGE: Final = (b"www-authenticate", b'Bearer realm="meteora"')
+"""A header of each response with status 401 (RFC 9110, section 15.5.2)."""
+
+_MAX_TIMEOUT_DIGITS: Final = 10
+_MAX_GRPC_TIMEOUT: Final = 10**8
+_GZIP_WINDOW_BITS: Final = 31
+"""zlib's code for gzip's format only."""
+
+
+class ConnectMethod(PlainMethod):
+    """One method."""
+
+    def __init__(
+        self, method: Method, described: MethodDescriptor, running: Running, thread: Executor, origins: Origins
+    ) -> None:
+        """`thread`: converts long messages; `origins`: other sites' pages that may call the method."""
+        super().__init__(method, described, running, thread)
+        self._origins = origins
+
+    async def serve(self, request: Request) -> Response:
+        """Answer a request, as a handler of `WebApplication`."""
+        kind = (request.header(b"content-type") or b"").partition(b";")[0].strip().lower()
+        if kind not in {JSON, PROTO}:
+            return Response(415, [(b"accept-post", JSON + b", " + PROTO)])
+        try:
+            refuse_foreign_pages(request, self._origins)
+            if self.running.is_stopping:
+                raise stopping()
+            headers = _call_headers(request)
+        except CallFailed as failure:
+            return _error(failure, [])
+        call = PlainCall(self.method, request, headers, self.running)
+        await self._run(call, request, kind)
+        if (failed := call.failure) is not None:
+            return _error(failed, call.headers)
+        body = call.response
+        return Response(200, [(b"content-type", kind), (b"cache-control", b"no-store"), *call.headers], body)
+
+    async def _run(self, call: PlainCall, request: Request, kind: bytes) -> None:
+        try:
+            call.begin()
+            call.admit(self._longest_bytes(request))
+            message = await self.apart(self._longest_bytes(request), self._read, request, kind)
+            call.admit(max(len(request.body), message.ByteSize()))
+            await self.answer(call, message, partial(_written, kind))
+        except BaseException as error:
+            if not call.fail(error):
+                raise
+        finally:
+            call.leave()
+
+    def _longest_bytes(self, request: Request) -> int:
+        """Return the longest possible length of a body after decompression."""
+        return len(request.body) if _encoding(request) == b"identity" else self.running.max_message_bytes
+
+    def _read(self, request: Request, kind: bytes) -> Message:
+        limit = self.running.max_message_bytes
+        body = _decoded(request, longest_body_bytes(limit) if kind == JSON else limit)
+        message = self.input_type()
+        try:
+            if kind == JSON:
+                if not body.lstrip().startswith(b"{"):
+                    raise ValueError("it is not a JSON object")
+                check_objects(body)
+                json_format.Parse(body, message)
+            else:
+                message.ParseFromString(body)
+        except (json_format.ParseError, DecodeError, RecursionError, ValueError) as error:
+            raise invalid(f"the body is not a valid {message.DESCRIPTOR.full_name}: {error}") from error
+        if message.ByteSize() > limit:
+            raise too_long(limit)
+        return message
+
+
+def longest_body_bytes(max_message_bytes: int) -> int:
+    """Return the longest body for messages of that length: JSON has bytes in base64, and the names of fields."""
+    return max_message_bytes * 4 // 3 + _NAMES_BYTES
+
+
+def add_connect_methods(
+    application: WebApplication, methods: Mapping[str, Method], running: Running, thread: Executor
+) -> None:
+    """Serve all unary methods that a proto file describes as plain HTTP requests, too.
+
+    `thread` converts long messages, one at a time.
+    """
+    for path, method in methods.items():
+        if method.request_streaming or method.response_streaming:
+            continue
+        if (found := described(path)) is not None:
+            served = ConnectMethod(method, found, running, thread, application.origins)
+            application.add("POST", path, served.serve)
+
+
+def refuse_foreign_pages(request: Request, allowed: Origins) -> None:
+    """Raise `CallFailed` for a request that another site's page has made a browser send."""
+    if is_foreign_page(request, allowed):
+        raise CallFailed(
+            StatusCode.PERMISSION_DENIED,
+            "pages of other sites can't call this method; open the node by its IP address or as localhost",
+        )
+
+
+def _call_headers(request: Request) -> Headers:
+    """Return the headers that the same call would have by gRPC. Raise `CallFailed`."""
+    version = request.header(b"connect-protocol-version")
+    if version not in {None, b"1"}:
+        raise invalid("connect-protocol-version must be 1")
+    headers = [header for header in request.headers if not _is_of_protocol(header[0])]
+    timeout = request.header(b"connect-timeout-ms")
+    if timeout is not None:
+        if not timeout.isdigit() or len(timeout) > _MAX_TIMEOUT_DIGITS:
+            raise invalid("connect-timeout-ms must be a number of at most 10 digits")
+        milliseconds = int(timeout)
+        is_long = milliseconds >= _MAX_GRPC_TIMEOUT
+        headers.append((b"grpc-timeout", b"%dS" % (milliseconds // 1000) if is_long else b"%dm" % milliseconds))
+    return headers
+
+
+def _is_of_protocol(name: bytes) -> bool:
+    return name in _OF_HTTP or name.startswith((b"accept", b"connect-", b"content-", b"grpc-", b":"))
+
+
+def _encoding(request: Request) -> bytes:
+    return (request.header(b"content-encoding") or b"identity").lower()
+
+
+def _decoded(request: Request, max_bytes: int) -> bytes:
+    """Return the decompressed body. Raise `CallFailed`."""
+    encoding = _encoding(request)
+    # Some clients name an encoding although the body is empty.
+    if encoding == b"identity" or not request.body:
+        return request.body
+    if encoding != b"gzip":
+        raise CallFailed(StatusCode.UNIMPLEMENTED, "unknown content-encoding: gzip and identity are supported")
+    decompressor = zlib.decompressobj(_GZIP_WINDOW_BITS)
+    try:
+        body = decompressor.decompress(request.body, max_bytes + 1)
+    except zlib.error as error:
+        raise invalid(f"the body is not gzip: {error}") from error
+    if len(body) > max_bytes:
+        raise too_long(max_bytes)
+    if not decompressor.eof or decompressor.unused_data:
+        raise invalid("the body is not one complete gzip stream")
+    return body
+
+
+def _written(kind: bytes, parts: Iterable[Message]) -> bytes:
+    if kind == PROTO:
+        return b"".join(each.SerializeToString() for each in parts)
+    return joined_json(map(json_format.MessageToDict, parts), lambda value: json.dumps(value).encode()) + b"\n"
+
+
+def _error(failure: CallFailed, headers: list[Header]) -> Response:
+    error = {"code": _name(failure.code), "message": shortened(failure.details)}
+    body = json.dumps(error, ensure_ascii=False).encode("utf-8", "replace") + b"\n"
+    status = HTTP_STATUSES[failure.code]
+    challenge = [_CHALLENGE] if status == 401 else []
+    return Response(status, [(b"content-type", JSON), (b"cache-control", b"no-store"), *challenge, *headers], body)
+
+
+def _name(code: StatusCode) -> str:
+    # Connect has the American spelling.
+    return "canceled" if code is StatusCode.CANCELLED else code.name.lower()

@@ -1,0 +1,1 @@
+"""The process of a node: its event loop, signals, limits and service manager."""

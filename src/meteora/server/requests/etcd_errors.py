@@ -1,0 +1,187 @@
+"""etcd's errors. Clients compare whole texts, so each stands here to the letter, without the common beginning."""
+
+from collections.abc import Mapping, Set
+from enum import Enum
+from typing import Any, Final
+
+import grpc
+
+from meteora.errors import (
+    InvalidRequest,
+    NoRoom,
+    NotApplied,
+    OutcomeUnknown,
+    Overloaded,
+    PermissionDenied,
+    RequestError,
+    TooCostly,
+    Unauthenticated,
+)
+from meteora.node.requests.keyspace_changes import seen
+from meteora.server.requests.errors import OUTCOME_KEY, abort, outcome_of
+from meteora.server.requests.gate import AUTHORIZATION_KEY, TOKEN_KEY
+from meteora.server.requests.request_ids import REQUEST_ID_KEY
+from meteora.state.keyspace.compares import MAX_KEYS, MAX_VALUES_BYTES
+from meteora.state.keyspace.effects import Effect, Refusal
+from meteora.state.result import WriteResult
+
+BEGINNING: Final = "etcdserver: "
+
+_Code = grpc.StatusCode
+
+
+class Reason(Enum):
+    """Why etcd refuses a request: the status code and the text."""
+
+    KEY_NOT_PROVIDED = (_Code.INVALID_ARGUMENT, "key is not provided")
+    KEY_NOT_FOUND = (_Code.INVALID_ARGUMENT, "key not found")
+    VALUE_PROVIDED = (_Code.INVALID_ARGUMENT, "value is provided")
+    LEASE_PROVIDED = (_Code.INVALID_ARGUMENT, "lease is provided")
+    TOO_MANY_OPERATIONS = (_Code.INVALID_ARGUMENT, "too many operations in txn request")
+    DUPLICATE_KEY = (_Code.INVALID_ARGUMENT, "duplicate key given in txn request")
+    INVALID_SORT_OPTION = (_Code.INVALID_ARGUMENT, "invalid sort option")
+    REQUEST_TOO_LARGE = (_Code.INVALID_ARGUMENT, "request is too large")
+    COMPACTED = (_Code.OUT_OF_RANGE, "mvcc: required revision has been compacted")
+    FUTURE_REVISION = (_Code.OUT_OF_RANGE, "mvcc: required revision is a future revision")
+    LEASE_NOT_FOUND = (_Code.NOT_FOUND, "requested lease not found")
+    LEASE_EXISTS = (_Code.FAILED_PRECONDITION, "lease already exists")
+    TTL_TOO_LARGE = (_Code.OUT_OF_RANGE, "too large lease TTL")
+    NOT_CAPABLE = (_Code.FAILED_PRECONDITION, "not capable")
+    STREAM_OPTIONS = (_Code.UNIMPLEMENTED, "range stream takes no other order than that of keys, and no filters")
+    INVALID_MEMBER_URLS = (_Code.INVALID_ARGUMENT, "given member URLs are invalid")
+    MEMBER_URLS_EXIST = (_Code.FAILED_PRECONDITION, "Peer URLs already exists")
+    MEMBER_RUNS = (
+        _Code.FAILED_PRECONDITION,
+        "a running member records its own address: restart it with the new --advertise-address or --raft-port",
+    )
+    NO_MEMBER = (_Code.NOT_FOUND, "member not found")
+    NO_LEARNER = (_Code.FAILED_PRECONDITION, "can only promote a learner member")
+    LEARNER_NOT_READY = (_Code.FAILED_PRECONDITION, "can only promote a learner member which is in sync with leader")
+    TOO_FEW_STARTED = (_Code.FAILED_PRECONDITION, "re-configuration failed due to not enough started members")
+    UNHEALTHY = (_Code.UNAVAILABLE, "unhealthy cluster")
+    NOT_LEADER = (_Code.FAILED_PRECONDITION, "not leader")
+    BAD_TRANSFEREE = (_Code.FAILED_PRECONDITION, "bad leader transferee")
+    INVALID_VERSION_FORMAT = (_Code.INVALID_ARGUMENT, "wrong downgrade target version format")
+    INVALID_VERSION = (_Code.INVALID_ARGUMENT, "invalid downgrade target version")
+    NO_DOWNGRADE = (_Code.FAILED_PRECONDITION, "no inflight downgrade job")
+    USER_NAME_EMPTY = (_Code.INVALID_ARGUMENT, "user name is empty")
+    LOGIN_FAILED = (_Code.INVALID_ARGUMENT, "authentication failed, invalid user ID or password")
+    ROLE_NAME_EMPTY = (_Code.INVALID_ARGUMENT, "role name is empty")
+    NO_PERMISSION_GIVEN = (_Code.INVALID_ARGUMENT, "permission not given")
+    INVALID_AUTH_CHANGE = (_Code.INVALID_ARGUMENT, "invalid auth management")
+    NO_ROOT_USER = (_Code.FAILED_PRECONDITION, "root user does not exist")
+    ROOT_LACKS_ROLE = (_Code.FAILED_PRECONDITION, "root user does not have root role")
+    AUTH_DISABLED = (_Code.FAILED_PRECONDITION, "authentication is not enabled")
+    USER_EXISTS = (_Code.FAILED_PRECONDITION, "user name already exists")
+    NO_USER = (_Code.FAILED_PRECONDITION, "user name not found")
+    ROLE_EXISTS = (_Code.FAILED_PRECONDITION, "role name already exists")
+    NO_ROLE = (_Code.FAILED_PRECONDITION, "role name not found")
+    ROLE_NOT_GRANTED = (_Code.FAILED_PRECONDITION, "role is not granted to the user")
+    PERMISSION_NOT_GRANTED = (_Code.FAILED_PRECONDITION, "permission is not granted to the role")
+    NO_LEADER = (_Code.UNAVAILABLE, "no leader")
+    STOPPED = (_Code.UNAVAILABLE, "server stopped")
+
+    # etcd has no such limits.
+    TOO_COSTLY = (
+        _Code.INVALID_ARGUMENT,
+        f"a transaction compares no further range after {MAX_KEYS} keys, and compares or keeps at most "
+        f"{MAX_VALUES_BYTES} bytes of values: split it",
+    )
+
+    # Errors of the Lock and Election services have no code in etcd.
+    LEASE_NOT_FOUND_BY_CLAIM = (_Code.UNKNOWN, "requested lease not found")
+    SESSION_EXPIRED = (_Code.UNKNOWN, "mutex: session is expired", "")
+    NOT_ELECTED = (_Code.UNKNOWN, "election: not leader", "")
+    NOBODY_ELECTED = (_Code.UNKNOWN, "election: no leader", "")
+    LEADER_MISSING = (_Code.UNKNOWN, '"leader" field must be provided', "")
+
+    def __init__(self, code: grpc.StatusCode, text: str, beginning: str = BEGINNING) -> None:
+        self.code = code
+        self.text = beginning + text
+
+
+class EtcdError(RequestError):
+    """A request that etcd refuses, and so does this node: nothing was done."""
+
+    def __init__(self, reason: Reason) -> None:
+        super().__init__(reason.text)
+        self.reason = reason
+
+
+REASONS: Final = {
+    Refusal.NO_LEASE: Reason.LEASE_NOT_FOUND,
+    Refusal.NO_KEY: Reason.KEY_NOT_FOUND,
+    Refusal.NO_KEY_NOR_LEASE: Reason.KEY_NOT_FOUND,
+    Refusal.COMPACTED: Reason.COMPACTED,
+    Refusal.FUTURE: Reason.FUTURE_REVISION,
+    Refusal.LEASE_EXISTS: Reason.LEASE_EXISTS,
+    Refusal.TOO_COSTLY: Reason.TOO_COSTLY,
+}
+"""For what only the state can tell."""
+
+REASONS_OF_PUT: Final = {**REASONS, Refusal.NO_KEY_NOR_LEASE: Reason.LEASE_NOT_FOUND}
+"""The same for a put that is no part of a transaction: etcd looks for its lease first."""
+
+
+_STATUSES: Final[Mapping[type[RequestError], tuple[grpc.StatusCode, str]]] = {
+    InvalidRequest: (_Code.INVALID_ARGUMENT, "request is too large"),
+    Overloaded: (_Code.RESOURCE_EXHAUSTED, "too many requests"),
+    NoRoom: (_Code.RESOURCE_EXHAUSTED, "mvcc: database space exceeded"),
+    OutcomeUnknown: (_Code.UNAVAILABLE, "request timed out"),
+    Unauthenticated: (_Code.UNAUTHENTICATED, "invalid auth token"),
+    PermissionDenied: (_Code.PERMISSION_DENIED, "permission denied"),
+}
+
+_NOT_APPLIED: Final = {
+    # Kubernetes sends a write again at "no leader". A node that stops has none, and another node may take the write.
+    "no leader": "no leader",
+    "the node is stopping": "no leader",
+    "the node has failed": "no leader",
+    "in time": "request timed out",
+}
+"""etcd's text for a `NotApplied` by a phrase in its message, which may be another node's. Others keep their message."""
+
+
+def effect_of(result: WriteResult | None, reasons: Mapping[Refusal, Reason] = REASONS) -> Effect:
+    """Return what a transaction did. Raises `EtcdError` if the state refused it, and as `seen`."""
+    effect = seen(result).effect
+    if isinstance(effect, Refusal):
+        raise EtcdError(reasons[effect])
+    assert isinstance(effect, Effect)
+    return effect
+
+
+def _has_any(context: "grpc.aio.ServicerContext[Any, Any]", keys: Set[str]) -> bool:
+    return any(key in keys for key, _ in context.invocation_metadata() or ())
+
+
+async def explain(context: "grpc.aio.ServicerContext[Any, Any]", error: Exception) -> None:
+    """End the call with etcd's status for what a service raised; return if it is no error of a request.
+
+    A client that gives its writes request ids is Meteora's: it gets the reasons in full, as by Meteora's own API.
+    """
+    if not isinstance(error, RequestError):
+        return
+    if not isinstance(error, EtcdError) and _has_any(context, {REQUEST_ID_KEY}):
+        await abort(context, error)
+    await context.abort(*status_of(context, error), ((OUTCOME_KEY, outcome_of(error)),))
+
+
+def status_of(context: "grpc.aio.ServicerContext[Any, Any]", error: RequestError) -> tuple[grpc.StatusCode, str]:
+    """Return etcd's status code and text for an error of a request."""
+    if isinstance(error, EtcdError):
+        return error.reason.code, error.reason.text
+    if isinstance(error, Unauthenticated) and not _has_any(context, {AUTHORIZATION_KEY, TOKEN_KEY}):
+        return status_of(context, EtcdError(Reason.USER_NAME_EMPTY))
+    if isinstance(error, TooCostly):
+        return _Code.INVALID_ARGUMENT, BEGINNING + str(error)
+    code, text = _STATUSES.get(type(error), (_Code.UNAVAILABLE, str(error)))
+    if isinstance(error, NotApplied):
+        text = next((of_etcd for phrase, of_etcd in _NOT_APPLIED.items() if phrase in text), text)
+    return code, BEGINNING + text
+
+
+def in_words(context: "grpc.aio.ServicerContext[Any, Any]", error: RequestError) -> str:
+    """Return the same as one text, as Go writes an error: for a response that says why only a part was refused."""
+    code, text = status_of(context, error)
+    return f"rpc error: code = {code.name.title().replace('_', '')} desc = {text}"

@@ -1,0 +1,56 @@
+"""The permissions of a lasting call's caller, which are checked again after each change of users or roles.
+
+Its token was valid when the stream began, and may expire while it goes on. So the user counts from then on: a user that
+is deleted, or has another password, may do nothing more by a stream from before.
+"""
+
+from meteora.errors import RequestError
+from meteora.server.requests.caller import NOBODY, Caller, Kind, caller_of
+from meteora.server.requests.gate import Gate
+from meteora.state.users import Access
+
+
+class StreamPermissions:
+    """The caller of one stream, or of a call that waits."""
+
+    def __init__(self, gate: Gate, authorization: str | None) -> None:
+        self._gate = gate
+        self._authorization = authorization
+        self._login: tuple[str, str] | None = None
+        """The user's name and password hash, once this node has accepted the token."""
+        self._caller = self._find()
+        self._found_at_revision = self._judged_at_revision = gate.users.revision
+
+    def _find(self) -> Caller:
+        users = self._gate.users
+        if self._login is not None and users.is_enabled:
+            name, password_hash = self._login
+            is_same = name in users.users and users.users[name].password_hash == password_hash
+            return caller_of(users, name) if is_same else NOBODY
+        caller = self._gate.identify(self._authorization)
+        if caller.kind is Kind.USER:
+            self._login = caller.user, users.users[caller.user].password_hash
+        return caller
+
+    def has_changed(self) -> bool:
+        """Return whether users or roles have changed since the last call."""
+        before, self._judged_at_revision = self._judged_at_revision, self._gate.users.revision
+        return before != self._judged_at_revision
+
+    def caller(self) -> Caller:
+        """Return the caller: the same object until users or roles change. Raises `Unauthenticated`."""
+        revision = self._gate.users.revision
+        if revision != self._found_at_revision:
+            self._caller, self._found_at_revision = self._find(), revision
+        if self._caller is NOBODY:
+            raise self.refusal("is not logged in")
+        return self._caller
+
+    def refusal(self, why: str) -> RequestError:
+        """As `Gate.refusal`."""
+        return self._gate.refusal(self._caller, self._authorization, why)
+
+    def ensure_may(self, access: Access, key: bytes, range_end: bytes = b"") -> None:
+        """Raise `Unauthenticated` or `PermissionDenied` unless the caller still has access to every key of a range."""
+        if not self.caller().may(access, key, range_end):
+            raise self.refusal("may no longer read these keys: no role permits it")

@@ -1,0 +1,169 @@
+"""The latest versions of keys, as the next command finds them.
+
+A batch that is being made is not in the database yet, so `LatestVersions` has what it writes. It also remembers
+versions of earlier batches, because each put needs the one that it replaces. There are two generations of them. The
+younger one has all keys that the current batch names. Once it is full, it takes the place of the older one.
+
+Scans see the database only. So a command that scans has a batch of its own.
+
+Read-ahead: a thread looks up versions while the entries that replace them are written to the log. A lookup says what
+the database had at some time after it began. It is good for a key that was not changed since, and that is known as long
+as both generations reach back to its beginning. So lookups have generations, too.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from threading import Lock
+from typing import Final
+
+from meteora.errors import Corruption
+from meteora.state.keyspace.database import Records
+from meteora.state.keyspace.records import LATEST, inline_value, is_inline, revision_of, value_key
+
+CACHED_KEYS: Final = 16_384
+"""Keys of one generation."""
+
+CACHED_BYTES: Final = 8 << 20
+"""Bytes of keys and versions of one generation."""
+
+BATCHES_WITHOUT_MISSES: Final = 64
+"""After so many batches without a missing version, read-ahead pauses until the next one: to look for any takes time."""
+
+
+class Lookup:
+    """Versions that are looked up before they are needed: on a thread, unless they are needed earlier."""
+
+    def __init__(self, records: Records, keys: Sequence[bytes]) -> None:
+        self._records = records
+        self._keys = keys
+        self._lock = Lock()
+        self._versions: dict[bytes, bytes | None] = {}
+
+    def run(self) -> dict[bytes, bytes | None]:
+        """Return the versions by key, once they are looked up. Any thread may call this."""
+        with self._lock:
+            if not self._versions:
+                found = self._records.get_many([LATEST + key for key in self._keys])
+                self._versions = dict(zip(self._keys, found, strict=True))
+        return self._versions
+
+
+class LatestVersions:
+    """The latest versions of keys, without long values."""
+
+    def __init__(self, records: Records) -> None:
+        self.records = records
+        """Where the versions are that are not remembered. It can be replaced by others that hold the same."""
+        self.recent: dict[bytes, bytes | None] = {}
+        """The younger generation: versions by key, None for a key that does not exist."""
+        self.recent_bytes = 0
+        """Bytes of `recent`. Code that replaces a version there adds the difference."""
+        self._older: dict[bytes, bytes | None] = {}
+        self._lookups: dict[bytes, Lookup] = {}
+        """By key: those that began in this generation."""
+        self._older_lookups: dict[bytes, Lookup] = {}
+        self._batches_without_misses = 0
+        self.unwritten_values: dict[bytes, bytes] = {}
+        """Long values of this batch, by the keys of their records."""
+        self.step: Callable[[], None] = go_on
+        """Called for each key that a scan comes upon."""
+        self._is_long = False
+
+    def begin(self, keys: Iterable[bytes], step: Callable[[], None] | None) -> None:
+        """Begin a batch, with the versions of all these keys in `recent`. For `step` see `Keyspace.begin`."""
+        self._is_long = step is not None
+        self.step = step or go_on
+        recent, older = self.recent, self._older
+        missing = [key for key in keys if key not in recent]
+        if not missing:
+            return
+        unknown = []
+        for key in dict.fromkeys(missing):
+            if key in older:
+                self._remember(key, older[key])
+                continue
+            self._batches_without_misses = 0
+            lookup = self._lookups.pop(key, None) or self._older_lookups.pop(key, None)
+            if lookup is None:
+                unknown.append(key)
+            else:
+                self._remember(key, lookup.run()[key])
+        if unknown:
+            found = self.records.get_many([LATEST + key for key in unknown])
+            for key, record in zip(unknown, found, strict=True):
+                self._remember(key, record)
+
+    def _remember(self, key: bytes, record: bytes | None) -> None:
+        self.recent[key] = record
+        self.recent_bytes += len(key) + len(record or b"")
+
+    def cached(self, key: bytes) -> bytes | None:
+        """Return the version of a key; None if the key does not exist. Raises `KeyError` if that is not in memory."""
+        return self.recent[key] if key in self.recent else self._older[key]
+
+    @property
+    def misses_any(self) -> bool:
+        """Whether a batch lately needed versions that were not remembered."""
+        return self._batches_without_misses < BATCHES_WITHOUT_MISSES
+
+    def look_ahead(self, keys: Iterable[bytes]) -> Lookup | None:
+        """Return a lookup of the versions that are missing, for a thread to run; None if none are.
+
+        Later batches use it.
+        """
+        recent, older, lookups, older_lookups = self.recent, self._older, self._lookups, self._older_lookups
+        missing = [
+            key
+            for key in dict.fromkeys(keys)
+            if key not in recent and key not in older and key not in lookups and key not in older_lookups
+        ]
+        if not missing or len(lookups) >= CACHED_KEYS:
+            return None
+        lookup = Lookup(self.records, missing)
+        lookups |= dict.fromkeys(missing, lookup)
+        return lookup
+
+    def replace(self, key: bytes, record: bytes | None) -> None:
+        """Note the new version of a key. A long command changes too many: `forget` comes at its end."""
+        if key in self.recent:
+            self.recent_bytes += len(record or b"") - len(self.recent[key] or b"")
+            self.recent[key] = record
+        elif not self._is_long:
+            self._remember(key, record)
+
+    def scan(self, lower: bytes, upper: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """The keys between two places with their versions, as of the last write."""
+        step = self.step
+        # A scan that finds no key may still pass many deleted ones.
+        step()
+        for record_key, record in self.records.scan(lower, upper):
+            yield record_key[1:], record
+            step()
+
+    def value(self, key: bytes, record: bytes) -> bytes:
+        """The value of a version. Raises `Corruption` if it is not there."""
+        if is_inline(record):
+            return inline_value(record)
+        place = value_key(key, record)
+        value = self.unwritten_values.get(place)
+        if value is None:
+            (value,) = self.records.get_many([place])
+        if value is None:
+            raise Corruption(f"the value that revision {revision_of(record)} gave to a key is not there")
+        return value
+
+    def end_batch(self) -> None:
+        """Begin another generation if this one is full: the batch is complete."""
+        self.unwritten_values.clear()
+        self._batches_without_misses += 1
+        if len(self.recent) >= CACHED_KEYS or self.recent_bytes >= CACHED_BYTES:
+            self._older, self.recent, self.recent_bytes = self.recent, {}, 0
+            self._older_lookups, self._lookups = self._lookups, {}
+
+    def forget(self) -> None:
+        """Forget all remembered versions."""
+        self.recent, self.recent_bytes = {}, 0
+        self._older, self._lookups, self._older_lookups = {}, {}, {}
+
+
+def go_on() -> None:
+    """Take no pause."""

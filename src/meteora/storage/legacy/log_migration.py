@@ -1,0 +1,231 @@
+"""Moves the log of releases up to 0.2.0, which is a RocksDB database in `raft/`, to segments beside it.
+
+The steps, and what a crash after each of them leaves:
+
+1. The identity says that the directory has a newer format: older releases refuse it, and say why.
+2. Segments are written and fsynced, with all entries and the hard state. The database is only read, and is still the
+   log: the next start removes these segments, and begins again.
+3. The database's file CURRENT is removed, durably. From here on the segments are the log.
+4. The other files of the database are removed. The next start removes those that are left.
+
+Writes keep their numbers, so the watermark is right before and after.
+
+`move_log_back` does the same the other way round: a database is made in a folder of its own, CURRENT is the last of its
+files that is moved up, and the identity comes at the very end. A start before that moves the log to segments again.
+"""
+
+import secrets
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Final
+
+from meteora.errors import Corruption, StorageError
+from meteora.raft.entry import Entry, decode_entry
+from meteora.raft.errors import CorruptEntry
+from meteora.storage.data_directory import DataDirectory
+from meteora.storage.disk_errors import disk_errors
+from meteora.storage.durable_files import move, sync_directory
+from meteora.storage.legacy.raft_records import (
+    LOG_STATE_KEY,
+    STATE_DIRECTORY_KEY,
+    MalformedRecord,
+    decode_log_state,
+    decode_state_directory,
+    encode_log_state,
+    encode_state_directory,
+    encode_term_run,
+    entry_key,
+    key_number,
+    term_run_key,
+)
+from meteora.storage.log_frames import LogState
+from meteora.storage.rocks import CORRUPTION_ADVICE, RAFT_LOG, Rocks, WriteBatch, is_database
+from meteora.storage.segment_files import SegmentFolder, has_segments
+from meteora.storage.segments import Segments
+from meteora.storage.snapshot_files import remove
+from meteora.storage.watermark import read_watermark
+
+_WORKSHOP: Final = "unfinished-database"
+
+_BATCH_BYTES: Final = 1024 * 1024
+"""A write ends with the entry that reaches this."""
+
+_DATABASE_FILES: Final = (
+    "*.log",
+    "*.sst",
+    "*.dbtmp",
+    "MANIFEST-*",
+    "OPTIONS-*",
+    "LOG*",
+    "LOCK",
+    "IDENTITY",
+    "rocksdict-*",
+)
+"""All but CURRENT, without which a directory has no database."""
+
+
+def has_log(path: Path) -> bool:
+    """Return whether a log was ever made in the directory `path`, in any format."""
+    return is_database(path) or has_segments(path)
+
+
+def migrate_log(directory: DataDirectory) -> bool:
+    """Bring the log of a data directory to the format of this release, and return whether there was an older one.
+
+    Blocks. Raises `Corruption` if the old log is not whole; `DiskFull` or `DiskFailure`. Then it is kept.
+    """
+    path = directory.raft_path
+    has_database = is_database(path)
+    if has_database:
+        directory.note_format()
+        _copy(path)
+        with disk_errors(path):
+            (path / "CURRENT").unlink()
+            sync_directory(path)
+    if has_segments(path):
+        _remove_database(path)
+    return has_database
+
+
+def move_log_back(directory: DataDirectory) -> None:
+    """Bring the log of a data directory to the format of release 0.2.0.
+
+    Blocks. Raises `Corruption` if the log is not whole; `DiskFull` or `DiskFailure`. Then it is kept.
+    """
+    path = directory.raft_path
+    if not is_database(path):
+        workshop = path / _WORKSHOP
+        _remove_database(path)
+        try:
+            _copy_back(path, workshop)
+        except StorageError:
+            remove(workshop)
+            raise
+        with disk_errors(path):
+            files = sorted(workshop.iterdir(), key=lambda file: file.name == "CURRENT")
+            for file in files:
+                move(file, path / file.name)
+        remove(workshop)
+    _remove_segments(SegmentFolder(path))
+    directory.note_earlier_format()
+
+
+def _copy_back(path: Path, workshop: Path) -> None:
+    """Make a database with all that the segments have."""
+    segments = Segments(SegmentFolder(path, read_only=True), opening=0)
+    try:
+        segments.load(read_watermark(path / "watermark"))
+        database = Rocks(workshop, RAFT_LOG)
+        try:
+            for key, record in _records(path, segments):
+                batch = WriteBatch()
+                batch.put(key, record)
+                database.write(batch)
+            database.flush()
+        finally:
+            database.close()
+    finally:
+        segments.close()
+
+
+def _records(path: Path, segments: Segments) -> Iterator[tuple[bytes, bytes]]:
+    """Return the records of a log, with their keys. Raises `Corruption` if an entry is missing."""
+    state = segments.state
+    last_index, term = state.base
+    for index, encoded in segments.read(last_index + 1, state.last_index + 1):
+        yield entry_key(index), encoded
+        entry = decode_entry(encoded)
+        if entry.term != term:
+            term = entry.term
+            yield term_run_key(term), encode_term_run(term, index)
+        last_index = index
+    if last_index != state.last_index:
+        raise _corrupt(path, f"entry {last_index + 1} is missing")
+    yield LOG_STATE_KEY, encode_log_state(segments.write_number, state)
+    if state.state_directory:
+        yield STATE_DIRECTORY_KEY, encode_state_directory(state.state_directory)
+
+
+def _copy(path: Path) -> None:
+    """Write segments with all that the database has, in place of those that a crash has left."""
+    folder = SegmentFolder(path)
+    # Read only: otherwise RocksDB cuts its log at the first record that it can't read.
+    database = Rocks(path, RAFT_LOG, read_only=True)
+    try:
+        write_number, state = _read_state(path, database)
+        _remove_segments(folder)
+        segments = Segments(folder, secrets.randbits(32))
+        try:
+            segments.begin_after(write_number)
+            segments.write_all(_frames(path, database, state))
+        except StorageError:
+            _remove_segments(folder)
+            raise
+        finally:
+            segments.close()
+    finally:
+        database.close()
+
+
+def _remove_segments(folder: SegmentFolder) -> None:
+    folder.remove_unfinished()
+    for number in folder.numbers():
+        folder.remove(number)
+
+
+def _read_state(path: Path, database: Rocks) -> tuple[int, LogState]:
+    """Return the number of the latest write, and the state of the log after it."""
+    try:
+        write_number, state = decode_log_state(database.get(LOG_STATE_KEY))
+        name = decode_state_directory(database.get(STATE_DIRECTORY_KEY))
+    except MalformedRecord as error:
+        raise _corrupt(path, str(error)) from error
+    durable_number = read_watermark(path / "watermark")
+    if write_number < durable_number:
+        raise _corrupt(path, f"{durable_number} writes were acknowledged, but only {write_number} are readable")
+    return write_number, state._replace(state_directory=name or "")
+
+
+def _frames(path: Path, database: Rocks, state: LogState) -> Iterator[tuple[LogState, Sequence[Entry]]]:
+    """Return the writes that lead to the log in the database. Only the last one has its commit index."""
+    begun = state._replace(last_index=state.base.index, hard_state=state.hard_state._replace(commit=state.base.index))
+    batch: list[Entry] = []
+    size_bytes = 0
+    for entry in _entries(path, database, state):
+        batch.append(entry)
+        size_bytes += entry.size_bytes()
+        if size_bytes >= _BATCH_BYTES:
+            yield begun._replace(last_index=entry.index), batch
+            batch, size_bytes = [], 0
+    yield state, batch
+
+
+def _entries(path: Path, database: Rocks, state: LogState) -> Iterator[Entry]:
+    """Return all entries after the base. Raises `Corruption` if one is missing or not what it should be."""
+    index, term = state.base
+    for key, encoded in database.scan(entry_key(index + 1), entry_key(state.last_index + 1), fills_cache=False):
+        index += 1
+        if key_number(key) != index:
+            raise _corrupt(path, f"entry {index} is missing")
+        try:
+            entry = decode_entry(encoded)
+        except CorruptEntry as error:
+            raise _corrupt(path, f"entry {index}: {error}") from error
+        if entry.index != index or not term <= entry.term <= state.hard_state.term:
+            raise _corrupt(path, f"entry {entry.index}@{entry.term} is where {index} should be, after term {term}")
+        term = entry.term
+        yield entry
+    if index != state.last_index:
+        raise _corrupt(path, f"the log ends at {index}, and not at {state.last_index} as its latest write says")
+
+
+def _remove_database(path: Path) -> None:
+    remove(path / _WORKSHOP)
+    with disk_errors(path):
+        for pattern in _DATABASE_FILES:
+            for file in path.glob(pattern):
+                file.unlink()
+
+
+def _corrupt(path: Path, what: str) -> Corruption:
+    return Corruption(f"{path}: {what}. {CORRUPTION_ADVICE}")
