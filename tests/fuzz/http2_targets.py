@@ -9,7 +9,8 @@ from meteora.http2 import ClientConnection, Endpoint, Headers, Route, ServerStre
 from meteora.http2.connection import CONNECTION_WINDOW_BYTES, Connection
 from meteora.http2.frames import DATA, END_HEADERS, HEAD, PREFACE, ConnectionFault, StreamFault, settings_frame
 from meteora.http2.header_decoder import HeaderDecoder
-from meteora.http2.headers import MAX_HEADERS_BYTES, check_request, content_length_of, routing_headers
+from meteora.http2.headers import MAX_HEADERS_BYTES, Field, check_request, content_length_of
+from meteora.http2.known_headers import KnownRoutes
 from meteora.http2.server import MAX_STREAMS, ServerConnection
 from tests.fuzz.choices import Choices
 from tests.fuzz.wire import Wire, judge, run, turns
@@ -184,6 +185,15 @@ def http2_client_frames(data: bytes) -> None:
     run(_ask([SETTINGS, *_pieces(Choices(data))]))
 
 
+def _find_route(headers: Headers) -> None:
+    KnownRoutes(_route).meaning([Field(name, value) for name, value in headers])
+
+
+def _check(headers: Headers) -> None:
+    check_request(headers)
+    content_length_of(headers)
+
+
 def _passes(check: Callable[[Headers], None], headers: Headers) -> bool:
     try:
         check(headers)
@@ -208,7 +218,7 @@ def hpack(data: bytes) -> None:
             return
         if decoder.generation == generation:
             assert decoder.decode(block) == headers, "the same bytes, the same table, other headers"
-        assert _passes(check_request, headers) == _passes(lambda each: check_request(routing_headers(each)), headers)
+        assert _passes(_check, headers) == _passes(_find_route, headers)
         with suppress(StreamFault):
             length = content_length_of(headers)
             assert length is None or length >= 0

@@ -29,8 +29,8 @@ _BAD_REQUEST: Final = (
 class Endpoint(EndpointState[ServerConnection]):
     """The listeners on the addresses of one host, with all their connections.
 
-    `route` gets the `routing_headers` of a request, and returns its route or raises `StreamFault`. The endpoint caches
-    the route, so it must depend on those headers alone. With `tls`, connections begin with a handshake.
+    `route` gets the headers that select a route (see `Field`), and returns the route or raises `StreamFault`. The
+    endpoint caches the route, so it must depend on those headers alone. With `tls`, connections begin with a handshake.
     """
 
     def __init__(

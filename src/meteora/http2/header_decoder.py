@@ -11,18 +11,17 @@ from hpack.huffman_table import HUFFMAN_COMPLETE, HUFFMAN_EMIT_SYMBOL, HUFFMAN_F
 from hpack.table import HeaderTable
 
 from meteora.http2.frames import DEFAULT_TABLE_BYTES, ConnectionFault, ErrorCode
-from meteora.http2.headers import MAX_HEADERS_BYTES, Header, Headers
-
-_OVERHEAD_BYTES: Final = 32
-"""Bytes that each header counts beside its name and its value (section 4.1)."""
+from meteora.http2.headers import MAX_HEADERS_BYTES, Field, Headers
 
 _MAX_NUMBER_BITS: Final = 35
 """Bits of a number behind its prefix. The limit keeps a number without end from taking quadratic time."""
 
-_STATIC: Final[Headers] = list(HeaderTable.STATIC_TABLE)
+_STATIC: Final = [Field(name, value) for name, value in HeaderTable.STATIC_TABLE]
 
-_STEPS: Final[list[tuple[int, int, int]]] = list(HUFFMAN_TABLE)
-"""The automaton of Huffman's code. Each state has 16 steps, one for each nibble: next state, flags and symbol."""
+# The automaton of Huffman's code. Each state has 16 steps, one for each nibble.
+_STATES: Final = bytes(step[0] for step in HUFFMAN_TABLE)
+_FLAGS: Final = bytes(step[1] for step in HUFFMAN_TABLE)
+_SYMBOLS: Final = bytes(step[2] for step in HUFFMAN_TABLE)
 
 _IS_COMPLETE: Final[int] = HUFFMAN_COMPLETE
 _HAS_SYMBOL: Final[int] = HUFFMAN_EMIT_SYMBOL
@@ -35,7 +34,7 @@ class HeaderDecoder:
     def __init__(self) -> None:
         self.generation = 0
         """Number of changes of the table. After each, the same block may have another meaning."""
-        self._table: Headers = []
+        self._table: list[Field] = []
         """The dynamic table, oldest entry first."""
         self._table_bytes = 0
         self._max_table_bytes = DEFAULT_TABLE_BYTES
@@ -44,37 +43,41 @@ class HeaderDecoder:
 
     def decode(self, block: bytes) -> Headers:
         """Return the headers in a block. Raise `ConnectionFault` if it is malformed: then no later one can be read."""
+        return [field.header for field in self.fields(block)]
+
+    def fields(self, block: bytes) -> list[Field]:
+        """Do the same as `decode`, and return the headers as fields."""
         if len(block) > MAX_HEADERS_BYTES:
             raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, f"headers of more than {MAX_HEADERS_BYTES} bytes")
-        headers: Headers = []
+        fields: list[Field] = []
         size_bytes = self._at = 0
         while self._at < len(block):
             first = block[self._at]
             if first >= 0x80:
-                header = self._entry(self._number(block, 0x7F))
+                field = self._entry(self._number(block, 0x7F))
             elif first >= 0x40:
-                header = self._literal(block, 0x3F)
-                self._add(header)
+                field = self._literal(block, 0x3F)
+                self._add(field)
             elif first < 0x20:
-                header = self._literal(block, 0x0F)
-            elif headers:
+                field = self._literal(block, 0x0F)
+            elif fields:
                 raise _malformed()  # A new size of the table comes before the headers (section 4.2).
             else:
                 self._resize(self._number(block, 0x1F))
                 continue
-            size_bytes += len(header[0]) + len(header[1]) + _OVERHEAD_BYTES
+            size_bytes += field.size_bytes
             if size_bytes > MAX_HEADERS_BYTES:
                 raise _malformed()
-            headers.append(header)
-        return headers
+            fields.append(field)
+        return fields
 
     # The block
 
-    def _literal(self, block: bytes, mask: int) -> Header:
+    def _literal(self, block: bytes, mask: int) -> Field:
         """Read a header whose name is a string or in a table (section 6.2)."""
         index = self._number(block, mask)
-        name = self._entry(index)[0] if index else self._string(block)
-        return name, self._string(block)
+        name = self._entry(index).name if index else self._string(block)
+        return Field(name, self._string(block))
 
     def _string(self, block: bytes) -> bytes:
         """Read a string (section 5.2)."""
@@ -106,16 +109,16 @@ class HeaderDecoder:
 
     # The tables
 
-    def _entry(self, index: int) -> Header:
+    def _entry(self, index: int) -> Field:
         """Return an entry of the static table or, behind it, of the dynamic one (section 2.3.3)."""
         age = index - len(_STATIC)
         if not index or age > len(self._table):
             raise _malformed()
         return self._table[-age] if age > 0 else _STATIC[index - 1]
 
-    def _add(self, header: Header) -> None:
-        self._table.append(header)
-        self._table_bytes += len(header[0]) + len(header[1]) + _OVERHEAD_BYTES
+    def _add(self, field: Field) -> None:
+        self._table.append(field)
+        self._table_bytes += field.size_bytes
         self._evict()
 
     def _resize(self, max_bytes: int) -> None:
@@ -128,8 +131,7 @@ class HeaderDecoder:
         """Begin a generation, and drop the oldest entries until the table fits (section 4.4)."""
         self.generation += 1
         while self._table_bytes > self._max_table_bytes:
-            name, value = self._table.pop(0)
-            self._table_bytes -= len(name) + len(value) + _OVERHEAD_BYTES
+            self._table_bytes -= self._table.pop(0).size_bytes
 
 
 def _from_huffman(block: bytes, start: int, end: int) -> bytes:
@@ -137,11 +139,12 @@ def _from_huffman(block: bytes, start: int, end: int) -> bytes:
     state, flags = 0, _IS_COMPLETE
     for half in range(2 * start, 2 * end):
         byte = block[half >> 1]
-        state, flags, symbol = _STEPS[state << 4 | (byte & 0x0F if half & 1 else byte >> 4)]
+        step = state * 16 + (byte & 0x0F if half & 1 else byte >> 4)
+        state, flags = _STATES[step], _FLAGS[step]
         if flags & _FAILS:
             raise _malformed()
         if flags & _HAS_SYMBOL:
-            symbols.append(symbol)
+            symbols.append(_SYMBOLS[step])
     if not flags & _IS_COMPLETE:
         raise _malformed()
     return bytes(symbols)

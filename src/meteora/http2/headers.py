@@ -6,7 +6,7 @@ are encoded once.
 
 import re
 from collections.abc import Iterable
-from typing import Final
+from typing import Any, Final
 
 from meteora.http2.frames import ErrorCode, StreamFault
 
@@ -18,14 +18,17 @@ Headers = list[Header]
 MAX_HEADERS_BYTES: Final = 64 * 1024
 """Bytes of one request or response, uncompressed, with 32 bytes more for each header: the limit of most servers."""
 
+_OVERHEAD_BYTES: Final = 32
+"""Bytes that each header counts beside its name and its value (RFC 7541, section 4.1)."""
+
 TABLE_EMPTIED: Final = b"\x20"
 """Prefix of a block: the size of the dynamic table is 0 (section 6.3)."""
 
 _SHORT: Final = 127
 """Lengths below this fit into one byte (section 5.1)."""
 
-_NAME: Final = re.compile(rb"[!-9;-@\[-~]+")
-"""Visible ASCII without capital letters and colons (section 8.2.1)."""
+_IS_IN_NAME: Final = bytes(bool(re.fullmatch(rb"[!-9;-@\[-~]", bytes([byte]))) for byte in range(256))
+"""For each byte whether a name may have it: visible ASCII without capital letters and colons (section 8.2.1)."""
 
 _METHOD: Final = re.compile(rb"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 _SCHEME: Final = re.compile(rb"[A-Za-z][A-Za-z0-9+.-]*")
@@ -60,20 +63,29 @@ def _string(text: bytes) -> bytes:
     return bytes(encoded) + text
 
 
-def routing_headers(headers: Headers) -> Headers:
-    """Return the headers that select a request's route, for `check_request`. Check the others: raise `StreamFault`."""
-    routing: Headers = []
-    has_other = False
-    for header in headers:
-        name = header[0]
-        if name not in _ROUTING:
-            _check_regular(name, header[1])
-            has_other = True
-        elif has_other and name in _PSEUDO:
-            raise _malformed(name)
+class Field:
+    """A header as the decoder has it. Later blocks refer to the same object, so it is checked once."""
+
+    __slots__ = ("header", "is_checked", "is_pseudo", "name", "route_key", "size_bytes", "value")
+
+    def __init__(self, name: bytes, value: bytes) -> None:
+        self.name = name
+        self.value = value
+        self.header: Any = (name, value)
+        """The `Header`. Under that type, compiled code would build the pair again at each use."""
+        self.size_bytes = len(name) + len(value) + _OVERHEAD_BYTES
+        self.is_checked = self.is_pseudo = False
+        self.route_key = b""
+        """After `check`: an unambiguous form of a header that selects a request's route; empty for other headers."""
+
+    def check(self) -> None:
+        """Classify a request's header. Raise `StreamFault` for a malformed one that `check_request` does not get."""
+        if self.name in _ROUTING:
+            self.route_key = b"%b %d %b" % (self.name, len(self.value), self.value)
+            self.is_pseudo = self.name in _PSEUDO
         else:
-            routing.append(header)
-    return routing
+            _check_regular(self.name, self.value)
+        self.is_checked = True
 
 
 def check_request(headers: Headers) -> None:
@@ -123,14 +135,18 @@ def _check_fields(headers: Headers, allowed: frozenset[bytes]) -> set[bytes]:
 
 
 def _check_regular(name: bytes, value: bytes) -> None:
-    is_forbidden = name in _OF_HTTP_1 or (name == b"te" and value != b"trailers")
-    if is_forbidden or not _NAME.fullmatch(name) or not _is_value(value):
+    if not name or name in _OF_HTTP_1 or (name == b"te" and value != b"trailers") or not _is_value(value):
         raise _malformed(name)
+    for at in range(len(name)):
+        if not _IS_IN_NAME[name[at]]:
+            raise _malformed(name)
 
 
 def _is_value(text: bytes) -> bool:
     """Return whether a value has no zero, no line end, and no white space around it (section 8.2.1)."""
-    return len(text.translate(None, b"\0\r\n").strip(b" \t")) == len(text)
+    if not text:
+        return True
+    return not (text[0] in (9, 32) or text[-1] in (9, 32) or 0 in text or 10 in text or 13 in text)
 
 
 def content_length_of(headers: Headers) -> int | None:

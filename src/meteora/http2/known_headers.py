@@ -7,8 +7,9 @@ request id or a trace. Those headers don't select the route, so the endpoint fin
 from collections.abc import Callable
 from typing import Final
 
+from meteora.http2.frames import ErrorCode, StreamFault
 from meteora.http2.header_decoder import HeaderDecoder
-from meteora.http2.headers import Header, Headers, check_request, content_length_of, encode_headers, routing_headers
+from meteora.http2.headers import Field, Headers, check_request, content_length_of, encode_headers
 from meteora.http2.server_stream import Known, Route, inviting
 
 MAX_BLOCK_BYTES: Final = 1024
@@ -33,27 +34,39 @@ class KnownRoutes:
 
     def __init__(self, route: Callable[[Headers], Route]) -> None:
         self._route = route
-        self._routes: dict[tuple[Header, ...], tuple[Route, int | None]] = {}
+        self._routes: dict[bytes, Known] = {}
         self.blocks = 0
         """Blocks that all connections of the endpoint have cached."""
 
-    def meaning(self, headers: Headers) -> Known:
+    def meaning(self, fields: list[Field]) -> Known:
         """Return what headers mean for a request. Raise `StreamFault` if they are malformed."""
-        routing = routing_headers(headers)
-        key = tuple(routing)
-        found = self._routes.get(key)
-        if found is not None:
-            return Known(found[0], found[1], headers)
+        keys: list[bytes] = []
+        others: dict[bytes, bytes] = {}
+        for field in fields:
+            if not field.is_checked:
+                field.check()
+            if not field.route_key:
+                others[field.name] = field.value
+            elif field.is_pseudo and others:
+                raise StreamFault(ErrorCode.PROTOCOL_ERROR, f"malformed headers: {field.name!r}")
+            else:
+                keys.append(field.route_key)
+        key = b"".join(keys)
+        routed = self._routes.get(key) or self._find(key, [field.header for field in fields if field.route_key])
+        return Known(routed.route, routed.content_length, [field.header for field in fields], others)
+
+    def _find(self, key: bytes, routing: Headers) -> Known:
         check_request(routing)
         content_length = content_length_of(routing)
         route = _NO_TUNNEL if (b":method", b"CONNECT") in routing else self._route(routing)
         if any(name == b"expect" and value.lower() == b"100-continue" for name, value in routing):
             route = inviting(route)
-        if len(encode_headers(routing)) <= MAX_BLOCK_BYTES:
+        routed = Known(route, content_length, routing, {})
+        if len(key) <= MAX_BLOCK_BYTES:
             if len(self._routes) >= MAX_ROUTES:
                 self._routes.clear()
-            self._routes[key] = route, content_length
-        return Known(route, content_length, headers)
+            self._routes[key] = routed
+        return routed
 
 
 class KnownHeaders:
@@ -71,16 +84,16 @@ class KnownHeaders:
         self._is_lasting = False
         """Whether the block that was decoded last would mean the same again."""
 
-    def decode(self, block: bytes) -> Headers:
+    def decode(self, block: bytes) -> list[Field]:
         """Return the headers in a block that is not known."""
         generation = self._decoder.generation
-        headers = self._decoder.decode(block)
+        headers = self._decoder.fields(block)
         self._is_lasting = self._decoder.generation == generation
         if self.blocks and not self._is_lasting:
             self.forget()
         return headers
 
-    def learn(self, block: bytes, headers: Headers) -> Known:
+    def learn(self, block: bytes, headers: list[Field]) -> Known:
         """Return what the block that was decoded last means for a request, and cache it. Raises `StreamFault`."""
         known = self._routes.meaning(headers)
         if self._is_lasting and len(block) <= MAX_BLOCK_BYTES:

@@ -14,7 +14,7 @@ from meteora.http2.bounds import OwnBytes
 from meteora.http2.connection import opening_frames
 from meteora.http2.endpoint_state import EndpointState, OtherConnection
 from meteora.http2.frames import MAX_STREAM_ID, PING, PREFACE, ConnectionFault, ErrorCode, Setting, StreamFault
-from meteora.http2.headers import Headers, check_trailers
+from meteora.http2.headers import Field, check_trailers
 from meteora.http2.known_headers import KnownHeaders
 from meteora.http2.server_stream import Responder, ServerStream, Taken
 from meteora.http2.stream import Stream, StreamEnded
@@ -351,7 +351,7 @@ class ServerConnection(Responder):
         elif stream.known.route.whole is None:
             stream.open()
 
-    def _take_trailers(self, stream_id: int, headers: Headers | None, *, is_end: bool) -> None:
+    def _take_trailers(self, stream_id: int, headers: list[Field] | None, *, is_end: bool) -> None:
         stream = self.streams.get(stream_id)
         if stream is None:
             if self._was_skipped(stream_id):
@@ -364,7 +364,7 @@ class ServerConnection(Responder):
         if not is_end:
             raise StreamFault(ErrorCode.PROTOCOL_ERROR, "headers in the middle of a stream")
         # Headers that are known by their bytes are a request's.
-        check_trailers([(b":path", b"")] if headers is None else headers)
+        check_trailers([(b":path", b"")] if headers is None else [field.header for field in headers])
         self._on_data(stream, b"", is_end=True)
 
     def _on_data(self, stream: Stream, data: bytes, *, is_end: bool) -> None:

@@ -50,12 +50,12 @@ class Known:
 
     __slots__ = ("content_length", "fields", "headers", "route")
 
-    def __init__(self, route: Route, content_length: int | None, headers: Headers) -> None:
+    def __init__(self, route: Route, content_length: int | None, headers: Headers, fields: dict[bytes, bytes]) -> None:
         self.route = route
         self.content_length = content_length
         self.headers = headers
-        self.fields = dict(headers)
-        """The last value of each name."""
+        self.fields = fields
+        """The last value of each header that does not select the route."""
 
 
 class Taken(NamedTuple):

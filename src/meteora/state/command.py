@@ -96,6 +96,15 @@ _unpack_from = _HEADER.unpack_from
 _new = tuple.__new__
 
 
+def named(
+    kind: CommandKind, request_id: tuple[int, int, int, bool], key: bytes, value: bytes, transaction: Transaction | None
+) -> Command:
+    """Return a command under a client's request id. The state keeps the results of all but puts and deletes."""
+    client_id, sequence, first_outstanding, retry = request_id
+    keeps_result = kind is not CommandKind.PUT and kind is not CommandKind.DELETE
+    return _new(Command, (kind, client_id, sequence, first_outstanding, retry, key, value, keeps_result, transaction))
+
+
 def raise_level(level: int) -> Command:
     """The command that raises the cluster's feature level."""
     return Command(CommandKind.RAISE_LEVEL, 0, 0, 0, False, b"", bytes([level]))

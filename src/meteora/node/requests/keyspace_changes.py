@@ -10,7 +10,7 @@ from meteora.features import LEVEL_OF_REVISIONS
 from meteora.node.cluster.releases import FeatureLevel
 from meteora.node.disk.disk_space import SpaceMonitor, size_text
 from meteora.node.requests.writes import PendingWrites
-from meteora.state.command import Command, CommandKind, RequestId
+from meteora.state.command import Command, CommandKind, RequestId, named
 from meteora.state.kept_results import read_result
 from meteora.state.keyspace.copying import CopiedKeys, CopiedRevisions
 from meteora.state.keyspace.lease_commands import Grant, encode_revocation
@@ -111,10 +111,10 @@ class KeyspaceChanges:
     ) -> Written:
         if request_id is None:
             return self._write_own(kind, b"", value, deadline, transaction)
-        return self._write(_named(kind, value, request_id, transaction), deadline)
+        return self._write(named(kind, request_id, b"", value, transaction), deadline)
 
     def _kept(self, kind: CommandKind, value: bytes, deadline: float, request_id: RequestId) -> Awaitable[WriteResult]:
-        return self._report(partial(read_result, command=_named(kind, value, request_id)), deadline)
+        return self._report(partial(read_result, command=named(kind, request_id, b"", value, None)), deadline)
 
     def _ensure_taken(self, request_id: RequestId | None, *, needs_room: bool) -> None:
         if needs_room:
@@ -158,10 +158,6 @@ class KeyspaceChanges:
         if result is None and request_id is not None:
             return await self._kept(kind, value, deadline, request_id)
         return seen(result)
-
-
-def _named(kind: CommandKind, value: bytes, request_id: RequestId, transaction: Transaction | None = None) -> Command:
-    return Command(kind, *request_id, b"", value, True, transaction)
 
 
 def _kind_of(reach: Reach) -> CommandKind:

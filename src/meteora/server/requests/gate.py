@@ -4,7 +4,7 @@ Rules:
 
 - While auth is disabled, every caller is anonymous and may do everything, and no token is looked up.
 - A token is looked up by its digest, so the time that this takes tells nothing about the tokens that exist. The result
-  is remembered for as long as the revision of users and roles is the same.
+  is cached under Python's keyed hash of the token, for as long as the revision of users and roles is the same.
 - Another member may know a token, or its renewal, that this node does not know yet. So the node refuses a token only
   after it has caught up with all that was acknowledged before the call.
 - A member proves itself by a secret that only members know, because they have applied the same log. The proof counts on
@@ -68,7 +68,7 @@ class Gate:
         self._node = node
         self._renewals = TokenRenewals(node, clock)
         self.users = node.users
-        self._known: dict[bytes, _Known] = {}
+        self._known: dict[str, _Known] = {}
         self._known_at_revision = 0
         self.unauthenticated = 0
         """Requests, and operations of batches, that were refused because their caller was not logged in."""
@@ -188,12 +188,11 @@ class Gate:
         if self._known_at_revision != self.users.revision or len(self._known) > MAX_REMEMBERED:
             self._known.clear()
             self._known_at_revision = self.users.revision
-        digest = sha256(authorization.encode()).digest()
-        known = self._known.get(digest)
+        known = self._known.get(authorization)
         if known is None:
             known = self._find(authorization)
             if known is not None:
-                self._known[digest] = known
+                self._known[authorization] = known
         return known
 
     def _find(self, authorization: str) -> _Known | None:

@@ -73,7 +73,7 @@ class Request:
         """Return the id that the metadata gives a write; None if it gives none. Raises `InvalidRequest`."""
         if _REQUEST_ID not in self._metadata:
             return None
-        return parse_request_id(self._metadata[_REQUEST_ID].decode("latin-1"))
+        return parse_request_id(self._metadata[_REQUEST_ID])
 
     # Permissions
 

@@ -4,7 +4,6 @@
 with hyphens between them, which mean the same as the fields of `meteora.kv.RequestId`.
 """
 
-import re
 from typing import Final
 
 from meteora.errors import InvalidRequest
@@ -12,14 +11,18 @@ from meteora.state.command import RequestId
 
 REQUEST_ID_KEY: Final = "meteora-request-id"
 
-_FORM: Final = re.compile(r"([1-9]\d{0,19})-([1-9]\d{0,19})-(\d{1,20})-([01])", re.ASCII)
+_END: Final = 1 << 64
+
+_MAX_BYTES: Final = 64
+"""Length of the longest id: three numbers of 64 bits, the flag and the hyphens."""
 
 
-def parse_request_id(text: str) -> RequestId:
+def parse_request_id(text: bytes) -> RequestId:
     """Return the id that a value of `meteora-request-id` means. Raise `InvalidRequest` if it is malformed."""
-    match = _FORM.fullmatch(text)
-    if match is not None:
-        client_id, sequence, first_outstanding = int(match[1]), int(match[2]), int(match[3])
-        if (client_id | sequence | first_outstanding) < 1 << 64:
-            return RequestId(client_id, sequence, first_outstanding, match[4] == "1")
-    raise InvalidRequest(f"{REQUEST_ID_KEY} is {text[:100]!r}: write CLIENT_ID-SEQUENCE-FIRST_OUTSTANDING-RETRY")
+    parts = text.split(b"-")
+    if len(parts) == len(RequestId._fields) and len(text) <= _MAX_BYTES and all(part.isdigit() for part in parts):
+        client_id, sequence, first_outstanding, retry = int(parts[0]), int(parts[1]), int(parts[2]), parts[3]
+        if client_id and sequence and max(client_id, sequence, first_outstanding) < _END and retry in (b"0", b"1"):
+            return tuple.__new__(RequestId, (client_id, sequence, first_outstanding, retry == b"1"))
+    shown = text[:100].decode("latin-1")
+    raise InvalidRequest(f"{REQUEST_ID_KEY} is {shown!r}: write CLIENT_ID-SEQUENCE-FIRST_OUTSTANDING-RETRY")

@@ -29,7 +29,7 @@ def context_of(peer: tuple[str, int] | None = None, certificate: PeerCertificate
     method = method_of("/path", grpc.unary_unary_rpc_method_handler(answer))
     loop = asyncio.new_event_loop()
     loop.close()
-    known = Known(Route(lambda _: None), content_length=None, headers=[])
+    known = Known(Route(lambda _: None), content_length=None, headers=[], fields={})
     stream = ServerStream(Connection(peer, certificate), 1, 0, known)  # type: ignore[arg-type]  all that the context asks it for
     return CallContext(method, stream, [], max_message_bytes=100, running=set(), admission=Admission([]), loop=loop)
 

@@ -49,6 +49,8 @@ _DESCEND: Final = 2
 _LENGTH_DELIMITED: Final = 2
 """The wire type of bytes and messages. That of numbers is 0."""
 
+_MAX_INT64: Final = (1 << 63) - 1
+
 _FIRST_TARGET_FIELD: Final = 4
 """The field of a compare with the number for target 0. Those of the other targets follow."""
 
@@ -144,7 +146,7 @@ class _Fields:
         """Return the current field as an int64."""
         if self._is_delimited:
             raise _Unusual
-        return self._number - (1 << 64) if self._number >> 63 else self._number
+        return self._number - (1 << 64) if self._number > _MAX_INT64 else self._number
 
     def enum(self) -> int:
         """Return the current field as an enum, without its sign."""
@@ -177,11 +179,28 @@ def _query(fields: _Fields) -> Query:
         else:
             raise _Unusual
     _ensure_key(key)
-    _, _, _, limit, revision, direction, order, serializable, keys_only, count_only, a, b, c, d = numbers
+    limit, revision, direction, order = numbers[3], numbers[4], numbers[5], numbers[6]
     if direction > _DESCEND or order >= len(_ORDERS):
         raise EtcdError(Reason.INVALID_SORT_OPTION)
-    selection = key, end, max(revision, 0), max(limit, 0), _ORDERS[order], direction == _DESCEND
-    return _new(Query, (*selection, keys_only != 0, count_only != 0, a, b, c, d, serializable != 0))
+    is_serializable, keys_only, count_only = numbers[7] != 0, numbers[8] != 0, numbers[9] != 0
+    return _new(
+        Query,
+        (
+            key,
+            end,
+            max(revision, 0),
+            max(limit, 0),
+            _ORDERS[order],
+            direction == _DESCEND,
+            keys_only,
+            count_only,
+            numbers[10],
+            numbers[11],
+            numbers[12],
+            numbers[13],
+            is_serializable,
+        ),
+    )
 
 
 def _put(fields: _Fields) -> Put:

@@ -11,7 +11,7 @@ from meteora.node.node import Node
 from meteora.node.requests.keyspace_changes import Written
 from meteora.pb import kv_pb2
 from meteora.server.requests.request import Request
-from meteora.state.command import Command, CommandKind
+from meteora.state.command import CommandKind, named
 from meteora.state.users import Access
 
 
@@ -42,7 +42,7 @@ def queue_write(node: Node, request: Request, write: kv_pb2.PutReq | kv_pb2.Dele
     if not is_here:
         return None
     if request_id is not None:
-        return node.write(Command(kind, *request_id, key, value), request.deadline)
+        return node.write(named(kind, request_id, key, value, None), request.deadline)
     return node.put(key, value, request.deadline) if kind is CommandKind.PUT else node.delete(key, request.deadline)
 
 
