@@ -419,7 +419,7 @@ def test_revision_that_never_arrives_ends_the_copy(etcd, etcd_address, new_meteo
     last = copied(
         etcd_address, new_meteora, MeteoraTarget, lambda: etcd.txn(success=[put(b"b"), delete(b"a", b"\x00")])
     )
-    for name in ("CHECK_SECONDS", "ATTEMPT_SECONDS", "PATIENCE_SECONDS"):
+    for name in ("CHECK_SECONDS", "ATTEMPT_SECONDS", "REQUEST_TIMEOUT_SECONDS"):
         monkeypatch.setattr(copy_feed, name, 0.0)
 
     async def follow(source):

@@ -9,7 +9,7 @@ from meteora.server.process.long_buffers import LONG_BYTES
 
 _FAULTS_OF_COPIES = """
 import resource, sys
-from meteora.server import long_buffers
+from meteora.server.process import long_buffers
 
 def faults():
     return resource.getrusage(resource.RUSAGE_SELF).ru_minflt
