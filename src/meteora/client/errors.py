@@ -31,6 +31,10 @@ class Conflict(RequestError):
         self.found = found
         """The current entries of all keys with conditions. None: there is no such key."""
 
+    def __reduce__(self) -> tuple[object, ...]:
+        # By default, a copy would get the message as `found`.
+        return type(self), (self.found,), vars(self)
+
 
 class HistoryGone(RequestError):
     """The changes since a revision were compacted, so some are lost. Read the keys again."""
