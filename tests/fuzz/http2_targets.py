@@ -165,7 +165,7 @@ async def _ask(pieces: list[bytes]) -> None:
                 assert dict(stream.headers)[b":status"].isdigit()
                 assert not any(name.startswith(b":") for name, _ in stream.trailers or ())
         with suppress(StreamEnded):
-            if connection.has_room and len(streams) < 6:
+            if connection.has_stream_capacity and len(streams) < 6:
                 streams.append(connection.request([(b":method", b"GET"), (b":scheme", b"http"), (b":path", b"/y")]))
     wire.lose()
     await turns()

@@ -59,9 +59,9 @@ from meteora.state.machine import StateMachine
 from meteora.testing.databases import (
     SimulatedBatch,
     SimulatedDatabase,
-    SimulatedPace,
     SimulatedReceiver,
     SimulatedTable,
+    SimulatedThrottle,
     open_simulated_log,
 )
 from meteora.testing.disk import FIRST_STATE, Disk, SimulatedThread
@@ -228,7 +228,7 @@ class Served:
             new_batch=SimulatedBatch,
             new_database=new_database,
             new_table=lambda _: SimulatedTable(disk, 1 << 20),
-            new_pace=lambda: SimulatedPace(disk),
+            new_throttle=lambda: SimulatedThrottle(disk),
             clock=asyncio.get_running_loop().time,
         )
         return StateMachine(database)

@@ -168,7 +168,7 @@ def test_one_whose_client_goes_away_is_given_up(
 def test_one_whose_client_takes_nothing_is_given_up(
     laden: ServedNode, maintenance_of_laden: MaintenanceServiceStub, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(maintenance_service, "PATIENCE_SECONDS", 0.2)
+    monkeypatch.setattr(maintenance_service, "PART_TIMEOUT_SECONDS", 0.2)
     call, _ = begun(maintenance_of_laden)
     wait_until(lambda: not laden.node.scans.is_busy, "the backup is given up")
     code, details, _ = refusal_of(lambda: list(call))

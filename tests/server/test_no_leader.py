@@ -39,7 +39,7 @@ def test_a_read_is_not_answered_from_what_is_there(leaderless: ServedNode) -> No
     )
 
 
-def test_the_fate_of_a_repeated_write_is_unknown(leaderless: ServedNode) -> None:
+def test_the_outcome_of_a_repeated_write_is_unknown(leaderless: ServedNode) -> None:
     # Another node may have applied it.
     code, details, outcome = refusal_of(
         lambda: leaderless.put(b"key", b"new", client_id=5, sequence=1, retry=True),

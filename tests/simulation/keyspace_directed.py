@@ -153,20 +153,20 @@ async def range_is_read_at_one_revision(cluster: Cluster) -> None:
     await grow(cluster, 1)
     revision = (await transact(cluster, Put(b"a", b"old"), Put(b"b", b"old"))).revision
     await transact(cluster, Put(b"b", b"new"))
-    wire = SimulatedPool(Apis(cluster), cluster.loop.outside)
+    pool = SimulatedPool(Apis(cluster), cluster.loop.outside)
     request = rpc_pb2.RangeRequest(key=b"a", range_end=b"c", revision=revision)
-    response = await wire.send(cluster.machines[1].kv_address, RANGE, lambda: request, PATIENCE_SECONDS)
+    response = await pool.send(cluster.machines[1].kv_address, RANGE, lambda: request, PATIENCE_SECONDS)
     assert isinstance(response, rpc_pb2.RangeResponse)
     assert [each.value for each in response.kvs] == [b"old", b"old"]
 
 
 async def range_in_memory_has_later_writes(cluster: Cluster) -> None:
     await grow(cluster, 1)
-    wire = SimulatedPool(Apis(cluster), cluster.loop.outside)
+    pool = SimulatedPool(Apis(cluster), cluster.loop.outside)
     request = rpc_pb2.RangeRequest(key=b"a", range_end=b"c")
     for value in (b"old", b"new", b"newer"):
         await transact(cluster, Put(b"b", value))
-        response = await wire.send(cluster.machines[1].kv_address, RANGE, lambda: request, PATIENCE_SECONDS)
+        response = await pool.send(cluster.machines[1].kv_address, RANGE, lambda: request, PATIENCE_SECONDS)
         assert isinstance(response, rpc_pb2.RangeResponse)
         assert [each.value for each in response.kvs] == [value]
 
@@ -193,9 +193,9 @@ async def key_outlives_the_lease_that_it_had(cluster: Cluster) -> None:
 
 async def watch(cluster: Cluster, machine: Machine) -> Watching:
     """Watch the key at a machine from its first version on."""
-    wire = SimulatedPool(Apis(cluster), cluster.loop.outside)
+    pool = SimulatedPool(Apis(cluster), cluster.loop.outside)
     request = rpc_pb2.WatchCreateRequest(key=b"key", start_revision=1)
-    call = await wire.converse(machine.kv_address, WATCH, rpc_pb2.WatchRequest(create_request=request))
+    call = await pool.open_stream(machine.kv_address, WATCH, rpc_pb2.WatchRequest(create_request=request))
     assert isinstance(call, BidiStream)
     return call
 

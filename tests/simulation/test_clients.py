@@ -125,8 +125,8 @@ def test_late_answer_extends_a_lease_from_when_it_was_asked_for(world, monkeypat
     times = {}
 
     async def hold(client):
-        wire = client._calls.pool
-        send = wire.send
+        pool = client._calls.pool
+        send = pool.send
 
         def send_and_stand_still(endpoint, method, *arguments):
             if method is LEASE_KEEP_ALIVE:
@@ -135,7 +135,7 @@ def test_late_answer_extends_a_lease_from_when_it_was_asked_for(world, monkeypat
                 world.loop.call_in(world.loop.outside, TTL / 2, go_on)
             return send(endpoint, method, *arguments)
 
-        monkeypatch.setattr(wire, "send", send_and_stand_still)
+        monkeypatch.setattr(pool, "send", send_and_stand_still)
         async with client.lease(ttl_seconds=TTL) as lease:
             await client.put("late", "", lease=lease)
             try:

@@ -62,7 +62,7 @@ class HeldBytes:
         """Holders that were dropped."""
         self._shares: dict[Holder, _Share] = {}
         """Holders in the order in which they came."""
-        self._is_making_room = False
+        self._is_evicting = False
 
     def hold(self, holder: Holder, count: int) -> None:
         """Hold `count` more bytes. This may drop holders, `holder` included, within the call."""
@@ -72,12 +72,12 @@ class HeldBytes:
         share.count += count
         self.total += count
         # A dropped holder may send a reason, whose bytes are held as well.
-        if self.total > self._max_bytes and not self._is_making_room:
-            self._is_making_room = True
+        if self.total > self._max_bytes and not self._is_evicting:
+            self._is_evicting = True
             try:
-                self._make_room()
+                self._evict()
             finally:
-                self._is_making_room = False
+                self._is_evicting = False
 
     def renew(self, holder: Holder) -> None:
         """Note that the client has sent the awaited data, so that its time starts again."""
@@ -100,7 +100,7 @@ class HeldBytes:
         if share is not None:
             self.total -= share.count
 
-    def _make_room(self) -> None:
+    def _evict(self) -> None:
         enough = self._max_bytes - self._max_bytes // ROOM_SHARE
         stale_since = self._clock() - STALE_SECONDS
         stale = [holder for holder, share in self._shares.items() if share.since < stale_since]

@@ -46,7 +46,7 @@ class ClientConnection(Connection):
         self._write(PREFACE + opening_frames({Setting.ENABLE_PUSH: 0}, self.window_bytes))
 
     @property
-    def has_room(self) -> bool:
+    def has_stream_capacity(self) -> bool:
         """Return whether the server takes one more request now."""
         return not self._is_closing and not self._is_refusing and len(self.streams) < self._max_streams
 
@@ -56,7 +56,7 @@ class ClientConnection(Connection):
 
     def request_encoded(self, block: bytes) -> ClientStream:
         """Begin a request whose headers are encoded. Raises `StreamEnded` if the connection takes none."""
-        if not self.has_room:
+        if not self.has_stream_capacity:
             raise StreamEnded("the connection takes no more requests", ErrorCode.REFUSED_STREAM)
         stream = ClientStream(self, self._next_id, self._peer_stream_window)
         self._next_id += 2
@@ -97,7 +97,7 @@ class ClientConnection(Connection):
     def _on_data(self, stream: Stream, data: bytes, *, is_end: bool) -> None:
         assert isinstance(stream, ClientStream)
         if stream.headers is None:
-            self.return_room(len(data))
+            self.return_window(len(data))
             self._refuse(stream, ErrorCode.PROTOCOL_ERROR, "data before the headers")
             return
         if is_end:

@@ -150,7 +150,7 @@ class Connection(Sender):
 
     # Room for what the peer sends
 
-    def return_room(self, count: int) -> None:
+    def return_window(self, count: int) -> None:
         """Note that `count` bytes were read, or dropped, so that the peer may send as many more."""
         self._unreturned_bytes += count
         if self._unreturned_bytes >= _RETURN_BYTES:
@@ -204,12 +204,12 @@ class Connection(Sender):
         size = len(payload)
         self._receive_window -= size
         if self._receive_window < 0:
-            raise ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, "more data than there was room for")
+            raise ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, "more data than the window allows")
         stream = self.streams.get(stream_id)
         if stream is None or stream.is_remote_done:
             if not self._is_known(stream_id):
                 raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"data on stream {stream_id}, which was never opened")
-            self.return_room(size)
+            self.return_window(size)
             if stream is None:
                 self._on_data_of_closed(stream_id)
             else:
@@ -217,12 +217,12 @@ class Connection(Sender):
             return
         stream.receive_window -= size
         if stream.receive_window < 0:
-            self.return_room(size)
-            self._refuse(stream, ErrorCode.FLOW_CONTROL_ERROR, "more data than there was room for")
+            self.return_window(size)
+            self._refuse(stream, ErrorCode.FLOW_CONTROL_ERROR, "more data than the window allows")
             return
         if flags & PADDED:
             payload = frames.without_padding(payload)
-            stream.return_room(size - len(payload))
+            stream.return_window(size - len(payload))
         if size <= 1 and not payload and not flags & END_STREAM:
             self._on_reset()
         self._on_data(stream, payload, is_end=flags & END_STREAM != 0)
@@ -312,7 +312,9 @@ class Connection(Sender):
             elif stream.queue:
                 self.pump(stream)
         elif not self._is_known(stream_id):
-            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"room on stream {stream_id}, which was never opened")
+            raise ConnectionFault(
+                ErrorCode.PROTOCOL_ERROR, f"window update on stream {stream_id}, which was never opened"
+            )
 
     def _take_settings(self, flags: int, stream_id: int, payload: bytes) -> None:
         is_answer = flags & frames.ACK != 0
@@ -415,8 +417,8 @@ def opening_frames(extra: dict[Setting, int], window_bytes: int = CONNECTION_WIN
         Setting.MAX_HEADER_LIST_SIZE: MAX_HEADERS_BYTES,
         **extra,
     }
-    room = window_bytes - frames.DEFAULT_WINDOW_BYTES
-    return frames.settings_frame(settings) + frames.window_update_frame(0, room)
+    increment = window_bytes - frames.DEFAULT_WINDOW_BYTES
+    return frames.settings_frame(settings) + frames.window_update_frame(0, increment)
 
 
 def _block_in(flags: int, payload: bytes) -> bytes:

@@ -52,7 +52,7 @@ class Endpoint(EndpointState[ServerConnection]):
 
     def _accept(self) -> asyncio.Protocol:
         reason = f"more than {self.bounds.max_connections} at a time"
-        if not self._has_room(reason):
+        if not self._takes_connection(reason):
             self.refused_connections += 1
             self.told.warning("connections are refused", "connections", reason=reason)
             return _TurnedAway()
@@ -60,12 +60,12 @@ class Endpoint(EndpointState[ServerConnection]):
             return ServerConnection(self)
         return self._tls.new_layer(lambda: ServerConnection(self), _farewell)
 
-    def _has_room(self, reason: str) -> bool:
+    def _takes_connection(self, reason: str) -> bool:
         """Return whether one more connection fits. If none does, an unfinished handshake is dropped for it."""
-        room, tls = self.bounds.max_connections - len(self.connections), self._tls
-        if tls is not None and room > 0 and tls.handshakes >= room:
+        free, tls = self.bounds.max_connections - len(self.connections), self._tls
+        if tls is not None and free > 0 and tls.handshakes >= free:
             tls.drop_oldest(reason)
-        return room > (0 if tls is None else tls.handshakes)
+        return free > (0 if tls is None else tls.handshakes)
 
     def _sweep(self, loop: asyncio.AbstractEventLoop) -> None:
         self._sweeper = loop.call_later(SWEEP_SECONDS, self._sweep, loop)

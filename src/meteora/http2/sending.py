@@ -204,8 +204,8 @@ class Sender(StreamOwner):
             return False
         data = queue[0]
         # A stream's window is negative after settings that made it smaller than what was sent.
-        room = max(0, min(self.send_window, stream.send_window, self.max_send_bytes))
-        count = min(room, len(data))
+        window = max(0, min(self.send_window, stream.send_window, self.max_send_bytes))
+        count = min(window, len(data))
         if count == 0 and data:
             return False  # Continues when the peer enlarges the stream's window.
         if count == len(data):

@@ -374,7 +374,7 @@ class ServerConnection(Responder):
         if content_length is not None and (
             stream.body_bytes > content_length or (is_end and stream.body_bytes != content_length)
         ):
-            self.return_room(len(data))
+            self.return_window(len(data))
             self._refuse(stream, ErrorCode.PROTOCOL_ERROR, "a body of another length than its content-length")
             return
         if is_end:
@@ -384,7 +384,7 @@ class ServerConnection(Responder):
             assert route.whole is not None
             if route.whole(stream, data):
                 stream.is_opened = True
-                self.return_room(len(data))
+                self.return_window(len(data))
                 return
             stream.feed(data)
             if stream.ending is None:
@@ -392,7 +392,7 @@ class ServerConnection(Responder):
             return
         stream.feed(data)
         # A stream that had to be dropped for these data was refused, and must not be served.
-        # Bodies that wait for their ends must leave room for those ends.
+        # Bodies that wait for their ends must leave window for those ends.
         is_crowded = self._receive_window < self.window_bytes // 2
         is_due = stream.ending is None and (is_end or is_crowded or stream.body_bytes > WHOLE_BYTES)
         if is_due and not stream.is_opened and not (is_end and stream.collect()):

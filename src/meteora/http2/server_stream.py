@@ -270,7 +270,7 @@ class ServerStream(Stream):
             return False
         self.is_opened = True
         if not self._is_returned:
-            self.connection.return_room(len(body))
+            self.connection.return_window(len(body))
         self._received = None
         self._release(len(body))
         return True

@@ -69,7 +69,7 @@ class StreamOwner(asyncio.Protocol):
         """End a stream, and tell the peer."""
         raise NotImplementedError
 
-    def return_room(self, count: int) -> None:
+    def return_window(self, count: int) -> None:
         """Return `count` bytes to the connection's receive window."""
         raise NotImplementedError
 
@@ -192,7 +192,7 @@ class Stream:
         if data:
             if self._is_returned:
                 # These data ended the stream, so they no longer count for the connection's window.
-                self.connection.return_room(len(data))
+                self.connection.return_window(len(data))
             if self._received is None:
                 self._received = deque()
             add_piece(self._received, data)
@@ -222,12 +222,12 @@ class Stream:
         assert self._received
         data = bytes(self._received.popleft())
         if not self._is_returned:
-            self.return_room(len(data))
+            self.return_window(len(data))
         return data
 
-    def return_room(self, count: int) -> None:
+    def return_window(self, count: int) -> None:
         """Note that `count` bytes were read, so that the peer may send as many more."""
-        self.connection.return_room(count)
+        self.connection.return_window(count)
         if not self.is_remote_done:
             self._unreturned_bytes += count
             if self._unreturned_bytes >= _RETURN_BYTES:
@@ -238,7 +238,7 @@ class Stream:
     def return_all(self) -> None:
         """Note that the stream is over, so that its unread data no longer count for the connection's window."""
         if self._received and not self._is_returned:
-            self.connection.return_room(sum(map(len, self._received)))
+            self.connection.return_window(sum(map(len, self._received)))
         self._is_returned = True
 
     # The end

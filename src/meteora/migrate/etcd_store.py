@@ -148,7 +148,7 @@ class EtcdStore:
     async def _page(self, endpoint: str, request: rpc_pb2.RangeRequest) -> rpc_pb2.RangeResponse | Failure:
         """Read a page. Lower the limit of `request` after each failure, because the page's size may be the cause."""
         while True:
-            call = await self._pool.converse(endpoint, RANGE, request, self._credentials)
+            call = await self._pool.open_stream(endpoint, RANGE, request, self._credentials)
             if isinstance(call, Failure):
                 return call
             shorter = max(request.limit // 32, 2)
@@ -165,7 +165,7 @@ class EtcdStore:
         """Begin a stream of watches by its first request. Raises a `RequestError`."""
 
         async def attempt(endpoint: str, _: bool) -> Watch | Failure:
-            return await self._pool.converse(endpoint, WATCH, request, self._credentials, has_more=True)
+            return await self._pool.open_stream(endpoint, WATCH, request, self._credentials, has_more=True)
 
         return await self._answered(WATCH.name, attempt)
 

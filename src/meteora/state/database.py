@@ -3,7 +3,7 @@
 There is no write-ahead log: the raft log is it. Writes that are not flushed are lost in a crash, and `flushed_index`
 says which entries of the log have to be applied again then.
 
-The threads read, flush, copy, scan and merge while the state machine writes. Long work goes on at a pace
+The threads read, flush, copy, scan and merge while the state machine writes. Long work is throttled
 (`meteora.storage.throttle`), and `abandon` ends it. A snapshot can take the place of the database: see `replace`.
 """
 
@@ -82,7 +82,7 @@ class StateDatabase:
         new_batch: Callable[[], WriteBatch] = WriteBatch,
         new_database: Callable[[Path], Rocks] = new_database,
         new_table: Callable[[Path], TableWriter] = new_table,
-        new_pace: Callable[[], Throttle] = Throttle,
+        new_throttle: Callable[[], Throttle] = Throttle,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         """Use `open`. A simulation passes models of all that these functions make, and its clock."""
@@ -92,7 +92,7 @@ class StateDatabase:
         self.new_batch = new_batch
         self._new_database = new_database
         self._new_table = new_table
-        self._new_throttle = new_pace
+        self._new_throttle = new_throttle
         self._clock = clock
         self.failure = FirstFailure()
         self._has_revisions = False
@@ -108,11 +108,11 @@ class StateDatabase:
         self._long_reader = new_thread("kv long reads")
         self._ahead_reader = new_thread("kv read-ahead")
         self._long_write: Throttle | None = None
-        """The pace of the long write under way."""
+        """The throttle of the long write under way."""
         self._has_read_on = False
         """Whether the thread for long reads has read a record since the last call of `has_read_on`."""
         self._throttles: set[Throttle] = set()
-        """The paces of all long work under way."""
+        """The throttles of all long work under way."""
         self._built: list[State] = []
         """The states that wait to replace this one, or to be discarded."""
 
@@ -233,7 +233,7 @@ class StateDatabase:
     async def read_keyspace(self, queries: Sequence[Callable[[View, Revisions], Any]]) -> tuple[list[Any], list[Run]]:
         """Return the results of the first queries, as many as are brief together, all of one instant.
 
-        Beside them are the ranges that they read, to be remembered.
+        Beside them are the ranges that they read, to be cached.
         An error of a query stands in the place of its result. Raises the `RequestError` that all have.
         """
         return await self._reader.run(_results, self.rocks, queries)
@@ -241,12 +241,12 @@ class StateDatabase:
     async def read_long(
         self, query: Callable[[View, Revisions], T], on_gone: Callable[[Callable[[object], object]], object]
     ) -> T:
-        """Return the result of a query that goes on beside the others, at a pace.
+        """Return the result of a query that goes on beside the others, throttled.
 
         Raises `Abandoned` if `abandon` is called before the end, or the function that is given to `on_gone`: the caller
         has gone.
         """
-        with self._paced() as throttle:
+        with self._throttled() as throttle:
             throttle.hurry()
             on_gone(lambda _: throttle.abandon())
 
@@ -266,7 +266,7 @@ class StateDatabase:
 
         None if `abandon` was called before the end.
         """
-        with self._paced() as throttle, suppress(Abandoned):
+        with self._throttled() as throttle, suppress(Abandoned):
             return await self._scanner.run(query, self.rocks, throttle.step)
         return None
 
@@ -283,7 +283,7 @@ class StateDatabase:
 
     async def _open_scan(self, kind: Callable[[*Arguments], Everything | Values], *arguments: *Arguments) -> StateScan:
         with ExitStack() as work:
-            throttle = work.enter_context(self._paced())
+            throttle = work.enter_context(self._throttled())
             scan = await self._scanner.run(kind, *arguments)
             return StateScan(self._scanner, throttle, scan, work.pop_all().close)
 
@@ -309,7 +309,7 @@ class StateDatabase:
         Raises `DiskFull` or `DiskFailure`.
         """
         rocks = self.rocks
-        with self._paced() as throttle, suppress(Abandoned):
+        with self._throttled() as throttle, suppress(Abandoned):
             if self._written_index > self.flushed_index:
                 before = _table_bytes(rocks)
                 await self.flush()
@@ -375,8 +375,8 @@ class StateDatabase:
             throttle.abandon()
 
     @contextmanager
-    def _paced(self) -> Iterator[Throttle]:
-        """Yield the pace of one piece of long work. `abandon` reaches it until the block ends."""
+    def _throttled(self) -> Iterator[Throttle]:
+        """Yield the throttle of one piece of long work. `abandon` reaches it until the block ends."""
         throttle = self._new_throttle()
         self._throttles.add(throttle)
         try:
@@ -385,7 +385,7 @@ class StateDatabase:
             self._throttles.discard(throttle)
 
     async def _abandonable(self, work: Callable[[Throttle, *Arguments], T], *arguments: *Arguments) -> T | None:
-        with self._paced() as throttle, suppress(Abandoned):
+        with self._throttled() as throttle, suppress(Abandoned):
             return await self._snapshots.run(work, throttle, *arguments)
         return None
 

@@ -1,4 +1,4 @@
-"""From a state to a snapshot, and back; on a thread beside the loop, at a pace.
+"""From a state to a snapshot, and back; on a thread beside the loop, throttled.
 
 Data, sessions, membership and position are in one column family, so one scan of it is the state at one applied index:
 the one that the scan comes upon.

@@ -136,7 +136,7 @@ def new_digest(content: bytes = b"") -> "hashlib.blake2b":
 
 
 class TablesWriter:
-    """Writes pairs as tables into a directory; on a thread, at a pace, for long."""
+    """Writes pairs as tables into a directory; on a thread, throttled."""
 
     def __init__(
         self,

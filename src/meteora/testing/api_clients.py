@@ -110,7 +110,7 @@ class SimulatedPool(AsyncPool):
         timeout_seconds: float,
         metadata: Callable[[], Sequence[Header]] | None = None,
     ) -> ReplyT | Failure:
-        """As the real wire, but that a lost packet is not sent again."""
+        """As the real pool, but that a lost packet is not sent again."""
         message = made(lambda: request().SerializeToString())
         if isinstance(message, Failure):
             return message
@@ -127,7 +127,7 @@ class SimulatedPool(AsyncPool):
         timeout_seconds: float,
         on_result: Callable[[ReplyT | CallFailed | Failure], object],
     ) -> Callable[[], None] | None:
-        """As the real wire. An unexpected error ends the run."""
+        """As the real pool. An unexpected error ends the run."""
         message, sent = request.SerializeToString(), self._metadata(method, ())
         call = asyncio.ensure_future(self._call(endpoint, method, message, sent, timeout_seconds))
         is_cancelled = False
@@ -165,7 +165,7 @@ class SimulatedPool(AsyncPool):
             reply = CallFailed(StatusCode.DEADLINE_EXCEEDED, NO_ANSWER)
         return reply if isinstance(reply, CallFailed) else reply_of(method, reply)
 
-    async def converse(
+    async def open_stream(
         self,
         endpoint: str,
         method: Method[RequestT, ReplyT],
@@ -174,7 +174,7 @@ class SimulatedPool(AsyncPool):
         *,
         has_more: bool = False,  # noqa: ARG002  the stream stays open, as gRPC allows it
     ) -> BidiStream[RequestT, ReplyT] | Failure:
-        """As the real wire."""
+        """As the real pool."""
         machine = self._machine_at(endpoint)
         if machine.process is None or machine.node is None:
             return Failure(AttemptOutcome.UNSERVED, "nobody listens there")

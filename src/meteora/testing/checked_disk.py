@@ -21,8 +21,8 @@ from meteora.storage.watermark import Watermark
 from meteora.testing.databases import (
     SimulatedBatch,
     SimulatedDatabase,
-    SimulatedPace,
     SimulatedTable,
+    SimulatedThrottle,
 )
 from meteora.testing.disk import SimulatedThread
 
@@ -85,7 +85,7 @@ class _SimulatedStateDatabase(StateDatabase):
             new_batch=SimulatedBatch,
             new_database=new_database,
             new_table=lambda _: SimulatedTable(machine.disk, machine.table_bytes),
-            new_pace=lambda: SimulatedPace(machine.disk),
+            new_throttle=lambda: SimulatedThrottle(machine.disk),
             clock=cluster.loop.time,
         )
 

@@ -48,7 +48,7 @@ THINK_SECONDS = (0.15, 0.5, 1.5)
 """Between operations of one user, on average: one of these."""
 
 
-class Fate(Enum):
+class Outcome(Enum):
     """The known facts about an operation."""
 
     DONE = "done"
@@ -120,29 +120,29 @@ class Client:
             kind = self._random.choice([OperationKind.GET, OperationKind.PUT, OperationKind.PUT, OperationKind.DELETE])
             await self.operate(kind, key, OPERATION_SECONDS)
 
-    async def operate(self, kind: OperationKind, key: bytes, seconds: float) -> Fate:
+    async def operate(self, kind: OperationKind, key: bytes, seconds: float) -> Outcome:
         """Do one operation, with retries, and record it."""
         self.operations += 1
         value = self._new_value() if kind is OperationKind.PUT else None
         operation = self._history.call(self.number, kind, key, value, self._cluster.loop.now)
         self._cluster.trace(f"client {self.number} calls {kind.value} {key!r} {_beginning(value)}")
         if kind is OperationKind.GET:
-            fate, read = await self._read(key, seconds)
+            outcome, read = await self._read(key, seconds)
         else:
-            fate, read = await self._write(operation, seconds), None
-        self._cluster.trace(f"client {self.number}: {kind.value} {key!r} {_beginning(value or read)} {fate.value}")
-        if fate is Fate.DONE:
+            outcome, read = await self._write(operation, seconds), None
+        self._cluster.trace(f"client {self.number}: {kind.value} {key!r} {_beginning(value or read)} {outcome.value}")
+        if outcome is Outcome.DONE:
             self._history.returned(operation, self._cluster.loop.now, read)
-        elif fate is Fate.NOT_DONE:
+        elif outcome is Outcome.NOT_DONE:
             self._history.had_no_effect(operation)
-        return fate
+        return outcome
 
     def _new_value(self) -> bytes:
         """Unlike any other; some are long."""
         name = b"%d.%d." % (self.number, self.operations)
         return name + b"." * self._random.choice([0, 0, self._value_bytes])
 
-    async def _read(self, key: bytes, seconds: float) -> tuple[Fate, bytes | None]:
+    async def _read(self, key: bytes, seconds: float) -> tuple[Outcome, bytes | None]:
         loop = self._cluster.loop
         give_up_at = loop.now + seconds
         while loop.now < give_up_at:
@@ -152,25 +152,27 @@ class Client:
                 return await machine.get(key, timeout_seconds)
 
             try:
-                return Fate.DONE, await self._ask(get, timeout_seconds)
+                return Outcome.DONE, await self._ask(get, timeout_seconds)
             except (RequestError, ConnectionRefused, TimeoutError):
                 await asyncio.sleep(self._random.uniform(0, PAUSE_SECONDS))
-        return Fate.NOT_DONE, None
+        return Outcome.NOT_DONE, None
 
     async def _ask(self, serve: Serve, timeout_seconds: float) -> bytes | None:
         address = self._random.choice(self._cluster.addresses())
         return await self._cluster.call(self._process, self._address, address, serve, timeout_seconds)
 
-    async def _write(self, operation: Operation, seconds: float) -> Fate:
+    async def _write(self, operation: Operation, seconds: float) -> Outcome:
         series = _Series(self._random) if self._is_crowd else self._series
         sequence = series.begin()
         try:
-            fate = await self._write_as(series, sequence, operation, seconds)
+            outcome = await self._write_as(series, sequence, operation, seconds)
             if self._is_crowd and not self._has_sleeper and self._random.random() < SLEEPER_RATE:
                 # It has not heard the answer.
                 await self._sleep()
-                fate = await self._write_as(series, sequence, operation, seconds, is_in_doubt=fate is not Fate.NOT_DONE)
-            return fate
+                outcome = await self._write_as(
+                    series, sequence, operation, seconds, is_in_doubt=outcome is not Outcome.NOT_DONE
+                )
+            return outcome
         finally:
             series.end(sequence)
 
@@ -185,7 +187,7 @@ class Client:
 
     async def _write_as(
         self, series: _Series, sequence: int, operation: Operation, seconds: float, *, is_in_doubt: bool = False
-    ) -> Fate:
+    ) -> Outcome:
         loop = self._cluster.loop
         give_up_at = loop.now + seconds
         while loop.now < give_up_at and not (is_in_doubt and self._is_anonymous):
@@ -200,8 +202,8 @@ class Client:
             else:
                 if not self._is_anonymous:
                     self._cluster.invariants.acknowledged(series.client_id, sequence)
-                return Fate.DONE
-        return Fate.UNKNOWN if is_in_doubt else Fate.NOT_DONE
+                return Outcome.DONE
+        return Outcome.UNKNOWN if is_in_doubt else Outcome.NOT_DONE
 
     def _writing(self, command: Command, timeout_seconds: float) -> Serve:
         """Return the work of the machine that gets the request."""

@@ -311,7 +311,7 @@ def _decode_table(path: Path) -> Iterator[tuple[bytes, bytes]]:
         yield content[key_at : key_at + key_bytes], content[key_at + key_bytes : offset]
 
 
-class SimulatedPace(Throttle):
+class SimulatedThrottle(Throttle):
     """Takes no time: what runs on a `SimulatedThread` runs at one instant. Between two parts the power may be lost."""
 
     def __init__(self, disk: Disk) -> None:

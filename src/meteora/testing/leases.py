@@ -54,7 +54,7 @@ CALL_SECONDS: Final = 2.0
 POLL_SECONDS: Final = 0.02
 ASK_SECONDS: Final = 0.05
 """Between two renewals by a leader that is deposed and doesn't know it: owners alone are rarely there in time."""
-PATIENCE_SECONDS: Final = 30.0
+TIMEOUT_SECONDS: Final = 30.0
 """For a cluster without faults."""
 
 T = TypeVar("T")
@@ -69,8 +69,8 @@ def lease_story(seconds: float) -> Story:
         nemesis = Nemesis(cluster, FAULTS, FAULT_SECONDS)
         await asyncio.gather(owners.run(seconds), nemesis.run_for(seconds), _depose(cluster, seconds))
         nemesis.heal()
-        patience_seconds = PATIENCE_SECONDS + 2 * max(TTLS) / (1 - cluster.clock_skew)
-        await _until(owners.are_forgotten, "the end of all leases", cluster, patience_seconds)
+        timeout_seconds = TIMEOUT_SECONDS + 2 * max(TTLS) / (1 - cluster.clock_skew)
+        await _until(owners.are_forgotten, "the end of all leases", cluster, timeout_seconds)
 
     return Story(tell, machines=3, snapshot_catchup_entries=1)
 
@@ -101,12 +101,12 @@ def _voters(cluster: Cluster) -> frozenset[int]:
 
 
 async def _until(
-    holds: Callable[[], bool], what: str, cluster: Cluster, patience_seconds: float = PATIENCE_SECONDS
+    holds: Callable[[], bool], what: str, cluster: Cluster, timeout_seconds: float = TIMEOUT_SECONDS
 ) -> None:
-    give_up_at = cluster.loop.now + patience_seconds
+    give_up_at = cluster.loop.now + timeout_seconds
     while not holds():
         if cluster.loop.now > give_up_at:
-            raise Violation(f"leases: {what} has not come within {patience_seconds:g} s without faults")
+            raise Violation(f"leases: {what} has not come within {timeout_seconds:g} s without faults")
         await asyncio.sleep(POLL_SECONDS)
 
 

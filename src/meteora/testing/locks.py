@@ -33,7 +33,7 @@ NUMBER: Final = "number"
 """The key of the number, and of the fence of the holder that has set it."""
 END: Final = b"end"
 POLL_SECONDS: Final = 0.02
-PATIENCE_SECONDS: Final = 60.0
+TIMEOUT_SECONDS: Final = 60.0
 """For a cluster without faults."""
 
 
@@ -115,7 +115,7 @@ class Holders:
     async def finish(self) -> None:
         """Have each client get the lock once more, and the observer see all that was written."""
         self._is_over = True
-        end = self._cluster.loop.now + PATIENCE_SECONDS
+        end = self._cluster.loop.now + TIMEOUT_SECONDS
         while not all(task.done() for task in self._tasks):
             if self._cluster.loop.now > end:
                 raise Violation("progress: a client waits for a lock that nobody has")
@@ -123,7 +123,7 @@ class Holders:
             await asyncio.sleep(POLL_SECONDS)
         await asyncio.gather(*self._tasks)
         await run_client(self._apis, self._process("last"), lambda client: client.put(NUMBER, END))
-        await asyncio.wait_for(self._observing, PATIENCE_SECONDS)
+        await asyncio.wait_for(self._observing, TIMEOUT_SECONDS)
 
     # In the processes of the clients
 

@@ -46,8 +46,8 @@ def lacks_login(result: object) -> bool:
 class EtcdLogin:
     """The token of one client of etcd's API."""
 
-    def __init__(self, wire: SimulatedPool, name: str = USER) -> None:
-        self._pool = wire
+    def __init__(self, pool: SimulatedPool, name: str = USER) -> None:
+        self._pool = pool
         self._request = rpc_pb2.AuthenticateRequest(name=name, password=PASSWORD)
         self.headers: tuple[Header, ...] = ()
 
@@ -61,12 +61,12 @@ class EtcdLogin:
 async def check_tokens(apis: Apis) -> None:
     """Raise `Violation` unless a used token lives on all nodes, and an unused one ends. Needs a healthy cluster."""
     cluster = apis.cluster
-    wire = SimulatedPool(apis, cluster.loop.outside)
-    used, unused = EtcdLogin(wire), EtcdLogin(wire)
+    pool = SimulatedPool(apis, cluster.loop.outside)
+    used, unused = EtcdLogin(pool), EtcdLogin(pool)
 
     async def is_refused(login: EtcdLogin) -> bool:
         endpoint, request = cluster.random.choice(cluster.running()).kv_address, rpc_pb2.RangeRequest(key=ALL)
-        return lacks_login(await wire.send(endpoint, RANGE, lambda: request, CALL_SECONDS, lambda: login.headers))
+        return lacks_login(await pool.send(endpoint, RANGE, lambda: request, CALL_SECONDS, lambda: login.headers))
 
     for login in (unused, used):
         while not login.headers:

@@ -26,7 +26,7 @@ from meteora.testing.api_clients import run_client
 from meteora.testing.application import Application
 from meteora.testing.batching_client import BatchingClient
 from meteora.testing.bounds import low_bounds, short_history
-from meteora.testing.clients import CROWD_USERS, Client, Fate
+from meteora.testing.clients import CROWD_USERS, Client, Outcome
 from meteora.testing.cluster import Cluster, Machine
 from meteora.testing.conditions import Conditions, Disaster
 from meteora.testing.disasters import Disasters
@@ -324,9 +324,9 @@ class Simulation:
     async def _write_and_read(self) -> None:
         for _ in self._members():
             client = self._clients[0]
-            fate = await client.operate(OperationKind.PUT, b"key0", 10.0)
-            if fate is not Fate.DONE:
-                raise Violation(f"progress: a write to a whole cluster is {fate.value}; {self.cluster.describe()}")
+            outcome = await client.operate(OperationKind.PUT, b"key0", 10.0)
+            if outcome is not Outcome.DONE:
+                raise Violation(f"progress: a write to a whole cluster is {outcome.value}; {self.cluster.describe()}")
         await until(self.cluster, self._agrees, "agreement")
         for key in range(10):
             await self._clients[0].operate(OperationKind.GET, b"key%d" % key, 10.0)

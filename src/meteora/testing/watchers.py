@@ -175,7 +175,7 @@ class Watcher:
                 await self._login.log_in(machine)
                 self._needs_login = False
             first, *others = (watch.begin() for watch in self._watches.values())
-            call = await self._pool.converse(machine.kv_address, WATCH, first, self._login.headers)
+            call = await self._pool.open_stream(machine.kv_address, WATCH, first, self._login.headers)
             if not isinstance(call, Failure):
                 for request in others:
                     call.send(request)

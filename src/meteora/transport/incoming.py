@@ -41,7 +41,7 @@ from meteora.transport.interface import (
     SnapshotPosition,
 )
 
-PATIENCE_SECONDS = 30.0
+PART_TIMEOUT_SECONDS = 30.0
 """Seconds for the next part of a snapshot. A sender that has stopped must not block others."""
 
 MAX_INCOMPLETE_BYTES = 4 * MAX_MESSAGE_BYTES
@@ -272,10 +272,10 @@ async def _take(
 async def _next_part(parts: AsyncIterator[peer_pb2.SnapshotPart]) -> peer_pb2.SnapshotPart | None:
     """Return the next part; None at the end. Raise `SnapshotStalled`."""
     try:
-        async with asyncio.timeout(PATIENCE_SECONDS):
+        async with asyncio.timeout(PART_TIMEOUT_SECONDS):
             return await anext(parts, None)
     except TimeoutError:
-        raise SnapshotStalled(f"no part of the snapshot arrived for {PATIENCE_SECONDS:g} s") from None
+        raise SnapshotStalled(f"no part of the snapshot arrived for {PART_TIMEOUT_SECONDS:g} s") from None
 
 
 def _wanted(position: SnapshotPosition, *, is_complete: bool = False) -> peer_pb2.SnapshotWanted:

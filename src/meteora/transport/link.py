@@ -48,7 +48,7 @@ may found a second cluster, and serves clients until it is called."""
 WELCOME_TIMEOUT_SECONDS = 3.0
 """Seconds for the name look-up, the connection, and the peer's welcome. Long enough for one lost SYN."""
 
-UNREACHABLE_PATIENCE_SECONDS = 3.0
+UNREACHABLE_LOG_SECONDS = 3.0
 """Seconds after which the log reports an unreachable peer. Peers that are starting or stopping take less."""
 
 TURN_BYTES = 2 * 1024 * 1024
@@ -271,7 +271,7 @@ class PeerLink:
         state = ending.refusal or "unreachable"
         now = time.monotonic()
         self._unreachable_since = min(self._unreachable_since, now)
-        is_early = ending.refusal is None and now - self._unreachable_since < UNREACHABLE_PATIENCE_SECONDS
+        is_early = ending.refusal is None and now - self._unreachable_since < UNREACHABLE_LOG_SECONDS
         if state == self._state or is_early:
             return
         self._state = state

@@ -27,7 +27,7 @@ from meteora.transport.interface import (
 WINDOW_CHUNKS = 8
 """Chunks without an answer: with 256 KiB each, as much as a link of 1 Gbit/s and 16 ms holds."""
 
-PATIENCE_SECONDS = 30.0
+ANSWER_TIMEOUT_SECONDS = 30.0
 """Seconds for one answer: the receiver may first have to fsync a whole table on a slow disk."""
 
 PROGRESS_SECONDS = 5.0
@@ -57,7 +57,7 @@ async def send_over(call: SnapshotCall, identity: Identity, peer: int, snapshot:
         await call.write(peer_pb2.SnapshotPart(offer=_offer(identity, peer, snapshot)))
         await _Sending(call, peer, snapshot).run()
     except TimeoutError:
-        raise SnapshotNotSent(f"node {peer} gave no answer for {PATIENCE_SECONDS:g} s") from None
+        raise SnapshotNotSent(f"node {peer} gave no answer for {ANSWER_TIMEOUT_SECONDS:g} s") from None
     except (grpc.aio.AioRpcError, asyncio.InvalidStateError) as error:
         # The status of the call says more.
         raise SnapshotNotSent(f"node {peer} ended the transfer: {await call.details() or await call.code()}") from error
@@ -125,7 +125,7 @@ class _Sending:
         return wanted
 
     async def _answer(self) -> peer_pb2.SnapshotWanted:
-        async with asyncio.timeout(PATIENCE_SECONDS):
+        async with asyncio.timeout(ANSWER_TIMEOUT_SECONDS):
             wanted = await self._call.read()
         if not isinstance(wanted, peer_pb2.SnapshotWanted):
             raise SnapshotNotSent(

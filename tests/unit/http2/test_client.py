@@ -152,15 +152,15 @@ def test_no_more_requests_are_made_than_the_server_takes() -> None:
     async def story() -> None:
         async with client_of_peer({Setting.MAX_CONCURRENT_STREAMS: 2}) as (client, peer):
             client.request(REQUEST)
-            assert client.has_room
+            assert client.has_stream_capacity
             client.request(REQUEST)
-            assert not client.has_room
+            assert not client.has_stream_capacity
             with pytest.raises(StreamEnded) as caught:
                 client.request(REQUEST)
             assert caught.value.code == ErrorCode.REFUSED_STREAM
             peer.send(reset_of(1))
             await peer.answered()
-            assert client.has_room
+            assert client.has_stream_capacity
 
     run(story())
 
@@ -402,7 +402,7 @@ def test_a_server_that_goes_gets_no_more_requests() -> None:
         async with client_of_peer() as (client, peer):
             peer.send(going(2**31 - 1))
             await peer.answered()
-            assert not client.has_room
+            assert not client.has_stream_capacity
             with pytest.raises(StreamEnded):
                 client.request(REQUEST)
 
@@ -439,7 +439,7 @@ def test_a_server_that_stops_is_understood_by_a_client() -> None:
             stream = client.request(REQUEST)
             await until(lambda: application.opened)
             stopping = asyncio.create_task(served.endpoint.stop(60.0))
-            await until(lambda: not client.has_room)
+            await until(lambda: not client.has_stream_capacity)
             stream.send(b"", is_end=True)
             application.opened[0].respond(RESPONSE, b"body", TRAILERS)
             assert await body_of(stream.read) == b"body"

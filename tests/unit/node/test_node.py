@@ -633,7 +633,7 @@ def fill_disk_of(folder: Path) -> None:
     os.close(full)
 
 
-def test_a_full_disk_stops_the_node_and_the_fate_of_the_write_is_unknown(tmp_path: Path) -> None:
+def test_full_disk_stops_the_node_with_an_unknown_outcome(tmp_path: Path) -> None:
     async def run() -> None:
         async with running(tmp_path, Network()) as one:
             await one.until_leading()
@@ -889,7 +889,7 @@ def test_a_write_at_a_leader_that_is_cut_off_is_applied_once_by_the_next_one(tmp
     asyncio.run(run())
 
 
-def test_the_fate_of_a_write_at_a_leader_that_is_cut_off_is_unknown(tmp_path: Path) -> None:
+def test_write_at_a_cut_off_leader_has_unknown_outcome(tmp_path: Path) -> None:
     async def run() -> None:
         async with three(tmp_path) as trio:
             trio.network.cut_off.add(trio.leader.node.node_id)

@@ -14,8 +14,8 @@ from meteora.storage.throttle import Abandoned
 from meteora.testing.databases import (
     SimulatedBatch,
     SimulatedDatabase,
-    SimulatedPace,
     SimulatedTable,
+    SimulatedThrottle,
     open_simulated_log,
 )
 from meteora.testing.disk import Disk, PowerLost
@@ -131,14 +131,14 @@ def test_a_table_says_that_it_is_full_once_it_has_what_it_is_to_have(tmp_path: P
 
 def test_work_that_was_abandoned_ends_at_the_next_pause_and_so_does_work_without_power(tmp_path: Path) -> None:
     disk = new_disk(tmp_path)
-    throttle = SimulatedPace(disk)
+    throttle = SimulatedThrottle(disk)
     throttle.pause()
     throttle.abandon()
     with pytest.raises(Abandoned):
         throttle.pause()
     disk.lose_power_after(1, of_snapshots_only=True)
     with pytest.raises(PowerLost):
-        SimulatedPace(disk).pause()
+        SimulatedThrottle(disk).pause()
 
 
 def with_log(disk: Disk, applied_index: int, story: Callable[[RaftLog], Awaitable[None]]) -> None:

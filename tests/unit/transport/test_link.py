@@ -22,7 +22,7 @@ from tests.unit.transport.peers import (
 
 @pytest.fixture
 def log(caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> pytest.LogCaptureFixture:
-    monkeypatch.setattr(link, "UNREACHABLE_PATIENCE_SECONDS", 0.0)
+    monkeypatch.setattr(link, "UNREACHABLE_LOG_SECONDS", 0.0)
     caplog.set_level(logging.INFO, "meteora.transport")
     return caplog
 
@@ -63,7 +63,7 @@ def test_a_dead_peer_is_logged_once_with_the_cause_however_often_it_is_dialled(
 def test_a_peer_that_is_missed_for_a_moment_is_not_worth_a_line(
     log: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(link, "UNREACHABLE_PATIENCE_SECONDS", 60.0)
+    monkeypatch.setattr(link, "UNREACHABLE_LOG_SECONDS", 60.0)
 
     async def story() -> None:
         ours = RecordingInbox()

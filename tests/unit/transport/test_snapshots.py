@@ -172,7 +172,7 @@ def test_no_more_is_on_its_way_than_the_window_holds() -> None:
 
 @on_both_hosts
 def test_a_sender_that_stands_still_is_given_up(kind: RpcServerKind, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(incoming, "PATIENCE_SECONDS", 0.2)
+    monkeypatch.setattr(incoming, "PART_TIMEOUT_SECONDS", 0.2)
     received = Received()
     goes_on = asyncio.Event()
 

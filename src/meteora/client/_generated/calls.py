@@ -1,8 +1,8 @@
 # Generated from aio/calls.py by `make fix`: never edit it.
 """The requests of one client, with all their attempts.
 
-This file contains only code that waits. `retry`, `routing` and `outcome`
-make the decisions for both clients.
+This file contains only code that waits.
+`meteora.client.core` makes the decisions for both clients.
 """
 
 import random

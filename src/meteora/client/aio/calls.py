@@ -1,7 +1,7 @@
 """The requests of one client on asyncio, with all their attempts.
 
-The blocking twin is generated from this file, so it contains only code that waits. `retry`, `routing` and `outcome`
-make the decisions for both clients.
+The blocking twin is generated from this file, so it contains only code that waits.
+`meteora.client.core` makes the decisions for both clients.
 """
 
 import random

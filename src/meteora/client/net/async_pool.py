@@ -63,7 +63,7 @@ class _Links:
     def usable(self, endpoint: str) -> NodeConnection | None:
         """Return an open connection that takes a call."""
         for connection in self.open.get(endpoint, ()):
-            if connection.has_room and monotonic() - connection.heard_seconds < STANDSTILL_SECONDS:
+            if connection.has_stream_capacity and monotonic() - connection.heard_seconds < STANDSTILL_SECONDS:
                 return connection
         return None
 
@@ -250,7 +250,7 @@ class AsyncPool:
         self, endpoint: str, method: Method[RequestT, ReplyT], request: RequestT
     ) -> AsyncGenerator[ReplyT | Failure, None]:
         """Yield the replies to one attempt as they arrive. The last one is the failure, if there is one."""
-        stream = await self.converse(endpoint, method, request)
+        stream = await self.open_stream(endpoint, method, request)
         if isinstance(stream, Failure):
             yield stream
             return
@@ -262,7 +262,7 @@ class AsyncPool:
         finally:
             stream.close()
 
-    async def converse(
+    async def open_stream(
         self,
         endpoint: str,
         method: Method[RequestT, ReplyT],

@@ -285,9 +285,9 @@ class BlockingConnection:
         return self._owner_id == threading.get_ident()
 
     @property
-    def has_room(self) -> bool:
+    def has_stream_capacity(self) -> bool:
         """Return whether the node takes another call now."""
-        return self._http2.has_room
+        return self._http2.has_stream_capacity
 
     def is_alive(self, timeout_seconds: float) -> bool:
         """Return whether the node responds. After a silence, ping it."""

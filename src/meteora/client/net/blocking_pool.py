@@ -187,7 +187,7 @@ class BlockingPool:
                 continue
             if not connection.is_alive((end_seconds - monotonic()) / 2):
                 self._forget(links, endpoint, connection)
-            elif connection.has_room:
+            elif connection.has_stream_capacity:
                 return connection
         if self._has_closed():
             return CLIENT_CLOSED

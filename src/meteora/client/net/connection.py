@@ -20,7 +20,7 @@ CONNECTION_WINDOW_BYTES: Final = 1 << 30
 """The program decides how many streams it reads slowly. Each has its own window, so none blocks other calls."""
 
 MAX_CACHED_BLOCKS: Final = 64
-"""Blocks of headers that a connection remembers. A node sends a few of them repeatedly."""
+"""Blocks of headers that a connection caches. A node sends a few of them repeatedly."""
 
 
 NO_HTTP2: Final = "no HTTP/2 there: expected the KV address of a node"

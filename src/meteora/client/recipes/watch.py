@@ -183,7 +183,7 @@ class ChangeStream(AsyncChanges):
             self._endpoint = routes.order(self._calls.clock())[0]
             self._create.start_revision = self._revision + 1
             request = rpc_pb2.WatchRequest(create_request=self._create)
-            stream = await self._calls.pool.converse(self._endpoint, WATCH, request, _NEEDS_LEADER, has_more=True)
+            stream = await self._calls.pool.open_stream(self._endpoint, WATCH, request, _NEEDS_LEADER, has_more=True)
             if isinstance(stream, Failure):
                 self._failed(stream)
                 continue

@@ -3,7 +3,7 @@
 A read runs on this node's state once that has all entries that were committed when the read came in: those up to the
 read index. One question to the leader settles this index for all reads that wait; later reads wait for the next round.
 A question without an answer may be lost, so the node asks again, under a new context. Any answer counts, however late,
-for the reads that had come before its question. So reads go on where each answer takes longer than this patience.
+for the reads that had come before its question. So reads go on where each answer takes longer than this timeout.
 
 A read is the lookup of a key, or any query. Keys are looked up many at a time, which is the fast way.
 """

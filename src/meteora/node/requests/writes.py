@@ -262,7 +262,7 @@ class PendingWrites:
         for write in expired:
             self._forget(write)
             self.failed += write.is_awaited
-            write.fail(_fate(write, why))
+            write.fail(_final_error(write, why))
         if expired:
             self._advance_first_outstanding()
             self._queue = deque(write for write in self._queue if write.is_awaited)
@@ -287,7 +287,7 @@ class PendingWrites:
         self._bytes -= write.size_bytes
 
 
-def _fate(write: PendingWrite, why: str) -> RequestError:
+def _final_error(write: PendingWrite, why: str) -> RequestError:
     return unanswered(why, may_be_applied=write.handed_on_at is not None or write.command.retry)
 
 

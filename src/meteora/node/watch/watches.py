@@ -70,7 +70,7 @@ EVENT_BYTES: Final = 256
 WATCHES_AT_ONCE: Final = 1_000
 """Watches for which one page of history is read."""
 
-PATIENCE_SECONDS: Final = 5.0
+PROGRESS_TIMEOUT_SECONDS: Final = 5.0
 """Seconds after which the leader's answer to a question about progress has failed to come: clients ask again."""
 
 LEADERLESS_TIMEOUTS: Final = 3
@@ -462,7 +462,7 @@ class Watches:
             self._asking[stream] = True
             return
         try:
-            answer = self._ask_leader(self._loop.time() + PATIENCE_SECONDS)
+            answer = self._ask_leader(self._loop.time() + PROGRESS_TIMEOUT_SECONDS)
         except RequestError:
             return
         self._asking[stream] = False

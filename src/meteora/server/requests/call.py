@@ -20,7 +20,7 @@ from meteora.state.command import RequestId
 FORWARDED_KEY = "meteora-forwarded"
 """Metadata of a request that another node has forwarded: it is not forwarded again."""
 
-PATIENCE_SECONDS: Final = 60.0
+PART_TIMEOUT_SECONDS: Final = 60.0
 """Seconds that a client may take for a part of a snapshot. Until the last one, RocksDB keeps what it replaces."""
 
 
@@ -121,11 +121,11 @@ class Call(Request):
         await self._policy.gate.admit(self._authorization, self.deadline, is_root_needed=True)
 
     @contextmanager
-    def patience(self) -> Iterator[None]:
+    def part_timeout(self) -> Iterator[None]:
         """Cancel the call if its client takes too long for the part of a response that is yielded within."""
         task = asyncio.current_task()
         assert task is not None
-        timer = asyncio.get_running_loop().call_later(PATIENCE_SECONDS, task.cancel)
+        timer = asyncio.get_running_loop().call_later(PART_TIMEOUT_SECONDS, task.cancel)
         try:
             yield
         finally:

@@ -1,7 +1,7 @@
 """Reads of the keyspace, as it is or as it was at a revision that is kept.
 
 A read takes one view of the database, so all that it finds is of one instant, and the revision that it names is that of
-what it found. Blocks; for a thread, at a pace.
+what it found. Blocks; for a thread, throttled.
 
 The way into the past: the changes of a revision hold the versions that they replaced. If there were few changes since,
 a read of a range undoes them. Otherwise it goes from the latest version of a key back to the one that a revision had,
@@ -95,7 +95,7 @@ class SteppedView:
         self._view = view
         self._step = step
         self.runs: list[Run] | None = None
-        """Takes the ranges that are read, if they are to be remembered."""
+        """Takes the ranges that are read, if they are to be cached."""
 
     def get(self, key: bytes) -> bytes | None:
         """As `View`."""

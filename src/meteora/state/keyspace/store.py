@@ -212,7 +212,7 @@ class KeyspaceStore:
         return self._unconverted is None and self.keyspace.versions.misses_any
 
     def _unknown_keys(self, commands: Iterable[Command]) -> list[bytes]:
-        """Return the single keys that these commands name, without those of puts that are remembered."""
+        """Return the single keys that these commands name, without those of puts that are cached."""
         recent, plain = self.keyspace.versions.recent, CommandKind.PUT
         keys: list[bytes] = []
         for command in [each for each in commands if each[0] is not plain or each[5] not in recent]:

@@ -288,7 +288,7 @@ def test_a_batch_that_was_not_applied_is_sent_again_without_saying_retry(node: B
     run(node, scenario)
 
 
-def test_a_batch_whose_fate_is_unknown_is_sent_again_as_retries(node: BatchRemote) -> None:
+def test_batch_with_unknown_outcome_is_sent_again_as_retries(node: BatchRemote) -> None:
     async def scenario(client: AsyncClient) -> None:
         node.batch_steps = [loses_reply]
         assert await put_all(client, "a", "b") == [None] * 2

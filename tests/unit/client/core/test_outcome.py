@@ -23,7 +23,7 @@ from meteora.rpc.wire.status import CallFailed, StatusCode
 
 
 @pytest.mark.parametrize(
-    ("code", "outcome", "fate"),
+    ("code", "outcome", "expected"),
     [
         (StatusCode.UNAVAILABLE, "not-applied", AttemptOutcome.NOT_APPLIED),
         (StatusCode.UNAVAILABLE, "unknown", AttemptOutcome.UNKNOWN),
@@ -49,9 +49,9 @@ from meteora.rpc.wire.status import CallFailed, StatusCode
     ],
 )
 def test_only_what_is_certain_counts_as_not_applied(
-    code: StatusCode, outcome: str | None, fate: AttemptOutcome
+    code: StatusCode, outcome: str | None, expected: AttemptOutcome
 ) -> None:
-    assert failure_of_status(code, "", outcome).outcome is fate
+    assert failure_of_status(code, "", outcome).outcome is expected
 
 
 @pytest.mark.parametrize(
@@ -113,7 +113,7 @@ def test_the_reason_is_what_the_node_said_or_plain_words(
 
 
 @pytest.mark.parametrize(
-    ("state", "fate"),
+    ("state", "expected"),
     [
         (common_pb2.OK, None),
         (common_pb2.NOT_FOUND, None),
@@ -123,9 +123,11 @@ def test_the_reason_is_what_the_node_said_or_plain_words(
         (99, AttemptOutcome.UNKNOWN),
     ],
 )
-def test_the_state_of_a_reply_says_whether_it_was_served(state: common_pb2.State, fate: AttemptOutcome | None) -> None:
+def test_the_state_of_a_reply_says_whether_it_was_served(
+    state: common_pb2.State, expected: AttemptOutcome | None
+) -> None:
     failure = failure_of_state(state)
-    assert (failure and failure.outcome) == fate
+    assert (failure and failure.outcome) == expected
 
 
 def test_the_outcome_is_what_the_node_said() -> None:

@@ -43,13 +43,13 @@ def test_a_change_waits_until_its_deadline() -> None:
     assert outcome_after(lambda changes: changes.expire(DEADLINE - 0.1, "why")) is None
 
 
-def test_the_fate_of_a_change_that_is_not_answered_in_time_is_unknown() -> None:
+def test_change_without_a_timely_answer_has_unknown_outcome() -> None:
     error = outcome_after(lambda changes: changes.expire(DEADLINE, "no answer in time"))
     assert isinstance(error, OutcomeUnknown)
     assert str(error) == "no answer in time: the change may yet be applied, look at the status"
 
 
-def test_the_fate_of_a_change_whose_place_another_one_takes_is_unknown() -> None:
+def test_replaced_change_has_unknown_outcome() -> None:
     error = outcome_after(lambda changes: changes.add(INDEX, TERM + 1, DEADLINE))
     assert isinstance(error, OutcomeUnknown)
     assert str(error) == "this node lost the lead meanwhile: the change may yet be applied, look at the status"

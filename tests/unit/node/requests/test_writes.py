@@ -237,7 +237,7 @@ def test_a_write_that_was_never_handed_on_was_certainly_not_applied() -> None:
     with_writes(story)
 
 
-def test_the_fate_of_a_write_that_was_handed_on_is_unknown() -> None:
+def test_the_outcome_of_a_write_that_was_handed_on_is_unknown() -> None:
     def story(writes: PendingWrites) -> None:
         result = writes.add(put(1), DEADLINE)
         writes.take_batch(1.0)
@@ -250,7 +250,7 @@ def test_the_fate_of_a_write_that_was_handed_on_is_unknown() -> None:
     with_writes(story)
 
 
-def test_the_fate_of_a_retry_is_unknown_even_if_it_was_never_handed_on() -> None:
+def test_retry_has_unknown_outcome_even_if_never_forwarded() -> None:
     # Its first sending may have been applied by way of another node.
     def story(writes: PendingWrites) -> None:
         result = writes.add(put(1, retry=True), DEADLINE)
@@ -430,7 +430,7 @@ def test_at_the_bound_a_retry_is_not_said_to_be_certainly_lost(monkeypatch: pyte
     with_writes(story)
 
 
-def test_a_retry_that_joins_a_write_not_handed_on_yet_makes_its_fate_unknown() -> None:
+def test_retry_that_joins_a_queued_write_makes_it_unknown() -> None:
     def story(writes: PendingWrites) -> None:
         result = writes.add(put(1), DEADLINE)
         writes.add(put(1, retry=True), DEADLINE)

@@ -153,7 +153,7 @@ class MaintenanceService:
                         is_last = len(data) == DIGEST_BYTES
                         remaining_bytes = 0 if is_last else max(remaining_bytes - len(blob), DIGEST_BYTES)
                         response = rpc_pb2.SnapshotResponse(blob=blob, remaining_bytes=remaining_bytes, version=VERSION)
-                        with call.patience():
+                        with call.part_timeout():
                             yield self._headed(response, self._node.revision)
 
     async def MoveLeader(  # noqa: N802

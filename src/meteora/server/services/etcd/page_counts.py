@@ -1,7 +1,7 @@
 """How many keys are left after the pages of lists that clients read.
 
 Clients read a long list page by page, all at the revision of the first one, and each page says how many keys are left.
-A node counts them for the first page, and remembers the number for the next.
+A node counts them for the first page, and caches the number for the next.
 
 Called by all threads that read.
 """
@@ -37,7 +37,7 @@ class PageCounts:
         return self._counts.get(place)
 
     def add(self, place: Place, count: int) -> None:
-        """Remember the number of keys from a place on."""
+        """Cache the number of keys from a place on."""
         if len(place.key) + len(place.end) <= MAX_PLACE_BYTES:
             with self._lock:
                 self._counts[place] = count

@@ -11,7 +11,7 @@ from meteora.node.requests.backup import backup_pieces
 from meteora.pb import maintenance_pb2
 from meteora.server.requests.call import Call
 
-PATIENCE_SECONDS: Final = 60.0
+PART_TIMEOUT_SECONDS: Final = 60.0
 """How long a client may take none of what is sent before it is given up: until then RocksDB keeps what it replaces."""
 
 MESSAGE_BYTES: Final = 1 << 20
@@ -62,7 +62,7 @@ class MaintenanceService:
 
 async def _send(call: Call, part: Any) -> None:
     try:
-        async with asyncio.timeout(PATIENCE_SECONDS):
+        async with asyncio.timeout(PART_TIMEOUT_SECONDS):
             await call.context.write(part)
     except TimeoutError:
-        raise NotApplied(f"nothing was taken here for {PATIENCE_SECONDS:g} s: given up") from None
+        raise NotApplied(f"nothing was taken here for {PART_TIMEOUT_SECONDS:g} s: given up") from None

@@ -107,7 +107,7 @@ class RangeCache:
         return self._latest_begin + len(self._latest)
 
     def end(self, reading: int, found: Sequence[Run]) -> None:
-        """Remember what a reading has found, unless it is outdated by more changes than are kept."""
+        """Cache what a reading has found, unless it is outdated by more changes than are kept."""
         self._readings -= 1
         if found and reading >= self._latest_begin:
             self._catch_up()

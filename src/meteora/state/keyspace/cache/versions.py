@@ -1,6 +1,6 @@
 """The latest versions of keys, as the next command finds them.
 
-A batch that is being made is not in the database yet, so `LatestVersions` has what it writes. It also remembers
+A batch that is being made is not in the database yet, so `LatestVersions` has what it writes. It also caches
 versions of earlier batches, because each put needs the one that it replaces. There are two generations of them. The
 younger one has all keys that the current batch names. Once it is full, it takes the place of the older one.
 
@@ -52,7 +52,7 @@ class LatestVersions:
 
     def __init__(self, records: Records) -> None:
         self.records = records
-        """Where the versions are that are not remembered. It can be replaced by others that hold the same."""
+        """Where the versions are that are not cached. It can be replaced by others that hold the same."""
         self.recent: dict[bytes, bytes | None] = {}
         """The younger generation: versions by key, None for a key that does not exist."""
         self.recent_bytes = 0
@@ -102,7 +102,7 @@ class LatestVersions:
 
     @property
     def misses_any(self) -> bool:
-        """Whether a batch lately needed versions that were not remembered."""
+        """Whether a batch lately needed versions that were not cached."""
         return self._batches_without_misses < BATCHES_WITHOUT_MISSES
 
     def look_ahead(self, keys: Iterable[bytes]) -> Lookup | None:
@@ -160,7 +160,7 @@ class LatestVersions:
             self._older_lookups, self._lookups = self._lookups, {}
 
     def forget(self) -> None:
-        """Forget all remembered versions."""
+        """Forget all cached versions."""
         self.recent, self.recent_bytes = {}, 0
         self._older, self._lookups, self._older_lookups = {}, {}, {}
 
