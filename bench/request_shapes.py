@@ -147,14 +147,10 @@ def _own_put_with_id(draw: Draw, _: int) -> kv_pb2.PutReq:
 
 ORDINARY: Final[Mapping[str, RequestShape]] = {
     "put": _put(),
-    "put-lease": replace(
-        _put(), request=lambda d, _: etcd.PutRequest(key=d.own_key, value=d.value, lease=d.lease), creates_key=True
-    ),
+    "put-lease": replace(_put(), request=lambda d, _: etcd.PutRequest(key=d.own_key, value=d.value, lease=d.lease)),
     "put-prev-kv": _put(lambda reply: reply.prev_kv.key, prev_kv=True),
     # Its own key: large values under the shared keys would make later reads large, too.
-    "put-large": replace(
-        _put(), request=lambda d, _: etcd.PutRequest(key=d.own_key, value=d.value), is_large=True, creates_key=True
-    ),
+    "put-large": replace(_put(), request=lambda d, _: etcd.PutRequest(key=d.own_key, value=d.value), is_large=True),
     "get": _get(),
     "get-serializable": _get(serializable=True),
     "get-hasleader": replace(_get(), needs_leader=True),
@@ -172,9 +168,7 @@ ORDINARY: Final[Mapping[str, RequestShape]] = {
     "txn-update": _txn(lambda d, at: _if_unchanged(d.own_key, at, _put_op(d.own_key, d.value)), needs_own_key=True),
     # No key has revision 1, which is that of the empty store.
     "txn-conflict": _txn(lambda d, _: _if_unchanged(d.key, 1, _put_op(d.key, d.value)), holds=False),
-    "txn-create-lease": _txn(
-        lambda d, _: _if_unchanged(d.own_key, 0, _put_op(d.own_key, d.value, d.lease)), creates_key=True
-    ),
+    "txn-create-lease": _txn(lambda d, _: _if_unchanged(d.own_key, 0, _put_op(d.own_key, d.value, d.lease))),
     "txn-value": _txn(_swap, needs_own_key=True),
     "txn-delete": _txn(_delete_if_unchanged, needs_own_key=True),
     "txn-reads": _txn(lambda d, _: etcd.TxnRequest(compare=[_exists(d.key)], success=[_get_op(d.other_key)])),
