@@ -119,8 +119,6 @@ def test_retry_that_its_client_had_finished_with_says_so(store, caller):
 
 def test_id_of_another_request_is_refused(store, caller):
     caller.send(0, "Put", pb.PutRequest(key=b"a"))
-    # A node that has yet to apply the first one takes its result for that of the second.
-    assert caller.stores[1].range(b"a").count == 1
     code, outcome, details = caller.failure(1, "Put", pb.PutRequest(key=b"b"))
     assert (code, outcome) == ("DEADLINE_EXCEEDED", "unknown")
     assert "another write" in details

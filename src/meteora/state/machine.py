@@ -354,7 +354,7 @@ class StateMachine:
                 outcome, result = judge(command) if client_id else applied, None
                 if outcome is applied:
                     if kind is plain and not keeps_result:
-                        result = _new(WriteResult, (index, put(key, value), None, None))
+                        result = _new(WriteResult, (index, put(key, value), None, None, None))
                     elif kind in RARE:
                         outcome = self._apply_rare(command, batch)
                         result = WriteResult(index, keyspace.revisions.latest)
@@ -377,7 +377,9 @@ class StateMachine:
             self._sessions.keep_result(command, encode_result(command, revision, effect))
         is_transaction = command.kind is CommandKind.TRANSACTION and isinstance(effect, Effect)
         replaced = keyspace.keyspace.replaced if is_transaction else None
-        return _new(WriteResult, (entry.index, revision, effect, replaced))
+        return _new(
+            WriteResult, (entry.index, revision, effect, replaced, command.value if command.keeps_result else None)
+        )
 
     def _commit_batch(self, entries: Sequence[Entry], built: _BuiltBatch) -> list[Applied]:
         """Add the entries to the rolling hash, write their batch, and return their results."""

@@ -72,7 +72,7 @@ class Replay:
             else:
                 effect = self._transact(model, command) or self._do_to_leases(model, command, entry)
                 expected = WriteResult(entry.index, model.revision, effect)
-            if result is None or result._replace(replaced=None) != expected:
+            if result is None or result._replace(replaced=None, command_value=None) != expected:
                 what = f"{command.kind.name} at {entry.index} came to {result}, and the model to {expected}"
                 self.fail("the keyspace is what the log says", what)
 

@@ -101,7 +101,7 @@ def test_retry_is_never_applied_and_gets_the_first_result(tmp_path, seed):
             assert applied.outcome in (Outcome.DUPLICATE, Outcome.EXPIRED)
             if applied.outcome is Outcome.DUPLICATE:
                 try:
-                    assert told(replicas[0], retry) == first._replace(index=0, replaced=None)
+                    assert told(replicas[0], retry) == first._replace(index=0, replaced=None, command_value=None)
                     outcomes.append("told")
                 except OutcomeUnknown:
                     outcomes.append("gone")

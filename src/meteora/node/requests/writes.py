@@ -139,6 +139,8 @@ class PendingWrites:
         if known is None:
             write = self._others[key] = self._queued(command, deadline)
             return write.result
+        if command.keeps_result and not _is_same(command, known.command):
+            raise OutcomeUnknown("the request id names another write, too: number each write anew")
         known.deadline = max(known.deadline, deadline)
         if command.retry and not known.command.retry:
             known.mark_retried()
@@ -226,6 +228,9 @@ class PendingWrites:
                 write.fail(_expired())
             elif outcome is Outcome.REFUSED:
                 write.fail(NotApplied("what it relies on was changed by others meanwhile: nothing was done, try again"))
+            elif write.command[7] and result is not None and result.command_value != write.command[6]:
+                # Another node got another write under this request id. The caller reads the kept result.
+                write.answer(None)
             elif write.retries is None and not write.result.done():
                 write.result.set_result(result)
             else:
@@ -285,6 +290,11 @@ class PendingWrites:
         else:
             return
         self._bytes -= write.size_bytes
+
+
+def _is_same(command: Command, other: Command) -> bool:
+    """Return whether two commands are one write. Each attempt at a grant may choose another id for the lease."""
+    return command.kind is other.kind and (command.kind is CommandKind.GRANT_LEASE or command.value == other.value)
 
 
 def _fate(write: PendingWrite, why: str) -> RequestError:
