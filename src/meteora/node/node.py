@@ -373,9 +373,12 @@ class Node:
         return self._query(query, deadline, Place.KEYSPACE, serializable=serializable)
 
     def report_now(self, query: Callable[[View, Revisions], T]) -> T | None:
-        """Return what `report` would, if all that the query needs is in memory; else None."""
+        """Return what `report` would, if the query is brief and all that it needs is in memory; else None.
+
+        All writes of an entry are answered in one step of the event loop. So long ranges wait their turn with reads.
+        """
         try:
-            return self._state_machine.read_cached(query)
+            return self._state_machine.read_cached(query, is_brief=True)
         except (NotCached, RequestError):
             return None
 

@@ -275,11 +275,11 @@ class StateMachine:
             raise NotCached
         return self._store.cached.value(key)
 
-    def read_cached(self, query: Callable[[View, Revisions], T]) -> T:
+    def read_cached(self, query: Callable[[View, Revisions], T], *, is_brief: bool = False) -> T:
         """Return the result of a query, if all that it needs is in memory. Raises `NotCached` if not."""
         if self._revisions is None or self._is_changing:
             raise NotCached
-        return query(self._store.cached, self._revisions)
+        return query(self._store.cached_brief if is_brief else self._store.cached, self._revisions)
 
     async def read_keyspace(self, queries: Sequence[Callable[[View, Revisions], Any]]) -> list[Any]:
         """As `StateDatabase.read_keyspace`. The ranges that the queries read stay in memory."""

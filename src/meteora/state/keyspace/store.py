@@ -119,6 +119,7 @@ class KeyspaceStore:
         """Ranges in memory. There are none before all keys are converted."""
         self.cached = CachedView(self.keyspace.versions, self.runs, self.keyspace.leases)
         """The latest versions and the ranges that are in memory."""
+        self.cached_brief = CachedView(self.keyspace.versions, self.runs, self.leases, is_brief=True)
         self.keyspace.history.size_bytes = history_bytes_before(records, revisions.latest + 1)
         self._compacted_bytes = history_bytes_before(records, revisions.compacted + self._compacts_fully)
 

@@ -30,7 +30,7 @@ class LegacyStore:
         self.has_work = self.is_converted = self.wants_read_ahead = False
         self.leases = Leases({}, ())
         self.runs = RangeCache()
-        self.cached = CachedView(LatestVersions(records), self.runs, self.leases)
+        self.cached = self.cached_brief = CachedView(LatestVersions(records), self.runs, self.leases)
 
     def at_level(self, level: int, batch: Batch) -> "LegacyStore | KeyspaceStore":
         """Return the store for a higher feature level."""

@@ -1,12 +1,15 @@
 """Reads that need no more than the latest versions in memory: they take a lookup, not the way to a thread and back."""
 
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, Final
 
 from meteora.state.keyspace.cache.ranges import RangeCache
 from meteora.state.keyspace.cache.versions import LatestVersions
 from meteora.state.keyspace.leases import Leases
 from meteora.state.keyspace.records import LATEST, inline_value, is_inline
+
+BRIEF_PAIRS: Final = 32
+"""Keys of a range in a view for brief reads."""
 
 
 class NotCached(Exception):
@@ -16,10 +19,12 @@ class NotCached(Exception):
 class CachedView:
     """The latest versions in memory, as a `View`. Every other read raises `NotCached`."""
 
-    def __init__(self, versions: LatestVersions, runs: RangeCache, leases: Leases) -> None:
+    def __init__(self, versions: LatestVersions, runs: RangeCache, leases: Leases, *, is_brief: bool = False) -> None:
+        """`is_brief`: a range of more than `BRIEF_PAIRS` keys counts as not cached."""
         self.leases = leases
         self._versions = versions
         self._runs = runs
+        self._is_brief = is_brief
 
     def get(self, key: bytes) -> bytes | None:
         """As `View`."""
@@ -39,7 +44,7 @@ class CachedView:
     def pairs(self, lower: bytes, upper: bytes) -> list[bytes]:
         """Return the keys from one place up to, not including, the other, as `encode_pair` does."""
         pairs = self._runs.read(lower, upper)
-        if pairs is None:
+        if pairs is None or (self._is_brief and len(pairs) > BRIEF_PAIRS):
             raise NotCached
         return pairs
 

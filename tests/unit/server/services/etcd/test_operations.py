@@ -11,7 +11,7 @@ import pytest
 from meteora.errors import OutcomeUnknown
 from meteora.features import OWN_RELEASE, SUPPORTED_LEVEL
 from meteora.pb.etcd import rpc_pb2
-from meteora.rpc.host import finished
+from meteora.rpc.host import Wait, finished
 from meteora.server.services.etcd.kv import KvService
 from meteora.state.command import Command, CommandKind
 from meteora.state.keyspace.transaction import Put, alone, encode
@@ -88,5 +88,22 @@ def test_id_of_a_write_to_another_node_is_refused(tmp_path):
             with pytest.raises(OutcomeUnknown, match="another write"):
                 await finished(second)
             await first
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize(("keys", "waits"), [(10, False), (100, True)])
+def test_write_reads_only_a_short_range_at_once(tmp_path, keys, waits):
+    """All writes of an entry are answered in one step of the event loop."""
+    read = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=b"k", range_end=b"l"))
+
+    async def run():
+        async with transactions(tmp_path) as (one, transact):
+            await asyncio.gather(*(one.put(b"k%d" % number, b"value") for number in range(keys)))
+            await finished(transact(rpc_pb2.TxnRequest(success=[read])))
+            write = transact(rpc_pb2.TxnRequest(success=[read], failure=PUT.success))
+            step = write.then(await write.future)
+            assert rpc_pb2.TxnResponse.FromString(await finished(step)).responses[0].response_range.count == keys
+            assert isinstance(step, Wait) == waits
 
     asyncio.run(run())
