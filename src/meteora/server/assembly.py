@@ -126,11 +126,8 @@ LAST_ANSWERS_SECONDS = 0.5
 STREAM_GRACE_SECONDS = 0.1
 """The same on the Raft port, where the peers' streams don't end by themselves."""
 
-_KV_SERVICE = "meteora.kv.KvService"
-_ETCD_KV_SERVICE = "etcdserverpb.KV"
-
 _OF_MAJORITY = (
-    _KV_SERVICE,
+    "meteora.kv.KvService",
     "meteora.auth.AuthService",
     *(f"etcdserverpb.{name}" for name in ("KV", "Watch", "Lease", "Auth")),
     "v3lockpb.Lock",

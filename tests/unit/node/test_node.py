@@ -30,6 +30,7 @@ from meteora.node.cluster import addresses
 from meteora.node.cluster.members import encode_context
 from meteora.node.disk import log_write
 from meteora.node.requests import reads
+from meteora.node.requests.staleness import StaleRead
 from meteora.node.requests.writes import MAX_PENDING_WRITES
 from meteora.raft import Change, ChangeKind, ConfChange, Entry, EntryKind, Message, MessageKind
 from meteora.raft.errors import InvariantViolation
@@ -52,6 +53,12 @@ def alone(folder: Path, story: Callable[[Running], Coroutine[Any, Any, None]]) -
             await story(one)
 
     asyncio.run(run())
+
+
+async def stale_read(one: Running, key: bytes) -> StaleRead:
+    stale_reads = one.node.stale_reads
+    state = stale_reads.state()
+    return stale_reads.result(await stale_reads.queue(key, soon()), state)
 
 
 def leaderless(folder: Path, story: Callable[[Running], Coroutine[Any, Any, None]]) -> None:
@@ -923,7 +930,7 @@ def test_a_node_that_is_cut_off_answers_a_stale_read_and_no_other(tmp_path: Path
             trio.network.cut_off.add(cut_off.node.node_id)
             await trio.leader.put(b"k", b"new")
             linearizable = asyncio.create_task(cut_off.get(b"k"))
-            assert (await cut_off.node.stale_reads.get(b"k", soon())).value == b"old"
+            assert (await stale_read(cut_off, b"k")).value == b"old"
             assert not linearizable.done()
             trio.network.cut_off.clear()
             assert await linearizable == b"new"
@@ -940,7 +947,7 @@ def test_a_stale_read_is_never_older_than_it_says(tmp_path: Path) -> None:
             await trio.leader.put(b"missing", b"value")
             acknowledged_at = asyncio.get_running_loop().time()
             for _ in range(3):
-                read = await reader.node.stale_reads.get(b"missing", soon())
+                read = await stale_read(reader, b"missing")
                 answered_at = asyncio.get_running_loop().time()
                 assert read.staleness_seconds is not None
                 assert read.value is None
@@ -957,7 +964,7 @@ def test_the_time_for_which_the_machine_was_suspended_counts_in_what_a_stale_rea
         async with running(tmp_path, Network(), clock=lambda: time.monotonic() + suspended_seconds) as one:
             await until(lambda: one.node.staleness.whole_until is not None)
             suspended_seconds = 3600.0
-            read = await one.node.stale_reads.get(b"k", soon())
+            read = await stale_read(one, b"k")
             assert read.staleness_seconds is not None
             assert read.staleness_seconds >= 3600.0
 
@@ -968,14 +975,14 @@ def test_a_stale_read_says_how_far_the_log_was_applied(tmp_path: Path) -> None:
     async def story(one: Running) -> None:
         await one.put(b"k", b"v")
         applied_index = one.node.status().applied_index
-        assert (await one.node.stale_reads.get(b"k", soon()))[:2] == (b"v", applied_index)
+        assert (await stale_read(one, b"k"))[:2] == (b"v", applied_index)
 
     alone(tmp_path, story)
 
 
 def test_a_node_that_never_heard_a_leader_does_not_say_how_old_its_state_is(tmp_path: Path) -> None:
     async def story(one: Running) -> None:
-        assert (await one.node.stale_reads.get(b"k", soon())).staleness_seconds is None
+        assert (await stale_read(one, b"k")).staleness_seconds is None
 
     leaderless(tmp_path, story)
 
@@ -992,7 +999,7 @@ def test_a_node_that_follows_a_leader_learns_by_itself_that_its_state_is_whole(t
 def test_a_node_that_is_stopped_answers_no_stale_read(tmp_path: Path) -> None:
     async def story(one: Running) -> None:
         await one.node.stop()
-        assert isinstance(await error_of(one.node.stale_reads.get(b"k", soon())), NotApplied)
+        assert isinstance(await error_of(stale_read(one, b"k")), NotApplied)
 
     alone(tmp_path, story)
 
@@ -1158,7 +1165,7 @@ def test_reads_of_a_disk_that_does_not_answer_end_by_their_deadline(tmp_path: Pa
         answer = threading.Event()
         stuck = asyncio.ensure_future(one.state_machine.database._reader.run(answer.wait))
         try:
-            for read in (one.node.get, one.node.stale_reads.get):
+            for read in (one.node.get, one.node.stale_reads.queue):
                 error = await error_of(read(b"k", soon(0.1)))
                 assert isinstance(error, NotApplied)
                 assert "the disk has not answered in time" in str(error)

@@ -98,16 +98,11 @@ class StaleReads:
         self._clock = clock
         self._loop = asyncio.get_running_loop()
 
-    async def get(self, key: bytes, deadline: float) -> StaleRead:
-        """Return the value of a key as this node has it, and how old it may be.
+    def queue(self, key: bytes, deadline: float) -> asyncio.Future[bytes | None]:
+        """Return the future of a value. Call `state` before the first of some reads, and `result` after each.
 
         `deadline` is in the event loop's time. Raises `Overloaded`, or `NotApplied` if this node has stopped.
         """
-        state = self.state()
-        return self.result(await self.queue(key, deadline), state)
-
-    def queue(self, key: bytes, deadline: float) -> asyncio.Future[bytes | None]:
-        """Return the future of a value, for many reads at once: `state` before the first, `result` after each."""
         self._lifecycle.ensure_goes_on()
         if not self.staleness.is_probing:
             self._probe()

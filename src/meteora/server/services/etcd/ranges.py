@@ -27,7 +27,7 @@ SMALL_KEYS: Final = 32
 """Keys of a range that is read and cached as a whole, even if the request wants only some keys, or no values."""
 
 MAX_CACHED_BYTES: Final = 1 << 20
-"""Bytes of a range that is remembered, or answered from memory. Longer answers come from a thread, one by one: made
+"""Bytes of a range that is cached, or answered from memory. Longer answers come from a thread, one by one: made
 all at once, they would fill the memory faster than clients read."""
 
 
@@ -195,9 +195,9 @@ def _selected(query: Query, pairs: list[bytes], budget: Budget, latest: int) -> 
 
 
 def _read(query: Query, reading: Reading, view: View, budget: Budget) -> Iterator[bytes]:
-    """Encode what a reading finds, in parts, and have the view remember a plain range."""
-    is_remembered = _is_present(query) and not (query.keys_only or query.is_descending or query.count_only)
-    runs = view.runs if is_remembered and isinstance(view, SteppedView) else None
+    """Encode what a reading finds, in parts, and have the view cache a plain range."""
+    is_cached = _is_present(query) and not (query.keys_only or query.is_descending or query.count_only)
+    runs = view.runs if is_cached and isinstance(view, SteppedView) else None
     keys: list[bytes] = []
     pairs: list[bytes] = []
     size_bytes = 0
