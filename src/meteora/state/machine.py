@@ -275,11 +275,11 @@ class StateMachine:
             raise NotCached
         return self._store.cached.value(key)
 
-    def read_cached(self, query: Callable[[View, Revisions], T]) -> T:
+    def read_cached(self, query: Callable[[View, Revisions], T], *, is_brief: bool = False) -> T:
         """Return the result of a query, if all that it needs is in memory. Raises `NotCached` if not."""
         if self._revisions is None or self._is_changing:
             raise NotCached
-        return query(self._store.cached, self._revisions)
+        return query(self._store.cached_brief if is_brief else self._store.cached, self._revisions)
 
     async def read_keyspace(self, queries: Sequence[Callable[[View, Revisions], Any]]) -> list[Any]:
         """As `StateDatabase.read_keyspace`. The ranges that the queries read stay in memory."""
@@ -354,7 +354,7 @@ class StateMachine:
                 outcome, result = judge(command) if client_id else applied, None
                 if outcome is applied:
                     if kind is plain and not keeps_result:
-                        result = _new(WriteResult, (index, put(key, value), None, None))
+                        result = _new(WriteResult, (index, put(key, value), None, None, None))
                     elif kind in RARE:
                         outcome = self._apply_rare(command, batch)
                         result = WriteResult(index, keyspace.revisions.latest)
@@ -377,7 +377,9 @@ class StateMachine:
             self._sessions.keep_result(command, encode_result(command, revision, effect))
         is_transaction = command.kind is CommandKind.TRANSACTION and isinstance(effect, Effect)
         replaced = keyspace.keyspace.replaced if is_transaction else None
-        return _new(WriteResult, (entry.index, revision, effect, replaced))
+        return _new(
+            WriteResult, (entry.index, revision, effect, replaced, command.value if command.keeps_result else None)
+        )
 
     def _commit_batch(self, entries: Sequence[Entry], built: _BuiltBatch) -> list[Applied]:
         """Add the entries to the rolling hash, write their batch, and return their results."""

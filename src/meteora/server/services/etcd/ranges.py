@@ -196,8 +196,8 @@ def _selected(query: Query, pairs: list[bytes], budget: Budget, latest: int) -> 
 
 def _read(query: Query, reading: Reading, view: View, budget: Budget) -> Iterator[bytes]:
     """Encode what a reading finds, in parts, and have the view cache a plain range."""
-    is_remembered = _is_present(query) and not (query.keys_only or query.is_descending or query.count_only)
-    runs = view.runs if is_remembered and isinstance(view, SteppedView) else None
+    is_cached = _is_present(query) and not (query.keys_only or query.is_descending or query.count_only)
+    runs = view.runs if is_cached and isinstance(view, SteppedView) else None
     keys: list[bytes] = []
     pairs: list[bytes] = []
     size_bytes = 0
