@@ -1,11 +1,14 @@
 """Writes by etcd's API that are sent again under the same request id: applied once, with the first response."""
 
 from itertools import count
+from zlib import crc32
 
 import grpc
 import pytest
 
 from meteora.pb.etcd import rpc_pb2 as pb
+from meteora.server.services.etcd.requests import transaction_of
+from meteora.state.keyspace.transaction import encode
 from tests.etcd.test_kv import compare, op_delete, op_put, op_range, op_txn
 from tests.server.served import CALL_SECONDS
 
@@ -115,6 +118,24 @@ def test_retry_that_its_client_had_finished_with_says_so(store, caller):
     assert caller.stores[1].range(b"a").count == 1
     assert caller.failure(1, "Put", request, 1, retry=True)[:2] == ("DEADLINE_EXCEEDED", "unknown")
     assert store.revision == revision
+
+
+def with_one_checksum(*operations):
+    """Return a transaction whose last put ends with the CRC of all before it: all such commands have one CRC."""
+    request = pb.TxnRequest(success=operations)
+    request.success[-1].request_put.value = bytes(4)
+    before = encode(transaction_of(request.SerializeToString()))[:-4]
+    request.success[-1].request_put.value = crc32(before).to_bytes(4, "little")
+    return request
+
+
+@pytest.mark.parametrize("keys", [[b"b"], [b"b", b"c"]], ids=["another key", "more operations"])
+def test_other_write_with_the_same_checksum_gets_no_result(store, caller, keys):
+    store.put(b"a", b"secret")
+    caller.send(0, "Txn", with_one_checksum(op_put(b"a")))
+    other = with_one_checksum(*(op_put(key, prev_kv=True) for key in keys))
+    code, outcome, details = caller.failure(0, "Txn", other, retry=True)
+    assert (code, outcome, "another write" in details) == ("DEADLINE_EXCEEDED", "unknown", True)
 
 
 def test_id_of_another_request_is_refused(store, caller):

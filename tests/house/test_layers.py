@@ -31,6 +31,7 @@ ROOMS: dict[str, set[str]] = {
         "tls",
         "state.alarms",
         "state.command",
+        "state.kept_results",
         "state.keyspace",
         "state.result",
         "state.users",

@@ -33,6 +33,8 @@ KEPT_RESULTS: Final = b"t"
 MAX_RESULTS_OF_CLIENT: Final = 1_000
 """With more, the one with the lowest sequence goes. All replicas must agree, so another number is a feature level."""
 
+OTHER_WRITE: Final = "the request id has named another write before: number each write anew"
+
 MAX_RESULTS: Final = 500_000
 """Results of all clients, for some 80 bytes of memory each. The same goes for it."""
 
@@ -124,7 +126,7 @@ def read_result(view: View, _: Revisions, command: Command) -> WriteResult:
     kept = decode_result(record)
     # Another node may have chosen another id for a lease, or a longer time.
     if command.kind is not CommandKind.GRANT_LEASE and kept.checksum != crc32(command.value):
-        raise OutcomeUnknown("the request id has named another write before: number each write anew")
+        raise OutcomeUnknown(OTHER_WRITE)
     return WriteResult(0, kept.revision, kept.effect)
 
 

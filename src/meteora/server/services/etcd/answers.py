@@ -7,7 +7,7 @@ The history may have been compacted since. An answer that needs it raises `Outco
 """
 
 from bisect import bisect_right
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from time import thread_time
 from typing import Final
 
@@ -17,6 +17,7 @@ from meteora.server.requests.etcd_errors import REASONS, EtcdError
 from meteora.server.services.etcd.budget import Budget
 from meteora.server.services.etcd.page_counts import PageCounts
 from meteora.server.services.etcd.ranges import PART_BYTES, Answer, range_answer
+from meteora.state.kept_results import OTHER_WRITE
 from meteora.state.keyspace.cache.view import CachedView, NotCached
 from meteora.state.keyspace.covered import Covered
 from meteora.state.keyspace.dry_run import would_do
@@ -26,7 +27,7 @@ from meteora.state.keyspace.query import Query
 from meteora.state.keyspace.reads import Found, KeyValue, View, read_replaced, value_of
 from meteora.state.keyspace.records import is_inline, latest_key
 from meteora.state.keyspace.store import Revisions
-from meteora.state.keyspace.transaction import Delete, Operation, Put, Read, Transaction, taken
+from meteora.state.keyspace.transaction import Delete, Operation, Put, Read, Transaction, is_in_range, taken
 
 PART_PAIRS: Final = 1_000
 """Previous pairs in one part of a response."""
@@ -67,6 +68,28 @@ class Report:
     def answer_alone(self, view: View, revisions: Revisions) -> Answer:
         """Return the response to a put or a delete that is alone in the transaction."""
         return _Answering(self, view, revisions, Budget(self.buffered_bytes)).operation(self.transaction.success[0])
+
+
+def ensure_effect_of(transaction: Transaction, effect: Effect) -> None:
+    """Raise `OutcomeUnknown` unless a kept effect fits a transaction. The state matches the two by a CRC alone."""
+    branches = list(reversed(effect.branches))
+
+    def succeeds(_: Transaction) -> bool:
+        if not branches:
+            raise OutcomeUnknown(OTHER_WRITE)
+        return branches.pop()
+
+    if len(taken(transaction, succeeds)) != len(effect.changes_before):
+        raise OutcomeUnknown(OTHER_WRITE)
+
+
+def _own(operation: Put | Delete, versions: Iterable[Found]) -> Iterator[Found]:
+    """Yield replaced versions, unless a kept effect names keys that the operation, and so its caller, does not."""
+    end = operation.end if isinstance(operation, Delete) else b""
+    for found in versions:
+        if not is_in_range(found[0], operation.key, end):
+            raise OutcomeUnknown(OTHER_WRITE)
+        yield found
 
 
 def read_transaction(
@@ -135,6 +158,7 @@ class _Answering:
         answer = self.operation(operation)
         if isinstance(operation, Transaction):
             tag, header = b"\x22", b"\x0a\x00"
+            self._budget.spend(answer.size_bytes())  # Each level copies it.
         else:
             tag = b"\x12" if isinstance(operation, Put) else b"\x0a" if isinstance(operation, Read) else b"\x1a"
             revision = varint(answer.revision)
@@ -173,7 +197,7 @@ class _Answering:
             self._ensure_history(self._effect.revision - 1)
             return [(operation.key, record)]
         self._ensure_history(self._effect.revision - 1)
-        return read_replaced(self._view, self._effect.revision, range(first, end))
+        return _own(operation, read_replaced(self._view, self._effect.revision, range(first, end)))
 
     def _encoded(self, versions: Iterable[Found], tag: bytes) -> list[bytes]:
         """Encode versions as the field with this tag, in parts."""

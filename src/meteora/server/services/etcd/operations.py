@@ -15,7 +15,7 @@ from meteora.node.requests.keyspace_changes import seen
 from meteora.rpc.host import Step, Wait
 from meteora.server.requests.etcd_errors import REASONS, REASONS_OF_PUT, EtcdError, Reason, effect_of
 from meteora.server.requests.request import Request
-from meteora.server.services.etcd.answers import Report, read_transaction
+from meteora.server.services.etcd.answers import Report, ensure_effect_of, read_transaction
 from meteora.server.services.etcd.budget import Budget
 from meteora.server.services.etcd.headers import Headers
 from meteora.server.services.etcd.lease_access import after_lease_check
@@ -165,6 +165,8 @@ class _Write:
             kept = node.keyspace.kept(self._transaction, request.deadline, self._request_id)
             return Wait(asyncio.ensure_future(kept), self._respond)
         effect = effect_of(result, REASONS_OF_PUT if isinstance(operation, Put) else REASONS)
+        if not seen(result).index:
+            ensure_effect_of(self._transaction, effect)
         # Even the branch of a transaction tells of keys.
         if request.have_users_changed and (operation is None or operation.shows_previous):
             request.ensure_may_see_result(self._ensure_may)
