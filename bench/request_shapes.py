@@ -1,6 +1,7 @@
 """The ordinary shapes of a request, and seeded draws of them.
 
-Pure. A plain shape has no option, deadline or token. Every other shape is compared with the plain one of its method.
+Pure. A plain shape has no option, deadline or token. Every other shape is compared with the plain one that does the
+same to the same kind of key.
 """
 
 from collections import Counter
@@ -85,6 +86,13 @@ def _put(is_right: Callable[[Any], object] = lambda reply: reply.header.revision
     return RequestShape(PUT, lambda d, _: etcd.PutRequest(key=d.key, value=d.value, **options), is_right, "plain-put")
 
 
+def _create(*, has_lease: bool = False) -> RequestShape:
+    def request(draw: Draw, _: int) -> etcd.PutRequest:
+        return etcd.PutRequest(key=draw.own_key, value=draw.value, lease=has_lease * draw.lease)
+
+    return replace(_put(), request=request, plain="plain-create")
+
+
 def _get(**options: Any) -> RequestShape:
     return RequestShape(RANGE, lambda d, _: etcd.RangeRequest(key=d.key, **options), lambda r: r.kvs, "plain-get")
 
@@ -102,8 +110,15 @@ def _txn(request: Callable[[Draw, int], etcd.TxnRequest], *, holds: bool = True,
     return RequestShape(TXN, request, lambda reply: reply.succeeded == holds, "plain-txn", **options)
 
 
+def _create_if_absent(*, has_lease: bool = False) -> RequestShape:
+    def request(draw: Draw, _: int) -> etcd.TxnRequest:
+        return _if_unchanged(draw.own_key, 0, _put_op(draw.own_key, draw.value, has_lease * draw.lease))
+
+    return replace(_txn(request), plain="plain-txn-create")
+
+
 def _own(method: Method, request: Callable[[Draw, int], Any], on_etcd: str, **options: Any) -> RequestShape:
-    plain = "plain-own-get" if method is OWN_GET else "plain-own-put"
+    plain = "plain-own-" + method.path.rpartition("/")[2].lower()
     return RequestShape(method, request, lambda reply: reply.state == common_pb2.OK, plain, on_etcd, **options)
 
 
@@ -147,10 +162,10 @@ def _own_put_with_id(draw: Draw, _: int) -> kv_pb2.PutReq:
 
 ORDINARY: Final[Mapping[str, RequestShape]] = {
     "put": _put(),
-    "put-lease": replace(_put(), request=lambda d, _: etcd.PutRequest(key=d.own_key, value=d.value, lease=d.lease)),
+    "put-lease": _create(has_lease=True),
     "put-prev-kv": _put(lambda reply: reply.prev_kv.key, prev_kv=True),
     # Its own key: large values under the shared keys would make later reads large, too.
-    "put-large": replace(_put(), request=lambda d, _: etcd.PutRequest(key=d.own_key, value=d.value), is_large=True),
+    "put-large": replace(_create(), is_large=True),
     "get": _get(),
     "get-serializable": _get(serializable=True),
     "get-hasleader": replace(_get(), needs_leader=True),
@@ -168,7 +183,7 @@ ORDINARY: Final[Mapping[str, RequestShape]] = {
     "txn-update": _txn(lambda d, at: _if_unchanged(d.own_key, at, _put_op(d.own_key, d.value)), needs_own_key=True),
     # No key has revision 1, which is that of the empty store.
     "txn-conflict": _txn(lambda d, _: _if_unchanged(d.key, 1, _put_op(d.key, d.value)), holds=False),
-    "txn-create-lease": _txn(lambda d, _: _if_unchanged(d.own_key, 0, _put_op(d.own_key, d.value, d.lease))),
+    "txn-create-lease": _create_if_absent(has_lease=True),
     "txn-value": _txn(_swap, needs_own_key=True),
     "txn-delete": _txn(_delete_if_unchanged, needs_own_key=True),
     "txn-reads": _txn(lambda d, _: etcd.TxnRequest(compare=[_exists(d.key)], success=[_get_op(d.other_key)])),
@@ -183,10 +198,13 @@ ORDINARY: Final[Mapping[str, RequestShape]] = {
 
 PLAIN: Final[Mapping[str, RequestShape]] = {
     "plain-put": replace(ORDINARY["put"], plain=""),
+    "plain-create": replace(_create(), plain=""),
     "plain-get": replace(ORDINARY["get"], plain=""),
     "plain-range": replace(ORDINARY["range"], plain=""),
     "plain-delete": replace(ORDINARY["delete"], plain=""),
     "plain-txn": replace(_txn(_put_if_exists), plain=""),
+    "plain-txn-create": replace(_create_if_absent(), plain=""),
+    "plain-own-delete": replace(ORDINARY["own-delete"], plain=""),
     "plain-own-put": replace(ORDINARY["own-put"], plain=""),
     "plain-own-get": replace(ORDINARY["own-get"], plain=""),
 }
@@ -206,7 +224,8 @@ def chosen(names: Sequence[str]) -> list[str]:
         raise ValueError(f"there is no shape {', '.join(sorted(unknown))}: choose from {', '.join(NAMES)}")
     wanted = {*names, *(shape.plain for name in names for shape in drawn_from(name))}
     # New keys push the shared ones out of Meteora's cache. So the loads that add none come first, on equal terms.
-    return sorted((name for name in NAMES if name in wanted or not names), key=_adds_keys)
+    loads = [name for name in NAMES if name in wanted or not names]
+    return sorted(loads, key=lambda name: (name != MIX) + 1 if _adds_keys(name) else 0)
 
 
 def _adds_keys(name: str) -> bool:

@@ -10,7 +10,7 @@ from bench.calls import Call, Caller, call_all
 from bench.h2load import LoadFailed
 from bench.meteora_system import MeteoraCluster
 from bench.plan import LONE, PEAK, Bench, Plan
-from bench.request_shapes import PLAIN, PREPARED_VALUE, PUT, Draw
+from bench.request_shapes import PLAIN, PREPARED_VALUE, PUT, RANGE, Draw
 from bench.results import CPU, Measure, Sample
 from bench.systems import SYSTEMS, Cluster, started
 from bench.turns import take_turns
@@ -93,6 +93,7 @@ def measure(cluster: Cluster, name: str, plan: Plan, token: bytes, *, is_etcd: b
     if is_etcd:
         draws = [request_shapes.for_etcd(each) for each in draws]
     revisions = _write_own_keys(address, draws, token)
+    _read_ranges(address, draws, token)
     calls = [request_shapes.call(each, revisions.get(each.own_key, 0), token) for each in draws]
     with Caller(address, PEAK, calls) as caller:
         caller.make(warm_up)
@@ -116,6 +117,15 @@ def _write_own_keys(address: str, draws: Sequence[Draw], token: bytes) -> Mappin
     keys = [each.own_key for each in draws if each.shape.needs_own_key]
     replies = call_all(address, PEAK, [_prepared(key, token) for key in keys])
     return {key: PUT.reply.FromString(reply).header.revision for key, reply in zip(keys, replies, strict=True)}
+
+
+def _read_ranges(address: str, draws: Sequence[Draw], token: bytes) -> None:
+    """Read each range of a load once, so that no load gains from those before it."""
+    requests = (each.shape.request(each, 0) for each in draws if each.shape.method is RANGE)
+    ranges = sorted({(each.key, each.range_end) for each in requests if each.range_end})
+    call_all(
+        address, PEAK, [_call(RANGE.path, etcd.RangeRequest(key=key, range_end=end), token) for key, end in ranges]
+    )
 
 
 def _prepared(key: bytes, token: bytes) -> Call:

@@ -76,7 +76,7 @@ def test_etcd_gets_only_requests_of_its_own_api() -> None:
 
 
 def test_chosen_shapes_bring_their_plain_forms() -> None:
-    assert chosen(["txn-value", "delete"]) == ["plain-put", "plain-txn", "delete", "txn-value"]
+    assert chosen(["txn-value", "delete"]) == ["plain-txn", "plain-delete", "delete", "txn-value"]
 
 
 @pytest.mark.parametrize(

@@ -1,5 +1,6 @@
 """Commands that are forks of one process, which has their modules: a node spends most of its start on loading these."""
 
+import atexit
 import multiprocessing
 import os
 import subprocess
@@ -38,7 +39,11 @@ class ForkedCommand(_PROCESSES.Process):
         os.environ.clear()
         os.environ.update(self._environment)
         sys.argv = self._command
-        main()
+        try:
+            main()
+        finally:
+            # A fork ends without them, and one of them writes the last lines of standard error.
+            atexit._run_exitfuncs()
 
     @property
     def returncode(self) -> int | None:

@@ -43,11 +43,14 @@ class BatchingClient:
     async def _work(self) -> None:
         random = self._cluster.random
         # Bursts overlap, so that new requests meet batches in progress and retries.
-        async with asyncio.TaskGroup() as tasks:
-            while not self._is_stopping:
-                for _ in range(random.randint(*BURST_OPERATIONS)):
-                    tasks.create_task(self._operate(random.choice(_KINDS), b"key%d" % random.randrange(self._keys)))
-                await asyncio.sleep(random.uniform(0, 2 * THINK_SECONDS))
+        tasks = []
+        while not self._is_stopping:
+            for _ in range(random.randint(*BURST_OPERATIONS)):
+                operation = self._operate(random.choice(_KINDS), b"key%d" % random.randrange(self._keys))
+                tasks.append(asyncio.ensure_future(operation))
+            await asyncio.sleep(random.uniform(0, 2 * THINK_SECONDS))
+        # No task group: it would wait while a failed run is closed.
+        await asyncio.gather(*tasks)
 
     async def _operate(self, kind: OperationKind, key: bytes) -> None:
         self.operations += 1

@@ -167,6 +167,8 @@ class _Write:
         effect = effect_of(result, REASONS_OF_PUT if isinstance(operation, Put) else REASONS)
         if not seen(result).index:
             ensure_effect_of(self._transaction, effect)
+        if isinstance(operation, Put) and not operation.shows_previous:
+            return service.headers.alone(effect.revision)
         # Even the branch of a transaction tells of keys.
         if request.have_users_changed and (operation is None or operation.shows_previous):
             request.ensure_may_see_result(self._ensure_may)
