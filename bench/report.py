@@ -5,11 +5,10 @@ those of the rounds in brackets. Nothing is left out, whoever is ahead.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from statistics import fmean
 
 from bench import request_shapes, shapes
 from bench.figures import Summary, ratio, summary
-from bench.results import CPU, Measure, Results, Series
+from bench.results import CPU, OF_PLAIN, Measure, Results, Series
 from bench.targets import TARGETS
 
 OURS, PEER = "meteora", "etcd"
@@ -50,19 +49,13 @@ def _shapes_section(results: Results) -> str:
         for load in (shapes.load_name(name, has_token=has_token) for has_token in (False, True)):
             if by_system := measured.get((load, CPU)):
                 of_peers = [ratio(by_system[OURS], by_system[peer]).median for peer in peers]
-                of_plain = ratio(by_system[OURS], _plain_form(results, name) or by_system[OURS]).median
+                of_plain = summary(measured[load, OF_PLAIN][OURS]).median
                 cells = [_cell(summary(by_system[system])) for system in (OURS, *peers)]
                 ratios = [f"{each:.2f}" for each in (*of_peers, of_plain)]
                 rows.append((load, *cells, *ratios, _verdict(name, of_peers[0], of_plain)))
     titles = ("", OURS, *peers, *(f"{OURS} / {other}" for other in (*peers, "plain form")), "targets")
     targets = f"at most {shapes.MOST_OF_ETCD:g} x {PEER} and {shapes.MOST_OF_PLAIN:g} x the plain form"
     return f"### Shapes\n\n{CPU.name}, {CPU.unit}. Targets for small requests: {targets}.\n\n{table(titles, rows)}"
-
-
-def _plain_form(results: Results, name: str) -> list[float]:
-    """Return the CPU of a load's plain form in each round; for the mix, the mean over its shapes."""
-    forms = [results.values(shapes.PART, each.plain, OURS, CPU) for each in request_shapes.drawn_from(name)]
-    return [fmean(of_round) for of_round in zip(*forms, strict=True)]
 
 
 def _verdict(name: str, of_etcd: float, of_plain: float) -> str:

@@ -256,6 +256,11 @@ def draw(name: str, count: int, keys: int) -> list[Draw]:
     return draws
 
 
+def plain_form(drawn: Draw) -> Draw:
+    """Return the same request without its options."""
+    return replace(drawn, shape=SHAPES[drawn.shape.plain]) if drawn.shape.plain else drawn
+
+
 def for_etcd(drawn: Draw) -> Draw:
     """Return the same request by etcd's API."""
     if not drawn.shape.on_etcd:

@@ -32,8 +32,11 @@ EVENTS: Final = Measure("events", "events/s", higher_is_better=True)
 DURATION: Final = Measure("time", "s")
 ELECTIONS: Final = Measure("elections", "")
 CPU: Final = Measure("server CPU", "µs/request")
+OF_PLAIN: Final = Measure("server CPU, relative to the plain form", "")
 
-MEASURES: Final = {each.name: each for each in (THROUGHPUT, EVENTS, P50, P99, P999, MEMORY, DURATION, ELECTIONS, CPU)}
+MEASURES: Final = {
+    each.name: each for each in (THROUGHPUT, EVENTS, P50, P99, P999, MEMORY, DURATION, ELECTIONS, CPU, OF_PLAIN)
+}
 
 Sample = Mapping[tuple[str, Measure], float]
 """The results of one turn of one system: by workload and measure."""

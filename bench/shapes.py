@@ -1,9 +1,10 @@
 """The server's CPU for a request of each ordinary shape and of their mix: one node, with and without a token."""
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from bench import payloads, request_shapes
 from bench.calls import Call, Caller, call_all
@@ -11,7 +12,7 @@ from bench.h2load import LoadFailed
 from bench.meteora_system import MeteoraCluster
 from bench.plan import LONE, PEAK, Bench, Plan
 from bench.request_shapes import PLAIN, PREPARED_VALUE, PUT, RANGE, Draw
-from bench.results import CPU, Measure, Sample
+from bench.results import CPU, OF_PLAIN, Measure, Sample
 from bench.systems import SYSTEMS, Cluster, started
 from bench.turns import take_turns
 from meteora.pb.etcd import auth_pb2
@@ -26,9 +27,18 @@ MOST_OF_ETCD: Final = 0.7
 """The targets for small requests."""
 
 WARM_UP_SHARE: Final = 0.2
+CALLS_IN_TURN: Final = 1_024
 LEASE_SECONDS: Final = 3_600
 USER: Final = "bench"
 PASSWORD: Final = "only for the benchmark"
+
+
+class Load(NamedTuple):
+    """Requests for one node. Those beyond the plan's number of calls are the warm-up."""
+
+    cluster: Cluster
+    draws: Sequence[Draw]
+    token: bytes
 
 
 def run(bench: Bench) -> None:
@@ -37,7 +47,7 @@ def run(bench: Bench) -> None:
     if bench.plan.baseline is not None:
         systems[BASELINE] = partial(MeteoraCluster, package_folder=bench.plan.baseline)
     bench.say(f"{PART}: {bench.plan.calls:,} calls of each")
-    turns = {system: partial(_turn, bench, make, is_etcd=system == "etcd") for system, make in systems.items()}
+    turns = {system: partial(_turn, bench, make, system) for system, make in systems.items()}
     bench.results.add(PART, take_turns(turns, bench.plan.long_rounds, bench.say))
 
 
@@ -46,20 +56,32 @@ def load_name(shape: str, *, has_token: bool) -> str:
     return f"{shape}, token" if has_token else shape
 
 
-def _turn(bench: Bench, make: Callable[[int, Path], Cluster], *, is_etcd: bool) -> Sample:
+def _turn(bench: Bench, make: Callable[[int, Path], Cluster], system: str) -> Sample:
     sample: dict[tuple[str, Measure], float] = {}
-    names = request_shapes.chosen(bench.plan.shapes)
+    plan, names = bench.plan, request_shapes.chosen(bench.plan.shapes)
     for has_token, loads in ((False, names), (True, [name for name in names if name not in PLAIN])):
-        with started(make, 1, bench.folder) as cluster:
-            fill(cluster.addresses[0], bench.plan.keys)
+        with ExitStack() as running:
+            # Only Meteora is compared with its plain forms, which a second node serves.
+            count = 2 if system == "meteora" else 1
+            cluster, *twins = [running.enter_context(started(make, 1, bench.folder)) for _ in range(count)]
+            for each in (cluster, *twins):
+                fill(each.addresses[0], plan.keys)
             token = enable_auth(cluster.addresses[0]) if has_token else b""
             for name in loads:
-                load = load_name(name, has_token=has_token)
+                load, draws = load_name(name, has_token=has_token), _draws(name, plan, is_etcd=system == "etcd")
+                plain = [Load(twin, list(map(request_shapes.plain_form, draws)), b"") for twin in twins]
                 try:
-                    sample[load, CPU] = measure(cluster, name, bench.plan, token, is_etcd=is_etcd)
+                    sample[load, CPU], *of_plain = measure([Load(cluster, draws, token), *plain], plan)
                 except LoadFailed as error:
                     raise LoadFailed(f"{load}: {error}") from error
+                if of_plain:
+                    sample[load, OF_PLAIN] = sample[load, CPU] / of_plain[0]
     return sample
+
+
+def _draws(name: str, plan: Plan, *, is_etcd: bool) -> list[Draw]:
+    draws = request_shapes.draw(name, int(plan.calls * (1 + WARM_UP_SHARE)), plan.keys)
+    return [request_shapes.for_etcd(each) for each in draws] if is_etcd else draws
 
 
 def fill(address: str, keys: int) -> None:
@@ -86,22 +108,30 @@ def enable_auth(address: str) -> bytes:
     return etcd.AuthenticateResponse.FromString(replies[-1]).token.encode()
 
 
-def measure(cluster: Cluster, name: str, plan: Plan, token: bytes, *, is_etcd: bool) -> float:
-    """Return the node's microseconds of CPU for a request of this load. Raises `LoadFailed` for any wrong answer."""
-    address, node, warm_up = cluster.addresses[0], cluster.nodes[0], int(plan.calls * WARM_UP_SHARE)
-    draws = request_shapes.draw(name, warm_up + plan.calls, plan.keys)
-    if is_etcd:
-        draws = [request_shapes.for_etcd(each) for each in draws]
+def measure(loads: Sequence[Load], plan: Plan) -> list[float]:
+    """Return the microseconds of CPU for a request of each load. Raises `LoadFailed` for any wrong answer.
+
+    The loads take turns of some milliseconds, because the speed of a shared machine changes within seconds.
+    """
+    with ExitStack() as connections:
+        callers = [connections.enter_context(_caller(load)) for load in loads]
+        for load, caller in zip(loads, callers, strict=True):
+            caller.make(len(load.draws) - plan.calls)
+        before = [load.cluster.nodes[0].cpu_seconds for load in loads]
+        for made in range(0, plan.calls, CALLS_IN_TURN):
+            for caller in callers:
+                caller.make(min(CALLS_IN_TURN, plan.calls - made))
+        after = [load.cluster.nodes[0].cpu_seconds for load in loads]
+        for load, caller in zip(loads, callers, strict=True):
+            check(load.draws, caller.replies())
+    return [(end - begin) * 1e6 / plan.calls for begin, end in zip(before, after, strict=True)]
+
+
+def _caller(load: Load) -> Caller:
+    address, draws, token = load.cluster.addresses[0], load.draws, load.token
     revisions = _write_own_keys(address, draws, token)
     _read_ranges(address, draws, token)
-    calls = [request_shapes.call(each, revisions.get(each.own_key, 0), token) for each in draws]
-    with Caller(address, PEAK, calls) as caller:
-        caller.make(warm_up)
-        before = node.cpu_seconds
-        caller.make(plan.calls)
-        seconds = node.cpu_seconds - before
-        check(draws, caller.replies())
-    return seconds * 1e6 / plan.calls
+    return Caller(address, PEAK, [request_shapes.call(each, revisions.get(each.own_key, 0), token) for each in draws])
 
 
 def check(draws: Sequence[Draw], replies: Sequence[bytes]) -> None:

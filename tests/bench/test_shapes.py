@@ -122,4 +122,4 @@ def test_node_answers_the_mix_with_a_token_as_intended(
     with running("meteora", 1, tmp_path) as cluster:
         shapes.fill(cluster.addresses[0], KEYS)
         token = shapes.enable_auth(cluster.addresses[0])
-        assert shapes.measure(cluster, MIX, replace(QUICK, keys=KEYS, calls=200), token, is_etcd=False) > 0
+        assert shapes.measure([shapes.Load(cluster, draw(MIX, 240, KEYS), token)], replace(QUICK, calls=200))[0] > 0

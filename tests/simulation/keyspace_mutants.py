@@ -88,9 +88,9 @@ def _promises_at_once(watches: Watches, stream: WatchStream) -> None:
         stream.push(Progress(None, watches.revision))
 
 
-def _keeps_the_old_lease(keyspace: Keyspace, key: bytes, value: bytes, lease: int) -> None:
+def _keeps_the_old_lease(keyspace: Keyspace, key: bytes, value: bytes, lease: int) -> bytes | None:
     with patch.object(keyspace.leases, "detach", lambda key, lease: None):
-        _put(keyspace, key, value, lease)
+        return _put(keyspace, key, value, lease)
 
 
 _put = Keyspace._put

@@ -5,13 +5,16 @@ library `hpack` needs more CPU for that than the node needs for a put. This deco
 library, and the tests compare the two.
 """
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from hpack.huffman_table import HUFFMAN_COMPLETE, HUFFMAN_EMIT_SYMBOL, HUFFMAN_FAIL, HUFFMAN_TABLE
 from hpack.table import HeaderTable
 
 from meteora.http2.frames import DEFAULT_TABLE_BYTES, ConnectionFault, ErrorCode
 from meteora.http2.headers import MAX_HEADERS_BYTES, Field, Headers
+
+if TYPE_CHECKING:
+    from mypy_extensions import i64
 
 _MAX_NUMBER_BITS: Final = 35
 """Bits of a number behind its prefix. The limit keeps a number without end from taking quadratic time."""
@@ -136,11 +139,16 @@ class HeaderDecoder:
 
 def _from_huffman(block: bytes, start: int, end: int) -> bytes:
     symbols: list[int] = []
-    state, flags = 0, _IS_COMPLETE
-    for half in range(2 * start, 2 * end):
-        byte = block[half >> 1]
-        step = state * 16 + (byte & 0x0F if half & 1 else byte >> 4)
+    # Compiled, the type makes these machine words.
+    state: i64 = 0
+    flags: i64 = _IS_COMPLETE
+    half: i64 = 2 * start
+    last: i64 = 2 * end
+    while half < last:
+        byte: i64 = block[half >> 1]
+        step = state << 4 | (byte & 0x0F if half & 1 else byte >> 4)
         state, flags = _STATES[step], _FLAGS[step]
+        half += 1
         if flags & _FAILS:
             raise _malformed()
         if flags & _HAS_SYMBOL:

@@ -354,7 +354,7 @@ class StateMachine:
                 outcome, result = judge(command) if client_id else applied, None
                 if outcome is applied:
                     if kind is plain and not keeps_result:
-                        result = _new(WriteResult, (index, put(key, value), None, None, None))
+                        result = _new(WriteResult, (index, put(key, value), None, keyspace.keyspace.replaced, None))
                     elif kind in RARE:
                         outcome = self._apply_rare(command, batch)
                         result = WriteResult(index, keyspace.revisions.latest)

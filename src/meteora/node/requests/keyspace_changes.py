@@ -57,11 +57,9 @@ class KeyspaceChanges:
         self._feature_level = feature_level
         self._space = space
 
-    def transact(
-        self, transaction: Transaction, deadline: float, request_id: RequestId | None = None, reach: Reach | None = None
-    ) -> Written:
+    def transact(self, transaction: Transaction, deadline: float, request_id: RequestId | None = None) -> Written:
         """Apply a transaction. The future ends as that of `Node.write`; if its result is None, that may be `kept`."""
-        reach = reach or Reach(transaction)
+        reach = Reach(transaction)
         if reach.deleted_ranges:
             return asyncio.ensure_future(self._delete_ranges(transaction, reach, deadline, request_id))
         return self._begin_transaction(transaction, reach, deadline, request_id)

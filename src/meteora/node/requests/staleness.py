@@ -23,6 +23,9 @@ PROBE_SECONDS = 1.0
 BEHIND_SECONDS = 3.0
 """The age at which a state decides on nobody's permissions: it allows for one lost probe, and a late one."""
 
+# As in `meteora.state.command`: half the time of a class's own constructor.
+_new = tuple.__new__
+
 
 class AppliedState(NamedTuple):
     """The state of a node at one moment."""
@@ -112,14 +115,14 @@ class StaleReads:
 
     def state(self) -> AppliedState:
         """Return the state at this moment. A stale read that is queued later reads none that is older."""
-        return AppliedState(self._state_machine.applied_index, self.staleness.whole_until)
+        return _new(AppliedState, (self._state_machine.applied_index, self.staleness.whole_until))
 
     def result(self, value: bytes | None, state: AppliedState) -> StaleRead:
         """Return a value that was just read, with its age. `state` is from before the read was queued."""
         # The time that the read took counts, too.
         whole_until = state.whole_until
         staleness_seconds = None if whole_until is None else self._clock() - whole_until
-        return StaleRead(value, state.applied_index, staleness_seconds)
+        return _new(StaleRead, (value, state.applied_index, staleness_seconds))
 
     def check(self, *, has_leader: bool) -> None:
         """Find out how old the state may be, if that is due."""

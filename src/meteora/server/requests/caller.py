@@ -3,7 +3,7 @@
 from bisect import bisect_right
 from collections.abc import Callable, Iterable
 from enum import Enum
-from typing import Final, NamedTuple
+from typing import Final
 
 from meteora.state.users import FROM_KEY, ROOT, Access, Permission, Users
 
@@ -70,15 +70,27 @@ class Kind(Enum):
     USER = "a user with a valid token"
 
 
-class Caller(NamedTuple):
+class Caller:
     """A caller by the state of one moment, and what it may do."""
 
-    kind: Kind
-    may_everything: bool = False
-    user: str = ""
-    roles: frozenset[str] = frozenset()
-    readable: Ranges = _NO_KEYS
-    writable: Ranges = _NO_KEYS
+    __slots__ = ("kind", "may_everything", "readable", "roles", "user", "writable")
+
+    def __init__(
+        self,
+        kind: Kind,
+        *,
+        may_everything: bool = False,
+        user: str = "",
+        roles: frozenset[str] = frozenset(),
+        readable: Ranges = _NO_KEYS,
+        writable: Ranges = _NO_KEYS,
+    ) -> None:
+        self.kind = kind
+        self.may_everything = may_everything
+        self.user = user
+        self.roles = roles
+        self.readable = readable
+        self.writable = writable
 
     def may(self, access: Access, key: bytes, range_end: bytes = b"") -> bool:
         """Whether it may read, write, or both, every key of a range; see `Ranges.hold`."""
@@ -103,9 +115,9 @@ def caller_of(users: Users, name: str) -> Caller:
     permissions = [each for role in roles if role in users.roles for each in users.roles[role].permissions]
     return Caller(
         Kind.USER,
-        ROOT in roles,
-        name,
-        frozenset(roles),
-        Ranges(each for each in permissions if each.access & Access.READ),
-        Ranges(each for each in permissions if each.access & Access.WRITE),
+        may_everything=ROOT in roles,
+        user=name,
+        roles=frozenset(roles),
+        readable=Ranges(each for each in permissions if each.access & Access.READ),
+        writable=Ranges(each for each in permissions if each.access & Access.WRITE),
     )

@@ -122,6 +122,11 @@ class Request:
 
     # Admission
 
+    @property
+    def is_at_leader(self) -> bool:
+        """Whether this node believes that it leads."""
+        return self._policy.node.leads
+
     def admit_read(self, serializable: bool) -> bool:
         """Return whether this node serves a read; False if the client has to ask the leader itself.
 

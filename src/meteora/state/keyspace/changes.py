@@ -76,7 +76,7 @@ class Keyspace:
         self.is_bounded = True
         """Whether the feature level limits the work of a transaction."""
         self.replaced: list[bytes | None] = []
-        """For each operation of the last transaction: the version that it replaced, if it changes a single key."""
+        """For each operation of the last put or transaction: the version that it replaced, if it changes a single key."""
         self._batch: Batch
         self._number = 0
         """Of the next change in this revision."""
@@ -104,7 +104,7 @@ class Keyspace:
         """Give a key a value, and no lease. Returns the revision that this made."""
         self.revision += 1
         self._number = 0
-        self._put(key, value, 0)
+        self.replaced = [self._put(key, value, 0)]
         return self.revision
 
     def delete(self, key: bytes) -> int:
@@ -204,10 +204,9 @@ class Keyspace:
         if old is not None:
             value = self.versions.value(key, old) if keeps_value else value
             lease = lease_of(old) if keeps_lease else lease
-        self._put(key, value, lease)
-        return old
+        return self._put(key, value, lease)
 
-    def _put(self, key: bytes, value: bytes, lease: int) -> None:
+    def _put(self, key: bytes, value: bytes, lease: int) -> bytes | None:
         old = self.versions.recent[key]
         new = next_version(old, self.revision, lease, value)
         if not is_inline(new):
@@ -221,6 +220,7 @@ class Keyspace:
         self._batch.put(LATEST + key, new)
         self.versions.replace(key, new)
         self._record(key, old, new)
+        return old
 
     def _put_apart(self, revision: int, key: bytes, value: bytes) -> None:
         place = large_key(revision, key)

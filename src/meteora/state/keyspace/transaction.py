@@ -127,9 +127,9 @@ def parts_of(transaction: Transaction) -> list[Part]:
 
 
 class Reach:
-    """The keys and the leases that a transaction names, on any branch."""
+    """The keys that a transaction names, on any branch."""
 
-    __slots__ = ("deleted_ranges", "has_puts", "keys", "leases", "ranges", "read_values")
+    __slots__ = ("deleted_ranges", "has_puts", "keys", "ranges", "read_values")
 
     def __init__(self, transaction: Transaction) -> None:
         self.keys: list[bytes] = []
@@ -137,8 +137,6 @@ class Reach:
         self.ranges: list[tuple[bytes, bytes]] = []
         """The ranges that it may compare or delete, but for single keys."""
         self.deleted_ranges: list[tuple[bytes, bytes]] = []
-        self.leases: list[int] = []
-        """The leases that it may attach keys to."""
         self.read_values: list[bytes] = []
         """The keys whose stored values it may copy or order, however long those are."""
         self.has_puts = False
@@ -146,8 +144,6 @@ class Reach:
             if isinstance(part, Put):
                 self.has_puts = True
                 self.keys.append(part.key)
-                if part.lease:
-                    self.leases.append(part.lease)
                 if part.keeps_value:
                     self.read_values.append(part.key)
             elif isinstance(part, Compare):

@@ -23,6 +23,7 @@ from meteora.state.keyspace.cache.view import CachedView
 from meteora.state.keyspace.lease_reads import first_attached
 from meteora.state.keyspace.reads import View
 from meteora.state.keyspace.store import Revisions
+from meteora.state.keyspace.transaction import Put, Transaction, parts_of
 
 _REFUSAL: Final = "may not use this lease: no role of it permits writing all its keys"
 
@@ -78,6 +79,21 @@ async def ensure_may_decide(
     is_allowed, _ = await read_as(node, permissions, partial(_may_write_all, leases), deadline)
     if not is_allowed:
         raise permissions.refusal(_REFUSAL)
+
+
+def leases_of(transaction: Transaction) -> list[int]:
+    """Return the leases that a transaction may attach keys to."""
+    return [part.lease for part in parts_of(transaction) if isinstance(part, Put) and part.lease]
+
+
+def leader_allows(node: Node, request: Request, leases: list[int]) -> bool:
+    """Return whether this node leads, and finds in memory that the caller may attach keys to these leases.
+
+    That saves a round of heartbeats. The caller's roles count by the same state.
+    """
+    caller = request.caller()
+    checked = node.report_now(partial(_read_as, caller, leases)) if request.is_at_leader else None
+    return checked is not None and checked[1]
 
 
 def after_lease_check(node: Node, request: Request, leases: Collection[int], then: Callable[[], Step]) -> Step:

@@ -18,14 +18,15 @@ from meteora.server.requests.request import Request
 from meteora.server.services.etcd.answers import Report, ensure_effect_of, read_transaction
 from meteora.server.services.etcd.budget import Budget
 from meteora.server.services.etcd.headers import Headers
-from meteora.server.services.etcd.lease_access import after_lease_check
+from meteora.server.services.etcd.lease_access import after_lease_check, leader_allows, leases_of
 from meteora.server.services.etcd.page_counts import PageCounts
 from meteora.server.services.etcd.ranges import Answer, range_answer
 from meteora.server.services.etcd.requests import delete_of, put_of, query_of, transaction_of
+from meteora.state.keyspace.effects import Effect
 from meteora.state.keyspace.query import Query
 from meteora.state.keyspace.reads import View
 from meteora.state.keyspace.store import Revisions
-from meteora.state.keyspace.transaction import Compare, Delete, Put, Reach, Read, Transaction, alone, parts_of
+from meteora.state.keyspace.transaction import Compare, Delete, Put, Read, Transaction, alone, parts_of
 from meteora.state.result import WriteResult
 from meteora.state.users import Access
 
@@ -118,7 +119,7 @@ def _ensure_may(request: Request, transaction: Transaction) -> None:
 class _Write:
     """One write, from its admission to its response."""
 
-    __slots__ = ("_alone", "_reach", "_request", "_request_id", "_service", "_transaction")
+    __slots__ = ("_alone", "_request", "_request_id", "_service", "_transaction")
 
     def __init__(
         self, service: KvOperations, request: Request, transaction: Transaction, operation: Put | Delete | None
@@ -128,15 +129,15 @@ class _Write:
         self._request = request
         self._request_id = request.request_id()
         self._transaction = transaction
-        self._reach = Reach(transaction)
         self._alone = operation
 
     def begin(self) -> Step:
         self._request.admit_write(self._request_id is not None and self._request_id.retry)
         self._ensure_may()
-        leases = self._reach.leases
-        if leases and not self._request.caller().may_everything:
-            return after_lease_check(self._service.node, self._request, leases, self._propose_checked)
+        if not self._request.caller().may_everything:
+            node, leases = self._service.node, leases_of(self._transaction)
+            if leases and not leader_allows(node, self._request, leases):
+                return after_lease_check(node, self._request, leases, self._propose_checked)
         return self._propose()
 
     def _ensure_may(self) -> None:
@@ -149,14 +150,19 @@ class _Write:
 
     def _propose(self) -> Step:
         node, deadline, put = self._service.node, self._request.deadline, self._alone
-        if isinstance(put, Put) and self._request_id is None and not any(put[2:]):
-            # Without options, the shorter command does the same.
+        if isinstance(put, Put) and self._request_id is None and not (put.lease or put.keeps_value or put.keeps_lease):
+            # The shorter command does the same.
             node.feature_level.ensure(LEVEL_OF_REVISIONS)
-            return Wait(node.put(put.key, put.value, deadline), self._respond_to_plain_put)
-        return Wait(node.keyspace.transact(self._transaction, deadline, self._request_id, self._reach), self._respond)
+            respond = self._respond_with_previous if put.shows_previous else self._respond_to_plain_put
+            return Wait(node.put(put.key, put.value, deadline), respond)
+        return Wait(node.keyspace.transact(self._transaction, deadline, self._request_id), self._respond)
 
     def _respond_to_plain_put(self, result: WriteResult | None) -> Step:
         return self._service.headers.alone(seen(result).revision)
+
+    def _respond_with_previous(self, result: WriteResult | None) -> Step:
+        applied = seen(result)
+        return self._report(tuple.__new__(Effect, (applied.revision, (True,), 1, (0,))), applied.replaced)
 
     def _respond(self, result: WriteResult | None) -> Step:
         service, request, operation = self._service, self._request, self._alone
@@ -169,10 +175,15 @@ class _Write:
             ensure_effect_of(self._transaction, effect)
         if isinstance(operation, Put) and not operation.shows_previous:
             return service.headers.alone(effect.revision)
+        return self._report(effect, seen(result).replaced)
+
+    def _report(self, effect: Effect, replaced: list[bytes | None] | None) -> Step:
+        service, request, operation = self._service, self._request, self._alone
+        node = service.node
         # Even the branch of a transaction tells of keys.
         if request.have_users_changed and (operation is None or operation.shows_previous):
             request.ensure_may_see_result(self._ensure_may)
-        report = Report(self._transaction, effect, seen(result).replaced, service.page_counts, service.buffered_bytes)
+        report = Report(self._transaction, effect, replaced, service.page_counts, service.buffered_bytes)
         query: Callable[[View, Revisions], Answer] = report.answer if operation is None else report.answer_alone
         answer = node.report_now(query)
         if answer is None:
