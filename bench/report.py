@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from bench import request_shapes, shapes
 from bench.figures import Summary, ratio, summary
-from bench.results import CPU, OF_PLAIN, Measure, Results, Series
+from bench.results import CPU, OF_BASELINE, OF_PLAIN, Measure, Results, Series
 from bench.targets import TARGETS
 
 OURS, PEER = "meteora", "etcd"
@@ -43,17 +43,20 @@ def _section(results: Results, part: str) -> str:
 
 def _shapes_section(results: Results) -> str:
     measured = _side_by_side(each for each in results.series if each.part == shapes.PART)
-    peers = [PEER, shapes.BASELINE] if any(shapes.BASELINE in each for each in measured.values()) else [PEER]
+    relative = [what for what in (OF_BASELINE, OF_PLAIN) if any(what == each for _, each in measured)]
     rows = []
     for name in request_shapes.NAMES:
         for load in (shapes.load_name(name, has_token=has_token) for has_token in (False, True)):
             if by_system := measured.get((load, CPU)):
-                of_peers = [ratio(by_system[OURS], by_system[peer]).median for peer in peers]
-                of_plain = summary(measured[load, OF_PLAIN][OURS]).median
-                cells = [_cell(summary(by_system[system])) for system in (OURS, *peers)]
-                ratios = [f"{each:.2f}" for each in (*of_peers, of_plain)]
-                rows.append((load, *cells, *ratios, _verdict(name, of_peers[0], of_plain)))
-    titles = ("", OURS, *peers, *(f"{OURS} / {other}" for other in (*peers, "plain form")), "targets")
+                of_etcd = ratio(by_system[OURS], by_system[PEER]).median
+                others = {
+                    what: summary(found[OURS]).median for what in relative if (found := measured.get((load, what)))
+                }
+                cells = [_cell(summary(by_system[system])) for system in (OURS, PEER)]
+                ratios = [f"{others[what]:.2f}" if what in others else "" for what in relative]
+                rows.append((load, *cells, f"{of_etcd:.2f}", *ratios, _verdict(name, of_etcd, others[OF_PLAIN])))
+    others_names = ["baseline" if what is OF_BASELINE else "plain form" for what in relative]
+    titles = ("", OURS, PEER, *(f"{OURS} / {other}" for other in (PEER, *others_names)), "targets")
     targets = f"at most {shapes.MOST_OF_ETCD:g} x {PEER} and {shapes.MOST_OF_PLAIN:g} x the plain form"
     return f"### Shapes\n\n{CPU.name}, {CPU.unit}. Targets for small requests: {targets}.\n\n{table(titles, rows)}"
 

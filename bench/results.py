@@ -33,9 +33,11 @@ DURATION: Final = Measure("time", "s")
 ELECTIONS: Final = Measure("elections", "")
 CPU: Final = Measure("server CPU", "µs/request")
 OF_PLAIN: Final = Measure("server CPU, relative to the plain form", "")
+OF_BASELINE: Final = Measure("server CPU, relative to another Meteora", "")
 
 MEASURES: Final = {
-    each.name: each for each in (THROUGHPUT, EVENTS, P50, P99, P999, MEMORY, DURATION, ELECTIONS, CPU, OF_PLAIN)
+    each.name: each
+    for each in (THROUGHPUT, EVENTS, P50, P99, P999, MEMORY, DURATION, ELECTIONS, CPU, OF_PLAIN, OF_BASELINE)
 }
 
 Sample = Mapping[tuple[str, Measure], float]

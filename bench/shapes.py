@@ -12,15 +12,13 @@ from bench.h2load import LoadFailed
 from bench.meteora_system import MeteoraCluster
 from bench.plan import LONE, PEAK, Bench, Plan
 from bench.request_shapes import PLAIN, PREPARED_VALUE, PUT, RANGE, Draw
-from bench.results import CPU, OF_PLAIN, Measure, Sample
+from bench.results import CPU, OF_BASELINE, OF_PLAIN, Measure, Sample
 from bench.systems import SYSTEMS, Cluster, started
 from bench.turns import take_turns
 from meteora.pb.etcd import auth_pb2
 from meteora.pb.etcd import rpc_pb2 as etcd
 
 PART: Final = "shapes"
-BASELINE: Final = "baseline"
-"""The name of the other Meteora in the results."""
 
 MOST_OF_PLAIN: Final = 1.5
 MOST_OF_ETCD: Final = 0.7
@@ -42,12 +40,9 @@ class Load(NamedTuple):
 
 
 def run(bench: Bench) -> None:
-    """Measure Meteora, etcd, and the baseline if the plan names one."""
-    systems = dict(SYSTEMS)
-    if bench.plan.baseline is not None:
-        systems[BASELINE] = partial(MeteoraCluster, package_folder=bench.plan.baseline)
+    """Measure Meteora and etcd."""
     bench.say(f"{PART}: {bench.plan.calls:,} calls of each")
-    turns = {system: partial(_turn, bench, make, system) for system, make in systems.items()}
+    turns = {system: partial(_turn, bench, make, is_etcd=system == "etcd") for system, make in SYSTEMS.items()}
     bench.results.add(PART, take_turns(turns, bench.plan.long_rounds, bench.say))
 
 
@@ -56,27 +51,34 @@ def load_name(shape: str, *, has_token: bool) -> str:
     return f"{shape}, token" if has_token else shape
 
 
-def _turn(bench: Bench, make: Callable[[int, Path], Cluster], system: str) -> Sample:
+def _turn(bench: Bench, make: Callable[[int, Path], Cluster], *, is_etcd: bool) -> Sample:
     sample: dict[tuple[str, Measure], float] = {}
     plan, names = bench.plan, request_shapes.chosen(bench.plan.shapes)
     for has_token, loads in ((False, names), (True, [name for name in names if name not in PLAIN])):
+        # Beside Meteora, a second node serves the plain forms, and a third one of the baseline the same requests.
+        makers = {CPU: make} if is_etcd else {CPU: make, OF_PLAIN: make}
+        if plan.baseline is not None and not is_etcd and not has_token:
+            makers[OF_BASELINE] = partial(MeteoraCluster, package_folder=plan.baseline)
         with ExitStack() as running:
-            # Only Meteora is compared with its plain forms, which a second node serves.
-            count = 2 if system == "meteora" else 1
-            cluster, *twins = [running.enter_context(started(make, 1, bench.folder)) for _ in range(count)]
-            for each in (cluster, *twins):
-                fill(each.addresses[0], plan.keys)
-            token = enable_auth(cluster.addresses[0]) if has_token else b""
+            clusters = {what: running.enter_context(started(each, 1, bench.folder)) for what, each in makers.items()}
+            for cluster in clusters.values():
+                fill(cluster.addresses[0], plan.keys)
+            token = enable_auth(clusters[CPU].addresses[0]) if has_token else b""
             for name in loads:
-                load, draws = load_name(name, has_token=has_token), _draws(name, plan, is_etcd=system == "etcd")
-                plain = [Load(twin, list(map(request_shapes.plain_form, draws)), b"") for twin in twins]
+                load, draws = load_name(name, has_token=has_token), _draws(name, plan, is_etcd=is_etcd)
                 try:
-                    sample[load, CPU], *of_plain = measure([Load(cluster, draws, token), *plain], plan)
+                    costs = measure([_load(what, cluster, draws, token) for what, cluster in clusters.items()], plan)
                 except LoadFailed as error:
                     raise LoadFailed(f"{load}: {error}") from error
-                if of_plain:
-                    sample[load, OF_PLAIN] = sample[load, CPU] / of_plain[0]
+                for what, cost in zip(clusters, costs, strict=True):
+                    sample[load, what] = cost if what is CPU else costs[0] / cost
     return sample
+
+
+def _load(what: Measure, cluster: Cluster, draws: Sequence[Draw], token: bytes) -> Load:
+    if what is OF_PLAIN:
+        return Load(cluster, [request_shapes.plain_form(each) for each in draws], b"")
+    return Load(cluster, draws, token)
 
 
 def _draws(name: str, plan: Plan, *, is_etcd: bool) -> list[Draw]:

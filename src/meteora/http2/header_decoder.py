@@ -46,7 +46,7 @@ class HeaderDecoder:
 
     def decode(self, block: bytes) -> Headers:
         """Return the headers in a block. Raise `ConnectionFault` if it is malformed: then no later one can be read."""
-        return [field.header for field in self.fields(block)]
+        return [(field.name, field.value) for field in self.fields(block)]
 
     def fields(self, block: bytes) -> list[Field]:
         """Do the same as `decode`, and return the headers as fields."""

@@ -6,7 +6,7 @@ are encoded once.
 
 import re
 from collections.abc import Iterable
-from typing import Any, Final
+from typing import Final
 
 from meteora.http2.frames import ErrorCode, StreamFault
 
@@ -66,13 +66,11 @@ def _string(text: bytes) -> bytes:
 class Field:
     """A header as the decoder has it. Later blocks refer to the same object, so it is checked once."""
 
-    __slots__ = ("header", "is_checked", "is_pseudo", "name", "route_key", "size_bytes", "value")
+    __slots__ = ("is_checked", "is_pseudo", "name", "route_key", "size_bytes", "value")
 
     def __init__(self, name: bytes, value: bytes) -> None:
         self.name = name
         self.value = value
-        self.header: Any = (name, value)
-        """The `Header`. Under that type, compiled code would build the pair again at each use."""
         self.size_bytes = len(name) + len(value) + _OVERHEAD_BYTES
         self.is_checked = self.is_pseudo = False
         self.route_key = b""

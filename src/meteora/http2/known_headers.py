@@ -52,16 +52,17 @@ class KnownRoutes:
             else:
                 keys.append(field.route_key)
         key = b"".join(keys)
-        routed = self._routes.get(key) or self._find(key, [field.header for field in fields if field.route_key])
-        return Known(routed.route, routed.content_length, [field.header for field in fields], others)
+        routed = self._routes.get(key) or self._find(key, fields)
+        return Known(routed.route, routed.content_length, fields, others)
 
-    def _find(self, key: bytes, routing: Headers) -> Known:
+    def _find(self, key: bytes, fields: list[Field]) -> Known:
+        routing = [(field.name, field.value) for field in fields if field.route_key]
         check_request(routing)
         content_length = content_length_of(routing)
         route = _NO_TUNNEL if (b":method", b"CONNECT") in routing else self._route(routing)
         if any(name == b"expect" and value.lower() == b"100-continue" for name, value in routing):
             route = inviting(route)
-        routed = Known(route, content_length, routing, {})
+        routed = Known(route, content_length, [], {})
         if len(key) <= MAX_BLOCK_BYTES:
             if len(self._routes) >= MAX_ROUTES:
                 self._routes.clear()

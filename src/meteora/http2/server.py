@@ -364,7 +364,7 @@ class ServerConnection(Responder):
         if not is_end:
             raise StreamFault(ErrorCode.PROTOCOL_ERROR, "headers in the middle of a stream")
         # Headers that are known by their bytes are a request's.
-        check_trailers([(b":path", b"")] if headers is None else [field.header for field in headers])
+        check_trailers([(b":path", b"")] if headers is None else [(field.name, field.value) for field in headers])
         self._on_data(stream, b"", is_end=True)
 
     def _on_data(self, stream: Stream, data: bytes, *, is_end: bool) -> None:

@@ -4,13 +4,14 @@ Every byte that only the client can free is counted: an unread body, an incomple
 `meteora.http2.bounds` selects the requests to drop at the limit.
 """
 
+import struct
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from meteora.http2.bounds import HeldBytes, OwnBytes
 from meteora.http2.connection import Connection
 from meteora.http2.frames import DATA, END_HEADERS, END_STREAM, HEAD, HEADERS, ErrorCode
-from meteora.http2.headers import Headers, encode_headers
+from meteora.http2.headers import Field, Headers, encode_headers
 from meteora.http2.stream import Stream, StreamEnded
 from meteora.tls import PeerCertificate
 
@@ -45,17 +46,41 @@ def inviting(route: Route) -> Route:
     return route._replace(opened=opened, whole=None)
 
 
+_STREAM_ID: Final = struct.Struct(">L")
+_LAST_FLAGS: Final = END_HEADERS | END_STREAM
+_CACHED_HEAD_BYTES: Final = 1024
+_HEADS: Final[dict[int, bytes]] = {}
+
+
+def _head(size: int, kind: int, flags: int) -> bytes:
+    """Return the head of a frame without its stream's id."""
+    key = (size * 256 + kind) * 256 + flags
+    head = _HEADS.get(key)
+    if head is None:
+        head = HEAD.pack(size >> 16, size & 0xFFFF, kind, flags, 0)[: -_STREAM_ID.size]
+        if size < _CACHED_HEAD_BYTES:
+            _HEADS[key] = head
+    return head
+
+
 class Known:
     """The meaning of a block of headers. Requests with the same block share it."""
 
-    __slots__ = ("content_length", "fields", "headers", "route")
+    __slots__ = ("_all", "content_length", "fields", "route")
 
-    def __init__(self, route: Route, content_length: int | None, headers: Headers, fields: dict[bytes, bytes]) -> None:
+    def __init__(
+        self, route: Route, content_length: int | None, headers: list[Field], fields: dict[bytes, bytes]
+    ) -> None:
         self.route = route
         self.content_length = content_length
-        self.headers = headers
+        self._all = headers
         self.fields = fields
         """The last value of each header that does not select the route."""
+
+    @property
+    def headers(self) -> Headers:
+        """All headers, in their order."""
+        return [(field.name, field.value) for field in self._all]
 
 
 class Taken(NamedTuple):
@@ -151,20 +176,11 @@ class ServerStream(Stream):
             and not self.is_local_done
         ):
             connection.send_window -= size
-            pack, stream_id = HEAD.pack, self.id
-            connection.respond(
-                self,
-                b"".join(
-                    (
-                        pack(0, len(headers), HEADERS, END_HEADERS, stream_id),
-                        headers,
-                        pack(size >> 16, size & 0xFFFF, DATA, 0, stream_id),
-                        body,
-                        pack(0, len(trailers), HEADERS, END_HEADERS | END_STREAM, stream_id),
-                        trailers,
-                    )
-                ),
-            )
+            # A frame's head ends with the stream's id, so the first part of each is nearly always the same.
+            stream_id = _STREAM_ID.pack(self.id)
+            first, last = _head(len(headers), HEADERS, END_HEADERS), _head(len(trailers), HEADERS, _LAST_FLAGS)
+            pieces = [first, stream_id, headers, _head(size, DATA, 0), stream_id, body, last, stream_id, trailers]
+            connection.respond(self, b"".join(pieces))
         else:
             self.send_headers(headers)
             self.send(body)

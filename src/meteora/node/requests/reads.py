@@ -123,8 +123,14 @@ class ReadRounds:
     def add_stale(self, key: bytes, deadline: float) -> asyncio.Future[bytes | None]:
         """Queue a read of the state as it is: it waits for no round. Returns and raises as `add` does."""
         future = self.add(key, deadline)
-        self._confirmed.append((0, [self._waiting.pop()]))
+        self._confirm_at_once(self._waiting.pop())
         return future
+
+    def _confirm_at_once(self, read: PendingRead) -> None:
+        if self._confirmed and not self._confirmed[-1][0]:
+            self._confirmed[-1][1].append(read)
+        else:
+            self._confirmed.append((0, [read]))
 
     def add_query(
         self, run: Callable[..., T], deadline: float, *, place: Place, serializable: bool
@@ -135,7 +141,7 @@ class ReadRounds:
         result: asyncio.Future[T] = self._loop.create_future()
         read = PendingRead(b"", deadline, result, Query(run, place))
         if serializable:
-            self._confirmed.append((0, [read]))
+            self._confirm_at_once(read)
         else:
             self._waiting.append(read)
         self._count += 1

@@ -5,15 +5,25 @@ from typing import Final
 from meteora.rpc.wire.status import CallFailed, StatusCode
 
 _MAX_DIGITS: Final = 8
-_UNIT_SECONDS: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
+_ZERO: Final = 0x30
+_UNIT_SECONDS: Final = dict(zip(b"HMSmun", (3600.0, 60.0, 1.0, 1e-3, 1e-6, 1e-9), strict=True))
 
 
 def parse_timeout_seconds(value: bytes) -> float:
     """Return the time-out in seconds. Raise `CallFailed` if it is malformed, so that no call lacks its deadline."""
-    digits, unit_seconds = value[:-1], _UNIT_SECONDS.get(value[-1:])
-    if unit_seconds is None or len(digits) > _MAX_DIGITS or not digits.isdigit():
-        raise CallFailed(StatusCode.INTERNAL, "Error parsing 'grpc-timeout' metadata: invalid value")
-    return int(digits) * unit_seconds
+    last, number = len(value) - 1, 0
+    if not 0 < last <= _MAX_DIGITS or value[last] not in _UNIT_SECONDS:
+        raise _malformed()
+    for at in range(last):
+        digit = value[at] - _ZERO
+        if not 0 <= digit <= 9:
+            raise _malformed()
+        number = 10 * number + digit
+    return number * _UNIT_SECONDS[value[last]]
+
+
+def _malformed() -> CallFailed:
+    return CallFailed(StatusCode.INTERNAL, "Error parsing 'grpc-timeout' metadata: invalid value")
 
 
 def expiry() -> CallFailed:

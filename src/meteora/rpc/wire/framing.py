@@ -28,20 +28,21 @@ PREFIX: Final = struct.Struct(">BI")
 
 _GZIP_WINDOW_BITS: Final = 16 + zlib.MAX_WBITS
 
+_SHORT_PREFIXES: Final = [PREFIX.pack(0, length) for length in range(512)]
+
 
 def frame(message: bytes) -> bytes:
     """Return a message as it is in a body, uncompressed."""
-    return PREFIX.pack(0, len(message)) + message
+    length = len(message)
+    return (_SHORT_PREFIXES[length] if length < len(_SHORT_PREFIXES) else PREFIX.pack(0, length)) + message
 
 
 def whole_message(body: bytes, max_message_bytes: int) -> bytes | None:
     """Return the message if the body is one complete, allowed, uncompressed one. Else use a `MessageReader`."""
-    if len(body) < PREFIX_BYTES:
+    length = len(body) - PREFIX_BYTES
+    if length < 0 or length > max_message_bytes or body[0]:
         return None
-    flag, length = PREFIX.unpack_from(body)
-    if flag or length != len(body) - PREFIX_BYTES or length > max_message_bytes:
-        return None
-    return body[PREFIX_BYTES:]
+    return body[PREFIX_BYTES:] if ((body[1] * 256 + body[2]) * 256 + body[3]) * 256 + body[4] == length else None
 
 
 class MessageReader:

@@ -76,7 +76,7 @@ class Keyspace:
         self.is_bounded = True
         """Whether the feature level limits the work of a transaction."""
         self.replaced: list[bytes | None] = []
-        """For each operation of the last put or transaction: the version that it replaced, if it changes a single key."""
+        """For each operation of the last put or transaction: the version of the single key that it replaced."""
         self._batch: Batch
         self._number = 0
         """Of the next change in this revision."""

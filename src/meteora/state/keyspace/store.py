@@ -74,9 +74,6 @@ ALONE: Final = frozenset(
 LONG_VALUES_BYTES: Final = 1 << 20
 """Bytes of stored values that a transaction of single keys reads on the event loop at most."""
 
-_OF_ONE_KEY: Final = frozenset({CommandKind.PUT, CommandKind.DELETE})
-_OF_TRANSACTIONS: Final = frozenset({CommandKind.TRANSACTION, CommandKind.RANGE_TRANSACTION})
-
 
 class Revisions(NamedTuple):
     """The keyspace's part of the record with the applied index."""
@@ -215,26 +212,27 @@ class KeyspaceStore:
     def _unknown_keys(self, commands: Iterable[Command]) -> list[bytes]:
         """Return the single keys that these commands name, without those of puts that are cached."""
         recent, plain = self.keyspace.versions.recent, CommandKind.PUT
-        keys: list[bytes] = []
+        reach = Reach()
+        keys = reach.keys
         for command in [each for each in commands if each[0] is not plain or each[5] not in recent]:
-            if command.kind in _OF_ONE_KEY:
-                keys.append(command.key)
-            elif command.kind in _OF_TRANSACTIONS:
-                reach = Reach(transaction_in(command))
-                if reach.ranges and command.kind is CommandKind.TRANSACTION:
+            kind, ranges = command.kind, len(reach.ranges)
+            if kind is CommandKind.TRANSACTION or kind is CommandKind.RANGE_TRANSACTION:
+                reach.add(transaction_in(command))
+                if len(reach.ranges) > ranges and kind is CommandKind.TRANSACTION:
                     raise Corruption("a transaction over ranges is not alone in its entry")
-                keys += reach.keys
-            elif command.kind is CommandKind.COPY_KEYS:
+            elif kind is plain or kind is CommandKind.DELETE:
+                keys.append(command.key)
+            elif kind is CommandKind.COPY_KEYS:
                 keys += [each.key for each in decode_copied_keys(command.value).pairs]
-            elif command.kind is CommandKind.COPY_REVISIONS:
+            elif kind is CommandKind.COPY_REVISIONS:
                 for transaction in decode_copied_revisions(command.value).transactions:
-                    keys += Reach(transaction).keys
+                    reach.add(transaction)
         return keys
 
     def apply(self, command: Command, entry: Entry) -> Result:
         """Do what a command in `entry` says. Return its effect, or why it has none."""
         keyspace = self.keyspace
-        if command.kind in _OF_TRANSACTIONS:
+        if command.kind is CommandKind.TRANSACTION or command.kind is CommandKind.RANGE_TRANSACTION:
             return keyspace.transact(transaction_in(command))
         match command.kind:
             case CommandKind.PUT:

@@ -127,35 +127,42 @@ def parts_of(transaction: Transaction) -> list[Part]:
 
 
 class Reach:
-    """The keys that a transaction names, on any branch."""
+    """The keys that transactions name, on any branch."""
 
     __slots__ = ("deleted_ranges", "has_puts", "keys", "ranges", "read_values")
 
-    def __init__(self, transaction: Transaction) -> None:
+    def __init__(self, transaction: Transaction | None = None) -> None:
         self.keys: list[bytes] = []
-        """The single keys that it may compare or change, some of them twice."""
+        """The single keys that they may compare or change, some of them twice."""
         self.ranges: list[tuple[bytes, bytes]] = []
-        """The ranges that it may compare or delete, but for single keys."""
+        """The ranges that they may compare or delete, but for single keys."""
         self.deleted_ranges: list[tuple[bytes, bytes]] = []
         self.read_values: list[bytes] = []
-        """The keys whose stored values it may copy or order, however long those are."""
+        """The keys whose stored values they may copy or order, however long those are."""
         self.has_puts = False
-        for part in parts_of(transaction):
-            if isinstance(part, Put):
-                self.has_puts = True
-                self.keys.append(part.key)
-                if part.keeps_value:
-                    self.read_values.append(part.key)
-            elif isinstance(part, Compare):
-                self._add(part.key, part.end)
-                if part.target is Target.VALUE and part.relation in (Relation.GREATER, Relation.LESS):
-                    self.read_values.append(part.key)
-            elif isinstance(part, Delete):
-                self._add(part.key, part.end)
-                if part.end:
-                    self.deleted_ranges.append((part.key, part.end))
+        if transaction is not None:
+            self.add(transaction)
 
-    def _add(self, key: bytes, end: bytes) -> None:
+    def add(self, transaction: Transaction) -> None:
+        """Add the keys of a transaction."""
+        for compare in transaction.compares:
+            self._add_range(compare.key, compare.end)
+            if compare.target is Target.VALUE and compare.relation in (Relation.GREATER, Relation.LESS):
+                self.read_values.append(compare.key)
+        for operation in transaction.success + transaction.failure:
+            if isinstance(operation, Put):
+                self.has_puts = True
+                self.keys.append(operation.key)
+                if operation.keeps_value:
+                    self.read_values.append(operation.key)
+            elif isinstance(operation, Delete):
+                self._add_range(operation.key, operation.end)
+                if operation.end:
+                    self.deleted_ranges.append((operation.key, operation.end))
+            elif isinstance(operation, Transaction):
+                self.add(operation)
+
+    def _add_range(self, key: bytes, end: bytes) -> None:
         if end:
             self.ranges.append((key, end))
         else:

@@ -130,6 +130,9 @@ class _Fields:
         self._seen |= bit
 
     def _varint(self) -> int:
+        if self._at < self._end and self._data[self._at] < 0x80:
+            self._at += 1
+            return self._data[self._at - 1]
         number = shift = 0
         while self._at < self._end and shift < 64:
             byte = self._data[self._at]
@@ -290,22 +293,30 @@ class _TransactionParser:
         self.parts = 0
 
     def transaction(self, fields: _Fields, max_operations: int) -> Transaction:
-        lists: list[list[_Fields]] = [[], [], []]
+        compares: list[_Fields] = []
+        success: list[_Fields] = []
+        failure: list[_Fields] = []
         longest = 0
         while field := fields.next():
-            if field > len(lists):
+            if field > 3:
                 raise _Unusual
-            lists[field - 1].append(fields.message())
-            longest = max(longest, len(lists[field - 1]))
+            parts = compares if field == 1 else success if field == 2 else failure
+            parts.append(fields.message())
+            longest = max(longest, len(parts))
             if longest > max_operations:
                 raise EtcdError(Reason.TOO_MANY_OPERATIONS)
             self.parts += 1
         if self.parts > MAX_PARTS:
             raise TooCostly(f"too many operations in txn request: at most {MAX_PARTS} with nested ones and compares")
-        compares = tuple([_compare(each) for each in lists[0]])
-        success = tuple([self._operation(each, max_operations - longest) for each in lists[1]])
-        failure = tuple([self._operation(each, max_operations - longest) for each in lists[2]])
-        return _new(Transaction, (compares, success, failure))
+        left = max_operations - longest
+        return _new(
+            Transaction,
+            (
+                tuple(_compare(each) for each in compares),
+                tuple(self._operation(each, left) for each in success),
+                tuple(self._operation(each, left) for each in failure),
+            ),
+        )
 
     def _operation(self, fields: _Fields, max_operations: int) -> Operation:
         field = fields.next()

@@ -7,6 +7,7 @@ from meteora.node.cluster.members import Members
 from meteora.node.node import Node
 from meteora.node.requests.staleness import StaleRead
 from meteora.pb import common_pb2, kv_pb2, raft_pb2
+from meteora.state.keyspace.pairs import varint
 from meteora.state.result import WriteResult
 
 
@@ -39,15 +40,18 @@ class Replies:
     def written_at(self, result: WriteResult | None) -> bytes:
         """Encode the same with the revision."""
         # Encoded fields can follow one another in any order, and copying the members' addresses takes long.
-        return self.written(result) + kv_pb2.PutReply(revision=revision_of(result)).SerializeToString()
+        return self.written(result) + b"\x20" + varint(revision_of(result))
 
     def get(self, value: bytes | None, stale: StaleRead | None) -> bytes:
         """Encode OK with the value, or NOT_FOUND; and for a stale read how old that may be."""
         self._refresh()
-        reply = kv_pb2.GetReply(value=value)
+        pieces = [self._not_found if value is None else self._found]
+        if value:
+            pieces += (b"\x0a", varint(len(value)), value)
         if stale is not None:
-            tell_age(reply, stale)
-        return (self._not_found if value is None else self._found) + reply.SerializeToString()
+            age = _age_milliseconds(stale)
+            pieces += (b"\x28", varint(stale.applied_index), b"" if age is None else b"\x30" + varint(age))
+        return b"".join(pieces)
 
     def elsewhere(self, reply: kv_pb2.GetReply | kv_pb2.PutReply) -> bytes:
         """Encode WRONG_LEADER in an empty reply, with the leader's id and all addresses."""
@@ -75,11 +79,15 @@ class Replies:
         return reply
 
 
-def tell_age(reply: kv_pb2.GetReply | kv_pb2.Result, read: StaleRead) -> None:
-    """Says how old the value may be."""
-    reply.applied_index = read.applied_index
-    if read.staleness_seconds is not None:
-        reply.staleness_milliseconds = math.ceil(read.staleness_seconds * 1000)
+def tell_age(result: kv_pb2.Result, read: StaleRead) -> None:
+    """Say how old the value may be."""
+    result.applied_index = read.applied_index
+    if (age := _age_milliseconds(read)) is not None:
+        result.staleness_milliseconds = age
+
+
+def _age_milliseconds(read: StaleRead) -> int | None:
+    return None if read.staleness_seconds is None else max(math.ceil(read.staleness_seconds * 1000), 0)
 
 
 def revision_of(result: WriteResult | None) -> int:
