@@ -167,7 +167,7 @@ def run(parts: Sequence[str], plan: Plan, data: Path, output: Path) -> int:
         settings = {**machine.settings(), **plan.described()}
         versions = machine.versions()
         if plan.baseline is not None:
-            versions[shapes.BASELINE] = MeteoraCluster.version(plan.baseline)
+            versions["baseline"] = MeteoraCluster.version(plan.baseline)
         results = Results(machine.machine(Path(folder)), versions, settings)
         bench = Bench(plan, Path(folder), LoadGenerator(Path(folder)), results)
         for part in parts:

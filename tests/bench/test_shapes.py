@@ -1,6 +1,6 @@
 """The part `shapes`: its requests, its table, and one small load on a real node."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -10,8 +10,8 @@ from bench import meteora_system, report, shapes
 from bench.__main__ import parser
 from bench.h2load import LoadFailed
 from bench.plan import QUICK
-from bench.request_shapes import MIX, ORDINARY, PLAIN, call, chosen, draw, for_etcd
-from bench.results import CPU, Results, from_json, to_json
+from bench.request_shapes import MIX, ORDINARY, PLAIN, call, chosen, draw, for_etcd, plain_form
+from bench.results import CPU, OF_BASELINE, OF_PLAIN, Results, from_json, to_json
 from bench.systems import running
 
 KEYS = 100
@@ -21,11 +21,14 @@ def metadata(name: str, token: bytes = b"") -> dict[bytes, bytes]:
     return dict(call(draw(name, 1, KEYS)[0], 0, token).metadata)
 
 
-def row(title: str, **systems: Mapping[str, Sequence[float]]) -> list[str]:
-    """Return the cells of a row, given each system's values by load."""
-    results = Results({}, {}, {})
-    for system, loads in systems.items():
-        results.add(shapes.PART, {system: [{(load, CPU): each} for load, values in loads.items() for each in values]})
+def row(title: str, ours: Sequence[float], etcd: float, **relative: Sequence[float]) -> list[str]:
+    """Return the cells of a load's row, given its values in each round."""
+    results, measures = Results({}, {}, {}), {"of_plain": OF_PLAIN, "of_baseline": OF_BASELINE}
+    samples = [{(title, CPU): each} for each in ours]
+    for name, values in relative.items():
+        for sample, value in zip(samples, values, strict=True):
+            sample[title, measures[name]] = value
+    results.add(shapes.PART, {"meteora": samples, "etcd": [{(title, CPU): etcd}] * len(ours)})
     (line,) = [line for line in report.markdown(from_json(to_json(results))).splitlines() if f"| {title} " in line]
     return [cell.strip() for cell in line.strip("|").split("|")][1:]
 
@@ -94,25 +97,20 @@ def test_delete_that_finds_no_key_fails_the_load() -> None:
 
 
 def test_row_compares_medians_with_peers_and_plain_form() -> None:
-    ours = {"plain-put": [20, 20, 20], "put, token": [90, 30, 24]}
-    etcd, baseline = ({load: [value] * 3 for load in ours} for value in (60, 120))
-    cells = row("put, token", meteora=ours, etcd=etcd, baseline=baseline)
-    assert cells == ["30 (24 to 90)", "60", "120", "0.50", "0.25", "1.50", "met"]
+    cells = row("put, token", [90, 30, 24], 60, of_plain=[3, 1.5, 1], of_baseline=[0.25] * 3)
+    assert cells == ["30 (24 to 90)", "60", "0.50", "0.25", "1.50", "met"]
 
 
 @pytest.mark.parametrize(
     ("name", "plain", "etcd", "verdict"),
-    [("put", 50, 100, "met"), ("put", 46, 100, "**missed**"), ("put", 50, 99, "**missed**"), ("put-large", 1, 1, "")],
+    [("put", 1.5, 100, "met"), ("put", 1.51, 100, "**missed**"), ("put", 1, 99, "**missed**"), ("put-large", 9, 1, "")],
 )
 def test_small_request_must_meet_both_targets(name: str, plain: float, etcd: float, verdict: str) -> None:
-    assert row(name, meteora={"plain-put": [plain], name: [70]}, etcd={"plain-put": [1], name: [etcd]})[-1] == verdict
+    assert row(name, [70], etcd, of_plain=[plain])[-1] == verdict
 
 
-def test_mix_is_compared_with_the_mean_of_its_plain_forms() -> None:
-    costs = {name: 10.0 * number for number, name in enumerate(PLAIN, 1)}
-    mean = sum(costs[each.plain] for each in ORDINARY.values()) / len(ORDINARY)
-    values = {name: [cost] for name, cost in {**costs, MIX: 2 * mean}.items()}
-    assert row(MIX, meteora=values, etcd=values)[-2] == "2.00"
+def test_plain_form_has_no_deadline() -> None:
+    assert {call(plain_form(each), 0, b"").metadata for each in draw(MIX, 200, KEYS)} == {()}
 
 
 def test_node_answers_the_mix_with_a_token_as_intended(
