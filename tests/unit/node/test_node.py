@@ -8,7 +8,7 @@ import weakref
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager, suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 from unittest.mock import patch
 
 import pytest
@@ -30,7 +30,6 @@ from meteora.node.cluster import addresses
 from meteora.node.cluster.members import encode_context
 from meteora.node.disk import log_write
 from meteora.node.requests import reads
-from meteora.node.requests.staleness import StaleRead
 from meteora.node.requests.writes import MAX_PENDING_WRITES
 from meteora.raft import Change, ChangeKind, ConfChange, Entry, EntryKind, Message, MessageKind
 from meteora.raft.errors import InvariantViolation
@@ -55,10 +54,17 @@ def alone(folder: Path, story: Callable[[Running], Coroutine[Any, Any, None]]) -
     asyncio.run(run())
 
 
+class StaleRead(NamedTuple):
+    value: bytes | None
+    applied_index: int
+    age_milliseconds: int | None
+
+
 async def stale_read(one: Running, key: bytes) -> StaleRead:
     stale_reads = one.node.stale_reads
     state = stale_reads.state()
-    return stale_reads.result(await stale_reads.queue(key, soon()), state)
+    value = await stale_reads.queue(key, soon())
+    return StaleRead(value, state.applied_index, stale_reads.age_milliseconds(state))
 
 
 def leaderless(folder: Path, story: Callable[[Running], Coroutine[Any, Any, None]]) -> None:
@@ -949,9 +955,9 @@ def test_a_stale_read_is_never_older_than_it_says(tmp_path: Path) -> None:
             for _ in range(3):
                 read = await stale_read(reader, b"missing")
                 answered_at = asyncio.get_running_loop().time()
-                assert read.staleness_seconds is not None
+                assert read.age_milliseconds is not None
                 assert read.value is None
-                assert answered_at - read.staleness_seconds <= acknowledged_at
+                assert answered_at - read.age_milliseconds / 1000 <= acknowledged_at
 
     asyncio.run(run())
 
@@ -965,8 +971,8 @@ def test_the_time_for_which_the_machine_was_suspended_counts_in_what_a_stale_rea
             await until(lambda: one.node.staleness.whole_until is not None)
             suspended_seconds = 3600.0
             read = await stale_read(one, b"k")
-            assert read.staleness_seconds is not None
-            assert read.staleness_seconds >= 3600.0
+            assert read.age_milliseconds is not None
+            assert read.age_milliseconds >= 3_600_000
 
     asyncio.run(run())
 
@@ -982,7 +988,7 @@ def test_a_stale_read_says_how_far_the_log_was_applied(tmp_path: Path) -> None:
 
 def test_a_node_that_never_heard_a_leader_does_not_say_how_old_its_state_is(tmp_path: Path) -> None:
     async def story(one: Running) -> None:
-        assert (await stale_read(one, b"k")).staleness_seconds is None
+        assert (await stale_read(one, b"k")).age_milliseconds is None
 
     leaderless(tmp_path, story)
 

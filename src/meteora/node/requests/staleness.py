@@ -8,9 +8,9 @@ Rule: the stated age is never too low, whatever is lost or late on the way. It i
 """
 
 import asyncio
+import math
 from collections.abc import Callable
 from contextlib import suppress
-from typing import NamedTuple
 
 from meteora.errors import Overloaded
 from meteora.node.lifecycle import Lifecycle
@@ -23,26 +23,16 @@ PROBE_SECONDS = 1.0
 BEHIND_SECONDS = 3.0
 """The age at which a state decides on nobody's permissions: it allows for one lost probe, and a late one."""
 
-# As in `meteora.state.command`: half the time of a class's own constructor.
-_new = tuple.__new__
 
-
-class AppliedState(NamedTuple):
+class AppliedState:
     """The state of a node at one moment."""
 
-    applied_index: int
-    whole_until: float | None
-    """The state has all writes that were acknowledged before this time. None: not known."""
+    __slots__ = ("applied_index", "whole_until")
 
-
-class StaleRead(NamedTuple):
-    """A value that may be old."""
-
-    value: bytes | None
-    applied_index: int
-    """The value is from a state at this index or a later one."""
-    staleness_seconds: float | None
-    """The state had all writes that were acknowledged longer than this before the answer. None: not known."""
+    def __init__(self, applied_index: int, whole_until: float | None) -> None:
+        self.applied_index = applied_index
+        self.whole_until = whole_until
+        """The state has all writes that were acknowledged before this time. None: not known."""
 
 
 class Staleness:
@@ -102,7 +92,7 @@ class StaleReads:
         self._loop = asyncio.get_running_loop()
 
     def queue(self, key: bytes, deadline: float) -> asyncio.Future[bytes | None]:
-        """Return the future of a value. Call `state` before the first of some reads, and `result` after each.
+        """Return the future of a value. Call `state` before the first of some reads, and `age_milliseconds` after each.
 
         `deadline` is in the event loop's time. Raises `Overloaded`, or `NotApplied` if this node has stopped.
         """
@@ -115,14 +105,15 @@ class StaleReads:
 
     def state(self) -> AppliedState:
         """Return the state at this moment. A stale read that is queued later reads none that is older."""
-        return _new(AppliedState, (self._state_machine.applied_index, self.staleness.whole_until))
+        return AppliedState(self._state_machine.applied_index, self.staleness.whole_until)
 
-    def result(self, value: bytes | None, state: AppliedState) -> StaleRead:
-        """Return a value that was just read, with its age. `state` is from before the read was queued."""
-        # The time that the read took counts, too.
+    def age_milliseconds(self, state: AppliedState) -> int | None:
+        """Return how old a value that was just read may be; None if that is not known. `state` is from before the read.
+
+        The value's state had all writes that were acknowledged longer ago than this, the time of the read included.
+        """
         whole_until = state.whole_until
-        staleness_seconds = None if whole_until is None else self._clock() - whole_until
-        return _new(StaleRead, (value, state.applied_index, staleness_seconds))
+        return None if whole_until is None else max(math.ceil((self._clock() - whole_until) * 1000), 0)
 
     def check(self, *, has_leader: bool) -> None:
         """Find out how old the state may be, if that is due."""

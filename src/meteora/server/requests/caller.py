@@ -34,10 +34,11 @@ class Ranges:
 
     def hold_prefix(self, prefix: bytes) -> bool:
         """Return whether all keys with a prefix are in here."""
-        if not self.hold(prefix):
+        position = bisect_right(self._starts, prefix) - 1
+        if position < 0:
             return False
-        end = self._ends[bisect_right(self._starts, prefix) - 1]
-        return end is None or not end.startswith(prefix)
+        end = self._ends[position]
+        return end is None or (prefix < end and not end.startswith(prefix))
 
     def hold_all(self, first_from: Callable[[bytes], bytes | None]) -> bool:
         """Return whether a set of keys is in here. `first_from` returns its first key from a place on, or None.

@@ -92,8 +92,7 @@ def leader_allows(node: Node, request: Request, leases: list[int]) -> bool:
     That saves a round of heartbeats. The caller's roles count by the same state.
     """
     caller = request.caller()
-    checked = node.report_now(partial(_read_as, caller, leases)) if request.is_at_leader else None
-    return checked is not None and checked[1]
+    return request.is_at_leader and bool(node.report_now(lambda view, _: _may_write_all(leases, view, caller)))
 
 
 def after_lease_check(node: Node, request: Request, leases: Collection[int], then: Callable[[], Step]) -> Step:

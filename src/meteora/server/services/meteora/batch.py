@@ -18,7 +18,7 @@ from meteora.pb import common_pb2, kv_pb2
 from meteora.server.requests.call import Call
 from meteora.server.requests.errors import failure_of
 from meteora.server.services.meteora.operations import ensure_may_read, queue_get, queue_write
-from meteora.server.services.meteora.replies import revision_of, tell_age
+from meteora.server.services.meteora.replies import revision_of
 from meteora.state.result import WriteResult
 
 MAX_REPLY_VALUE_BYTES: Final = 3 << 20
@@ -142,7 +142,9 @@ class _Batch:
     def _read_stale(self, key: bytes, value: bytes | None) -> kv_pb2.Result:
         result = kv_pb2.Result()
         result.CopyFrom(self._read(key, value))
-        tell_age(result, self._node.stale_reads.result(value, self._state))
+        result.applied_index = self._state.applied_index
+        if (age := self._node.stale_reads.age_milliseconds(self._state)) is not None:
+            result.staleness_milliseconds = age
         return result
 
 

@@ -31,7 +31,7 @@ class KvService:
 
     def _found(self, request: Request, key: bytes, state: AppliedState | None, value: bytes | None) -> bytes:
         ensure_may_read(request, key)
-        return self._replies.get(value, None if state is None else self._node.stale_reads.result(value, state))
+        return self._replies.get(value, state)
 
     def Put(self, message: bytes, request: Request) -> Step:  # noqa: N802
         """Set a key."""

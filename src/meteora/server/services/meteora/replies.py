@@ -1,11 +1,10 @@
 """The common part of all public replies: the members' addresses and the leader. Made once per state of the cluster."""
 
-import math
 from collections.abc import Iterable
 
 from meteora.node.cluster.members import Members
 from meteora.node.node import Node
-from meteora.node.requests.staleness import StaleRead
+from meteora.node.requests.staleness import AppliedState
 from meteora.pb import common_pb2, kv_pb2, raft_pb2
 from meteora.state.keyspace.pairs import varint
 from meteora.state.result import WriteResult
@@ -42,15 +41,15 @@ class Replies:
         # Encoded fields can follow one another in any order, and copying the members' addresses takes long.
         return self.written(result) + b"\x20" + varint(revision_of(result))
 
-    def get(self, value: bytes | None, stale: StaleRead | None) -> bytes:
-        """Encode OK with the value, or NOT_FOUND; and for a stale read how old that may be."""
+    def get(self, value: bytes | None, state: AppliedState | None) -> bytes:
+        """Encode OK with the value, or NOT_FOUND; and for a stale read, which has a `state`, how old that may be."""
         self._refresh()
         pieces = [self._not_found if value is None else self._found]
         if value:
             pieces += (b"\x0a", varint(len(value)), value)
-        if stale is not None:
-            age = _age_milliseconds(stale)
-            pieces += (b"\x28", varint(stale.applied_index), b"" if age is None else b"\x30" + varint(age))
+        if state is not None:
+            age = self._node.stale_reads.age_milliseconds(state)
+            pieces += (b"\x28", varint(state.applied_index), b"" if age is None else b"\x30" + varint(age))
         return b"".join(pieces)
 
     def elsewhere(self, reply: kv_pb2.GetReply | kv_pb2.PutReply) -> bytes:
@@ -77,17 +76,6 @@ class Replies:
         reply = raft_pb2.ChangeReply(state=state, leader_id=self._node.leader_id)
         reply.address_map.MergeFrom(self.status().address_map)
         return reply
-
-
-def tell_age(result: kv_pb2.Result, read: StaleRead) -> None:
-    """Say how old the value may be."""
-    result.applied_index = read.applied_index
-    if (age := _age_milliseconds(read)) is not None:
-        result.staleness_milliseconds = age
-
-
-def _age_milliseconds(read: StaleRead) -> int | None:
-    return None if read.staleness_seconds is None else max(math.ceil(read.staleness_seconds * 1000), 0)
 
 
 def revision_of(result: WriteResult | None) -> int:
