@@ -5,45 +5,12 @@ from collections.abc import Sequence
 from time import perf_counter
 from typing import Final
 
-DISK_SECONDS: Final[Sequence[float]] = (
-    0.0001,
-    0.00025,
-    0.0005,
-    0.001,
-    0.002,
-    0.004,
-    0.008,
-    0.016,
-    0.032,
-    0.064,
-    0.128,
-    0.256,
-    0.512,
-    1.0,
-    2.0,
-    4.0,
-    8.0,
-)
+_COMMON_SECONDS: Final = (0.00025, 0.0005, 0.001, 0.002, 0.004, 0.008, 0.016, 0.032, 0.064, 0.128, 0.256, 0.512, 1.0)
+
+DISK_SECONDS: Final[Sequence[float]] = (0.0001, *_COMMON_SECONDS, 2.0, 4.0, 8.0)
 """Upper bounds for disk operations: from NVMe that acknowledges too early to a disk that is about to fail."""
 
-REQUEST_SECONDS: Final[Sequence[float]] = (
-    0.00025,
-    0.0005,
-    0.001,
-    0.002,
-    0.004,
-    0.008,
-    0.016,
-    0.032,
-    0.064,
-    0.128,
-    0.256,
-    0.512,
-    1.0,
-    2.0,
-    5.0,
-    10.0,
-)
+REQUEST_SECONDS: Final[Sequence[float]] = (*_COMMON_SECONDS, 2.0, 5.0, 10.0)
 """Upper bounds for requests; the last ones surround the default time-out."""
 
 MEASURED_OF: Final = 16

@@ -4,7 +4,7 @@ Terms never fall along a log and each lasts for many entries, so it is enough to
 """
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 
 from meteora.raft.errors import ensure
 
@@ -90,11 +90,3 @@ class TermRuns:
         position = bisect_right(self._first_indexes, index) - 1
         del self._terms[:position], self._first_indexes[:position]
         self._first_indexes[0] = index
-
-    def beginning_from(self, index: int) -> Sequence[int]:
-        """The terms whose first entry is at `index` or later, which is above the base."""
-        return self._terms[bisect_left(self._first_indexes, index) :]
-
-    def ending_before(self, index: int) -> Sequence[int]:
-        """The terms whose last entry is before `index`."""
-        return self._terms[: bisect_right(self._first_indexes, index) - 1]

@@ -36,30 +36,6 @@ def test_the_term_of_every_index_is_that_of_a_plain_list(changes: list[tuple[str
     assert [runs.term(index) for index in range(base, len(terms))] == terms[base:]
 
 
-def test_the_terms_that_begin_at_or_after_an_index() -> None:
-    runs = TermRuns([(2, 1), (3, 4), (7, 9)], 12)
-    assert [list(runs.beginning_from(index)) for index in (1, 2, 4, 5, 9, 10)] == [
-        [2, 3, 7],
-        [3, 7],
-        [3, 7],
-        [7],
-        [7],
-        [],
-    ]
-
-
-def test_the_terms_that_end_before_an_index() -> None:
-    runs = TermRuns([(2, 1), (3, 4), (7, 9)], 12)
-    assert [list(runs.ending_before(index)) for index in (1, 3, 4, 8, 9, 12)] == [
-        [0],
-        [0],
-        [0, 2],
-        [0, 2],
-        [0, 2, 3],
-        [0, 2, 3],
-    ]
-
-
 def test_the_run_of_the_term_of_the_base_may_begin_before_it() -> None:
     runs = TermRuns([(2, 1), (3, 9)], 12, base_index=5, base_term=2)
     assert [runs.term(index) for index in (5, 8, 9, 12)] == [2, 2, 3, 3]

@@ -13,7 +13,7 @@ from meteora.features import Release
 from meteora.pb.peer_pb2_grpc import PeerServiceServicer, add_PeerServiceServicer_to_server
 from meteora.raft.entry import Entry
 from meteora.raft.message import Message, MessageKind
-from meteora.transport.channel import SERVER_OPTIONS
+from meteora.transport.channel import MAX_MESSAGE_BYTES
 from meteora.transport.dialler import Dialler
 from meteora.transport.incoming import PeerReceiver
 from meteora.transport.interface import DiskUsage, Identity, IncomingSnapshot, Refusal
@@ -77,7 +77,9 @@ class RecordingInbox:
 @asynccontextmanager
 async def serving(servicer: PeerServiceServicer, port: int = 0) -> AsyncIterator[str]:
     """The address at which the servicer is served; 0 for a free port."""
-    server = grpc.aio.server(options=SERVER_OPTIONS)
+    # A grpc.aio server hangs up on a client that pings more often than it answers.
+    options = (("grpc.max_receive_message_length", MAX_MESSAGE_BYTES), ("grpc.http2.max_ping_strikes", 0))
+    server = grpc.aio.server(options=options)
     add_PeerServiceServicer_to_server(servicer, server)
     bound_port = server.add_insecure_port(f"127.0.0.1:{port}")
     await server.start()

@@ -23,11 +23,6 @@ class Login:
         """Empty before the first login."""
 
     @property
-    def is_given(self) -> bool:
-        """Return whether there is a user to log in."""
-        return self._username is not None
-
-    @property
     def metadata(self) -> tuple[tuple[str, str], ...] | None:
         """Return the metadata of each request."""
         return (("authorization", f"Bearer {self.token}"),) if self.token else None

@@ -15,26 +15,20 @@ MAX_BATCH_BYTES: Final = 64 * 1024
 """Bytes of the operations in one batch. Every node accepts a message of this length, whatever its --max-request-bytes.
 With such a message, the cost of the call itself is small."""
 
-AuthReplies = (
-    auth_pb2.AuthReply
-    | auth_pb2.AuthenticateReply
-    | auth_pb2.AuthStatusReply
-    | auth_pb2.NamesReply
-    | auth_pb2.RoleGetReply
-    | auth_pb2.UserGetReply
-)
-
 MemberReply = (
     kv_pb2.GetReply
     | kv_pb2.PutReply
     | kv_pb2.DeleteReply
     | raft_pb2.ChangeReply
     | raft_pb2.NodeStatusReply
-    | AuthReplies
+    | auth_pb2.AuthReply
+    | auth_pb2.AuthenticateReply
+    | auth_pb2.AuthStatusReply
+    | auth_pb2.NamesReply
+    | auth_pb2.RoleGetReply
+    | auth_pb2.UserGetReply
 )
 """Replies that name the members and the leader, too."""
-
-MemberReplyT = TypeVar("MemberReplyT", bound=MemberReply)
 
 
 @dataclass(frozen=True, slots=True)

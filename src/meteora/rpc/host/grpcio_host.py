@@ -1,7 +1,6 @@
 """gRPC on grpcio's own asynchronous server: much slower, for cases in which Meteora's own causes problems."""
 
 import asyncio
-import socket
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, Final
 
@@ -70,15 +69,12 @@ class GrpcioServer(RpcServer):
         *,
         second_port: int | None = None,
     ) -> None:
-        self._host = host
-        self._second_port = second_port
-        self._port = port
+        super().__init__(host, port, second_port)
         self._tls = tls
         self._max_requests = None if bounds is None else bounds.max_requests
         self._options = (*OPTIONS, ("grpc.max_receive_message_length", max_message_bytes))
         self._generic_handlers: list[grpc.GenericRpcHandler] = []
         self._method_handlers: list[tuple[str, Mapping[str, Handler]]] = []
-        self._reservations: list[socket.socket] = []
         self._calls = _Calls(tls)
         self._server: grpc.aio.Server | None = None
 
@@ -90,11 +86,6 @@ class GrpcioServer(RpcServer):
         """Return False: grpcio's server supports only gRPC."""
         return False
 
-    @property
-    def port(self) -> int:
-        """Return the port. If it was 0, return the real one after `bind`."""
-        return self._port
-
     def add_generic_rpc_handlers(self, generic_rpc_handlers: Iterable[grpc.GenericRpcHandler]) -> None:
         """Register handlers before `start`."""
         self._generic_handlers.extend(generic_rpc_handlers)
@@ -105,14 +96,6 @@ class GrpcioServer(RpcServer):
 
     def add_fast_methods(self, service_name: str, methods: Mapping[str, FastMethod]) -> None:
         """Do nothing: grpcio has no fast path, and the methods' handlers serve them, too."""
-
-    def bind(self) -> None:
-        """Reserve the port. Raise `AddressInUse`."""
-        if not self._reservations:
-            self._reservations = listener.bind(self._host, self._port)
-            self._port = self._reservations[0].getsockname()[1]
-            if self._second_port is not None:
-                self._reservations += listener.bind(self._host, self._second_port)
 
     async def start(self) -> None:
         """Return when clients can connect. Raise `AddressInUse`."""
@@ -128,10 +111,10 @@ class GrpcioServer(RpcServer):
             server.add_registered_method_handlers(service_name, method_handlers)
         try:
             # grpcio binds its own sockets. It can, because no socket listens on the reserved ones.
-            for reservation in self._reservations:
+            for reservation in self._bound:
                 self._add_port(server, listener.numeric_address_of(reservation))
         except RuntimeError as error:
-            raise listener.refusal(self._host, self._port, str(error)) from error
+            raise listener.refusal(self._host, self.port, str(error)) from error
         finally:
             self._release()
         await server.start()
@@ -151,7 +134,3 @@ class GrpcioServer(RpcServer):
             await server.stop(grace_seconds)
             if self._calls.tasks:
                 await asyncio.wait(self._calls.tasks)
-
-    def _release(self) -> None:
-        while self._reservations:
-            self._reservations.pop().close()

@@ -1,7 +1,6 @@
 """gRPC on Meteora's own HTTP/2, within the event loop. No call wakes a thread, and only handlers have tasks."""
 
 import asyncio
-import socket
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final
@@ -40,24 +39,16 @@ class Http2Server(RpcServer):
         refusal_metadata: Sequence[tuple[str, str]] = (),
         second_port: int | None = None,
     ) -> None:
-        self._host = host
-        self._second_port = second_port
-        self._port = port
+        super().__init__(host, port, second_port)
         self._application = Application(
             max_message_bytes, reserved_services=reserved_services, refusal_metadata=refusal_metadata
         )
         self._endpoint = Endpoint(self._application.route, tls, bounds)
-        self._listeners: list[socket.socket] = []
         self._web: WebApplication | None = None
         self._routes: Mapping[str, str] = {}
         self._http1: Http1Gateway | None = None
         self._thread = ThreadPoolExecutor(1, "json")
         self._is_started = False
-
-    @property
-    def port(self) -> int:
-        """Return the port. If it was 0, return the real one after `bind`."""
-        return self._port
 
     def add_generic_rpc_handlers(self, generic_rpc_handlers: Iterable[grpc.GenericRpcHandler]) -> None:
         """Register handlers before `start`."""
@@ -103,14 +94,6 @@ class Http2Server(RpcServer):
             given_up=endpoint.held.let_go,
         )
 
-    def bind(self) -> None:
-        """Take the port. Raise `AddressInUse`."""
-        if not self._listeners:
-            self._listeners = listener.bind(self._host, self._port)
-            self._port = self._listeners[0].getsockname()[1]
-            if self._second_port is not None:
-                self._listeners += listener.bind(self._host, self._second_port)
-
     async def start(self) -> None:
         """Return when clients can connect. Raise `AddressInUse`."""
         self.bind()
@@ -119,10 +102,10 @@ class Http2Server(RpcServer):
             methods, running = self._application.methods, self._application.running
             add_connect_methods(self._web, methods, running, self._thread)
             add_gateway_methods(self._web, self._routes, methods, running, self._thread)
-        listener.listen(self._listeners, self._host, self._port)
-        await self._endpoint.start(*self._listeners, backlog=listener.BACKLOG)
+        listener.listen(self._bound, self._host, self.port)
+        await self._endpoint.start(*self._bound, backlog=listener.BACKLOG)
         # The endpoint closes them when it stops.
-        self._listeners = []
+        self._bound = []
         self._is_started = True
 
     def drain(self) -> None:
@@ -132,8 +115,7 @@ class Http2Server(RpcServer):
 
     async def stop(self, grace_seconds: float | None) -> None:
         """Take no more calls. Wait `grace_seconds` for running ones (None: 0), and then cancel them."""
-        while self._listeners:
-            self._listeners.pop().close()
+        self._release()
         if self._is_started:
             await self._endpoint.drained()
             self._endpoint.leave()

@@ -1,6 +1,7 @@
 """The interface of both gRPC servers."""
 
 import abc
+import socket
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import NoReturn
@@ -8,6 +9,7 @@ from typing import NoReturn
 import grpc
 
 from meteora.observability.histogram import CallCounts
+from meteora.rpc.host import listener
 from meteora.rpc.host.fast_path import FastMethod
 from meteora.rpc.host.method import Handler
 from meteora.web import WebApplication
@@ -33,6 +35,13 @@ class RpcServer(grpc.aio.Server):
     Code that registers services can use it as a `grpc.aio.Server`. But its address is an argument of its constructor,
     and its owner stops it, so no caller waits for its termination.
     """
+
+    def __init__(self, host: str, port: int, second_port: int | None) -> None:
+        self.port = port
+        """If it was 0, the real one after `bind`."""
+        self._host = host
+        self._second_port = second_port
+        self._bound: list[socket.socket] = []
 
     @abc.abstractmethod
     def add_generic_rpc_handlers(self, generic_rpc_handlers: Iterable[grpc.GenericRpcHandler]) -> None:
@@ -68,17 +77,20 @@ class RpcServer(grpc.aio.Server):
         """Return the load, relative to the limits; all 0 if the server does not count."""
         return Pressure()
 
-    @property
-    @abc.abstractmethod
-    def port(self) -> int:
-        """Return the port. If it was 0, return the real one after `bind`."""
-
-    @abc.abstractmethod
     def bind(self) -> None:
         """Reserve the port, without letting clients connect. `start` does this if it was not done.
 
         For a caller that must own the address before it tells others about it. Raise `AddressInUse`.
         """
+        if not self._bound:
+            self._bound = listener.bind(self._host, self.port)
+            self.port = self._bound[0].getsockname()[1]
+            if self._second_port is not None:
+                self._bound += listener.bind(self._host, self._second_port)
+
+    def _release(self) -> None:
+        while self._bound:
+            self._bound.pop().close()
 
     @abc.abstractmethod
     async def start(self) -> None:

@@ -29,9 +29,6 @@ LOG_STATE_VERSION: Final = 2
 LOG_STATE_KEY: Final = b"h"
 STATE_DIRECTORY_KEY: Final = b"s"
 
-LAST_NUMBER: Final = (1 << 64) - 1
-"""The highest index or term that a key can have."""
-
 _NUMBER = struct.Struct(">Q")
 _CHECKSUM = struct.Struct(">I")
 _TERM_RUN = struct.Struct(">BQ")
