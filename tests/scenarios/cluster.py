@@ -26,7 +26,6 @@ from meteora.raft.text import (
     configuration_text,
     data_text,
     entry_text,
-    hard_state_text,
     message_text,
     snapshot_text,
 )
@@ -241,7 +240,8 @@ class Member:
 
 
 def _persist_text(persist: Persist) -> str:
-    parts = [hard_state_text(persist.hard_state)] if persist.hard_state else []
+    state = persist.hard_state
+    parts = [f"term={state.term} vote={state.vote} commit={state.commit}"] if state else []
     if persist.snapshot:
         parts.append(f"snapshot {snapshot_text(persist.snapshot)}")
     if persist.entries:

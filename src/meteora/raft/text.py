@@ -6,7 +6,7 @@ n1@2 → n3 Append base=7@1 [8@2 "x" 9@2] commit=7
 from meteora.raft.entry import Entry, EntryKind
 from meteora.raft.errors import InvalidConfChange
 from meteora.raft.membership import ChangeKind, ConfChange, Configuration, Transition, decode_conf_change
-from meteora.raft.message import HardState, Message, MessageKind
+from meteora.raft.message import Message, MessageKind
 from meteora.raft.snapshot import Snapshot
 
 _SHOWN_DATA_BYTES = 32
@@ -102,11 +102,6 @@ _PARTS = {
     MessageKind.TRANSFER_LEADER: _index_parts,
     MessageKind.SNAPSHOT: _snapshot_parts,
 }
-
-
-def hard_state_text(state: HardState) -> str:
-    """`term=2 vote=1 commit=7`."""
-    return f"term={state.term} vote={state.vote} commit={state.commit}"
 
 
 def configuration_text(configuration: Configuration) -> str:

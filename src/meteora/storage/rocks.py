@@ -15,9 +15,9 @@ knows them, and a test for each (tests/unit/storage/test_rocks.py) tells when a 
 - a certain flipped bit makes opening hang: `meteora.storage.endless_records` looks for it first;
 - every failure is a plain `Exception` with a text: `_classified` reads it, once.
 
-`Rocks.write`, `get`, `ingest`, the opening and all of `TableWriter` hold the GIL while RocksDB works; `sync_wal`,
-`flush`, `merge`, `close` and `get_many` release it. Opening and `ingest` wait for a few fsyncs of little data, some
-10 ms. Any thread may call anything, but `close` wants to be alone, and a `Scan` belongs to one thread.
+`Rocks.write`, `get`, `ingest`, the opening and all of `TableWriter` hold the GIL while RocksDB works; `flush`,
+`merge`, `close` and `get_many` release it. Opening and `ingest` wait for a few fsyncs of little data, some 10 ms.
+Any thread may call anything, but `close` wants to be alone, and a `Scan` belongs to one thread.
 """
 
 from __future__ import annotations
@@ -427,20 +427,10 @@ class Rocks:
         return values or []
 
     def write(self, batch: WriteBatch) -> None:
-        """Write a batch, all or none. It survives a crash of the machine only after `sync_wal`, or `flush`."""
+        """Write a batch, all or none. It survives a crash of the machine only after `flush`."""
         raw = batch.consume()
         try:
             self._database.write(raw)
-        except Exception as error:
-            raise _classified(error, self._path) from error
-
-    def sync_wal(self) -> None:
-        """Return once everything written so far survives a crash of the machine. Other threads run meanwhile.
-
-        If it raises, what was written since the last success may or may not be there: never call it again.
-        """
-        try:
-            self._database.flush_wal(True)
         except Exception as error:
             raise _classified(error, self._path) from error
 

@@ -7,7 +7,6 @@ from meteora.raft import (
     Configuration,
     Entry,
     EntryKind,
-    HardState,
     Message,
     Snapshot,
     Transition,
@@ -18,7 +17,6 @@ from meteora.raft.text import (
     configuration_text,
     data_text,
     entry_text,
-    hard_state_text,
     message_text,
 )
 
@@ -117,10 +115,6 @@ def test_messages(message: Message, text: str) -> None:
 @pytest.mark.parametrize("kind", list(Kind))
 def test_every_kind_of_message_has_a_text(kind: Kind) -> None:
     assert message_text(Message(kind, 1, 2, term=3)).startswith("n1@3 → n2 ")
-
-
-def test_hard_states() -> None:
-    assert hard_state_text(HardState(2, 1, 7)) == "term=2 vote=1 commit=7"
 
 
 @pytest.mark.parametrize(

@@ -91,7 +91,6 @@ def killed(tmp_path: Path) -> Path:
         database.write(batch)
         if key == b"1":
             database.flush()
-    database.sync_wal()
     shutil.copytree(tmp_path / "living", tmp_path / "killed")
     database.close()
     return tmp_path / "killed"

@@ -30,7 +30,6 @@ from meteora.storage.rocks import (
     WriteBatch,
 )
 from tests.cluster.processes import wait_until
-from tests.unit.storage.failing_fsyncs import make_fsyncs_fail
 
 pytestmark = pytest.mark.usefixtures("no_leaks")
 
@@ -287,7 +286,6 @@ def cached_bytes(database: Rocks) -> int:
 
 def test_what_is_written_with_a_wal_survives_a_kill(tmp_path: Path, rocks: Rocks) -> None:
     pairs = fill(rocks)
-    rocks.sync_wal()
     shutil.copytree(tmp_path / "db", tmp_path / "killed")
     killed = Rocks(tmp_path / "killed", RAFT_LOG)
     assert dict(killed.scan(*EVERYTHING)) == pairs
@@ -632,16 +630,6 @@ def test_a_write_that_the_system_refuses_is_a_disk_failure(rocks: Rocks) -> None
             rocks.write(batch)
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
-    with pytest.raises(DiskFailure):
-        rocks.close()
-
-
-def test_an_fsync_that_the_system_refuses_is_a_disk_failure(tmp_path: Path, rocks: Rocks) -> None:
-    fill(rocks)
-    make_fsyncs_fail(tmp_path / "db")
-    fill(rocks)
-    with pytest.raises(DiskFailure, match="Invalid argument"):
-        rocks.sync_wal()
     with pytest.raises(DiskFailure):
         rocks.close()
 

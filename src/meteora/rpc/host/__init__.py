@@ -10,7 +10,6 @@ Rule: servicers can't distinguish the hosts, and neither can clients that follow
 """
 
 from collections.abc import Collection, Sequence
-from typing import assert_never
 
 from meteora.config import RpcServerKind
 from meteora.http2 import Bounds
@@ -67,19 +66,15 @@ def create_rpc_server(
     With `tls`, it accepts only clients that `tls` admits. Beyond `bounds`, it rejects all requests, except a few for
     `reserved_services`; the response has `refusal_metadata`. grpcio limits only the number of requests.
     """
-    match kind:
-        case "http2":
-            return Http2Server(
-                host,
-                port,
-                max_message_bytes,
-                tls,
-                bounds,
-                reserved_services=reserved_services,
-                refusal_metadata=refusal_metadata,
-                second_port=second_port,
-            )
-        case "grpcio":
-            return GrpcioServer(host, port, max_message_bytes, tls, bounds, second_port=second_port)
-        case _:
-            assert_never(kind)
+    if kind == "grpcio":
+        return GrpcioServer(host, port, max_message_bytes, tls, bounds, second_port=second_port)
+    return Http2Server(
+        host,
+        port,
+        max_message_bytes,
+        tls,
+        bounds,
+        reserved_services=reserved_services,
+        refusal_metadata=refusal_metadata,
+        second_port=second_port,
+    )

@@ -8,13 +8,11 @@ import grpc
 
 from meteora.http2 import Bounds
 from meteora.rpc.host import listener
-from meteora.rpc.host.fast_path import FastMethod
 from meteora.rpc.host.grpcio_requests import with_readable_requests
 from meteora.rpc.host.grpcio_tls import credentials_of, with_allowed_names
 from meteora.rpc.host.method import Handler
 from meteora.rpc.host.server import RpcServer
 from meteora.tls import IncomingTls
-from meteora.web import WebApplication
 
 OPTIONS: Final = (
     # Two servers on one port are an error.
@@ -78,14 +76,6 @@ class GrpcioServer(RpcServer):
         self._calls = _Calls(tls)
         self._server: grpc.aio.Server | None = None
 
-    def serve_web(
-        self,
-        application: WebApplication,  # noqa: ARG002  not supported
-        routes: Mapping[str, str] | None = None,  # noqa: ARG002
-    ) -> bool:
-        """Return False: grpcio's server supports only gRPC."""
-        return False
-
     def add_generic_rpc_handlers(self, generic_rpc_handlers: Iterable[grpc.GenericRpcHandler]) -> None:
         """Register handlers before `start`."""
         self._generic_handlers.extend(generic_rpc_handlers)
@@ -93,9 +83,6 @@ class GrpcioServer(RpcServer):
     def add_registered_method_handlers(self, service_name: str, method_handlers: Mapping[str, Handler]) -> None:
         """Register the methods of a service before `start`."""
         self._method_handlers.append((service_name, method_handlers))
-
-    def add_fast_methods(self, service_name: str, methods: Mapping[str, FastMethod]) -> None:
-        """Do nothing: grpcio has no fast path, and the methods' handlers serve them, too."""
 
     async def start(self) -> None:
         """Return when clients can connect. Raise `AddressInUse`."""

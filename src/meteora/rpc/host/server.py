@@ -51,16 +51,15 @@ class RpcServer(grpc.aio.Server):
     def add_registered_method_handlers(self, service_name: str, method_handlers: Mapping[str, Handler]) -> None:
         """Register the methods of a service before `start`."""
 
-    @abc.abstractmethod
     def add_fast_methods(self, service_name: str, methods: Mapping[str, FastMethod]) -> None:
-        """Give registered methods a fast path, before `start`."""
+        """Give registered methods a fast path, before `start`. Without one, their handlers serve them."""
 
-    @abc.abstractmethod
-    def serve_web(self, application: WebApplication, routes: Mapping[str, str] | None = None) -> bool:
+    def serve_web(self, application: WebApplication, routes: Mapping[str, str] | None = None) -> bool:  # noqa: ARG002
         """Serve a web application beside gRPC, and return whether this server can. Call it before `start`.
 
         `routes`: paths at which methods are served as by grpc-gateway, with the paths of these methods.
         """
+        return False
 
     @property
     def call_counts(self) -> Mapping[str, CallCounts]:

@@ -279,7 +279,6 @@ def test_remains_of_the_old_database_are_not_moved_back(root: Path, tmp_path: Pa
     batch = WriteBatch()
     batch.put(LOG_STATE_KEY, encode_log_state(12, LogState(30, STATE, Base(7, 1))))
     database.write(batch)
-    database.sync_wal()
     shutil.copy(max((root / "raft").glob("*.log")), tmp_path / "old")
     database.close()
     migrated(root)
