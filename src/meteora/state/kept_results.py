@@ -69,7 +69,7 @@ def decode_result_key(record_key: bytes) -> tuple[int, int]:
 def encode_effect(effect: Result) -> bytes:
     """Return an effect without its revision."""
     if isinstance(effect, Effect):
-        return _encode_done(*effect[1:])
+        return _encode_done(effect.branches, effect.changes, effect.changes_before)
     match effect:
         case None:
             return bytes([_DONE])

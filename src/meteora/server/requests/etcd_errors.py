@@ -17,13 +17,11 @@ from meteora.errors import (
     TooCostly,
     Unauthenticated,
 )
-from meteora.node.requests.keyspace_changes import seen
 from meteora.server.requests.errors import OUTCOME_KEY, abort, outcome_of
 from meteora.server.requests.gate import AUTHORIZATION_KEY, TOKEN_KEY
 from meteora.server.requests.request_ids import REQUEST_ID_KEY
 from meteora.state.keyspace.compares import MAX_KEYS, MAX_VALUES_BYTES
-from meteora.state.keyspace.effects import Effect, Refusal
-from meteora.state.result import WriteResult
+from meteora.state.keyspace.effects import Refusal
 
 BEGINNING: Final = "etcdserver: "
 
@@ -140,15 +138,6 @@ _NOT_APPLIED: Final = {
     "in time": "request timed out",
 }
 """etcd's text for a `NotApplied` by a phrase in its message, which may be another node's. Others keep their message."""
-
-
-def effect_of(result: WriteResult | None, reasons: Mapping[Refusal, Reason] = REASONS) -> Effect:
-    """Return what a transaction did. Raises `EtcdError` if the state refused it, and as `seen`."""
-    effect = seen(result).effect
-    if isinstance(effect, Refusal):
-        raise EtcdError(reasons[effect])
-    assert isinstance(effect, Effect)
-    return effect
 
 
 def _has_any(context: "grpc.aio.ServicerContext[Any, Any]", keys: Set[str]) -> bool:

@@ -188,7 +188,7 @@ class Keyspace:
         if not self.leases.end(lease):
             return None
         self._number = 0
-        count = self.leases.attached[lease]
+        count = self.leases.attached.get(lease, 0)
         if count:
             self.revision += 1
             self._delete_attached(lease, count)

@@ -1,6 +1,5 @@
 """The leases of the state, and how many keys hang on each."""
 
-from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final
 
@@ -24,7 +23,7 @@ class Leases:
         """`attached` is what `attached_keys` yields."""
         self.times = dict(times)
         """By id. To be changed by this class only."""
-        self.attached: Counter[int] = Counter()
+        self.attached: dict[int, int] = {}
         """Without it, the end of a lease would have to pass the marks of all that were deleted behind its keys."""
         self.on_change: Callable[[int, Lease | None], None] = ignore_lease
         """Called with each lease that changes, and with None if the lease has ended."""
@@ -103,7 +102,7 @@ class Leases:
 
     def count_keys(self, leases: Iterable[int]) -> int:
         """Return how many keys hang on these leases."""
-        return sum(self.attached[lease] for lease in leases)
+        return sum(self.attached.get(lease, 0) for lease in leases)
 
 
 def ignore_lease(lease: int, times: Lease | None) -> None:

@@ -7,13 +7,14 @@ The history may have been compacted since. An answer that needs it raises `Outco
 """
 
 from bisect import bisect_right
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from time import thread_time
 from typing import Final
 
 from meteora.errors import OutcomeUnknown, TooCostly
+from meteora.node.requests.keyspace_changes import seen
 from meteora.pb.etcd import kv_pb2
-from meteora.server.requests.etcd_errors import REASONS, EtcdError
+from meteora.server.requests.etcd_errors import REASONS, EtcdError, Reason
 from meteora.server.services.etcd.budget import Budget
 from meteora.server.services.etcd.page_counts import PageCounts
 from meteora.server.services.etcd.ranges import PART_BYTES, Answer, range_answer
@@ -28,6 +29,7 @@ from meteora.state.keyspace.reads import Found, KeyValue, View, read_replaced, v
 from meteora.state.keyspace.records import is_inline, latest_key
 from meteora.state.keyspace.store import Revisions
 from meteora.state.keyspace.transaction import Delete, Operation, Put, Read, Transaction, is_in_range, taken
+from meteora.state.result import WriteResult
 
 PART_PAIRS: Final = 1_000
 """Previous pairs in one part of a response."""
@@ -68,6 +70,15 @@ class Report:
     def answer_alone(self, view: View, revisions: Revisions) -> Answer:
         """Return the response to a put or a delete that is alone in the transaction."""
         return _Answering(self, view, revisions, Budget(self.buffered_bytes)).operation(self.transaction.success[0])
+
+
+def effect_of(result: WriteResult | None, reasons: Mapping[Refusal, Reason] = REASONS) -> Effect:
+    """Return what a transaction did. Raises `EtcdError` if the state refused it, and as `seen`."""
+    effect = seen(result).effect
+    if isinstance(effect, Refusal):
+        raise EtcdError(reasons[effect])
+    assert isinstance(effect, Effect)
+    return effect
 
 
 def ensure_effect_of(transaction: Transaction, effect: Effect) -> None:

@@ -16,8 +16,9 @@ from meteora.errors import NotApplied, OutcomeUnknown, Overloaded, RequestError
 from meteora.node.node import Node
 from meteora.node.watch.stream import Ending, WatchStream
 from meteora.server.requests.call import Call
-from meteora.server.requests.etcd_errors import REASONS, EtcdError, Reason, effect_of
+from meteora.server.requests.etcd_errors import REASONS, EtcdError, Reason
 from meteora.server.requests.stream_permissions import StreamPermissions
+from meteora.server.services.etcd.answers import effect_of
 from meteora.server.services.etcd.lease_access import ensure_may_write_keys_of
 from meteora.state.keyspace.effects import Effect, Refusal
 from meteora.state.keyspace.events import Event, Selection

@@ -13,9 +13,9 @@ from meteora.features import LEVEL_OF_REVISIONS
 from meteora.node.node import Node
 from meteora.node.requests.keyspace_changes import seen
 from meteora.rpc.host import Step, Wait
-from meteora.server.requests.etcd_errors import REASONS, REASONS_OF_PUT, EtcdError, Reason, effect_of
+from meteora.server.requests.etcd_errors import REASONS, REASONS_OF_PUT, EtcdError, Reason
 from meteora.server.requests.request import Request
-from meteora.server.services.etcd.answers import Report, ensure_effect_of, read_transaction
+from meteora.server.services.etcd.answers import Report, effect_of, ensure_effect_of, read_transaction
 from meteora.server.services.etcd.budget import Budget
 from meteora.server.services.etcd.headers import Headers
 from meteora.server.services.etcd.lease_access import after_lease_check, leader_allows, leases_of
