@@ -13,6 +13,8 @@ import pytest
 from meteora.config import RpcServerKind
 from meteora.errors import DiskFailure, NotApplied, OutcomeUnknown, StateDiverged
 from meteora.pb import common_pb2, kv_pb2, raft_pb2
+from meteora.rpc.host import RpcServer
+from meteora.rpc.host.grpcio_host import GrpcioServer
 from meteora.server import assembly
 from meteora.server.assembly import Server
 from meteora.storage.data_directory import read_identity
@@ -47,13 +49,17 @@ def without_majority(
         yield node
 
 
+def calls_in_progress(server: RpcServer) -> int:
+    return len(server._calls.tasks) if isinstance(server, GrpcioServer) else server.pressure.requests
+
+
 def test_requests_that_a_stopping_node_can_not_finish_are_told_what_became_of_them(
     without_majority: ServedNode,
 ) -> None:
     node = without_majority
     writing = node.kv.Put.future(kv_pb2.PutReq(key=b"key", value=b"new"), timeout=CALL_SECONDS)
     reading = node.kv.Get.future(kv_pb2.GetReq(key=b"key"), timeout=CALL_SECONDS)
-    wait_until(lambda: len(node.node._writes) + len(node.node._reads) == 2, "both requests wait")
+    wait_until(lambda: calls_in_progress(node._server.kv_server) == 2, "both requests wait")
     assert node.stop() is False
     unavailable = grpc.StatusCode.UNAVAILABLE
     assert refusal_of(writing.result) == (

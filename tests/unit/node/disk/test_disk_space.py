@@ -337,19 +337,24 @@ def test_puts_are_taken_again_once_a_member_without_room_is_silent_for_long(
 
 @pytest.mark.parametrize(("free_bytes", "is_kept"), [(1_000, True), (GIB, False)])
 def test_log_stays_for_a_follower_if_no_snapshot_fits(tmp_path: Path, free_bytes: int, is_kept: bool) -> None:
-    gauge = Gauge()
-    gauge.free_bytes = 4 * GIB
+    gauges = {node_id: Gauge() for node_id in (1, 2, 3)}
+    for each in gauges.values():
+        each.free_bytes = 4 * GIB
 
     async def story() -> None:
-        async with three(tmp_path, disk_spaces=dict.fromkeys((1, 2, 3), gauge.look), min_free_bytes=2 * GIB) as trio:
-            leader, down = trio.leader, trio.followers[0]
+        async with three(tmp_path, disk_spaces=looks(gauges), min_free_bytes=2 * GIB) as trio:
+            leader, (down, other) = trio.leader, trio.followers
+            gauge = gauges[leader.node.node_id]
             trio.network.cut_off.add(down.node.node_id)
             await leader.put(b"key", random.randbytes(10_000))
             await until(lambda: down.node.node_id not in leader.node._raw.heard)
+            # Otherwise the leader would transfer its role.
+            gauges[other.node.node_id].free_bytes = free_bytes
+            await until(lambda: bool(leader.node._writes.refusal))
             gauge.free_bytes = free_bytes
             await until(lambda: leader.state_machine.database.flushed_index > down.log.last_index())
-            looks = gauge.looks
-            await until(lambda: gauge.looks > looks + 1)
+            before = gauge.looks
+            await until(lambda: gauge.looks > before + 1)
             assert (leader.log.first_index() <= down.log.last_index() + 1) == is_kept
 
     asyncio.run(story())
