@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from time import perf_counter
 from typing import Final
 
-_COMMON_SECONDS: Final = (0.00025, 0.0005, 0.001, 0.002, 0.004, 0.008, 0.016, 0.032, 0.064, 0.128, 0.256, 0.512, 1.0)
+_COMMON_SECONDS: Final[Sequence[float]] = (0.00025, 0.0005, *(2**power / 1000 for power in range(10)), 1.0)
 
 DISK_SECONDS: Final[Sequence[float]] = (0.0001, *_COMMON_SECONDS, 2.0, 4.0, 8.0)
 """Upper bounds for disk operations: from NVMe that acknowledges too early to a disk that is about to fail."""
