@@ -34,7 +34,7 @@ class KnownRoutes:
 
     def __init__(self, route: Callable[[Headers], Route]) -> None:
         self._route = route
-        self._routes: dict[bytes, Known] = {}
+        self._routes: dict[tuple[bytes, ...], Known] = {}
         self.blocks = 0
         """Blocks that all connections of the endpoint have cached."""
 
@@ -51,11 +51,11 @@ class KnownRoutes:
                 raise StreamFault(ErrorCode.PROTOCOL_ERROR, f"malformed headers: {field.name!r}")
             else:
                 keys.append(field.route_key)
-        key = b"".join(keys)
+        key = tuple(keys)
         routed = self._routes.get(key) or self._find(key, fields)
         return Known(routed.route, routed.content_length, fields, others)
 
-    def _find(self, key: bytes, fields: list[Field]) -> Known:
+    def _find(self, key: tuple[bytes, ...], fields: list[Field]) -> Known:
         routing = [(field.name, field.value) for field in fields if field.route_key]
         check_request(routing)
         content_length = content_length_of(routing)
@@ -63,7 +63,7 @@ class KnownRoutes:
         if any(name == b"expect" and value.lower() == b"100-continue" for name, value in routing):
             route = inviting(route)
         routed = Known(route, content_length, [], {})
-        if len(key) <= MAX_BLOCK_BYTES:
+        if sum(field.size_bytes for field in fields if field.route_key) <= MAX_BLOCK_BYTES:
             if len(self._routes) >= MAX_ROUTES:
                 self._routes.clear()
             self._routes[key] = routed

@@ -12,14 +12,15 @@ _UNIT_SECONDS: Final = dict(zip(b"HMSmun", (3600.0, 60.0, 1.0, 1e-3, 1e-6, 1e-9)
 def parse_timeout_seconds(value: bytes) -> float:
     """Return the time-out in seconds. Raise `CallFailed` if it is malformed, so that no call lacks its deadline."""
     last, number = len(value) - 1, 0
-    if not 0 < last <= _MAX_DIGITS or value[last] not in _UNIT_SECONDS:
+    unit_seconds = _UNIT_SECONDS.get(value[last]) if 0 < last <= _MAX_DIGITS else None
+    if unit_seconds is None:
         raise _malformed()
     for at in range(last):
         digit = value[at] - _ZERO
         if not 0 <= digit <= 9:
             raise _malformed()
         number = 10 * number + digit
-    return number * _UNIT_SECONDS[value[last]]
+    return number * unit_seconds
 
 
 def _malformed() -> CallFailed:

@@ -44,13 +44,12 @@ class Replies:
     def get(self, value: bytes | None, state: AppliedState | None) -> bytes:
         """Encode OK with the value, or NOT_FOUND; and for a stale read, which has a `state`, how old that may be."""
         self._refresh()
-        pieces = [self._not_found if value is None else self._found]
-        if value:
-            pieces += (b"\x0a", varint(len(value)), value)
+        head = self._not_found if value is None else self._found
         if state is not None:
-            age = self._node.stale_reads.age_milliseconds(state)
-            pieces += (b"\x28", varint(state.applied_index), b"" if age is None else b"\x30" + varint(age))
-        return b"".join(pieces)
+            head += b"\x28" + varint(state.applied_index)
+            if (age := self._node.stale_reads.age_milliseconds(state)) is not None:
+                head += b"\x30" + varint(age)
+        return b"".join([head, b"\x0a", varint(len(value)), value]) if value else head
 
     def elsewhere(self, reply: kv_pb2.GetReply | kv_pb2.PutReply) -> bytes:
         """Encode WRONG_LEADER in an empty reply, with the leader's id and all addresses."""
