@@ -1,10 +1,9 @@
 """A clock that both nodes and clients read."""
 
 import time
-from typing import Final
 
 # On systems without CLOCK_BOOTTIME, CLOCK_MONOTONIC goes on.
-_CLOCK: Final[int] = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", 0))
+_CLOCK: int = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", 0))
 
 
 def seconds_awake_or_not() -> float:

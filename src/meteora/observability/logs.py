@@ -87,10 +87,6 @@ class Logger:
     def __init__(self, logger: logging.Logger) -> None:
         self._logger = logger
 
-    def debug(self, event: str, /, **fields: object) -> None:
-        """Log a detail that helps to find a fault, and would otherwise hide the other lines."""
-        self._write(logging.DEBUG, event, fields)
-
     def info(self, event: str, /, **fields: object) -> None:
         """Log an event that an operator expects to find: a start, an election, a change of members."""
         self._write(logging.INFO, event, fields)

@@ -143,15 +143,8 @@ def test_a_closed_stream_loses_the_line_and_nothing_else(capsys: pytest.CaptureF
 def test_a_level_that_is_not_asked_for_is_silent_and_renders_nothing(stream: io.StringIO) -> None:
     logs.configure("warning", "text", 1, stream)
     log = logs.get_logger("raft")
-    log.debug("event", value=Unshowable())
     log.info("event", value=Unshowable())
     assert stream.getvalue() == ""
-
-
-def test_debug_is_told_when_it_is_asked_for(stream: io.StringIO) -> None:
-    logs.configure("debug", "text", 1, stream)
-    logs.get_logger("raft").debug("event")
-    assert " DEBUG node 1 raft: event\n" in stream.getvalue()
 
 
 def test_an_exception_is_one_line_with_its_traceback(stream: io.StringIO) -> None:

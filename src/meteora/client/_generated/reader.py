@@ -64,12 +64,6 @@ def read_holder(calls: Calls, name: str) -> Entry | None:
     return entry_of(response.kvs[0]) if response.kvs else None
 
 
-def read_revision(calls: Calls, key: bytes) -> int:
-    """Return the revision of the cluster. The user needs permission to read `key`."""
-    response = calls.ask(RANGE, rpc_pb2.RangeRequest(key=key, count_only=True))
-    return response.header.revision
-
-
 def read_entries(calls: Calls, prefix: bytes | str, most: int = sys.maxsize) -> tuple[list[Entry], int]:
     """Return the first keys that begin with `prefix`, `most` at most, and the revision that they are from."""
     for _ in range(LISTINGS - 1):

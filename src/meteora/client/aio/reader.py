@@ -63,12 +63,6 @@ async def read_holder(calls: AsyncCalls, name: str) -> Entry | None:
     return entry_of(response.kvs[0]) if response.kvs else None
 
 
-async def read_revision(calls: AsyncCalls, key: bytes) -> int:
-    """Return the revision of the cluster. The user needs permission to read `key`."""
-    response = await calls.ask(RANGE, rpc_pb2.RangeRequest(key=key, count_only=True))
-    return response.header.revision
-
-
 async def read_entries(calls: AsyncCalls, prefix: bytes | str, most: int = sys.maxsize) -> tuple[list[Entry], int]:
     """Return the first keys that begin with `prefix`, `most` at most, and the revision that they are from."""
     for _ in range(LISTINGS - 1):

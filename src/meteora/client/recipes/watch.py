@@ -16,9 +16,8 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Final, Self
 
 from meteora.client.aio.calls import AsyncCalls
-from meteora.client.aio.reader import read_revision
 from meteora.client.core.arguments import as_bytes, checked_int
-from meteora.client.core.etcd_methods import WATCH
+from meteora.client.core.etcd_methods import RANGE, WATCH
 from meteora.client.core.outcome import AttemptOutcome, Failure, failure_of_status
 from meteora.client.core.retry import TRANSIENT, pause_seconds
 from meteora.client.entries import Change, change_of
@@ -174,7 +173,7 @@ class ChangeStream(AsyncChanges):
             if self._failures or routes.answering_leader is None or routes.level < LEVEL_OF_REVISIONS:
                 try:
                     # This finds a node that serves, and renews the login if need be.
-                    await read_revision(self._calls, self._create.key)
+                    await _read_revision(self._calls, self._create.key)
                 except TRANSIENT:
                     self._failures += 1
                     if self._calls.pool.is_closed:
@@ -222,9 +221,14 @@ async def watching(
     end = end_of_prefix(begin) if key is None else b""
     begin = begin or b"\x00"
     if after is None:
-        after = await read_revision(calls, begin)
+        after = await _read_revision(calls, begin)
     changes = ChangeStream(calls, begin, end, checked_int("after", after), wait_seconds)
     try:
         yield changes
     finally:
         changes.close()
+
+
+async def _read_revision(calls: AsyncCalls, key: bytes) -> int:
+    """Return the revision of the cluster. The user needs permission to read `key`."""
+    return (await calls.ask(RANGE, rpc_pb2.RangeRequest(key=key, count_only=True))).header.revision

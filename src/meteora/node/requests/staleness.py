@@ -12,9 +12,10 @@ import math
 from collections.abc import Callable
 from contextlib import suppress
 
-from meteora.errors import Overloaded
+from meteora.errors import Overloaded, RequestError
 from meteora.node.lifecycle import Lifecycle
 from meteora.node.requests.reads import ReadRounds
+from meteora.state.keyspace.cache.view import NotCached
 from meteora.state.machine import StateMachine
 
 PROBE_SECONDS = 1.0
@@ -99,8 +100,15 @@ class StaleReads:
         self._lifecycle.ensure_goes_on()
         if not self.staleness.is_probing:
             self._probe()
-        value = self._reads.add_stale(key, deadline)
-        self._lifecycle.wake()
+            self._lifecycle.wake()
+        try:
+            cached = self._state_machine.cached_value(key)
+        except (NotCached, RequestError):
+            value = self._reads.add_stale(key, deadline)
+            self._lifecycle.wake()
+        else:
+            value = self._loop.create_future()
+            value.set_result(cached)
         return value
 
     def state(self) -> AppliedState:

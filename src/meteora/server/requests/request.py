@@ -71,9 +71,7 @@ class Request:
 
     def request_id(self) -> RequestId | None:
         """Return the id that the metadata gives a write; None if it gives none. Raises `InvalidRequest`."""
-        if _REQUEST_ID not in self._metadata:
-            return None
-        return parse_request_id(self._metadata[_REQUEST_ID])
+        return parse_request_id(self._metadata[_REQUEST_ID]) if _REQUEST_ID in self._metadata else None
 
     # Permissions
 

@@ -53,9 +53,8 @@ class Replies:
 
     def elsewhere(self, reply: kv_pb2.GetReply | kv_pb2.PutReply) -> bytes:
         """Encode WRONG_LEADER in an empty reply, with the leader's id and all addresses."""
-        status = self.status()
-        reply.state, reply.leader_id = common_pb2.WRONG_LEADER, status.leader_id
-        reply.address_map.MergeFrom(status.address_map)
+        reply.state, reply.leader_id = common_pb2.WRONG_LEADER, self._node.leader_id
+        reply.address_map.MergeFrom(self.status().address_map)
         return reply.SerializeToString()
 
     def batch(self, results: Iterable[kv_pb2.Result]) -> kv_pb2.BatchReply:
