@@ -23,6 +23,7 @@ from tests.simulation.telling import (
     cut,
     cut_off,
     grow,
+    lead,
     process_of,
     put,
 )
@@ -242,6 +243,26 @@ async def deposed_leader_reads_nothing_old(cluster: Cluster) -> None:
     await write_behind(cluster, old)
 
 
+async def late_answers_confirm_no_later_read(cluster: Cluster) -> None:
+    await grow(cluster, 5)
+    old, near, *far = cluster.machines.values()
+    await lead(cluster, old)
+    await put(cluster, old, 1)
+    for each in (old, near):
+        process_of(each).set_clock_rate(0.05)
+    await asyncio.sleep(0.1)
+    cluster.network.detour_seconds = lambda message: (
+        8.0 if message.receiver == old.node_id and message.sender != near.node_id else 0.0
+    )
+    earlier = asyncio.ensure_future(ask(cluster, old, lambda each: each.get(b"key", 1.0)))
+    await asyncio.sleep(0.1)
+    cut(cluster, *((one, other) for one in (old, near) for other in far))
+    await put(cluster, await another_leads(cluster, old), 2)
+    with suppress(RequestError):
+        assert await ask(cluster, near, lambda each: each.get(b"key", 1.0)) == b"2"
+    await earlier
+
+
 async def leader_that_hands_over_has_no_lease(cluster: Cluster) -> None:
     cluster.lease_reads = True
     old, *others = await begin(cluster)
@@ -287,6 +308,7 @@ DIRECTED: dict[str, Story] = {
     "votes twice in a term": restarted_voter_elects_no_second_leader,
     "votes for candidates whose log is behind": candidate_that_lacks_an_entry_does_not_win,
     "confirms reads without a quorum": deposed_leader_reads_nothing_old,
+    "confirms a read by a round that was under way": late_answers_confirm_no_later_read,
     "goes on counting a removed member": removed_members_do_not_count,
     "changes the membership before the last change is applied": membership_changes_wait_for_one_another,
     "forgets its vote in a restart": restarted_voter_elects_no_second_leader,
