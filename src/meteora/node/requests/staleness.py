@@ -18,8 +18,8 @@ from meteora.node.requests.reads import ReadRounds
 from meteora.state.keyspace.cache.view import NotCached
 from meteora.state.machine import StateMachine
 
-PROBE_SECONDS = 1.0
-"""Seconds between two probes of an idle node. Each costs the leader a round of heartbeats."""
+PROBE_SECONDS, BUSY_PROBE_SECONDS = 1.0, 0.02
+"""Seconds between two probes, without and with stale reads. Each costs the leader a round of heartbeats."""
 
 BEHIND_SECONDS = 3.0
 """The age at which a state decides on nobody's permissions: it allows for one lost probe, and a late one."""
@@ -91,6 +91,7 @@ class StaleReads:
         self._lifecycle = lifecycle
         self._clock = clock
         self._loop = asyncio.get_running_loop()
+        self._probe_at = 0.0
 
     def queue(self, key: bytes, deadline: float) -> asyncio.Future[bytes | None]:
         """Return the future of a value. Call `state` before the first of some reads, and `age_milliseconds` after each.
@@ -98,7 +99,8 @@ class StaleReads:
         `deadline` is in the event loop's time. Raises `Overloaded`, or `NotApplied` if this node has stopped.
         """
         self._lifecycle.ensure_goes_on()
-        if not self.staleness.is_probing:
+        if self._loop.time() >= self._probe_at and not self.staleness.is_probing:
+            self._probe_at = self._loop.time() + BUSY_PROBE_SECONDS
             self._probe()
             self._lifecycle.wake()
         try:
