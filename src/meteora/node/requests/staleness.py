@@ -12,10 +12,9 @@ import math
 from collections.abc import Callable
 from contextlib import suppress
 
-from meteora.errors import Overloaded, RequestError
+from meteora.errors import Overloaded
 from meteora.node.lifecycle import Lifecycle
 from meteora.node.requests.reads import ReadRounds
-from meteora.state.keyspace.cache.view import NotCached
 from meteora.state.machine import StateMachine
 
 PROBE_SECONDS, BUSY_PROBE_SECONDS = 1.0, 0.02
@@ -102,15 +101,8 @@ class StaleReads:
         if self._loop.time() >= self._probe_at and not self.staleness.is_probing:
             self._probe_at = self._loop.time() + BUSY_PROBE_SECONDS
             self._probe()
-            self._lifecycle.wake()
-        try:
-            cached = self._state_machine.cached_value(key)
-        except (NotCached, RequestError):
-            value = self._reads.add_stale(key, deadline)
-            self._lifecycle.wake()
-        else:
-            value = self._loop.create_future()
-            value.set_result(cached)
+        value = self._reads.add_stale(key, deadline)
+        self._lifecycle.wake()
         return value
 
     def state(self) -> AppliedState:

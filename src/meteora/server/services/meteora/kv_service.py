@@ -27,8 +27,6 @@ class KvService:
         value = queue_get(self._node, request, key, state is not None)
         if value is None:
             return self._replies.elsewhere(kv_pb2.GetReply())
-        if state is not None and value.done():
-            return self._replies.get(value.result(), state)
         return Wait(value, partial(self._found, request, key, state))
 
     def _found(self, request: Request, key: bytes, state: AppliedState | None, value: bytes | None) -> bytes:
