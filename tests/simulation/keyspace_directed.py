@@ -171,6 +171,20 @@ async def range_in_memory_has_later_writes(cluster: Cluster) -> None:
         assert [each.value for each in response.kvs] == [value]
 
 
+async def range_in_memory_waits_for_the_leader(cluster: Cluster) -> None:
+    _, _, late = await begin(cluster)
+    pool = SimulatedPool(Apis(cluster), cluster.loop.outside)
+    read = partial(pool.send, late.kv_address, RANGE, lambda: rpc_pb2.RangeRequest(key=b"a", range_end=b"c"))
+    await transact(cluster, Put(b"b", b"old"))
+    await read(PATIENCE_SECONDS)
+    cut_off(cluster, late)
+    await transact(cluster, Put(b"b", b"new"))
+    cluster.loop.call_later(0.5, cluster.network.heal)
+    response = await read(PATIENCE_SECONDS)
+    assert isinstance(response, rpc_pb2.RangeResponse)
+    assert [each.value for each in response.kvs] == [b"new"]
+
+
 async def compare_sees_no_earlier_write_of_its_transaction(cluster: Cluster) -> None:
     await grow(cluster, 1)
     is_absent = Compare(Target.VERSION, Relation.EQUAL, b"key", number=0)
@@ -243,6 +257,7 @@ KEYSPACE_DIRECTED: dict[str, Story] = {
     "skips a revision for some puts": long_value_makes_one_revision,
     "reads a range at two revisions": range_is_read_at_one_revision,
     "misses changes of ranges in memory": range_in_memory_has_later_writes,
+    "answers from a cached range without asking the leader": range_in_memory_waits_for_the_leader,
     "compares with what the transaction itself has put": compare_sees_no_earlier_write_of_its_transaction,
     "ends a key with the lease that it had before": key_outlives_the_lease_that_it_had,
     "loses an event when a slow watch goes on from the disk": slow_watch_gets_each_change_before_a_promise,
