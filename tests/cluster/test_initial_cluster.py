@@ -88,9 +88,9 @@ class Shipped:
     def have_three_voters(self) -> bool:
         """Whether each node knows three voters and has applied what there is."""
         statuses = [node_status(port, credentials=self.credentials) or {} for port in self.kv_ports]
-        members = [each.get("members", {}) for each in statuses]
+        voters = [[member for member in each.get("members", ()) if not member.get("learner")] for each in statuses]
         indexes = {each.get(name) for each in statuses for name in ("appliedIndex", "commitIndex")}
-        return all(len(each) == 3 for each in members) and len(indexes) == 1
+        return all(len(each) == 3 for each in voters) and len(indexes) == 1
 
     def is_healthy(self, place: int) -> bool:
         """Return the output of the image's check, run beside a node."""
