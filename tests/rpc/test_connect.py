@@ -230,11 +230,10 @@ def test_the_time_until_a_long_message_is_read_is_the_caller_s_too(monkeypatch: 
     run(story())
 
 
-def test_a_long_message_for_which_there_is_no_room_is_refused_as_by_grpc(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(admission, "MAX_BYTES", 10_000)
-
+def test_a_long_message_for_which_there_is_no_room_is_refused_as_by_grpc() -> None:
     async def story() -> None:
         async with running(Service(echo)) as server:
+            server._application.running.admission.enter(admission.MAX_BYTES - 10_000)
             answer = await asyncio.to_thread(ask, server.port, json.dumps({"key": "A" * 10_000}), JSON)
             assert (answer.status, answer.json["code"]) == (429, "resource_exhausted")
             assert answer.headers["trailer-outcome"] == "not-applied"

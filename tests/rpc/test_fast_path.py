@@ -164,12 +164,12 @@ def test_compressed_request_goes_to_the_handler() -> None:
     run(story())
 
 
-def test_long_requests_count_until_they_are_answered(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(admission, "MAX_BYTES", 3 * admission.LONG_BYTES)
-
+def test_long_requests_count_until_they_are_answered() -> None:
     async def story() -> None:
         probe = Probe()
-        async with calling(probe) as channel:
+        server = probe.server()
+        server._application.running.admission.enter(admission.MAX_BYTES - 3 * admission.LONG_BYTES)
+        async with running(server) as address, channel_to(address) as channel:
             for _ in range(2):
                 first = asyncio.ensure_future(channel.unary_unary(METHOD)(bytes(2 * admission.LONG_BYTES)))
                 await until(lambda: probe.waiting)
