@@ -4,9 +4,13 @@ A history is linearizable if every operation can be given an instant between its
 the order of these instants, each returns what it returned (Herlihy and Wing, 1990). Keys are independent of one
 another, so each is checked alone.
 
-The search is that of Wing and Gong (1993) with Lowe's memory (2017), in the form that Porcupine gave it: take any
-operation that was called before the first return that is still ahead, do it, go on; at a return that is still ahead go
-back and try another; never look twice at the same set of operations done with the same value left behind.
+The search is that of Wing and Gong (1993) with Lowe's memory (2017): do any operation that was called before the first
+return that is still ahead; at a dead end go back and try another; never look twice at the same state. Three rules lose
+no order, and keep dozens of overlapping operations from taking exponential time:
+
+- A get that fits the value is done at once.
+- Puts whose values no get reads are done just before the next write.
+- Of several writes of one value, the one that returns first is done first.
 
 A write whose outcome is unknown may be done at any time after its call; done at the very end it has no effect on
 anybody, so nothing else is needed for "never". Of these there are many, and the search would try them everywhere:
@@ -16,19 +20,26 @@ anybody, so nothing else is needed for "never". Of these there are many, and the
   done together with that read (`_Late`). Of several that leave the same behind the one that was called first will do.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from math import inf
+from typing import NamedTuple
 
 from meteora.testing.history import History, Operation, OperationKind
 
 Value = bytes | None
 
-_State = tuple[int, int, Value]
-"""The operations that are done, and the writes of unknown outcome among them, as bits; the value that they leave."""
 
-_NOTHING: _State = (0, 0, None)
-"""Done so far."""
+class _State(NamedTuple):
+    """A point of the search. Operations are numbered in the order of their calls."""
+
+    called: int
+    """The number of operations that are done or pending."""
+    pending: tuple[int, ...]
+    """The operations that may be done next."""
+    used: int
+    """The writes of unknown outcome that are done, as bits."""
+    value: Value
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,57 +68,55 @@ def check_history(history: History) -> Verdict:
     return Verdict(True)
 
 
-class _Event:
-    """A call or a return in the list of what is still to be ordered: linked, so that it can be put back in place."""
-
-    __slots__ = ("match", "next", "number", "operation", "previous")
-
-    def __init__(self, operation: Operation, number: int, match: "_Event | None") -> None:
-        self.operation = operation
-        self.number = number
-        self.match = match
-        """Of a call, its return; None in a return."""
-        self.previous: _Event
-        self.next: _Event | None = None
-
-
 def check_key(operations: Sequence[Operation]) -> Verdict:
     """The verdict on the operations of one key, which begins absent."""
-    late = _Late(operations)
-    operations = [each for each in operations if not _is_late(each)]
-    head = _linked(operations)
-    done, used, value = _NOTHING
-    seen = {_NOTHING}
-    undo: list[tuple[_Event, int, Value]] = []
-    furthest = 0
-    event = head.next
-    while head.next is not None:
-        assert event is not None  # The list ends with a return, and at a return the search goes back.
-        if event.match is not None:
-            possible, after = _do(event.operation, value)
-            used_after = used
-            if not possible and (number := late.find(event.operation.value, used, _first_return(event))) is not None:
-                possible, after, used_after = True, event.operation.value, used | 1 << number
-            state = (done | 1 << event.number, used_after, after)
-            if possible and state not in seen:
-                seen.add(state)
-                undo.append((event, used, value))
-                done, used, value = state
-                _take_out(event)
-                event = head.next
-            else:
-                event = event.next
-            continue
-        if done.bit_count() >= furthest.bit_count():
-            furthest = done
-        if not undo:
-            left = (each for number, each in enumerate(operations) if not furthest >> number & 1)
-            return Verdict(False, operations[0].key, tuple(left))
-        last, used, value = undo.pop()
-        done &= ~(1 << last.number)
-        _put_back(last)
-        event = last.next
-    return Verdict(True)
+    search = _Search(operations)
+    furthest = search.after_gets(_State(0, (), 0, None))
+    seen, stack = {furthest}, [furthest]
+    while stack:
+        state = stack.pop()
+        if not state.pending:
+            return Verdict(True)
+        furthest = max(furthest, state, key=lambda each: each.called - len(each.pending))
+        following = [each for each in map(search.after_gets, search.after_writes(state)) if each not in seen]
+        seen.update(following)
+        stack += reversed(following)
+    left = (*(search.known[number] for number in furthest.pending), *search.known[furthest.called :])
+    return Verdict(False, left[0].key, left)
+
+
+class _Search:
+    """The steps from one state to the next."""
+
+    def __init__(self, operations: Sequence[Operation]) -> None:
+        self.known = sorted((each for each in operations if not _is_late(each)), key=lambda each: each.called_at)
+        self._late = _Late(operations)
+        self._read = {each.value for each in self.known if each.kind is OperationKind.GET}
+
+    def after_gets(self, state: _State) -> _State:
+        """Return the state after all gets that fit its value. Operations overlap if they share an instant."""
+        known, called, pending = self.known, state.called, list(state.pending)
+        while True:
+            pending = [n for n in pending if known[n].kind is not OperationKind.GET or known[n].value != state.value]
+            first_return = min((known[number].returned_at for number in pending), default=inf)
+            if called == len(known) or known[called].called_at > first_return:
+                return state._replace(called=called, pending=tuple(pending))
+            pending.append(called)
+            called += 1
+
+    def after_writes(self, state: _State) -> Iterator[_State]:
+        """Yield the state after each write that may be next, the most urgent first."""
+        by_return = sorted(state.pending, key=lambda number: self.known[number].returned_at)
+        writes = {n: _left_by(self.known[n]) for n in by_return if self.known[n].kind is not OperationKind.GET}
+        rest = tuple(n for n in state.pending if n not in writes or writes[n] in self._read)
+        first_of = {value: number for number, value in reversed(writes.items())}
+        for number, value in writes.items():
+            if first_of[value] == number:
+                yield _State(state.called, tuple(n for n in rest if n != number), state.used, value)
+        first_return = self.known[by_return[0]].returned_at
+        for value in dict.fromkeys(self.known[number].value for number in by_return if number not in writes):
+            if (late := self._late.find(value, state.used, first_return)) is not None:
+                yield _State(state.called, rest, state.used | 1 << late, value)
 
 
 class _Late:
@@ -118,8 +127,7 @@ class _Late:
         self._by_value: dict[Value, list[tuple[int, float]]] = {}
         """By what they leave behind: number and time of the call, the earliest first."""
         for number, each in enumerate(sorted(late, key=lambda each: each.called_at)):
-            left = None if each.kind is OperationKind.DELETE else each.value
-            self._by_value.setdefault(left, []).append((number, each.called_at))
+            self._by_value.setdefault(_left_by(each), []).append((number, each.called_at))
 
     def find(self, value: Value, used: int, until: float) -> int | None:
         """The number of one that leaves this value behind, is not used, and was called by then."""
@@ -134,54 +142,5 @@ def _is_late(operation: Operation) -> bool:
     return operation.returned_at == inf
 
 
-def _first_return(call: _Event) -> float:
-    """When the first of all operations that are still to be done returns; no return stands before this call."""
-    event: _Event | None = call
-    while event is not None and event.match is not None:
-        event = event.next
-    assert event is not None  # The call's own return stands behind it.
-    return event.operation.returned_at
-
-
-def _do(operation: Operation, value: Value) -> tuple[bool, Value]:
-    """Whether the operation could return what it did if the key had `value`, and the key's value after it."""
-    match operation.kind:
-        case OperationKind.GET:
-            return operation.value == value, value
-        case OperationKind.PUT:
-            return True, operation.value
-        case OperationKind.DELETE:
-            return True, None
-
-
-def _linked(operations: Sequence[Operation]) -> _Event:
-    """The calls and returns in the order of time, behind a head.
-
-    Calls come first where they are at the same instant: the operations then overlap.
-    """
-    timed: list[tuple[float, int, _Event]] = []
-    for number, operation in enumerate(operations):
-        back = _Event(operation, number, None)
-        timed.append((operation.called_at, 0, _Event(operation, number, back)))
-        timed.append((operation.returned_at, 1, back))
-    head = previous = _Event(Operation(0, OperationKind.GET, b"", None, -inf), -1, None)
-    for _, _, event in sorted(timed, key=lambda each: each[:2]):
-        previous.next, event.previous = event, previous
-        previous = event
-    return head
-
-
-def _take_out(call: _Event) -> None:
-    for event in (call, call.match):
-        assert event is not None
-        event.previous.next = event.next
-        if event.next is not None:
-            event.next.previous = event.previous
-
-
-def _put_back(call: _Event) -> None:
-    for event in (call.match, call):
-        assert event is not None
-        event.previous.next = event
-        if event.next is not None:
-            event.next.previous = event
+def _left_by(write: Operation) -> Value:
+    return None if write.kind is OperationKind.DELETE else write.value

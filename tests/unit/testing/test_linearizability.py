@@ -146,6 +146,14 @@ def test_deletes_of_unknown_outcome_are_not_tried_in_every_order() -> None:
     assert not check_key(history[1:]).is_linearizable
 
 
+def test_operations_that_all_overlap_are_not_tried_in_every_order() -> None:
+    history = [put(0, 100, b"last"), get(101, 102, b"last")]
+    for number in range(1, 40):
+        history += [put(number, 100, b"%d" % number), delete(number, 100), get(number, 100, None)]
+    assert check_key(history).is_linearizable
+    assert not check_key([*history, get(103, 104, None)]).is_linearizable
+
+
 def test_puts_of_unknown_outcome_are_not_tried_in_every_order() -> None:
     history = [put(number, inf, b"%d" % number) for number in range(200)]
     history += [get(1000.0 + number, 1000.5 + number, b"%d" % number) for number in reversed(range(200))]
