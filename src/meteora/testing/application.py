@@ -52,6 +52,13 @@ class Application:
         self._is_stopping = True
         await self._working
 
+    def find_cluster(self) -> None:
+        """Tell the client of a member if all that it knows were replaced between two of its requests."""
+        routes = self.client._calls.routes  # noqa: SLF001  an operator would change the endpoints
+        running = {each.node_id: each.kv_address for each in self._apis.cluster.running()}
+        if set(running.values()).isdisjoint(routes.endpoints):
+            routes.learn(next(iter(running.values())), running, 0)
+
     def knows_all(self) -> bool:
         """Return whether the mirror shows the keys that the log has led to."""
         model = self._apis.cluster.keyspace.model

@@ -315,6 +315,7 @@ class Simulation:
         def has_last_level() -> bool:
             return all(machine.state_machine.level == OWN_RELEASE.level for machine in cluster.running())
 
+        application.find_cluster()
         await finish(cluster, application.stop(), "end of the application's call")
         await until(cluster, has_last_level, "rise of the feature level")
         tokens = [finish(cluster, check_tokens(apis), "login")] if cluster.conditions.token_seconds else []
