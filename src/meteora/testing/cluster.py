@@ -323,9 +323,10 @@ class Machine:
         return await self.membership().change(request, OwnCall(deadline, was_forwarded=True))
 
     async def change_roles(self, change: ConfChange) -> None:
-        """Make several changes at once, which no service offers."""
-        deadline = asyncio.get_running_loop().time() + JOIN_ATTEMPT_SECONDS
-        await self._serving().membership_changes.make(change, deadline)
+        """Make several changes at once, which no service offers. Do nothing if one of the members was removed."""
+        node, deadline = self._serving(), asyncio.get_running_loop().time() + JOIN_ATTEMPT_SECONDS
+        if all(each.node_id in node.members.by_id for each in change.changes):
+            await node.membership_changes.make(change, deadline)
 
     async def write_anonymously(self, kind: CommandKind, key: bytes, value: bytes, timeout_seconds: float) -> None:
         """KvService.Put and Delete, of a client that sends no request id."""
