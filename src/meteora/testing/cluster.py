@@ -325,6 +325,7 @@ class Machine:
     async def change_roles(self, change: ConfChange) -> None:
         """Make several changes at once, which no service offers. Do nothing if one of the members was removed."""
         node, deadline = self._serving(), asyncio.get_running_loop().time() + JOIN_ATTEMPT_SECONDS
+        await node.membership_changes.wait_for_others(deadline)
         if all(each.node_id in node.members.by_id for each in change.changes):
             await node.membership_changes.make(change, deadline)
 
