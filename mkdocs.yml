@@ -50,6 +50,7 @@ nav:
       - Deployment: deployment.md
       - Operations: operations.md
       - Monitoring: monitoring.md
+      - See and undo: inspect.md
       - Backup and restore: backup.md
       - Security: security.md
       - Users and roles: auth.md
