@@ -79,6 +79,12 @@ class NodeConfig:
         meaning="Raft addresses of the nodes that form a cluster together, the same on all of them; ignored once this "
         "node is a member.",
     )
+    learner: bool = setting(
+        False,
+        "--learner",
+        kind=Flag(),
+        meaning="Join as a read replica, which never votes; ignored once this node is a member.",
+    )
     enable_auto_leaving: bool = setting(
         False,
         "-l",

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 Arguments = ParamSpec("Arguments")
 
-_CLIENT_SETTINGS: Final = ("endpoints", "timeout_seconds", "username", "password")
+_CLIENT_SETTINGS: Final = ("endpoints", "prefer", "timeout_seconds", "username", "password")
 """Options that are arguments of the client."""
 
 _TLS_OPTIONS: Final = ("ca_file", "cert_file", "key_file", "server_name")
@@ -149,6 +149,15 @@ def with_options_of_client(command: Callable[..., int]) -> Callable[..., int]:
         show_envvar=True,
         help="KV address of one or more nodes, with commas between; https:// turns on TLS.",
     )
+    prefer = click.option(
+        "--prefer",
+        cls=EnvironmentOption,
+        type=TEXT,
+        metavar="HOST:PORT[,...]",
+        default="",
+        envvar="METEORA_PREFER",
+        help="KV address of nodes that get reads, watches and backups first, such as a read replica.",
+    )
     server_name = click.option(
         "--server-name",
         cls=EnvironmentOption,
@@ -189,6 +198,6 @@ def with_options_of_client(command: Callable[..., int]) -> Callable[..., int]:
         _tls_option("--cert", "cert_file", "Certificate for nodes that require one."),
         _tls_option("--key", "key_file", "Key of that certificate."),
     )
-    for option in reversed((address, *tls, server_name, timeout, user, password_file)):
+    for option in reversed((address, prefer, *tls, server_name, timeout, user, password_file)):
         command = option(command)
     return command

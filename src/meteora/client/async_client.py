@@ -15,9 +15,10 @@ from meteora.client.aio.writer import AsyncWriter
 from meteora.client.core.arguments import as_bytes, checked_seconds
 from meteora.client.core.etcd_methods import DELETE_RANGE
 from meteora.client.core.login import Login
+from meteora.client.core.routing import Routes
 from meteora.client.entries import HasLeaseId
 from meteora.client.reading import SerializableRead
-from meteora.client.tls import TlsConfig, target_of
+from meteora.client.tls import TlsConfig, plain_endpoints, target_of
 from meteora.client.users import end_of_prefix
 from meteora.pb.etcd import rpc_pb2
 
@@ -31,6 +32,8 @@ class AsyncClient(AsyncReader, AsyncWriter, AsyncCoordination, AsyncAdministrati
     `endpoints` are KV addresses of any members, one string with commas or several strings. The client learns the other
     members and the leader from the responses. It sends a request to one member after another until one answers, for
     `timeout_seconds` at most. A repeated write is applied once. Keys and values are bytes, or text that becomes UTF-8.
+
+    `prefer` names endpoints that get reads, watches and backups before the leader does, such as a read replica nearby.
 
     With `tls`, or with endpoints that begin with https://, it connects by TLS. With `username` and `password`, it logs
     in when a node requires it, and again when the token has expired.
@@ -62,6 +65,7 @@ class AsyncClient(AsyncReader, AsyncWriter, AsyncCoordination, AsyncAdministrati
         username: str | None = None,
         password: str | None = None,
         tls: TlsConfig | None = None,
+        prefer: str | Sequence[str] = (),
     ) -> None:
         """Make a client. It connects when it makes its first request.
 
@@ -70,9 +74,17 @@ class AsyncClient(AsyncReader, AsyncWriter, AsyncCoordination, AsyncAdministrati
         """
         self._login = Login(username, password)
         checked_seconds("timeout_seconds", timeout_seconds)
-        self._calls = self._make_calls(target_of(endpoints, tls), self._login, timeout_seconds)
+        target = target_of(endpoints, tls)
+        routes = Routes(target.endpoints, plain_endpoints(prefer) if prefer else ())
+        self._calls = self._make_calls(target, self._login, timeout_seconds, routes)
         self._as_made = partial(
-            type(self), endpoints, timeout_seconds=timeout_seconds, username=username, password=password, tls=tls
+            type(self),
+            endpoints,
+            timeout_seconds=timeout_seconds,
+            username=username,
+            password=password,
+            tls=tls,
+            prefer=prefer,
         )
 
     def __reduce__(self) -> tuple[Callable[[], object], tuple[()]]:

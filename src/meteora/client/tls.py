@@ -54,20 +54,24 @@ def target_of(endpoints: str | Sequence[str], tls: TlsConfig | None) -> Target:
     Raise `ConfigurationError` for malformed or contradictory endpoints, for files that can't be read, and for a key
     that does not belong to its certificate.
     """
-    texts = [text.strip() for text in _texts_of(endpoints)]
-    schemes = {_scheme_of(text) for text in texts if text}
+    schemes = {_scheme_of(text) for text in _texts_of(endpoints) if text}
     if {_HTTP, _HTTPS} <= schemes or (_HTTPS in schemes and "" in schemes and tls is None):
         raise ConfigurationError("some endpoints use TLS and others don't: write https:// before all of them")
     if _HTTP in schemes and tls is not None:
         raise ConfigurationError(
             "an endpoint begins with http://, which excludes TLS: write https://, or omit the TLS settings"
         )
-    plain = parse_endpoints([text[len(_scheme_of(text)) :].rstrip("/") for text in texts])
+    plain = plain_endpoints(endpoints)
     if tls is None and _HTTPS in schemes:
         tls = TlsConfig()
     if tls is None:
         return Target(plain, None, None)
     return Target(plain, _context(tls), tls.server_name or None)
+
+
+def plain_endpoints(endpoints: str | Sequence[str]) -> tuple[str, ...]:
+    """Return each endpoint as host:port, without a scheme. Raise `ConfigurationError` for a malformed one."""
+    return parse_endpoints([text[len(_scheme_of(text)) :].rstrip("/") for text in _texts_of(endpoints)])
 
 
 def _texts_of(endpoints: Any) -> list[str]:
@@ -76,7 +80,7 @@ def _texts_of(endpoints: Any) -> list[str]:
     found = list(texts) if isinstance(texts, Iterable) else [texts]
     if not all(isinstance(text, str) for text in found):
         raise ConfigurationError(f"endpoints is {endpoints!r}: expected text such as '127.0.0.1:5000', or several such")
-    return found
+    return [text.strip() for text in found]
 
 
 def _scheme_of(text: str) -> str:

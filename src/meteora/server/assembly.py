@@ -54,6 +54,7 @@ from meteora.server.leases import LeaderLine, LeaseRequests
 from meteora.server.membership.cluster import Cluster
 from meteora.server.membership.finding import PeerSearch, asking_by
 from meteora.server.membership.founding import Newcomer
+from meteora.server.membership.joining import warn_of_vote
 from meteora.server.membership.shutdown import leave_or_transfer
 from meteora.server.process import file_handles
 from meteora.server.requests.errors import NOT_APPLIED_METADATA
@@ -293,6 +294,8 @@ class Server:
             self.node, identity.cluster_id, config.peers_to_ask, transport.disconnected, asking_by(self._dialler)
         )
         self._run_beside(search.run())
+        if config.learner:
+            self._run_beside(warn_of_vote(self.node, identity.instance_id))
 
     @property
     def _stored_identity(self) -> StoredIdentity:

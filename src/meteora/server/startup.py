@@ -16,7 +16,7 @@ from contextlib import AbstractAsyncContextManager, contextmanager
 from datetime import UTC, datetime
 
 from meteora.config import NodeConfig
-from meteora.errors import DataDirectoryError
+from meteora.errors import ConfigurationError, DataDirectoryError
 from meteora.features import SUPPORTED_LEVEL
 from meteora.node import Member, Node, Removal
 from meteora.node.disk.recovery import create_cluster
@@ -71,7 +71,7 @@ def removed_error(config: NodeConfig, identity: Identity) -> DataDirectoryError:
 async def ensure_member(config: NodeConfig, directory: DataDirectory, dialler: Dialler, reception: Reception) -> bool:
     """Make the node a member of a cluster if it is in none, and return whether it has joined one just now.
 
-    Waits until the cluster admits the node. Raises `DataDirectoryError` or `JoinRefused`.
+    Waits until the cluster admits the node. Raises `ConfigurationError`, `DataDirectoryError` or `JoinRefused`.
     """
     _set_aside_removed(directory)
     await asyncio.to_thread(_migrate, directory)
@@ -142,6 +142,8 @@ async def _members_to_join(
 
 
 async def _found(config: NodeConfig, directory: DataDirectory, identity: Identity) -> None:
+    if config.learner:
+        raise ConfigurationError("a node with --learner can't found a cluster: give -p the Raft address of a member")
     member = Member(config.kv_address, config.raft_address, identity.instance_id)
     with _opened_log(directory) as log:
         await create_cluster(log, config.node_id, member, SUPPORTED_LEVEL)

@@ -45,6 +45,7 @@ OPTIONS: list[tuple[list[str], str, str, str, Any]] = [
 ]
 FLAGS = [
     (["-l", "--enable-auto-leaving"], "METEORA_ENABLE_AUTO_LEAVING", "enable_auto_leaving"),
+    (["--learner"], "METEORA_LEARNER", "learner"),
     (["--no-forward"], "METEORA_NO_FORWARD", "no_forward"),
     (["--lease-reads"], "METEORA_LEASE_READS", "lease_reads"),
     (["--client-cert-auth"], "METEORA_CLIENT_CERT_AUTH", "client_cert_auth"),

@@ -209,9 +209,9 @@ class Calls:
 
     def stream(self, method: Method[RequestT, ReplyT], request: RequestT) -> Generator[ReplyT, None, None]:
         """Yield the replies of the first node that begins to answer."""
-        before = self.routes.order(self.clock())
+        before = self.routes.order(self.clock(), is_read=method.is_read)
         # A stream that has begun is never repeated, so make sure of the cluster and of the token.
-        self.ask(replace(NODE_STATUS, name=method.name), common_pb2.Null())
+        self.ask(replace(NODE_STATUS, name=method.name, is_read=method.is_read), common_pb2.Null())
         # The node that the user has named stays before a leader that it has reported.
         endpoints = dict.fromkeys((*filter(self.routes.is_answering, before), *self.routes.order(self.clock())))
         attempts = StreamAttempts(method.name, list(endpoints))

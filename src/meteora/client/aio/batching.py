@@ -342,7 +342,7 @@ class BatchingCalls(AsyncCalls):
     ) -> kv_pb2.Result | FirstAttempt:
         """Make the first attempt by the fast path. Return its result, or the state from which `call` continues."""
         now = self.clock()
-        endpoint, timeout_seconds = first_attempt(self.routes, self.timeout_seconds)
+        endpoint, timeout_seconds = first_attempt(self.routes, method.is_read, self.timeout_seconds, now)
         if endpoint is None:
             return FirstAttempt(now)
         queue = self._queue(endpoint, method, timeout_seconds, is_fast=True)

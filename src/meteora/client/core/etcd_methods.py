@@ -30,9 +30,9 @@ def _method(
     return Method(path, name, request, response, is_write=is_write, needs_revisions=True)
 
 
-RANGE: Final = _method("KV", "Range", "read", rpc_pb2.RangeRequest, rpc_pb2.RangeResponse)
+RANGE: Final = replace(_method("KV", "Range", "read", rpc_pb2.RangeRequest, rpc_pb2.RangeResponse), is_read=True)
 TRANSACTION: Final = _method("KV", "Txn", "transaction", rpc_pb2.TxnRequest, rpc_pb2.TxnResponse, is_write=True)
-READ_TRANSACTION: Final = replace(TRANSACTION, name="read", is_write=False)
+READ_TRANSACTION: Final = replace(TRANSACTION, name="read", is_write=False, is_read=True)
 """A transaction that changes nothing."""
 DELETE_RANGE: Final = _method(
     "KV", "DeleteRange", "delete", rpc_pb2.DeleteRangeRequest, rpc_pb2.DeleteRangeResponse, is_write=True

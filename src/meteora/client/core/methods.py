@@ -42,6 +42,8 @@ class Method(Generic[RequestT, ReplyT]):
     reply_type: type[ReplyT]
     is_write: bool = False
     """Whether it changes data, so that its outcome matters without an answer."""
+    is_read: bool = False
+    """Whether it only reads keys, so that it goes to the preferred endpoints first."""
     needs_majority: bool = True
     """Whether a node needs other nodes to answer."""
     operation: str = ""
@@ -59,7 +61,7 @@ def path_of(file: FileDescriptor, service: str, method: str) -> str:
 
 
 GET: Final = Method(
-    path_of(kv_pb2.DESCRIPTOR, "KvService", "Get"), "get", kv_pb2.GetReq, kv_pb2.GetReply, operation="get"
+    path_of(kv_pb2.DESCRIPTOR, "KvService", "Get"), "get", kv_pb2.GetReq, kv_pb2.GetReply, is_read=True, operation="get"
 )
 SERIALIZABLE_GET: Final = replace(GET, needs_majority=False)
 PUT: Final = Method(
@@ -113,12 +115,14 @@ BACKUP: Final = Method(
     "backup",
     maintenance_pb2.BackupReq,
     maintenance_pb2.BackupPart,
+    is_read=True,
 )
 EXPORT: Final = Method(
     path_of(maintenance_pb2.DESCRIPTOR, "MaintenanceService", "Export"),
     "export",
     maintenance_pb2.ExportReq,
     maintenance_pb2.ExportPart,
+    is_read=True,
 )
 
 

@@ -72,9 +72,12 @@ class FirstAttempt(NamedTuple):
     """The id of a write."""
 
 
-def first_attempt(routes: Routes, timeout_seconds: float) -> tuple[str | None, float]:
-    """Return the endpoint and the timeout that `Attempts` would begin with; no endpoint unless the leader answers."""
-    return routes.answering_leader, _share_seconds(timeout_seconds, len(routes.endpoints))
+def first_attempt(
+    routes: Routes, is_read: bool, timeout_seconds: float, now_seconds: float
+) -> tuple[str | None, float]:
+    """Return the endpoint and the timeout that `Attempts` would begin with; no endpoint unless that one answers."""
+    endpoint = routes.answering_reader(now_seconds) if is_read else routes.answering_leader
+    return endpoint, _share_seconds(timeout_seconds, len(routes.endpoints))
 
 
 def _share_seconds(left_seconds: float, endpoints: int) -> float:
@@ -106,6 +109,7 @@ class Attempts:
     ) -> None:
         self._method_name = method.name
         self._is_write = method.is_write
+        self._is_read = method.is_read
         self._needs_revisions = method.needs_revisions
         self._is_guarded = method.is_write or method.needs_revisions
         """Whether to send the request only to an endpoint that has answered before."""
@@ -158,7 +162,7 @@ class Attempts:
         return Attempt(endpoint, pause, timeout_seconds, is_probe, self._is_in_doubt)
 
     def _candidates(self, now_seconds: float) -> list[str]:
-        order = self._routes.order(now_seconds)
+        order = self._routes.order(now_seconds, is_read=self._is_read)
         if not self._asked_this_round:
             return order
         candidates = [endpoint for endpoint in order if endpoint not in self._asked_this_round]
@@ -229,7 +233,9 @@ class Attempts:
         """Process a failed attempt. Raise the final `RequestError` if another attempt is useless."""
         self._reasons[attempt.endpoint] = failure.reason
         (self._unusable.add if failure.is_lasting else self._unusable.discard)(attempt.endpoint)
-        if failure.outcome in {AttemptOutcome.UNSERVED, AttemptOutcome.UNKNOWN}:
+        # A replica without contact to the leader still answers, and would delay every read.
+        is_cut_off = failure.outcome is AttemptOutcome.NOT_APPLIED and attempt.endpoint in self._routes.preferred
+        if is_cut_off or failure.outcome in {AttemptOutcome.UNSERVED, AttemptOutcome.UNKNOWN}:
             self._routes.distrust(attempt.endpoint, now_seconds)
         if failure.is_foreign and not (attempt.is_probe or self._has_met_other_cluster):
             # Only once: a balancer may lead to two clusters in turn.

@@ -3,7 +3,7 @@
 The time is an argument. Rules:
 
 - The leader comes first, because it need not forward. Then come the endpoint that answered last, the endpoints from the
-  user, and the other members.
+  user, and the other members. For reads, the endpoints that the user prefers come before all of them.
 - Endpoints that have failed recently come last, but are never omitted: they may be the only ones left.
 - The user's endpoints are never forgotten. The members are those in the latest reply.
 
@@ -33,10 +33,12 @@ class _View(NamedTuple):
 class Routes:
     """The endpoints of a cluster, as one client knows them."""
 
-    def __init__(self, seeds: tuple[str, ...]) -> None:
-        self._seeds = seeds
+    def __init__(self, seeds: tuple[str, ...], preferred: tuple[str, ...] = ()) -> None:
+        self._seeds = tuple(dict.fromkeys(seeds + preferred))
+        self.preferred = preferred
+        """The endpoints that get reads first, such as a read replica."""
         self._view = _View(None, {}, 0, {}, None)
-        self.endpoints: list[str] = list(seeds)
+        self.endpoints: list[str] = list(self._seeds)
         """The user's endpoints and the members, in the order without recent failures. Callers must not change it."""
         self.cluster_id = 0
         """The cluster that the client uses (see `cluster_choice`); 0 before it has chosen."""
@@ -72,11 +74,21 @@ class Routes:
         leader = self._view.leader
         return leader if leader in self._answering else None
 
-    def order(self, now_seconds: float) -> list[str]:
+    def answering_reader(self, now_seconds: float) -> str | None:
+        """Return the first endpoint for reads, if the last attempt there got an answer."""
+        if not self.preferred:
+            return self.answering_leader
+        first = self.order(now_seconds, is_read=True)[0]
+        return first if first in self._answering else None
+
+    def order(self, now_seconds: float, *, is_read: bool = False) -> list[str]:
         """Return all endpoints, the first one to ask at the front. Callers must not change the list."""
+        endpoints = self.endpoints
+        if is_read and self.preferred:
+            endpoints = list(dict.fromkeys((*self.preferred, *endpoints)))
         if not self._failed_at_seconds:
-            return self.endpoints
-        return sorted(self.endpoints, key=lambda endpoint: self._is_distrusted(endpoint, now_seconds))
+            return endpoints
+        return sorted(endpoints, key=lambda endpoint: self._is_distrusted(endpoint, now_seconds))
 
     def _is_distrusted(self, endpoint: str, now_seconds: float) -> bool:
         failed_at_seconds = self._failed_at_seconds.get(endpoint)

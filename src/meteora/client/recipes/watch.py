@@ -170,7 +170,11 @@ class ChangeStream(AsyncChanges):
             if self._failures:
                 await self._calls.pool.pause(pause_seconds(self._failures - 1, self._calls.chance()))
             routes = self._calls.routes
-            if self._failures or routes.answering_leader is None or routes.level < LEVEL_OF_REVISIONS:
+            if (
+                self._failures
+                or routes.answering_reader(self._calls.clock()) is None
+                or routes.level < LEVEL_OF_REVISIONS
+            ):
                 try:
                     # This finds a node that serves, and renews the login if need be.
                     await _read_revision(self._calls, self._create.key)
@@ -179,7 +183,7 @@ class ChangeStream(AsyncChanges):
                     if self._calls.pool.is_closed:
                         raise
                     continue
-            self._endpoint = routes.order(self._calls.clock())[0]
+            self._endpoint = routes.order(self._calls.clock(), is_read=True)[0]
             self._create.start_revision = self._revision + 1
             request = rpc_pb2.WatchRequest(create_request=self._create)
             stream = await self._calls.pool.open_stream(self._endpoint, WATCH, request, _NEEDS_LEADER, has_more=True)

@@ -130,7 +130,7 @@ class Membership:
 
 def in_words(configuration: Configuration) -> str:
     """Return who votes, and who is a learner, for people."""
-    learners = f", {_nodes(configuration.learners)} can't yet" if configuration.learners else ""
+    learners = f", {_nodes(configuration.learners)} can't" if configuration.learners else ""
     return f"{_nodes(configuration.all_voters)} can vote{learners}"
 
 

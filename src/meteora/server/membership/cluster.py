@@ -1,7 +1,7 @@
 """Changes of the members and of the leader, asked for anywhere: made by the leader, to whom others pass them on.
 
 - A newcomer joins as a learner, and becomes a voter by itself once it has caught up: until then it can't cost the
-  cluster its majority.
+  cluster its majority. A read replica asks to stay a learner.
 - A data directory joins under a node id once. The same directory may ask again (its first answer may have been lost);
   another one with the same id is refused, because the id's votes and acknowledgements are not on its disk.
 - No newcomer joins at the address of another member.
@@ -98,7 +98,8 @@ class Cluster:
         if not self._node.leads:
             await self._pass_on(lambda channel: _join_there(channel, request, remaining, self._metadata), asked)
             return
-        member = Member(request.address.kv_address, request.address.raft_address, request.instance_id, promote=True)
+        address = request.address
+        member = Member(address.kv_address, address.raft_address, request.instance_id, promote=not request.learner)
         await self._admit(request.node_id, member, Release(request.level, request.version), asked)
 
     async def _admit(self, node_id: int, newcomer: Member, release: Release, asked: Asked) -> None:
@@ -112,8 +113,9 @@ class Cluster:
             if is_new and (known is None or known.raft_address != newcomer.raft_address):
                 self._ensure_vacant(newcomer.raft_address)
             self._ensure_expected(node_id, known)
-            # If it has joined before, the promise to promote it stands as it was made; its address may be new.
-            member = newcomer if known is None else newcomer._replace(promote=known.promote)
+            # A member keeps its role; its address may be new. An announced node votes only if both sides want that.
+            may_vote = newcomer.promote or not is_new
+            member = newcomer if known is None else newcomer._replace(promote=known.promote and may_vote)
             return None if member == known else _change_of(self._kind_of(node_id), node_id, member)
 
         if await self._change(admission, asked):

@@ -146,6 +146,21 @@ async def keep_address_recorded(node: Node, own: Member, tell: Callable[[], Awai
         await asyncio.sleep(CHECK_RECORD_SECONDS)
 
 
+async def warn_of_vote(node: Node, instance_id: int) -> None:
+    """Wait for the record of a node that was started with `--learner`, and log a warning if it lets the node vote."""
+    while True:
+        known = node.members.by_id.get(node.node_id)
+        if known is not None and known.instance_id == instance_id:
+            break
+        await asyncio.sleep(CHECK_RECORD_SECONDS)
+    if known.promote or node.node_id in node.members.configuration.voters:
+        _log.warning(
+            "this node votes despite --learner",
+            cause="it joined without the option, was promoted, or an older leader admitted it",
+            remedy=f"meteora leave -i {node.node_id}, then start it again",
+        )
+
+
 async def announce(
     dialler: Dialler, peers: Callable[[], Sequence[str]], request: peer_pb2.JoinReq, own_cluster: Cluster
 ) -> None:
@@ -196,4 +211,5 @@ def join_request(config: NodeConfig, instance_id: int) -> peer_pb2.JoinReq:
         instance_id=instance_id,
         level=OWN_RELEASE.level,
         version=OWN_RELEASE.version,
+        learner=config.learner,
     )

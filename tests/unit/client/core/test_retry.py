@@ -431,3 +431,10 @@ def test_a_node_that_is_busy_is_called_that() -> None:
 def test_survey_is_shortened_only_by_the_deadline(now_seconds: float, seconds: float) -> None:
     attempts = Attempts(GET, Routes(SEEDS), 5.0, 0.0, lambda: 1.0)
     assert attempts.survey_seconds(now_seconds + 0.25, now_seconds) == seconds
+
+
+def test_a_replica_without_a_leader_delays_only_one_read() -> None:
+    known = Routes(SEEDS, ("replica:1",))
+    known.use(node_status(1, 1, {}).cluster_id)
+    assert fail(get(known), NOT_APPLIED).endpoint == "replica:1"
+    assert get(known).next_attempt(0.0).endpoint == SEEDS[0]

@@ -105,3 +105,18 @@ def test_an_endpoint_answers_from_its_answer_to_its_failure() -> None:
     between = routes.is_answering("a:1")
     routes.distrust("a:1", 0.0)
     assert (before, between, routes.is_answering("a:1")) == (False, True, False)
+
+
+def test_only_reads_go_to_a_preferred_endpoint_first() -> None:
+    routes = Routes(SEEDS, ("d:1",))
+    routes.learn("b:1", MEMBERS, 3)
+    assert (routes.order(0.0, is_read=True)[:2], routes.order(0.0)[0]) == (["d:1", "c:1"], "c:1")
+
+
+def test_reads_return_to_a_preferred_endpoint_that_failed() -> None:
+    routes = Routes(SEEDS, ("d:1",))
+    routes.learn("c:1", MEMBERS, 3)
+    routes.distrust("d:1", 0.0)
+    assert routes.answering_reader(1.0) == "c:1"
+    assert routes.answering_reader(DISTRUST_SECONDS) is None
+    assert routes.order(DISTRUST_SECONDS, is_read=True)[0] == "d:1"
