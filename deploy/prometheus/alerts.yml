@@ -10,12 +10,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not answer"
       - alert: MeteoraMajorityAtRisk
-        expr: sum(up{job="meteora"}) < floor(count(up{job="meteora"}) / 2) + 1
+        # Read replicas don't count.
+        expr: avg(up{job="meteora"} unless on (instance) last_over_time(meteora_server_is_learner[7d]) == 1) <= 0.5
         for: 30s
         labels:
           severity: critical
         annotations:
-          summary: "no majority of the members answers: nothing can be written"
+          summary: "no majority of the voters answers: nothing can be written"
       - alert: MeteoraNoLeader
         expr: meteora_server_has_leader == 0
         for: 30s
@@ -41,6 +42,14 @@ groups:
           severity: critical
         annotations:
           summary: "member {{ $labels.member }} is short of room ({{ $labels.kind }}): puts are refused until there is some"
+      - alert: MeteoraBackupMissing
+        # A node forgets its last backup when it restarts; the range remembers it.
+        expr: time() - max(max_over_time(meteora_backup_sent_timestamp_seconds[26h])) > 26 * 3600
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "no node has sent a whole backup for more than a day"
       - alert: MeteoraQuotaNear
         expr: meteora_kv_stored_bytes > 0.8 * meteora_server_quota_backend_bytes and meteora_server_quota_backend_bytes > 0
         for: 10m

@@ -22,6 +22,8 @@ class NodeCounts:
     snapshots_sent: int = 0
     snapshots_not_sent: int = 0
     snapshots_installed: int = 0
+    backup_sent_at: float = 0.0
+    """Seconds since 1970 at which this node last sent a whole backup; 0 if it has sent none."""
     apply_seconds: Histogram = field(default_factory=lambda: Histogram(DISK_SECONDS))
     """Seconds to apply each batch of committed entries."""
     log_write_seconds: Histogram = field(default_factory=lambda: Histogram(DISK_SECONDS))

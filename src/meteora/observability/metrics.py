@@ -176,6 +176,9 @@ SNAPSHOTS_CREATED: Final = _counter("snapshots_created_total", "Snapshots that t
 SNAPSHOTS_SENT: Final = _counter("snapshots_sent_total", "Snapshots that this node has sent completely.")
 SNAPSHOTS_FAILED: Final = _counter("snapshots_send_failures_total", "Snapshots that this node could not send.")
 SNAPSHOTS_INSTALLED: Final = _counter("snapshots_installed_total", "Snapshots that this node has installed.")
+BACKUP_SENT_AT: Final = _gauge(
+    "backup_sent_timestamp_seconds", "Time at which this node last sent a whole backup; 0: none since its start."
+)
 
 # HTTP
 HTTP_CONNECTIONS: Final = _gauge("http_connections", "Open connections on the KV port, by version of HTTP.", "version")

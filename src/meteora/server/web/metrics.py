@@ -143,6 +143,7 @@ class NodeMetrics:
         yield metrics.SNAPSHOTS_SENT, (), counts.snapshots_sent
         yield metrics.SNAPSHOTS_FAILED, (), counts.snapshots_not_sent
         yield metrics.SNAPSHOTS_INSTALLED, (), counts.snapshots_installed
+        yield metrics.BACKUP_SENT_AT, (), counts.backup_sent_at
 
     def _users(self) -> Iterator[Sample]:
         yield metrics.AUTH_LOGINS, ("succeeded",), self._logins.succeeded

@@ -4,6 +4,7 @@ Nothing here has to be called for the node's sake: it compacts and reclaims spac
 """
 
 import re
+import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import aclosing
 from typing import Final
@@ -155,6 +156,7 @@ class MaintenanceService:
                         response = rpc_pb2.SnapshotResponse(blob=blob, remaining_bytes=remaining_bytes, version=VERSION)
                         with call.part_timeout():
                             yield self._headed(response, self._node.revision)
+        self._node.counts.backup_sent_at = time.time()
 
     async def MoveLeader(  # noqa: N802
         self, request: rpc_pb2.MoveLeaderRequest, call: Call

@@ -1,6 +1,7 @@
 """`meteora.maintenance.MaintenanceService`: backups and exports, streamed as fast as the client takes them."""
 
 import asyncio
+import time
 from contextlib import aclosing
 from typing import Any, Final
 
@@ -45,6 +46,7 @@ class MaintenanceService:
                             estimated_records=max(estimated_records, records),
                         )
                         await _send(call, part)
+        self._node.counts.backup_sent_at = time.time()
 
     async def Export(self, request: maintenance_pb2.ExportReq, call: Call) -> None:  # noqa: N802  the name in the proto
         """Send all keys with a prefix."""

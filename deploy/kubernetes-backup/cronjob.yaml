@@ -1,0 +1,98 @@
+# These objects must not have the name label of the nodes: the services and the disruption budget select by it.
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: meteora-backups
+  labels:
+    app.kubernetes.io/name: meteora-backup
+spec:
+  accessModes: [ReadWriteOnce]
+  resources:
+    requests:
+      storage: 50Gi
+---
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: meteora-backup
+  labels:
+    app.kubernetes.io/name: meteora-backup
+spec:
+  schedule: "15 3 * * *"
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      # A job that hangs would keep all later ones from starting.
+      activeDeadlineSeconds: 21600
+      template:
+        metadata:
+          labels:
+            app.kubernetes.io/name: meteora-backup
+        spec:
+          restartPolicy: Never
+          enableServiceLinks: false
+          automountServiceAccountToken: false
+          securityContext:
+            runAsNonRoot: true
+            runAsUser: 10001
+            runAsGroup: 10001
+            fsGroup: 10001
+            fsGroupChangePolicy: OnRootMismatch
+            seccompProfile:
+              type: RuntimeDefault
+          containers:
+            - name: backup
+              image: meteorakvs/meteora
+              workingDir: /backups
+              command: ["/bin/sh", "-ec"]
+              # Old backups go only after a good one. The pattern also matches the partial files of killed runs.
+              args:
+                - |
+                  tls=/etc/meteora/tls
+                  if [ -f $tls/ca.crt ]; then
+                    export METEORA_CACERT=$tls/ca.crt METEORA_CERT=$tls/tls.crt METEORA_KEY=$tls/tls.key
+                  fi
+                  file=meteora-$(date -u +%Y%m%dT%H%M%SZ).backup
+                  meteora backup --quiet "$file"
+                  meteora backup --quiet --verify "$file"
+                  find . -maxdepth 1 -name "meteora-*.backup*" -mtime "+$KEEP_DAYS" -delete
+              env:
+                - name: KEEP_DAYS
+                  value: "14"
+                - name: POD_NAMESPACE
+                  valueFrom:
+                    fieldRef:
+                      fieldPath: metadata.namespace
+                - name: METEORA_ENDPOINTS
+                  value: meteora.$(POD_NAMESPACE).svc:5000
+              # With auth enabled: METEORA_USER and METEORA_PASSWORD.
+              envFrom:
+                - secretRef:
+                    name: meteora-backup
+                    optional: true
+              resources:
+                requests:
+                  cpu: 100m
+                  memory: 128Mi
+                limits:
+                  memory: 512Mi
+              securityContext:
+                allowPrivilegeEscalation: false
+                readOnlyRootFilesystem: true
+                capabilities:
+                  drop: [ALL]
+              volumeMounts:
+                - name: backups
+                  mountPath: /backups
+                - name: tls
+                  mountPath: /etc/meteora/tls
+                  readOnly: true
+          volumes:
+            - name: backups
+              persistentVolumeClaim:
+                claimName: meteora-backups
+            - name: tls
+              secret:
+                secretName: meteora-tls
+                optional: true
+                defaultMode: 0440
