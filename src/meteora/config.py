@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import Final, Literal, get_args
 
 from meteora.addresses import MAX_PORT
+from meteora.retention import DEFAULT_HISTORY
 from meteora.settings import Choice, Count, Directory, File, Flag, Names, Seconds, Text, WholeNumber, declared, setting
 
 MAX_KEY_BYTES = 64 * 1024
@@ -105,6 +106,12 @@ class NodeConfig:
         kind=Text("HOST:PORT"),
         meaning="Second address for metrics and probes, by plain HTTP without TLS.",
     )
+    etcd_metrics: bool = setting(
+        False,
+        "--etcd-metrics",
+        kind=Flag(),
+        meaning="Serve metrics and probes under etcd's names, too.",
+    )
     no_forward: bool = setting(
         False,
         "--no-forward",
@@ -145,6 +152,13 @@ class NodeConfig:
         kind=_DISK_BYTES,
         meaning="Bytes that the data may take on this node's disk. While they take more, all nodes refuse puts; 0: no "
         "quota.",
+    )
+    history: str = setting(
+        DEFAULT_HISTORY,
+        "--history",
+        kind=Text("LENGTH"),
+        meaning="History of the keys to keep: a duration (24h), a number of revisions (1000rev), or until-compact. The "
+        "leader's setting counts, and the history yields to the quota.",
     )
     min_free_bytes: int | None = setting(
         None,
@@ -214,6 +228,13 @@ class NodeConfig:
         "--client-cert-auth",
         kind=Flag(),
         meaning="Clients must show a certificate; needs --trusted-ca-file.",
+    )
+    cert_users: bool = setting(
+        False,
+        "--cert-users",
+        kind=Flag(),
+        meaning="Take the common name of a client's certificate as its user, unless it logs in; needs "
+        "--trusted-ca-file.",
     )
     auto_tls: bool = setting(
         False,

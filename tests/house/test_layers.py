@@ -6,7 +6,7 @@ import pytest
 
 from tests.house.source import Import, all_imports, imports_in, module_name, room, sources
 
-EVERYWHERE = {"", "__version__", "addresses", "config", "errors", "features", "observability"}
+EVERYWHERE = {"", "__version__", "addresses", "config", "durations", "errors", "features", "observability", "retention"}
 """Packages that all others but the core may import."""
 
 ROOMS: dict[str, set[str]] = {
@@ -49,9 +49,11 @@ ROOMS: dict[str, set[str]] = {
     "clocks": set(),
     "config": {"settings"},
     "descriptors": set(),
+    "durations": set(),
     "errors": set(),
     "features": set(),
     "pem": {"text_files"},
+    "retention": set(),
     "settings": set(),
     "text_files": set(),
     # The shipped simulator puts any parts together. Nobody may import it.

@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from meteora.node.disk import history
+from meteora.node.disk.history import History
+from meteora.retention import Retention
 from tests.secured.exceptions import AS_ROOT, EXCLUDED, WITH_WHOLE_HISTORY
 from tests.secured.protection import PASSWORD, ROOT, USER, TlsAndAuth
 from tests.secured.site import sitecustomize
@@ -35,7 +36,6 @@ def tls_and_auth(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TlsAndAut
     protection = TlsAndAuth(tmp_path_factory.mktemp("certificates"))
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Protection, "current", protection)
-        patch.setattr(history, "SAMPLE_SECONDS", HISTORY_SECONDS / 10)
         patch.setenv("PYTHONPATH", str(Path(sitecustomize.__file__).parent), prepend=os.pathsep)
         patch.setenv("METEORA_CACERT", str(protection.ca))
         patch.setenv("METEORA_PASSWORD", PASSWORD)
@@ -47,7 +47,7 @@ def user_and_history(request: pytest.FixtureRequest, tls_and_auth: TlsAndAuth) -
     user = ROOT if _is_among(request.node, AS_ROOT) else USER
     with pytest.MonkeyPatch.context() as patch:
         if not _is_among(request.node, WITH_WHOLE_HISTORY):
-            patch.setattr(history, "KEPT_SECONDS", HISTORY_SECONDS)
+            patch.setattr(History, "retention", Retention(seconds=HISTORY_SECONDS))
         patch.setattr(tls_and_auth, "user", user)
         patch.setenv("METEORA_USER", user)
         for client, defaults in sitecustomize.client_defaults().items():

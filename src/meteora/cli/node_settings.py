@@ -12,6 +12,7 @@ from typing import Final
 from meteora.addresses import Address, is_ipv6, is_wildcard, parse_address
 from meteora.config import NodeConfig
 from meteora.errors import ConfigurationError
+from meteora.retention import parse_retention
 
 _ORIGIN: Final = re.compile(r"[a-z][a-z0-9+.-]*://[^/?#\s]+", re.IGNORECASE)
 """The origin of a page as browsers write it, without a path."""
@@ -137,6 +138,8 @@ def _with_tls(config: NodeConfig) -> NodeConfig:
     _check_pair("--", config.cert_file, config.key_file, is_auto=config.auto_tls)
     if config.client_cert_auth and config.trusted_ca_file is None:
         raise ConfigurationError("--client-cert-auth needs --trusted-ca-file: the CA of the clients' certificates")
+    if config.cert_users and config.trusted_ca_file is None:
+        raise ConfigurationError("--cert-users needs --trusted-ca-file: the CA of the clients' certificates")
     if config.trusted_ca_file is not None and config.cert_file is None and not config.auto_tls:
         raise ConfigurationError(
             "--trusted-ca-file needs TLS on the KV port: give --cert-file and --key-file, or --auto-tls for a first try"
@@ -181,6 +184,11 @@ def _with_memory_for_requests(config: NodeConfig) -> NodeConfig:
     return config
 
 
+def _with_history(config: NodeConfig) -> NodeConfig:
+    parse_retention(config.history)
+    return config
+
+
 _STEPS: Final = (
     _with_address,
     _with_advertise_address,
@@ -191,6 +199,7 @@ _STEPS: Final = (
     _with_metrics_address,
     _with_another_peer,
     _with_memory_for_requests,
+    _with_history,
     _with_tls,
     _with_peer_tls,
 )

@@ -37,6 +37,7 @@ from meteora.node.requests.reads import Place, ReadRounds
 from meteora.node.requests.scans import Scans
 from meteora.node.requests.staleness import StaleReads
 from meteora.node.requests.writes import PendingWrites, unanswered
+from meteora.node.revision_times import RevisionTimes
 from meteora.node.settings import NodeSettings
 from meteora.node.upkeep import Upkeep
 from meteora.node.watch.watches import Watches
@@ -156,6 +157,7 @@ class Node:
         self.log_write = LogWrite(self.counts.log_write_seconds, self._loop.time)
         self.disk_space = SpaceUpkeep(self._space, self._state_machine.database, lifecycle, settings.disk_space)
         self.raised_alarms = RaisedAlarms(self.keyspace.write, self.catch_up, lifecycle)
+        self.revision_times = RevisionTimes(settings, self._raw, self._state_machine, self.feature_level)
         self.divergence = DivergenceAlarm(settings.node_id)
         self._snapshot_sending = SnapshotSending(
             self._raw, self._log, self._snapshots, lifecycle=lifecycle, counts=self.counts
@@ -208,6 +210,7 @@ class Node:
             leases=self.leases,
             watches=self.watches,
             feature_level=self.feature_level,
+            revision_times=self.revision_times,
             log_write=self.log_write,
             space=self._space,
             disk_space=self.disk_space,

@@ -4,7 +4,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from meteora.features import OWN_RELEASE, Release
+from meteora.retention import DEFAULT_HISTORY, Retention, parse_retention
 from meteora.storage.disk_space import DiskSpace
+
+_DEFAULT_RETENTION = parse_retention(DEFAULT_HISTORY)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -28,11 +31,14 @@ class NodeSettings:
     clock: Callable[[], float]
     """A clock in seconds that goes on while this process, or the machine, stands still. It measures the leader's lease,
     and the age of a read."""
+    wall_clock: Callable[[], float] | None = None
+    """Unix time in seconds, which only dates revisions, and may jump. None: the node proposes no marks."""
     random_below: Callable[[int], int]
     release: Release = OWN_RELEASE
     """The release of this node, which has its feature level."""
     reads_at_once: int = 1_024
     """Values that are read together at most: all of them are in memory then."""
+    history: Retention = _DEFAULT_RETENTION
     quota_bytes: int = 0
     """Quota of the state; 0: none."""
     min_free_bytes: int | None = 0

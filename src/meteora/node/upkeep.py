@@ -13,7 +13,7 @@ from meteora.node.cluster.membership import Membership
 from meteora.node.cluster.releases import FeatureLevel
 from meteora.node.disk.compaction import Compaction
 from meteora.node.disk.disk_space import SpaceMonitor, SpaceUpkeep
-from meteora.node.disk.history import KEPT_SECONDS, History
+from meteora.node.disk.history import History
 from meteora.node.disk.log_write import LogWrite
 from meteora.node.disk.reclaiming import Reclaiming
 from meteora.node.lease.leases import Leases
@@ -22,6 +22,7 @@ from meteora.node.pause_detector import PauseDetector
 from meteora.node.requests.reads import ReadRounds
 from meteora.node.requests.staleness import StaleReads
 from meteora.node.requests.writes import PendingWrites
+from meteora.node.revision_times import RevisionTimes
 from meteora.node.settings import NodeSettings
 from meteora.node.watch.watches import Watches
 from meteora.observability.events import RecentEvents
@@ -62,6 +63,7 @@ class Upkeep:
     leases: Leases
     watches: Watches
     feature_level: FeatureLevel
+    revision_times: RevisionTimes
     log_write: LogWrite
     space: SpaceMonitor
     disk_space: SpaceUpkeep
@@ -74,7 +76,7 @@ class Upkeep:
         self._loop = asyncio.get_running_loop()
         self._transport: Transport
         self._ticker: asyncio.TimerHandle | None = None
-        self.history = History(self.settings.quota_bytes)
+        self.history = History(self.settings.history, self.settings.quota_bytes)
         self._is_history_cut = False
         """Whether the log says so."""
         self._transfer_at = 0.0
@@ -171,10 +173,12 @@ class Upkeep:
         state, revisions = self.state_machine, self.state_machine.revisions()
         if revisions is None:
             return
+        running_seconds = self.revision_times.check(now, revisions)
         if self.space.is_voter_short:
-            revision = self.history.check_in_shortage(now, revisions)
+            revision = self.history.check_in_shortage(running_seconds, revisions)
         else:
-            revision = self.history.check(now, revisions, state.history_size, self.space.own.stored_bytes)
+            marks, stored_bytes = self.revision_times.timeline.marks, self.space.own.stored_bytes
+            revision = self.history.check(running_seconds, marks, revisions, state.history_size, stored_bytes)
         self._log_history_cut()
         if revision is None or not self.raw.leads:
             return
@@ -187,12 +191,12 @@ class Upkeep:
 
     def _log_history_cut(self) -> None:
         size = self.state_machine.history_size
-        is_cut = self.raw.leads and self.history.kept_seconds < KEPT_SECONDS
+        is_cut = self.raw.leads and self.history.is_cut
         if is_cut and not self._is_history_cut:
             seconds = round(self.history.kept_seconds)
             _log.warning("the leader shortens the history to save space", kept_seconds=seconds, size=size.kept_bytes)
         elif self._is_history_cut and not is_cut and self.raw.leads:
-            _log.info("the history covers ten minutes again")
+            _log.info("the history has its full length again")
         self._is_history_cut = is_cut
 
     def _compare_states(self, now: float) -> None:

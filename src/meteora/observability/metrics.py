@@ -131,7 +131,7 @@ STORED_BYTES: Final = _gauge(
 HISTORY_BYTES: Final = _gauge("kv_history_bytes", "Size of the history of keys, before compression.")
 HISTORY_SECONDS: Final = _gauge(
     "kv_history_seconds",
-    "History that this node keeps as the leader: 600, or less if the quota or a disk lacks the space.",
+    "History that this node keeps as the leader: --history, or less for lack of space. Without a duration: its age.",
 )
 QUOTA_BYTES: Final = _gauge("server_quota_backend_bytes", "Quota for the stored bytes (--quota-bytes); 0: none.")
 FREE_BYTES: Final = _gauge("disk_free_bytes", "Free space on this node's disk, if the node measures it.")

@@ -6,6 +6,24 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
+class RevisionTimesReq(_message.Message):
+    __slots__ = ("revisions", "at_unix_ms")
+    REVISIONS_FIELD_NUMBER: _ClassVar[int]
+    AT_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    revisions: _containers.RepeatedScalarFieldContainer[int]
+    at_unix_ms: int
+    def __init__(self, revisions: _Optional[_Iterable[int]] = ..., at_unix_ms: _Optional[int] = ...) -> None: ...
+
+class RevisionTimesReply(_message.Message):
+    __slots__ = ("unix_ms", "revision", "oldest_unix_ms")
+    UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    OLDEST_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    unix_ms: _containers.RepeatedScalarFieldContainer[int]
+    revision: int
+    oldest_unix_ms: int
+    def __init__(self, unix_ms: _Optional[_Iterable[int]] = ..., revision: _Optional[int] = ..., oldest_unix_ms: _Optional[int] = ...) -> None: ...
+
 class BackupReq(_message.Message):
     __slots__ = ("serializable",)
     SERIALIZABLE_FIELD_NUMBER: _ClassVar[int]

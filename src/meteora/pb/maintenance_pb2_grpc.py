@@ -44,6 +44,11 @@ class MaintenanceServiceStub:
                 request_serializer=maintenance__pb2.ExportReq.SerializeToString,
                 response_deserializer=maintenance__pb2.ExportPart.FromString,
                 _registered_method=True)
+        self.RevisionTimes = channel.unary_unary(
+                '/meteora.maintenance.MaintenanceService/RevisionTimes',
+                request_serializer=maintenance__pb2.RevisionTimesReq.SerializeToString,
+                response_deserializer=maintenance__pb2.RevisionTimesReply.FromString,
+                _registered_method=True)
 
 
 class MaintenanceServiceServicer:
@@ -64,6 +69,14 @@ class MaintenanceServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def RevisionTimes(self, request, context):
+        """The times of revisions, and the revision at a time: exact to a second, or to 0.2 % of their age. A revision's time is
+        never before its write, and the revision at a time has no later write.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_MaintenanceServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -76,6 +89,11 @@ def add_MaintenanceServiceServicer_to_server(servicer, server):
                     servicer.Export,
                     request_deserializer=maintenance__pb2.ExportReq.FromString,
                     response_serializer=maintenance__pb2.ExportPart.SerializeToString,
+            ),
+            'RevisionTimes': grpc.unary_unary_rpc_method_handler(
+                    servicer.RevisionTimes,
+                    request_deserializer=maintenance__pb2.RevisionTimesReq.FromString,
+                    response_serializer=maintenance__pb2.RevisionTimesReply.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -132,6 +150,33 @@ class MaintenanceService:
             '/meteora.maintenance.MaintenanceService/Export',
             maintenance__pb2.ExportReq.SerializeToString,
             maintenance__pb2.ExportPart.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RevisionTimes(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/meteora.maintenance.MaintenanceService/RevisionTimes',
+            maintenance__pb2.RevisionTimesReq.SerializeToString,
+            maintenance__pb2.RevisionTimesReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -12,6 +12,7 @@ in; and the disk is closed when nobody can write to it any more.
 import asyncio
 import random
 import secrets
+import time
 from collections.abc import AsyncIterator, Coroutine
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import cached_property, partial
@@ -45,6 +46,7 @@ from meteora.pb.kv_pb2_grpc import add_KvServiceServicer_to_server
 from meteora.pb.maintenance_pb2_grpc import add_MaintenanceServiceServicer_to_server
 from meteora.pb.peer_pb2_grpc import add_PeerServiceServicer_to_server
 from meteora.pb.raft_pb2_grpc import add_RaftServiceServicer_to_server
+from meteora.retention import parse_retention
 from meteora.rpc.host import Bounds, RpcServer, create_rpc_server, longest_body_bytes
 from meteora.server.access.administration import Administration
 from meteora.server.access.passwords import Passwords
@@ -256,8 +258,10 @@ class Server:
             lease_reads=config.lease_reads,
             release=OWN_RELEASE,
             clock=seconds_awake_or_not,
+            wall_clock=time.time,
             random_below=random.SystemRandom().randrange,
             reads_at_once=max(READ_BYTES // config.max_request_bytes, 1),
+            history=parse_retention(config.history),
             quota_bytes=config.quota_bytes,
             min_free_bytes=config.min_free_bytes,
             watch_progress_seconds=config.watch_progress_seconds,

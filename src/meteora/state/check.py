@@ -11,7 +11,7 @@ from meteora.errors import Corruption
 from meteora.state.alarms import ALARMS_KEY, decode_alarms
 from meteora.state.kept_results import KEPT_RESULTS, decode_result, decode_result_key
 from meteora.state.keyspace.compaction import decode_sweep
-from meteora.state.keyspace.records import LATEST, check_record
+from meteora.state.keyspace.records import LATEST, check_record, decode_revision
 from meteora.state.keyspace.store import SWEEP_KEY
 from meteora.state.legacy.conversion import UNCONVERTED_KEY
 from meteora.state.records import (
@@ -26,6 +26,7 @@ from meteora.state.records import (
     session_key,
 )
 from meteora.state.sessions import decode_session
+from meteora.state.timeline import CLOCKS_KEY, MARKS, UNTIMED_KEY, decode_clocks, decode_mark
 from meteora.state.users import USERS_PREFIX, Users, take_record
 from meteora.storage.rocks import KEY_VALUE, without_advice
 from meteora.storage.salvage import Tell, salvaged
@@ -93,5 +94,11 @@ def _check(path: Path, key: bytes, record: bytes) -> None:
         decode_sweep(record)
     elif key == ALARMS_KEY:
         decode_alarms(record)
+    elif key == CLOCKS_KEY:
+        decode_clocks(record)
+    elif key == UNTIMED_KEY:
+        decode_revision(record)
+    elif key.startswith(MARKS):
+        decode_mark(key, record)
     elif key not in (SESSIONS_DROPPED_KEY, ROLLING_HASH_KEY, UNCONVERTED_KEY):
         raise Corruption("no release writes this key")

@@ -49,6 +49,8 @@ class CommandKind(IntEnum):
     """The value is a `CopiedRevisions` from the same module. Since level 2."""
     RAISE_REVISION = 15
     """The value is the latest revision from now on, if that is higher. No key changes. Since level 3."""
+    MARK_TIME = 16
+    """The value is a `meteora.state.timeline.Clocks`. Since level 3."""
 
 
 class RequestId(NamedTuple):
@@ -113,6 +115,11 @@ def raise_level(level: int) -> Command:
 def raise_revision(revision: int) -> Command:
     """The command that skips all revisions up to this one."""
     return Command(CommandKind.RAISE_REVISION, 0, 0, 0, False, b"", revision.to_bytes(8))
+
+
+def mark_time(clocks: bytes) -> Command:
+    """The command that dates the latest revision."""
+    return Command(CommandKind.MARK_TIME, 0, 0, 0, False, b"", clocks)
 
 
 def compact(revision: int) -> Command:

@@ -14,7 +14,7 @@ An error while applying is no answer to a client. It is a fault of this disk, or
 stops, and each later `apply` raises the same error.
 """
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import chain
@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple, Self, TypeVar
 
 from meteora.errors import Corruption
-from meteora.features import LEVEL_OF_BOUNDED_TRANSACTIONS, LEVEL_OF_RENEWALS, ensure_supported
+from meteora.features import LEVEL_OF_BOUNDED_TRANSACTIONS, LEVEL_OF_RENEWALS, LEVEL_OF_TIMELINE, ensure_supported
 from meteora.raft.entry import Entry, EntryKind
 from meteora.raft.errors import InvariantViolation, ensure
 from meteora.state.alarms import ALARMS_KEY, decode_alarm_change, encode_alarms
@@ -42,6 +42,7 @@ from meteora.state.keyspace.records import Change as KeyChange
 from meteora.state.keyspace.records import Lease, encode_revision
 from meteora.state.keyspace.staging import StagedBatch, remove_staged
 from meteora.state.keyspace.store import ALONE, HistorySize, KeyspaceStore, Revisions
+from meteora.state.legacy.conversion import FIRST_REVISION
 from meteora.state.legacy.store import LegacyStore, build_legacy_batch
 from meteora.state.records import (
     APPLIED_KEY,
@@ -57,6 +58,7 @@ from meteora.state.records import (
 )
 from meteora.state.result import Applied, Outcome, WriteResult, encode_outcome
 from meteora.state.sessions import Sessions
+from meteora.state.timeline import UNTIMED_KEY, Timeline, decode_clocks
 from meteora.state.users import Change, Users
 from meteora.storage.rocks import WriteBatch
 from meteora.storage.throttle import Throttle, Unthrottled
@@ -64,7 +66,9 @@ from meteora.storage.throttle import Throttle, Unthrottled
 BATCH_BYTES: Final = 1024 * 1024
 """Bytes of entries that go into one write: a write holds the GIL, for some 3 ms per mebibyte."""
 
-RARE: Final = frozenset({CommandKind.RAISE_LEVEL, CommandKind.CHANGE_USERS, CommandKind.SET_ALARM})
+RARE: Final = frozenset(
+    {CommandKind.RAISE_LEVEL, CommandKind.CHANGE_USERS, CommandKind.SET_ALARM, CommandKind.MARK_TIME}
+)
 """Commands that change no key."""
 
 T = TypeVar("T")
@@ -98,6 +102,7 @@ class StateMachine:
     """The feature level of the cluster."""
     alarms: frozenset[int]
     """The members for which a program has raised an alarm."""
+    timeline: Timeline
     _is_changing: bool
     """Whether a thread changes the keyspace in memory, or has left it half changed."""
 
@@ -140,6 +145,7 @@ class StateMachine:
         self.membership, self._sessions, self._rolling_hash, self.level = state[4:8]
         self.users.become(state.users)
         self.alarms = state.alarms
+        self.timeline = state.timeline
         self._use(state.keyspace or LegacyStore(state.database))
         self._revisions = self._store.revisions
 
@@ -397,24 +403,34 @@ class StateMachine:
             self.alarms = self.alarms | {member} if is_raised else self.alarms - {member}
             batch.put(ALARMS_KEY, encode_alarms(self.alarms))
             return Outcome.APPLIED
+        if command.kind is CommandKind.MARK_TIME:
+            self._mark_time(command.value, batch)
+            return Outcome.APPLIED
         change = Change.decode(command.value)
         if self.level >= LEVEL_OF_RENEWALS:
             change = self.users.without_late_renewals(change)
         records = self.users.apply(change)
-        for key, record in records or ():
-            if record is None:
-                batch.delete(key)
-            else:
-                batch.put(key, record)
+        _add_records(batch, records or ())
         return Outcome.REFUSED if records is None else Outcome.APPLIED
+
+    def _mark_time(self, value: bytes, batch: Batch) -> None:
+        revisions = self._store.revisions
+        if revisions is None:
+            raise Corruption("the time of a revision, in a state without revisions")
+        _add_records(batch, self.timeline.add(decode_clocks(value), revisions, self.history_size.recorded_bytes))
 
     def _raise_level(self, value: bytes, batch: Batch) -> None:
         if len(value) != 1:
             raise Corruption(f"{value.hex()} is not a feature level: it was written by another release")
         ensure_supported(value[0], "the log")
+        begins_timeline = self.level < LEVEL_OF_TIMELINE <= value[0]
         self.level = max(self.level, value[0])
         batch.put(LEVEL_KEY, encode_level(self.level))
         self._use(self._store.at_level(self.level, batch))
+        revisions = self._store.revisions
+        if begins_timeline and revisions is not None and revisions.latest > FIRST_REVISION:
+            self.timeline.untimed = revisions.latest
+            batch.put(UNTIMED_KEY, encode_revision(revisions.latest))
 
     def _commands(self, entry: Entry) -> list[Command]:
         try:
@@ -445,6 +461,14 @@ class StateMachine:
         self.database.write(batch, last.index, sum(entry.size_bytes() for entry in entries))
         self.applied_index, self.applied_term = last.index, last.term
         self._store.report_changes(self.on_changes)
+
+
+def _add_records(batch: Batch, records: Iterable[tuple[bytes, bytes | None]]) -> None:
+    for key, record in records:
+        if record is None:
+            batch.delete(key)
+        else:
+            batch.put(key, record)
 
 
 def _ignore(changes: Iterator[KeyChange] | Span, revision: int) -> None:

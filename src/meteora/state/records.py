@@ -4,7 +4,7 @@
 "s" client id  ->  the client's session
 "t" client id, sequence  ->  the result of a write (see `meteora.state.kept_results`)
 "u" ...        ->  users, roles and tokens (see `meteora.state.users`)
-"m" name       ->  applied, membership, rolling hash, sessions, feature level, alarms
+"m" name       ->  applied, membership, rolling hash, sessions, feature level, alarms, times of revisions
 others         ->  keys with revisions (see `meteora.state.keyspace.records`), in place of "k"
 """
 
@@ -23,6 +23,7 @@ from meteora.state.keyspace.reads import SteppedView, View
 from meteora.state.keyspace.store import KeyspaceStore, Revisions
 from meteora.state.legacy.conversion import UNCONVERTED_KEY, UnconvertedView
 from meteora.state.sessions import Sessions, decode_session
+from meteora.state.timeline import CLOCKS_KEY, MARKS, MARKS_END, UNTIMED_KEY, Timeline
 from meteora.state.users import USERS_PREFIX, Users
 from meteora.storage.rocks import CORRUPTION_ADVICE, KEY_VALUE, Rocks, TableWriter
 
@@ -68,6 +69,7 @@ class State(NamedTuple):
     """None below the level of revisions."""
     alarms: frozenset[int]
     """The members for which a program has raised an alarm."""
+    timeline: Timeline
 
 
 def new_database(path: Path) -> Rocks:
@@ -98,6 +100,7 @@ def load_state(path: Path, database: Rocks) -> State:
         _load_users(path, database),
         _load_keyspace(path, database, level),
         decode_alarms(database.get(ALARMS_KEY)),
+        _load_timeline(path, database),
     )
 
 
@@ -163,6 +166,14 @@ def _load_keyspace(path: Path, database: Rocks, level: int) -> KeyspaceStore | N
     revisions = decode_revisions(database.get(APPLIED_KEY))
     try:
         return None if revisions is None else KeyspaceStore.load(database, revisions, level)
+    except Corruption as error:
+        raise Corruption(f"{path}: {error}. {CORRUPTION_ADVICE}") from error
+
+
+def _load_timeline(path: Path, database: Rocks) -> Timeline:
+    records = list(database.scan(MARKS, MARKS_END))
+    try:
+        return Timeline(database.get(CLOCKS_KEY), database.get(UNTIMED_KEY), records)
     except Corruption as error:
         raise Corruption(f"{path}: {error}. {CORRUPTION_ADVICE}") from error
 

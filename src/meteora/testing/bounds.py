@@ -8,10 +8,7 @@ from contextlib import contextmanager
 from random import Random
 from types import ModuleType
 from typing import Final
-from unittest.mock import patch
 
-from meteora.node import upkeep
-from meteora.node.disk import history as kept_history
 from meteora.node.watch import watches
 from meteora.state.keyspace import changes, compaction, events, history, reads, records, store
 from meteora.state.keyspace.cache import versions as latest
@@ -34,17 +31,6 @@ _BOUNDS: Final[tuple[tuple[str, tuple[ModuleType, ...], tuple[int, ...]], ...]] 
     ("MAX_QUEUED_BYTES", (watches,), (2_000, 20_000)),
 )
 """By name: the modules that have it, and what it may be."""
-
-
-@contextmanager
-def short_history(seconds: float) -> Iterator[None]:
-    """Let leaders keep the history of so many seconds; 0: the default."""
-    seconds = seconds or kept_history.KEPT_SECONDS
-    with (
-        patch.multiple(kept_history, KEPT_SECONDS=seconds, SAMPLE_SECONDS=min(seconds, kept_history.SAMPLE_SECONDS)),
-        patch.object(upkeep, "KEPT_SECONDS", seconds),
-    ):
-        yield
 
 
 @contextmanager

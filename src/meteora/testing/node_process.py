@@ -16,6 +16,7 @@ from meteora.node import Member, Node, NodeSettings, Removal
 from meteora.node.disk.recovery import create_cluster, replay
 from meteora.node.disk.snapshots import Snapshots
 from meteora.pb import common_pb2, peer_pb2
+from meteora.retention import DEFAULT_HISTORY, parse_retention
 from meteora.server.directory_notes import note_failure
 from meteora.server.membership.finding import ANSWER_SECONDS, PeerSearch
 from meteora.server.membership.joining import ASK_AGAIN_SECONDS, keep_address_recorded
@@ -232,6 +233,10 @@ class NodeProcess:
             watch_progress_seconds=WATCH_PROGRESS_SECONDS,
             release=machine.release,
             is_founder=self._stored.identity is not None and self._stored.identity.founder,
+            wall_clock=self._cluster.loop.wall_clock,
+            history=parse_retention(
+                f"{conditions.history_seconds}s" if conditions.history_seconds else DEFAULT_HISTORY
+            ),
             quota_bytes=conditions.quota_bytes,
             min_free_bytes=MIN_FREE_BYTES if conditions.disk_bytes else 0,
             disk_space=self._disk_space,

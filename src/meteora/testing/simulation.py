@@ -25,7 +25,7 @@ from meteora.testing.api import Apis
 from meteora.testing.api_clients import run_client
 from meteora.testing.application import Application
 from meteora.testing.batching_client import BatchingClient
-from meteora.testing.bounds import low_bounds, short_history
+from meteora.testing.bounds import low_bounds
 from meteora.testing.clients import CROWD_USERS, Client, Outcome
 from meteora.testing.cluster import Cluster, Machine
 from meteora.testing.conditions import Conditions, Disaster
@@ -151,7 +151,6 @@ class Simulation:
         try:
             with (
                 low_bounds(Random(f"bounds {self.seed}")),
-                short_history(self.cluster.conditions.history_seconds),
                 simulated_system(self.cluster),
             ):
                 self._loop.run_until_complete(self._main())

@@ -202,6 +202,8 @@ def words_of(kind: Kind) -> st.SearchStrategy[Any]:
     match kind:
         case Directory():
             return WORDS.map(lambda text: Path("/not-there", text))
+        case Text("LENGTH"):
+            return st.sampled_from(["24h", "1000rev", "until-compact"])
         case Text("HOST"):
             return st.sampled_from(["node-1", "10.0.0.1", "[::1]"])
         case Text():
@@ -231,7 +233,7 @@ def test_no_variable_that_a_command_reads_is_warned_of(run: Run, monkeypatch: py
 FILES = {"cert_file": Path("/certificates/node.crt"), "key_file": Path("/certificates/node.key")}
 CA = {"trusted_ca_file": Path("/certificates/ca.crt"), "client_cert_auth": True}
 
-TLS_ENDINGS = ("cert_file", "key_file", "ca_file", "cert_auth", "allowed_names")
+TLS_ENDINGS = ("cert_file", "key_file", "ca_file", "cert_auth", "cert_users", "allowed_names")
 
 TLS = st.sampled_from([{}, FILES, {"auto_tls": True}, FILES | CA])
 PEER_TLS = st.sampled_from([{}, {"auto_tls": True}, FILES | CA, FILES | CA | {"allowed_names": ("node-1", "node-2")}])

@@ -89,7 +89,9 @@ SERVICES: Final[Mapping[str, Service]] = {
         _OF_AUTH,
         is_of_users=True,
     ),
-    "meteora.maintenance.MaintenanceService": Service({"Backup": Needs.ROOT, "Export": Needs.ROOT}),
+    "meteora.maintenance.MaintenanceService": Service(
+        {"Backup": Needs.ROOT, "Export": Needs.ROOT, "RevisionTimes": Needs.LOGIN}
+    ),
     "meteora.copy.CopyService": Service({"Copy": Needs.ROOT}),
     # Users do not say which node is a member: docs/auth.md has what protects the Raft port.
     "meteora.peer.PeerService": Service(

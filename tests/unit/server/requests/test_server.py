@@ -40,6 +40,7 @@ KEYS = {
     *(f"/v3electionpb.Election/{name}" for name in ("Campaign", "Proclaim", "Leader", "Observe", "Resign")),
 }
 LOGIN = {
+    "/meteora.maintenance.MaintenanceService/RevisionTimes",
     *(f"/{service}/{name}" for service in AUTH for name in ("UserGet", "RoleGet")),
     "/meteora.raft.RaftService/Status",
     "/meteora.raft.RaftService/NodeStatus",

@@ -1,4 +1,4 @@
-"""`meteora.maintenance.MaintenanceService`: backups and exports, streamed as fast as the client takes them."""
+"""`meteora.maintenance.MaintenanceService`: backups, exports, and the times of revisions."""
 
 import asyncio
 import time
@@ -21,6 +21,9 @@ MESSAGE_BYTES: Final = 1 << 20
 EXPORT_RECORDS: Final = 512
 """In one message: each becomes an object of its own on the event loop, some 0.5 ms for all."""
 
+MAX_TIMED_REVISIONS: Final = 10_000
+"""Revisions in one request for their times: some 15 ms on the event loop."""
+
 
 class MaintenanceService:
     """All of the data at once. The caller is judged again once this node has caught up."""
@@ -28,6 +31,21 @@ class MaintenanceService:
     def __init__(self, node: Node, cluster_id: int) -> None:
         self._node = node
         self._cluster_id = cluster_id
+
+    async def RevisionTimes(  # noqa: N802  the name in the proto
+        self, request: maintenance_pb2.RevisionTimesReq, call: Call
+    ) -> maintenance_pb2.RevisionTimesReply:
+        """Return the times of revisions, and the revision at a time."""
+        if len(request.revisions) > MAX_TIMED_REVISIONS:
+            raise InvalidRequest(f"a request asks for the times of at most {MAX_TIMED_REVISIONS} revisions")
+        await self._node.catch_up(call.deadline)
+        call.ensure_allowed()
+        times = self._node.revision_times
+        return maintenance_pb2.RevisionTimesReply(
+            unix_ms=[round((time or 0) * 1000) for time in times.times_of(request.revisions)],
+            revision=times.revision_at(request.at_unix_ms / 1000) if request.HasField("at_unix_ms") else None,
+            oldest_unix_ms=round((times.oldest_time() or 0) * 1000),
+        )
 
     # Each is a coroutine that writes, and no generator: a generator can't see how long its client takes.
 

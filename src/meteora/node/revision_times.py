@@ -1,0 +1,114 @@
+"""Keeps the timeline of revisions up to date while this node leads, and answers questions about it on any node.
+
+Rule: answers err to one side. A revision's time is never before its write, and the revision at a time has no later
+write. They are exact to `MARK_SECONDS`, and less for old revisions (see `meteora.state.timeline`).
+"""
+
+import time
+from bisect import bisect_right
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Final
+
+from meteora.features import LEVEL_OF_TIMELINE
+from meteora.node.cluster.releases import FeatureLevel
+from meteora.node.settings import NodeSettings
+from meteora.raft import RawNode
+from meteora.raft.errors import ProposalDropped
+from meteora.state.command import encode_batch, mark_time
+from meteora.state.keyspace.store import Revisions
+from meteora.state.machine import StateMachine
+from meteora.state.timeline import Clocks, Timeline, first_from
+
+MARK_SECONDS: Final = 1.0
+"""Shortest time between two marks. Each is a log entry."""
+
+IDLE_MARK_SECONDS: Final = 60.0
+"""Time between two readings of the clocks while history ages and nobody writes; a tenth of the history if that is less.
+A restart of all nodes loses the running time since the last one."""
+
+
+class RevisionTimes:
+    """The timeline as one node has it. `now` is the event loop's time; other times are Unix seconds."""
+
+    def __init__(self, settings: NodeSettings, raw: RawNode, state_machine: StateMachine, level: FeatureLevel) -> None:
+        self._settings = settings
+        self._wall_clock = settings.wall_clock or time.time
+        self._raw = raw
+        self._state_machine = state_machine
+        self._level = level
+        self.timeline = Timeline()
+        """The state's timeline. Below its feature level: one in memory, which only ages the history."""
+        self._started_at: float | None = None
+        """The loop's time at which the running time was 0."""
+        self._marked_at: float | None = None
+
+    def check(self, now: float, revisions: Revisions) -> float:
+        """Mark the latest revision if that is due, and return the cluster's running time in seconds."""
+        state = self._state_machine
+        is_replicated = state.level >= LEVEL_OF_TIMELINE and self._settings.wall_clock is not None
+        if is_replicated and self.timeline is not state.timeline:
+            self.timeline, self._started_at, self._marked_at = state.timeline, None, None
+        # A reading is late by the time that it took to get here, so the earliest start is the truest.
+        started_at = now - self.timeline.clocks.running_ms / 1000
+        self._started_at = started_at if self._started_at is None else min(self._started_at, started_at)
+        running_seconds = now - self._started_at
+        if (self._raw.leads or not is_replicated) and self._is_due(now, running_seconds, revisions):
+            self._marked_at = now
+            clocks = Clocks(int(running_seconds * 1000), max(int(self._wall_clock() * 1000), 0))
+            if is_replicated:
+                with suppress(ProposalDropped):
+                    self._raw.propose([encode_batch([mark_time(clocks.encode())])])
+            else:
+                self.timeline.add(clocks, revisions, state.history_size.recorded_bytes)
+        return running_seconds
+
+    def _is_due(self, now: float, running_seconds: float, revisions: Revisions) -> bool:
+        marks, kept_seconds = self.timeline.marks, self._settings.history.seconds
+        if self._marked_at is not None and now < self._marked_at + MARK_SECONDS:
+            return False
+        if not marks or marks[-1].revision < revisions.latest:
+            return True
+        idle_seconds = running_seconds - self.timeline.clocks.running_ms / 1000
+        is_ageing = kept_seconds > 0 and revisions.compacted < revisions.latest
+        return is_ageing and idle_seconds >= min(IDLE_MARK_SECONDS, kept_seconds / 10)
+
+    def times_of(self, revisions: Iterable[int]) -> list[float | None]:
+        """Return the time of each revision; None if it is compacted, in the future, or older than the timeline.
+
+        Raises `ChangeRefused` below the timeline's feature level.
+        """
+        timeline, (latest, compacted) = self._replicated()
+        marks, times = timeline.marks, timeline.unix_times()
+
+        def time_of(revision: int) -> float | None:
+            if not max(compacted, timeline.untimed + 1) <= revision <= latest:
+                return None
+            position = first_from(marks, revision)
+            if position == len(marks):
+                return max(self._wall_clock(), timeline.clocks.unix_ms / 1000)
+            return times[position] / 1000
+
+        return [time_of(revision) for revision in revisions]
+
+    def revision_at(self, unix_time: float) -> int | None:
+        """Return the latest revision at a time; None if that is before the history. Raises as `times_of`."""
+        timeline, (latest, compacted) = self._replicated()
+        if unix_time >= self._wall_clock():
+            return latest
+        position = bisect_right(timeline.unix_times(), unix_time, key=lambda unix_ms: unix_ms / 1000) - 1
+        if position < 0 or timeline.marks[position].revision < compacted:
+            return None
+        return timeline.marks[position].revision
+
+    def oldest_time(self) -> float | None:
+        """Return the earliest time that has a revision; None if only the present has. Raises as `times_of`."""
+        timeline, (_, compacted) = self._replicated()
+        timed = zip(timeline.marks, timeline.unix_times(), strict=True)
+        return next((unix_ms / 1000 for mark, unix_ms in timed if mark.revision >= compacted), None)
+
+    def _replicated(self) -> tuple[Timeline, Revisions]:
+        self._level.ensure(LEVEL_OF_TIMELINE)
+        revisions = self._state_machine.revisions()
+        assert revisions is not None
+        return self._state_machine.timeline, revisions
