@@ -11,7 +11,7 @@ from typing import Final
 
 from meteora.config import HIGHEST_MAX_REQUEST_BYTES, MAX_KEY_BYTES
 from meteora.errors import Corruption
-from meteora.features import LEVEL_OF_REVISIONS, LEVEL_OF_USERS
+from meteora.features import LEVEL_OF_COUNTS, LEVEL_OF_REVISIONS, LEVEL_OF_USERS
 from meteora.state.alarms import decode_alarm_change
 from meteora.state.command import COMMAND_OVERHEAD_BYTES, Command, CommandKind, decode_batch
 from meteora.state.keyspace.copying import decode_copied_keys, decode_copied_revisions
@@ -62,7 +62,7 @@ def _ensure_applicable(command: Command, level: int) -> None:
     if command.kind in _OF_REVISIONS and level >= LEVEL_OF_REVISIONS:
         decoded = _OF_REVISIONS[command.kind](command.value)
         if isinstance(decoded, Transaction):
-            _ensure_transaction(decoded, command.kind)
+            _ensure_transaction(decoded, command.kind, level)
         return
     if command.kind is not CommandKind.CHANGE_USERS:
         raise Corruption(f"only a leader proposes {command.kind.name}")
@@ -74,9 +74,11 @@ def _ensure_applicable(command: Command, level: int) -> None:
         raise Corruption("a change of users has more in it than is taken, or no member writes it so")
 
 
-def _ensure_transaction(transaction: Transaction, kind: CommandKind) -> None:
+def _ensure_transaction(transaction: Transaction, kind: CommandKind, level: int) -> None:
     """Raises `Corruption`."""
     if kind is CommandKind.TRANSACTION and Reach(transaction).ranges:
         raise Corruption("a transaction over ranges that does not say so")
+    if level < LEVEL_OF_COUNTS and Reach(transaction).has_counts:
+        raise Corruption(f"a compare of a count at feature level {level}")
     if may_change_twice(transaction):
         raise Corruption("a transaction that changes a key twice")

@@ -249,6 +249,8 @@ def taken(transaction: Transaction, pairs: Pairs, branches: list[bool]) -> list[
 
 def _is_true(compare: Compare, pairs: Pairs) -> bool:
     """Return whether all keys of the range are so; a range without keys is as a key that is not there."""
+    if compare.target is Target.COUNT:
+        return _HOLDS[compare.relation](len(keys_in(pairs, compare.key, compare.end)), compare.number)
     holds, compared = _HOLDS[compare.relation], _COMPARED[compare.target]
     is_of_value = compare.target is Target.VALUE
     given = compare.value if is_of_value else compare.number

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from meteora.features import LEVEL_OF_REVISIONS, SUPPORTED_LEVEL
 from meteora.raft.entry import Entry
 from meteora.state.command import Command, CommandKind, encode_batch, raise_level
-from meteora.state.keyspace.transaction import Delete, Put, Transaction, encode
+from meteora.state.keyspace.transaction import Compare, Delete, Put, Relation, Target, Transaction, decode, encode
 from meteora.state.proposals import MAX_PROPOSAL_BYTES, refusal_of
 from meteora.state.users import Change, User
 from tests.unit.state.state_machines import delete, opened, put
@@ -92,6 +92,17 @@ def test_transaction_that_changes_a_key_twice_is_refused() -> None:
         value = encode(Transaction((), (Put(b"a"), deleted), ()))
         command = Command(CommandKind.RANGE_TRANSACTION, 1, 1, 1, False, b"", value)
         assert refusal(command, level=LEVEL_OF_REVISIONS) == why
+
+
+COUNTING = bytes.fromhex("000000010000000000000000 0500 000000010000000100000000 0000000000000002 6162")
+"""A transaction as the log has it, which compares the number of keys from a up to b with 2."""
+
+
+def test_compare_of_a_count_needs_its_feature_level() -> None:
+    assert decode(COUNTING).compares == (Compare(Target.COUNT, Relation.EQUAL, b"a", b"b", 2),)
+    command = Command(CommandKind.RANGE_TRANSACTION, 1, 1, 1, False, b"", COUNTING)
+    assert refusal(command) == ""
+    assert refusal(command, level=LEVEL_OF_REVISIONS) == "a compare of a count at feature level 2"
 
 
 def test_a_batch_without_commands_is_refused() -> None:

@@ -6,7 +6,7 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 from meteora.errors import NotApplied, OutcomeUnknown, Overloaded
-from meteora.features import LEVEL_OF_REVISIONS
+from meteora.features import LEVEL_OF_COUNTS, LEVEL_OF_REVISIONS
 from meteora.node.cluster.releases import FeatureLevel
 from meteora.node.disk.disk_space import SpaceMonitor, size_text
 from meteora.node.requests.writes import PendingWrites
@@ -72,6 +72,8 @@ class KeyspaceChanges:
         self, transaction: Transaction, reach: Reach, deadline: float, request_id: RequestId | None
     ) -> Written:
         self._ensure_taken(request_id, needs_room=reach.has_puts)
+        if reach.has_counts:
+            self._feature_level.ensure(LEVEL_OF_COUNTS)
         return self._begin(_kind_of(reach), encode(transaction), deadline, request_id, transaction)
 
     async def _delete_ranges(

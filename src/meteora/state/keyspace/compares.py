@@ -43,8 +43,10 @@ class Compares:
         before = self._keys
         for key, record in self._versions.scan(*latest_range(compare.key, compare.end)):
             self._keys += 1
-            if not self._holds(compare, key, record):
+            if compare.target is not Target.COUNT and not self._holds(compare, key, record):
                 return False
+        if compare.target is Target.COUNT:
+            return _stands(compare.relation, self._keys - before, compare.number)
         return self._keys > before or self._holds(compare, compare.key, None)
 
     def count_value(self, record: bytes | None) -> None:
@@ -74,6 +76,8 @@ def _holds(compare: Compare, key: bytes, record: bytes | None, versions: LatestV
             number = version.mod_revision
         case Target.LEASE:
             number = version.lease
+        case Target.COUNT:
+            number = 1
         case _:
             assert_never(compare.target)
     return _stands(compare.relation, number, compare.number)

@@ -32,6 +32,8 @@ class Target(IntEnum):
     MOD_REVISION = 2
     VALUE = 3
     LEASE = 4
+    COUNT = 5
+    """The number of keys in the range, which always has an end."""
 
 
 class Relation(IntEnum):
@@ -129,7 +131,7 @@ def parts_of(transaction: Transaction) -> list[Part]:
 class Reach:
     """The keys that transactions name, on any branch."""
 
-    __slots__ = ("deleted_ranges", "has_puts", "keys", "ranges", "read_values")
+    __slots__ = ("deleted_ranges", "has_counts", "has_puts", "keys", "ranges", "read_values")
 
     def __init__(self, transaction: Transaction | None = None) -> None:
         self.keys: list[bytes] = []
@@ -140,6 +142,7 @@ class Reach:
         self.read_values: list[bytes] = []
         """The keys whose stored values they may copy or order, however long those are."""
         self.has_puts = False
+        self.has_counts = False
         if transaction is not None:
             self.add(transaction)
 
@@ -147,6 +150,8 @@ class Reach:
         """Add the keys of a transaction."""
         for compare in transaction.compares:
             self._add_range(compare.key, compare.end)
+            if compare.target is Target.COUNT:
+                self.has_counts = True
             if compare.target is Target.VALUE and compare.relation in (Relation.GREATER, Relation.LESS):
                 self.read_values.append(compare.key)
         for operation in transaction.success + transaction.failure:
@@ -296,6 +301,8 @@ class _Reader:
         if target >= len(_TARGETS) or relation >= len(_RELATIONS):
             raise ValueError(f"this release knows no compare of target {target} by relation {relation}")
         key, end, value = self._bytes(key_bytes), self._bytes(end_bytes), self._bytes(value_bytes)
+        if _TARGETS[target] is Target.COUNT and not end:
+            raise ValueError("a count has no range")
         return _new(Compare, (_TARGETS[target], _RELATIONS[relation], key, end, number, value))
 
     def _operation(self, depth: int) -> Operation:

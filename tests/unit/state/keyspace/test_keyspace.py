@@ -133,11 +133,12 @@ def some_value(random):
 
 
 def some_compare(random):
+    target = random.choice(list(Target))
     return Compare(
-        random.choice(list(Target)),
+        target,
         random.choice(list(Relation)),
         random.choice(KEYS),
-        random.choice([b"", b"", *ENDS]),
+        random.choice([*filter(None, ENDS)] if target is Target.COUNT else [b"", b"", *ENDS]),
         random.choice([0, 1, 2, 5, random.randrange(60)]),
         some_value(random),
     )

@@ -42,9 +42,10 @@ MAX_RANGES: Final = 3 * MAX_OPERATIONS
 
 # etcd's enums have the numbers of ours.
 _ORDERS: Final = list(Order)
-_TARGETS: Final = list(Target)
+_TARGETS: Final = [each for each in Target if each is not Target.COUNT]
 _RELATIONS: Final = list(Relation)
 _DESCEND: Final = 2
+_VALUE: Final = 3
 
 _LENGTH_DELIMITED: Final = 2
 """The wire type of bytes and messages. That of numbers is 0."""
@@ -53,6 +54,9 @@ _MAX_INT64: Final = (1 << 63) - 1
 
 _FIRST_TARGET_FIELD: Final = 4
 """The field of a compare with the number for target 0. Those of the other targets follow."""
+
+_COUNT: Final = 100
+"""Our own target, far from those that etcd may add."""
 
 # As in `meteora.state.command`: half the time of a class's own constructor.
 _new = tuple.__new__
@@ -253,11 +257,11 @@ def _compare(fields: _Fields) -> Compare:
     key = end = value = b""
     relation = target = number = given = 0
     while field := fields.next():
-        is_given = _FIRST_TARGET_FIELD <= field < _FIRST_TARGET_FIELD + len(_TARGETS)
+        is_given = 0 <= field - _FIRST_TARGET_FIELD < len(_TARGETS) or field - _FIRST_TARGET_FIELD == _COUNT
         fields.once(_FIRST_TARGET_FIELD if is_given else field)
         if is_given:
             given = field - _FIRST_TARGET_FIELD
-            value, number = (fields.text(), 0) if _TARGETS[given] is Target.VALUE else (b"", fields.number())
+            value, number = (fields.text(), 0) if given == _VALUE else (b"", fields.number())
         elif field == 1:
             relation = fields.enum()
         elif field == 2:
@@ -270,7 +274,11 @@ def _compare(fields: _Fields) -> Compare:
             raise _Unusual
     _ensure_key(key)
     # As in etcd, an unknown enum counts as 0, and a value for another target is ignored.
-    target, relation = target if target < len(_TARGETS) else 0, relation if relation < len(_RELATIONS) else 0
+    relation = relation if relation < len(_RELATIONS) else 0
+    if target == _COUNT:
+        number = number if given == _COUNT else 0
+        return _new(Compare, (Target.COUNT, _RELATIONS[relation], key, end or key + b"\x00", number, b""))
+    target = target if target < len(_TARGETS) else 0
     if given != target:
         value, number = b"", 0
     return _new(Compare, (_TARGETS[target], _RELATIONS[relation], key, end, number, value))

@@ -36,8 +36,10 @@ def ensure(condition):
 
 def compare_by_protobuf(compare):
     ensure(compare.key)
-    target = Target(compare.target) if compare.target in set(Target) else Target.VERSION
     relation = Relation(compare.result) if compare.result in set(Relation) else Relation.EQUAL
+    if compare.target == rpc_pb2.Compare.COUNT:
+        return Compare(Target.COUNT, relation, compare.key, compare.range_end or compare.key + b"\0", compare.count)
+    target = Target(compare.target) if compare.target in range(len(TARGETS)) else Target.VERSION
     given = {"value" if target is Target.VALUE else "number": getattr(compare, TARGETS[target])}
     return Compare(target, relation, compare.key, compare.range_end, **given)
 
@@ -114,6 +116,13 @@ def test_damaged_message_means_what_protobuf_reads(seed):
             assert transaction == expected(each), each
             accepted += transaction is not None
     assert accepted > 300
+
+
+@pytest.mark.parametrize("given", [{"count": 3, "range_end": b"b"}, {"count": 1}, {"version": 3}])
+@pytest.mark.parametrize("target", [rpc_pb2.Compare.COUNT, rpc_pb2.Compare.VERSION, int(Target.COUNT)])
+def test_compare_of_a_count_means_what_protobuf_reads(target, given):
+    message = rpc_pb2.TxnRequest(compare=[rpc_pb2.Compare(key=b"a", target=target, **given)]).SerializeToString()
+    assert transaction_of(message) == expected(message)
 
 
 PUT = rpc_pb2.PutRequest(key=b"a", value=b"1").SerializeToString()
