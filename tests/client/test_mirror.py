@@ -102,3 +102,19 @@ def test_mirror_says_why_it_can_not_follow(run):
                 await waiting
 
     run(scenario)
+
+
+@pytest.mark.parametrize("other", ["reach/b", "elsewhere"])
+def test_mirror_reaches_the_revision_of_any_write(run, other):
+    async def scenario(client):
+        async with client.mirror("reach/") as mirror:
+            await client.put("reach/a", other)
+            revision = await client.put(other, "")
+            assert (await mirror.reach(revision))["a"].text == other
+            assert mirror.revision >= revision
+            await client.delete("reach/a")
+            assert "a" not in await mirror.reach(0)
+            with pytest.raises(TimeoutError):
+                await mirror.reach(revision + 1000, wait_seconds=0.05)
+
+    run(scenario)

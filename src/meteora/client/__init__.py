@@ -13,11 +13,12 @@ from meteora.client.entries import Change, Condition, Delete, Entry, Put, absent
 from meteora.client.errors import Conflict, HistoryGone, LeaseLost, LockBusy, LockLost, NotSupported
 from meteora.client.reading import SerializableRead
 from meteora.client.recipes.announcement import AsyncAnnouncement
-from meteora.client.recipes.blocking import Announcement, Changes, Job, Lease, Lock, Mirror
+from meteora.client.recipes.blocking import Announcement, Changes, Job, Lease, Lock, Mirror, Shared
 from meteora.client.recipes.jobs import AsyncJob
 from meteora.client.recipes.lease import AsyncLease
 from meteora.client.recipes.lock import AsyncLock
 from meteora.client.recipes.mirror import AsyncMirror
+from meteora.client.recipes.shared import AsyncShared
 from meteora.client.recipes.watch import AsyncChanges
 from meteora.client.tls import TlsConfig
 from meteora.client.users import Permission, UsersStatus, end_of_prefix
@@ -42,6 +43,7 @@ __all__ = [
     "AsyncLease",
     "AsyncLock",
     "AsyncMirror",
+    "AsyncShared",
     "BackupPart",
     "Change",
     "ChangeRefused",
@@ -75,6 +77,7 @@ __all__ = [
     "Put",
     "RequestError",
     "SerializableRead",
+    "Shared",
     "TlsConfig",
     "Unauthenticated",
     "UsersStatus",

@@ -2,12 +2,19 @@
 """Writes on conditions."""
 
 from collections.abc import Callable, Sequence
+from math import inf
 from typing import Final
 
 from meteora.client._generated.calls import Calls
 from meteora.client._generated.reader import read_entry
-from meteora.client.core.arguments import as_bytes, checked_int, key_text
+from meteora.client.core.arguments import (
+    as_bytes,
+    checked_int,
+    checked_number,
+    key_text,
+)
 from meteora.client.core.etcd_methods import TRANSACTION
+from meteora.client.core.retry import TURN_SECONDS
 from meteora.client.entries import (
     Condition,
     Delete,
@@ -72,7 +79,9 @@ class Writer:
         """
         return self.transaction(Delete(key), when=_at(key, if_revision))
 
-    def update(self, key: bytes | str, change: Callable[[bytes | None], bytes | str]) -> bytes:
+    def update(
+        self, key: bytes | str, change: Callable[[bytes | None], bytes | str], *, wait_seconds: float | None = None
+    ) -> bytes:
         """Replace a value by what `change` makes of it, and return that.
 
             client.update("hits", lambda old: str(int(old or 0) + 1))
@@ -80,13 +89,15 @@ class Writer:
         No change gets lost: if another client writes the key meanwhile, `change` is called again with the new value. It
         gets None if there is no such key. If it raises, nothing is done. The key keeps its lease.
 
-        Raises `Conflict` if other writers win 500 times in a row, or 30 times against a slow `change`; but never before
-        the client's `timeout_seconds`.
+        Raises `Conflict` if other writers keep winning for `wait_seconds`. Without that limit, it does so after 500
+        conflicts, or 30 with a slow `change`; but never before the client's `timeout_seconds`.
         """
-        with self._calls.pool.turn(as_bytes(key)):
-            return self._update(key, change)
+        left_seconds = inf if wait_seconds is None else max(checked_number("wait_seconds", wait_seconds), 0.0)
+        end = self._calls.clock() + left_seconds
+        with self._calls.pool.turn(as_bytes(key), min(left_seconds, TURN_SECONDS)):
+            return self._update(key, change, end)
 
-    def _update(self, key: bytes | str, change: Callable[[bytes | None], bytes | str]) -> bytes:
+    def _update(self, key: bytes | str, change: Callable[[bytes | None], bytes | str], end: float) -> bytes:
         name, entry = key_text(as_bytes(key)), read_entry(self._calls, key)
         clock, timeout_seconds = self._calls.clock, self._calls.timeout_seconds
         conflicts, change_seconds, deadline = 0, 0.0, clock() + timeout_seconds
@@ -100,14 +111,15 @@ class Writer:
             except Conflict as conflict:
                 conflicts += 1
                 max_conflicts = MAX_CONFLICTS if change_seconds < timeout_seconds else MAX_SLOW_CONFLICTS
-                if conflicts >= max_conflicts and clock() >= deadline:
+                if clock() >= end or (end == inf and conflicts >= max_conflicts and clock() >= deadline):
                     conflict.add_note(f"Other writers were faster {conflicts} times: let all of them take a lock.")
                     raise
                 entry = conflict.found[name]
             else:
                 return value
             if conflicts >= HASTY_ATTEMPTS:
-                self._calls.pool.pause(min(conflicts**2 * PAUSE_SECONDS, MAX_PAUSE_SECONDS) * self._calls.chance())
+                pause_seconds = min(conflicts**2 * PAUSE_SECONDS, MAX_PAUSE_SECONDS) * self._calls.chance()
+                self._calls.pool.pause(min(pause_seconds, end - clock()))
                 entry = read_entry(self._calls, key)
 
 

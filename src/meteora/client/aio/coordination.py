@@ -11,6 +11,7 @@ from meteora.client.recipes.jobs import AsyncJob, taking
 from meteora.client.recipes.lease import AsyncLease, leasing
 from meteora.client.recipes.lock import AsyncLock, Reminder, lead, locking
 from meteora.client.recipes.mirror import AsyncMirror, mirroring
+from meteora.client.recipes.shared import AsyncShared, sharing
 from meteora.client.recipes.watch import AsyncChanges, watching
 
 T = TypeVar("T")
@@ -68,6 +69,22 @@ class AsyncCoordination:
         The mirror is complete when the block begins. During an outage it keeps the last state, and `age_seconds` rises.
         """
         return mirroring(self._calls, prefix)
+
+    def shared(
+        self, prefix: bytes | str, *, timeout_seconds: float | None = None
+    ) -> AbstractAsyncContextManager[AsyncShared]:
+        """Share the JSON values under `prefix` while a block runs: a mapping that plain functions change.
+
+            def deposit(state, name, amount):
+                state[name] = state.get(name, 0) + amount
+
+            async with client.shared("accounts/") as accounts:
+                await accounts.run(deposit, "ann", 5)
+                print(accounts["ann"])
+
+        Each `run` is atomic, durable and linearizable, and ends within `timeout_seconds`, by default the client's.
+        """
+        return sharing(self._calls, prefix, timeout_seconds)
 
     def announce(
         self, key: bytes | str, value: bytes | str = b"", *, ttl_seconds: float = 10.0

@@ -1,12 +1,14 @@
 """Writes on conditions on asyncio. The blocking twin is generated from this file."""
 
 from collections.abc import Callable, Sequence
+from math import inf
 from typing import Final
 
 from meteora.client.aio.calls import AsyncCalls
 from meteora.client.aio.reader import read_entry
-from meteora.client.core.arguments import as_bytes, checked_int, key_text
+from meteora.client.core.arguments import as_bytes, checked_int, checked_number, key_text
 from meteora.client.core.etcd_methods import TRANSACTION
+from meteora.client.core.retry import TURN_SECONDS
 from meteora.client.entries import (
     Condition,
     Delete,
@@ -71,7 +73,9 @@ class AsyncWriter:
         """
         return await self.transaction(Delete(key), when=_at(key, if_revision))
 
-    async def update(self, key: bytes | str, change: Callable[[bytes | None], bytes | str]) -> bytes:
+    async def update(
+        self, key: bytes | str, change: Callable[[bytes | None], bytes | str], *, wait_seconds: float | None = None
+    ) -> bytes:
         """Replace a value by what `change` makes of it, and return that.
 
             await client.update("hits", lambda old: str(int(old or 0) + 1))
@@ -79,13 +83,15 @@ class AsyncWriter:
         No change gets lost: if another client writes the key meanwhile, `change` is called again with the new value. It
         gets None if there is no such key. If it raises, nothing is done. The key keeps its lease.
 
-        Raises `Conflict` if other writers win 500 times in a row, or 30 times against a slow `change`; but never before
-        the client's `timeout_seconds`.
+        Raises `Conflict` if other writers keep winning for `wait_seconds`. Without that limit, it does so after 500
+        conflicts, or 30 with a slow `change`; but never before the client's `timeout_seconds`.
         """
-        async with self._calls.pool.turn(as_bytes(key)):
-            return await self._update(key, change)
+        left_seconds = inf if wait_seconds is None else max(checked_number("wait_seconds", wait_seconds), 0.0)
+        end = self._calls.clock() + left_seconds
+        async with self._calls.pool.turn(as_bytes(key), min(left_seconds, TURN_SECONDS)):
+            return await self._update(key, change, end)
 
-    async def _update(self, key: bytes | str, change: Callable[[bytes | None], bytes | str]) -> bytes:
+    async def _update(self, key: bytes | str, change: Callable[[bytes | None], bytes | str], end: float) -> bytes:
         name, entry = key_text(as_bytes(key)), await read_entry(self._calls, key)
         clock, timeout_seconds = self._calls.clock, self._calls.timeout_seconds
         conflicts, change_seconds, deadline = 0, 0.0, clock() + timeout_seconds
@@ -99,16 +105,15 @@ class AsyncWriter:
             except Conflict as conflict:
                 conflicts += 1
                 max_conflicts = MAX_CONFLICTS if change_seconds < timeout_seconds else MAX_SLOW_CONFLICTS
-                if conflicts >= max_conflicts and clock() >= deadline:
+                if clock() >= end or (end == inf and conflicts >= max_conflicts and clock() >= deadline):
                     conflict.add_note(f"Other writers were faster {conflicts} times: let all of them take a lock.")
                     raise
                 entry = conflict.found[name]
             else:
                 return value
             if conflicts >= HASTY_ATTEMPTS:
-                await self._calls.pool.pause(
-                    min(conflicts**2 * PAUSE_SECONDS, MAX_PAUSE_SECONDS) * self._calls.chance()
-                )
+                pause_seconds = min(conflicts**2 * PAUSE_SECONDS, MAX_PAUSE_SECONDS) * self._calls.chance()
+                await self._calls.pool.pause(min(pause_seconds, end - clock()))
                 entry = await read_entry(self._calls, key)
 
 

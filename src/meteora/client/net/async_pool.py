@@ -21,7 +21,6 @@ from meteora.client.core.messages import made, reply_of
 from meteora.client.core.methods import Method, ReplyT, RequestT
 from meteora.client.core.outcome import CLIENT_CLOSED, CLIENT_CLOSING, Failure, failure_of, not_connected, not_taken
 from meteora.client.core.processes import PerProcess
-from meteora.client.core.retry import TURN_SECONDS
 from meteora.client.net.bidi_stream import BidiStream
 from meteora.client.net.connection import KEEPALIVE_SECONDS, NodeConnection
 from meteora.client.net.dialling import DIAL_SECONDS, connected_socket, in_thread
@@ -149,12 +148,12 @@ class AsyncPool:
             await asyncio.sleep(seconds)
 
     @asynccontextmanager
-    async def turn(self, key: bytes) -> AsyncGenerator[None, None]:
+    async def turn(self, key: bytes, wait_seconds: float) -> AsyncGenerator[None, None]:
         """Let tasks update a key one after the other, for a limited time: simultaneous updates would conflict."""
         lock = self._links().turns.setdefault(key, asyncio.Lock())
         has_turn = False
         with suppress(TimeoutError):
-            async with asyncio.timeout(TURN_SECONDS):
+            async with asyncio.timeout(wait_seconds):
                 has_turn = await lock.acquire()
         try:
             yield

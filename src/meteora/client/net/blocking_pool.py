@@ -14,7 +14,6 @@ from meteora.client.core.messages import made, reply_of
 from meteora.client.core.methods import Method, ReplyT, RequestT
 from meteora.client.core.outcome import CLIENT_CLOSED, CLIENT_CLOSING, Failure, failure_of, not_connected, not_taken
 from meteora.client.core.processes import PerProcess
-from meteora.client.core.retry import TURN_SECONDS
 from meteora.client.core.threads import Flag
 from meteora.client.net.blocking_connection import BlockingConnection
 from meteora.client.net.dialling import DIAL_SECONDS, connected_socket, in_thread, with_tls
@@ -90,10 +89,10 @@ class BlockingPool:
             time.sleep(seconds)
 
     @contextmanager
-    def turn(self, key: bytes) -> Generator[None, None, None]:
+    def turn(self, key: bytes, wait_seconds: float) -> Generator[None, None, None]:
         """Let threads update a key one after the other, for a limited time: simultaneous updates would conflict."""
         lock = self._links.get().turns.setdefault(key, threading.RLock())
-        has_turn = lock.acquire(timeout=TURN_SECONDS)
+        has_turn = lock.acquire(timeout=wait_seconds)
         try:
             yield
         finally:

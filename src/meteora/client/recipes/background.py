@@ -120,6 +120,8 @@ class _Task(Generic[T]):
     def start(self, work: Callable[[], Coroutine[Any, Any, T]]) -> None:
         """Start the task."""
         self._loop.start()
+        if not self._loop.can_wait:
+            raise RuntimeError("a function of `shared.run` can't wait for its own client: use only its `state`")
         self._loop.call(lambda: self._create(work))
 
     def _create(self, work: Callable[[], Coroutine[Any, Any, T]]) -> None:

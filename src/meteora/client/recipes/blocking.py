@@ -6,10 +6,10 @@ counterparts.
 
 import threading
 from collections.abc import Callable, Generator, Iterator, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from functools import cached_property, partial
 from time import monotonic
-from typing import Self, TypeVar
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
 from meteora.client._generated.calls import Calls
 from meteora.client._generated.fence import FencedWriter
@@ -23,7 +23,11 @@ from meteora.client.recipes.jobs import AsyncJob, taking
 from meteora.client.recipes.lease import AsyncLease, leasing
 from meteora.client.recipes.lock import AsyncLock, Reminder, locking
 from meteora.client.recipes.mirror import AsyncMirror, LiveMapping, State, mirroring
+from meteora.client.recipes.shared import AsyncShared, sharing
+from meteora.client.recipes.shared_calls import Call
+from meteora.client.recipes.shared_state import SharedMapping, Snapshot
 from meteora.client.recipes.watch import ChangeStream, watching
+from meteora.errors import NotApplied
 
 
 class Lease:
@@ -132,6 +136,21 @@ class Mirror(LiveMapping):
         """
         return self._mirror.age_seconds
 
+    @property
+    def revision(self) -> int:
+        """Return the revision up to which the state has all changes."""
+        return self._mirror.revision
+
+    def reach(self, revision: int, wait_seconds: float | None = None) -> State:
+        """Return the state once it has all changes up to a revision that a write has returned.
+
+            settings.reach(client.put("settings/greeting", "Hello"))
+
+        Raises `TimeoutError` after `wait_seconds`.
+        """
+        self._home.ensure_here("mirror")
+        return self._background.run(lambda: self._mirror.reach(revision, wait_seconds))
+
     def next_state(self, seen: State | None = None, wait_seconds: float | None = None) -> State:
         """Return the state once it is another one than `seen`. Raises `TimeoutError` after `wait_seconds`."""
         self._home.ensure_here("mirror")
@@ -163,7 +182,36 @@ class Mirror(LiveMapping):
         return state
 
 
+P = ParamSpec("P")
 T = TypeVar("T")
+
+
+class Shared(SharedMapping):
+    """The JSON values under a prefix, by their keys without it. Reads are local, and include this object's writes."""
+
+    def __init__(self, background: Background, shared: AsyncShared) -> None:
+        self._background = background
+        self._shared = shared
+        self._home = Home()
+
+    @property
+    def now(self) -> Snapshot:
+        """Return all values at one instant. Later changes make another snapshot."""
+        self._home.ensure_here("shared state")
+        return self._shared.now
+
+    def run(self, function: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        """Call `function(state, ...)`, commit its changes of `state` atomically, and return its result.
+
+        The function runs in the client's own thread, and again after a conflict. So it must be short, and change
+        nothing but `state`. If it raises, nothing changes. At the deadline, raises `NotApplied` or `OutcomeUnknown`.
+        """
+        self._home.ensure_here("shared state")
+        call = Call(function, args, kwargs)
+        # If the client is closed, only the call knows whether its writes were sent.
+        with suppress(NotApplied):
+            self._background.run(lambda: self._shared._submit(call))  # noqa: SLF001  it is the same state
+        return call.outcome()
 
 
 class Announcement:
@@ -247,6 +295,24 @@ class Coordination:
         """
         yield from self._background.stay(
             lambda calls: mirroring(calls, prefix), lambda mirror, _: Mirror(self._background, mirror)
+        )
+
+    @block("client.shared(...) as shared")
+    def shared(self, prefix: bytes | str, *, timeout_seconds: float | None = None) -> Generator[Shared, None, None]:
+        """Share the JSON values under `prefix` while a block runs: a mapping that plain functions change.
+
+            def deposit(state, name, amount):
+                state[name] = state.get(name, 0) + amount
+
+            with client.shared("accounts/") as accounts:
+                accounts.run(deposit, "ann", 5)
+                print(accounts["ann"])
+
+        Each `run` is atomic, durable and linearizable, and ends within `timeout_seconds`, by default the client's. All
+        threads can use it.
+        """
+        yield from self._background.stay(
+            lambda calls: sharing(calls, prefix, timeout_seconds), lambda shared, _: Shared(self._background, shared)
         )
 
     @block("client.announce(...) as announcement")

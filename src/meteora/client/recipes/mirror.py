@@ -10,25 +10,30 @@ Rules:
 import asyncio
 from abc import abstractmethod
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, ItemsView, Iterator, Mapping, ValuesView
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
 from itertools import islice
+from math import inf
 from types import MappingProxyType
 from typing import Final
 
 from meteora.client.aio.calls import AsyncCalls
 from meteora.client.aio.reader import read_entries
 from meteora.client.aio.retrying import retry_forever
-from meteora.client.core.arguments import as_bytes, key_text
+from meteora.client.core.arguments import as_bytes, checked_int, key_text
+from meteora.client.core.retry import MAX_PAUSE_SECONDS
 from meteora.client.entries import Change, Entry, change_of
 from meteora.client.errors import HistoryGone
 from meteora.client.recipes.blocks import async_block
 from meteora.client.recipes.mirror_state import MirrorState
-from meteora.client.recipes.watch import ChangeStream
+from meteora.client.recipes.watch import ChangeStream, read_revision
 from meteora.client.users import end_of_prefix
 from meteora.errors import RequestError
 
 CHANGES_AT_ONCE: Final = 5_000
 """Entries that a mirror loads or changes in one turn of the event loop, which also renews leases."""
+
+EVENT_SECONDS: Final = 0.002
+"""Seconds that a wait for a revision expects its event. Then it asks the node: the revision may be of other keys."""
 
 State = Mapping[str, Entry]
 """Entries by their keys without the prefix, as they were at one revision."""
@@ -77,14 +82,19 @@ class _Values(ValuesView[Entry]):
 class AsyncMirror(LiveMapping):
     """The entries under a prefix, by their keys without it, kept up to date."""
 
-    def __init__(self, calls: AsyncCalls) -> None:
+    def __init__(self, calls: AsyncCalls, prefix: bytes | str) -> None:
         self._calls = calls
+        self._prefix = as_bytes(prefix)
+        self._first_key = self._prefix or b"\x00"
         self._entries = MirrorState()
         self._state: State = {}
         self._error: RequestError | None = None
         """The reason why the mirror can't follow the store; None while it can."""
         self._changed = asyncio.Event()
-        """Set, and replaced, with each new state."""
+        """Set, and replaced, with each new state or revision."""
+        self._revision = 0
+        self._listed_at = -inf
+        """The time at which the last complete listing began, by the calls' lease clock."""
         self._complete_until = 0.0
         """The state has all changes that were acknowledged before this time, by the calls' lease clock."""
 
@@ -102,6 +112,38 @@ class AsyncMirror(LiveMapping):
         The age stays below about ten seconds, and rises while no node answers.
         """
         return self._calls.lease_clock() - self._complete_until
+
+    @property
+    def revision(self) -> int:
+        """Return the revision up to which the state has all changes."""
+        return self._revision
+
+    async def reach(self, revision: int, wait_seconds: float | None = None) -> State:
+        """Return the state once it has all changes up to a revision that a write has returned.
+
+            await settings.reach(await client.put("settings/greeting", "Hello"))
+
+        Raises `TimeoutError` after `wait_seconds`.
+        """
+        if checked_int("revision", revision) <= self._revision and revision:
+            return self.now
+        began_at, pause_seconds = self._calls.lease_clock(), EVENT_SECONDS
+        async with asyncio.timeout(wait_seconds):
+            # A write that the client had to repeat may return 0.
+            revision = revision or await read_revision(self._calls, self._first_key)
+            # A later listing has all earlier writes, even if another cluster with lower revisions has made it.
+            while self._revision < revision and self._listed_at <= began_at and self._error is None:
+                try:
+                    async with asyncio.timeout(pause_seconds):
+                        await self._changed.wait()
+                except TimeoutError:
+                    self._ask_progress()
+                    pause_seconds = min(4 * pause_seconds, MAX_PAUSE_SECONDS)
+        return self.now
+
+    @abstractmethod
+    def _ask_progress(self) -> None:
+        """Ask the node for its revision."""
 
     async def next_state(self, seen: State | None = None, wait_seconds: float | None = None) -> State:
         """Return the state once it is another one than `seen`. Raises `TimeoutError` after `wait_seconds`."""
@@ -132,9 +174,10 @@ class AsyncMirror(LiveMapping):
                 state = await self.next_state(state)
         return state
 
-    def _show(self, entries: MirrorState) -> None:
+    def _show(self, entries: MirrorState, revision: int) -> None:
         self._entries = entries
         self._state = MappingProxyType(entries)
+        self._revision = revision
         self._wake()
 
     def _wake(self) -> None:
@@ -142,36 +185,43 @@ class AsyncMirror(LiveMapping):
         self._changed = asyncio.Event()
 
 
-class _Follower(AsyncMirror):
+class Follower(AsyncMirror):
     """A mirror that keeps itself up to date."""
 
     _changes: ChangeStream
 
-    def __init__(self, calls: AsyncCalls, prefix: bytes | str) -> None:
-        super().__init__(calls)
-        self._prefix = as_bytes(prefix)
+    @asynccontextmanager
+    async def following(self) -> AsyncIterator[None]:
+        """Load the entries, and follow them while a block runs."""
+        await self._load()
+        following = asyncio.create_task(self._follow())
+        try:
+            yield
+        finally:
+            following.cancel()
+            await asyncio.wait([following])
 
-    async def load(self) -> None:
+    async def _load(self) -> None:
         """Read all entries, and begin to watch from there."""
         listed_at = self._calls.lease_clock()
         entries, revision = await read_entries(self._calls, self._prefix)
         state = await self._changed_by(MirrorState(), (Change(entry.key, entry, revision) for entry in entries))
-        self._complete_until = listed_at
-        self._changes = ChangeStream(self._calls, self._prefix or b"\x00", end_of_prefix(self._prefix), revision)
+        self._complete_until = self._listed_at = listed_at
+        self._changes = ChangeStream(self._calls, self._first_key, end_of_prefix(self._prefix), revision)
         self._changes.on_progress = self._note_progress
-        self._show(state)
+        self._show(state, revision)
 
-    async def follow(self) -> None:
+    async def _follow(self) -> None:
         """Keep the state up to date, for as long as that is possible."""
         try:
             while True:
                 try:
                     events = await self._changes.next_batch()
-                    self._show(await self._changed_by(self._entries, map(change_of, events)))
+                    self._show(await self._changed_by(self._entries, map(change_of, events)), self._changes.revision)
                 except HistoryGone:
                     # If the listing is compacted, too, the old watch fails again.
                     with suppress(HistoryGone):
-                        await retry_forever(self._calls, self.load)
+                        await retry_forever(self._calls, self._load)
         except RequestError as error:
             self._error = error
             self._wake()
@@ -187,8 +237,14 @@ class _Follower(AsyncMirror):
             state = state.changed(part)
         return state
 
-    def _note_progress(self, complete_until: float) -> None:
-        self._complete_until = complete_until
+    def _note_progress(self, complete_until: float | None) -> None:
+        if complete_until is not None:
+            self._complete_until = complete_until
+        self._revision = self._changes.revision
+        self._wake()
+
+    def _ask_progress(self) -> None:
+        self._changes.ask_progress()
 
     def _name(self, key: str) -> str:
         return key_text(as_bytes(key)[len(self._prefix) :])
@@ -197,11 +253,6 @@ class _Follower(AsyncMirror):
 @async_block("client.mirror(...) as mirror")
 async def mirroring(calls: AsyncCalls, prefix: bytes | str) -> AsyncIterator[AsyncMirror]:
     """Follow the entries under a prefix while a block runs."""
-    mirror = _Follower(calls, prefix)
-    await mirror.load()
-    following = asyncio.create_task(mirror.follow())
-    try:
+    mirror = Follower(calls, prefix)
+    async with mirror.following():
         yield mirror
-    finally:
-        following.cancel()
-        await asyncio.wait([following])

@@ -74,8 +74,11 @@ class ChangeStream(AsyncChanges):
         """Time of the oldest request for progress without a response."""
         self._cluster_id = 0
         """The cluster that the revisions are from; 0 before the first response."""
-        self.on_progress: Callable[[float], None] = lambda _: None
-        """Called with a time by the calls' lease clock: all changes acknowledged before it were returned."""
+        self.on_progress: Callable[[float | None], None] = lambda _: None
+        """Called with a time by the calls' lease clock: all changes acknowledged before it were returned.
+
+        None: an earlier response has answered for the last known time.
+        """
 
     @property
     def revision(self) -> int:
@@ -123,8 +126,8 @@ class ChangeStream(AsyncChanges):
                     return response.events
             elif response is not None or stream.is_over:
                 self._failed(response or Failure(AttemptOutcome.NOT_APPLIED, "the node has ended the watch"))
-            if self._stream is not None and is_due:
-                self._ask_progress()
+            if is_due:
+                self.ask_progress()
 
     def _take(self, response: rpc_pb2.WatchResponse) -> None:
         cluster_id = response.header.cluster_id
@@ -138,9 +141,8 @@ class ChangeStream(AsyncChanges):
             self._revision = response.events[-1].kv.mod_revision
         elif response.watch_id == _OF_ALL:
             self._revision = max(self._revision, response.header.revision)
-            if self._asked_at is not None:
-                self.on_progress(self._asked_at)
-                self._asked_at = None
+            self.on_progress(self._asked_at)
+            self._asked_at = None
 
     def _cancelled(self, response: rpc_pb2.WatchResponse) -> None:
         """Raise why the node has ended the watch, unless another login may help."""
@@ -156,8 +158,10 @@ class ChangeStream(AsyncChanges):
             raise failure.error(f"the watch was rejected: {failure.reason}")
         self._failures += 1
 
-    def _ask_progress(self) -> None:
-        assert self._stream is not None
+    def ask_progress(self) -> None:
+        """Ask the node, if there is a connection, for the revision up to which it has sent all changes."""
+        if self._stream is None:
+            return
         now = self._calls.clock()
         self._next_question = now + PROGRESS_SECONDS
         if self._asked_at is None:
@@ -177,7 +181,7 @@ class ChangeStream(AsyncChanges):
             ):
                 try:
                     # This finds a node that serves, and renews the login if need be.
-                    await _read_revision(self._calls, self._create.key)
+                    await read_revision(self._calls, self._create.key)
                 except TRANSIENT:
                     self._failures += 1
                     if self._calls.pool.is_closed:
@@ -225,7 +229,7 @@ async def watching(
     end = end_of_prefix(begin) if key is None else b""
     begin = begin or b"\x00"
     if after is None:
-        after = await _read_revision(calls, begin)
+        after = await read_revision(calls, begin)
     changes = ChangeStream(calls, begin, end, checked_int("after", after), wait_seconds)
     try:
         yield changes
@@ -233,6 +237,6 @@ async def watching(
         changes.close()
 
 
-async def _read_revision(calls: AsyncCalls, key: bytes) -> int:
+async def read_revision(calls: AsyncCalls, key: bytes) -> int:
     """Return the revision of the cluster. The user needs permission to read `key`."""
     return (await calls.ask(RANGE, rpc_pb2.RangeRequest(key=key, count_only=True))).header.revision
