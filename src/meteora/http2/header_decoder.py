@@ -7,7 +7,7 @@ library, and the tests compare the two.
 
 from typing import TYPE_CHECKING, Final
 
-from hpack.huffman_table import HUFFMAN_COMPLETE, HUFFMAN_EMIT_SYMBOL, HUFFMAN_FAIL, HUFFMAN_TABLE
+from hpack.huffman_constants import REQUEST_CODES, REQUEST_CODES_LENGTH
 from hpack.table import HeaderTable
 
 from meteora.http2.frames import DEFAULT_TABLE_BYTES, ConnectionFault, ErrorCode
@@ -21,14 +21,19 @@ _MAX_NUMBER_BITS: Final = 35
 
 _STATIC: Final = [Field(name, value) for name, value in HeaderTable.STATIC_TABLE]
 
-# The automaton of Huffman's code. Each state has 16 steps, one for each nibble.
-_STATES: Final = bytes(step[0] for step in HUFFMAN_TABLE)
-_FLAGS: Final = bytes(step[1] for step in HUFFMAN_TABLE)
-_SYMBOLS: Final = bytes(step[2] for step in HUFFMAN_TABLE)
+_LONGEST_CODE_BITS: Final = 30
 
-_IS_COMPLETE: Final[int] = HUFFMAN_COMPLETE
-_HAS_SYMBOL: Final[int] = HUFFMAN_EMIT_SYMBOL
-_FAILS: Final[int] = HUFFMAN_FAIL
+_SYMBOLS: Final = {1 << REQUEST_CODES_LENGTH[byte] | REQUEST_CODES[byte]: bytes([byte]) for byte in range(256)}
+"""Huffman's code (appendix B). A bit in front of each code marks its length."""
+
+
+def _short_code(byte: int) -> tuple[bytes, int]:
+    """Return the symbol whose code begins a byte, and the code's length; 0 if it is longer than the byte."""
+    codes = [(1 << length | byte >> (8 - length), length) for length in range(1, 9)]
+    return next(((_SYMBOLS[code], length) for code, length in codes if code in _SYMBOLS), (b"", 0))
+
+
+_SHORT_CODES: Final = [_short_code(byte) for byte in range(256)]
 
 
 class HeaderDecoder:
@@ -56,7 +61,10 @@ class HeaderDecoder:
         size_bytes = self._at = 0
         while self._at < len(block):
             first = block[self._at]
-            if first >= 0x80:
+            if 0x80 <= first < 0xFF:
+                self._at += 1
+                field = self._entry(first - 0x80)
+            elif first == 0xFF:
                 field = self._entry(self._number(block, 0x7F))
             elif first >= 0x40:
                 field = self._literal(block, 0x3F)
@@ -138,24 +146,26 @@ class HeaderDecoder:
 
 
 def _from_huffman(block: bytes, start: int, end: int) -> bytes:
-    symbols: list[int] = []
-    # Compiled, the type makes these machine words.
-    state: i64 = 0
-    flags: i64 = _IS_COMPLETE
-    half: i64 = 2 * start
-    last: i64 = 2 * end
-    while half < last:
-        byte: i64 = block[half >> 1]
-        step = state << 4 | (byte & 0x0F if half & 1 else byte >> 4)
-        state, flags = _STATES[step], _FLAGS[step]
-        half += 1
-        if flags & _FAILS:
+    symbols: list[bytes] = []
+    # Compiled, the type makes these machine words. `bits` has the `count` bits that are read and not yet decoded.
+    bits: i64 = 0
+    count: i64 = 0
+    length: i64 = 0
+    at: i64 = start
+    while True:
+        while count < _LONGEST_CODE_BITS and at < end:
+            bits, count, at = bits << 8 | block[at], count + 8, at + 1
+        if count < 8 and bits + 1 == 1 << count:
+            return b"".join(symbols)  # Only padding is left.
+        symbol, length = _SHORT_CODES[bits << 8 >> count]
+        while not symbol and length < count:
+            length += 1
+            symbol = _SYMBOLS.get((1 << count | bits) >> (count - length), b"")
+        if not symbol or length > count:
             raise _malformed()
-        if flags & _HAS_SYMBOL:
-            symbols.append(_SYMBOLS[step])
-    if not flags & _IS_COMPLETE:
-        raise _malformed()
-    return bytes(symbols)
+        symbols.append(symbol)
+        count -= length
+        bits &= (1 << count) - 1
 
 
 def _malformed() -> ConnectionFault:

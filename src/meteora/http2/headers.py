@@ -66,21 +66,21 @@ def _string(text: bytes) -> bytes:
 class Field:
     """A header as the decoder has it. Later blocks refer to the same object, so it is checked once."""
 
-    __slots__ = ("is_checked", "is_pseudo", "name", "route_key", "size_bytes", "value")
+    __slots__ = ("is_checked", "is_pseudo", "is_routing", "name", "route_key", "size_bytes", "value")
 
     def __init__(self, name: bytes, value: bytes) -> None:
         self.name = name
         self.value = value
         self.size_bytes = len(name) + len(value) + _OVERHEAD_BYTES
-        self.is_checked = self.is_pseudo = False
+        self.is_checked = self.is_pseudo = self.is_routing = False
         self.route_key = b""
-        """After `check`: an unambiguous form of a header that selects a request's route; empty for other headers."""
+        """After `check`: an unambiguous form of a header that selects a request's route, and so `is_routing`."""
 
     def check(self) -> None:
         """Classify a request's header. Raise `StreamFault` for a malformed one that `check_request` does not get."""
         if self.name in _ROUTING:
             self.route_key = b"%b %d %b" % (self.name, len(self.value), self.value)
-            self.is_pseudo = self.name in _PSEUDO
+            self.is_routing, self.is_pseudo = True, self.name in _PSEUDO
         else:
             _check_regular(self.name, self.value)
         self.is_checked = True

@@ -45,7 +45,7 @@ class KnownRoutes:
         for field in fields:
             if not field.is_checked:
                 field.check()
-            if not field.route_key:
+            if not field.is_routing:
                 others[field.name] = field.value
             elif field.is_pseudo and others:
                 raise StreamFault(ErrorCode.PROTOCOL_ERROR, f"malformed headers: {field.name!r}")
@@ -56,14 +56,14 @@ class KnownRoutes:
         return Known(routed.route, routed.content_length, fields, others)
 
     def _find(self, key: tuple[bytes, ...], fields: list[Field]) -> Known:
-        routing = [(field.name, field.value) for field in fields if field.route_key]
+        routing = [(field.name, field.value) for field in fields if field.is_routing]
         check_request(routing)
         content_length = content_length_of(routing)
         route = _NO_TUNNEL if (b":method", b"CONNECT") in routing else self._route(routing)
         if any(name == b"expect" and value.lower() == b"100-continue" for name, value in routing):
             route = inviting(route)
         routed = Known(route, content_length, [], {})
-        if sum(field.size_bytes for field in fields if field.route_key) <= MAX_BLOCK_BYTES:
+        if sum(field.size_bytes for field in fields if field.is_routing) <= MAX_BLOCK_BYTES:
             if len(self._routes) >= MAX_ROUTES:
                 self._routes.clear()
             self._routes[key] = routed

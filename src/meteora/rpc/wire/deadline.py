@@ -1,8 +1,11 @@
 """The header `grpc-timeout`: the time for which the client waits."""
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from meteora.rpc.wire.status import CallFailed, StatusCode
+
+if TYPE_CHECKING:
+    from mypy_extensions import i64
 
 _MAX_DIGITS: Final = 8
 _ZERO: Final = 0x30
@@ -11,16 +14,17 @@ _UNIT_SECONDS: Final = dict(zip(b"HMSmun", (3600.0, 60.0, 1.0, 1e-3, 1e-6, 1e-9)
 
 def parse_timeout_seconds(value: bytes) -> float:
     """Return the time-out in seconds. Raise `CallFailed` if it is malformed, so that no call lacks its deadline."""
-    last, number = len(value) - 1, 0
+    last = len(value) - 1
+    number: i64 = 0
     unit_seconds = _UNIT_SECONDS.get(value[last]) if 0 < last <= _MAX_DIGITS else None
     if unit_seconds is None:
         raise _malformed()
     for at in range(last):
-        digit = value[at] - _ZERO
+        digit: i64 = value[at] - _ZERO
         if not 0 <= digit <= 9:
             raise _malformed()
         number = 10 * number + digit
-    return number * unit_seconds
+    return float(number) * unit_seconds
 
 
 def _malformed() -> CallFailed:
