@@ -26,6 +26,10 @@ compiled_tests := $(core_tests) tests/properties tests/unit/http2 tests/rpc
 compiled_tests += tests/unit/cli/test_cli.py tests/unit/testing/test_sources.py
 compiled_tests += tests/unit/state/keyspace/test_pairs.py tests/unit/state/keyspace/cache/test_ranges.py
 compiled_tests += tests/unit/server/services/etcd/test_requests.py tests/etcd/test_fast_path.py tests/etcd/test_same_as_etcd.py
+
+# The tests of what depends on the releases of libraries.
+lowest_tests := tests/rpc tests/server tests/unit/cli tests/etcd/test_gateway.py tests/etcd/test_same_as_etcd.py tests/client
+
 compiled := build/compiled
 compiled_ready := $(compiled)/.ready
 
@@ -46,7 +50,7 @@ sim_workers ?= 2
 # How long `make fuzz` takes, all targets together.
 fuzz_seconds ?= 600
 
-.PHONY: help start cluster test test-compiled test-secured faults fuzz fuzz-corpus cover sim sim-mutants bench bench-quick soak endure check docs fix proto
+.PHONY: help start cluster test test-compiled test-lowest test-secured faults fuzz fuzz-corpus cover sim sim-mutants bench bench-quick soak endure check docs fix proto
 .PHONY: lock screenshots clean
 .DELETE_ON_ERROR:
 
@@ -71,6 +75,10 @@ test-compiled: $(develop_ready) ## the tests of the modules that wheels have com
 	@$(MAKE) --no-print-directory $(compiled_ready)
 	PYTHONPATH=$(compiled) $(python) -m pytest -p tests.compiled $(side_by_side) $(compiled_tests)
 	PYTHONPATH=$(compiled) $(python) -m meteora.testing --seeds 2
+
+test-lowest: $(develop_ready) ## the tests of what uses libraries, on the lowest release of each that pyproject.toml allows
+	$(python) -m uv pip install --quiet --exact --resolution lowest-direct --target build/lowest --requirements pyproject.toml
+	PYTHONPATH=build/lowest $(python) -m pytest $(or $(ARGS),$(side_by_side) $(lowest_tests))
 
 test-secured: $(develop_ready) ## the tests of clients, commands and etcd's API with TLS, auth, short tokens and history
 	$(python) -m pytest -p tests.secured.plugin $(or $(ARGS),$(side_by_side) tests/client tests/etcd)

@@ -5,6 +5,7 @@ protoc writes modules for the top of Python's path and for protobuf's default po
 - **Into the package.** The protos import one another relative to their own folder, because users call them from there.
   The imports of the generated modules name `meteora.pb`.
 - **Into a pool of our own**, `meteora.descriptors.POOL`, so that a program can import other packages with a `kv.proto`.
+- **Down to the floors of `pyproject.toml`.** protoc's code refuses every runtime that is older than protoc itself.
 
 A pool takes each file name once, and a file's name is its path below `meteora-proto/proto`. So protos that come from
 another project get a folder: etcd's `kv.proto` is `etcd/kv.proto` there, is imported by that name, and becomes
@@ -20,6 +21,7 @@ import argparse
 import re
 import sys
 import tempfile
+import tomllib
 from pathlib import Path
 
 from grpc_tools import protoc
@@ -66,9 +68,18 @@ def generate(protos: Path, target: Path) -> None:
             continue
         for pattern, replacement in IMPORTS:
             text = re.sub(pattern, replacement, text, flags=re.MULTILINE)
+        text = _for_the_floors(text)
         path.write_text(_in_our_pool(text) if path.name.endswith("_pb2.py") else text)
     for folder in {target, *(path.parent for path in target.rglob("*.py"))}:
         (folder / "__init__.py").write_text(DOCSTRING)
+
+
+def _for_the_floors(text: str) -> str:
+    needs = " ".join(tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"])
+    floors = dict(re.findall(r"(\S+)>=(\d+\.\d+)", needs))
+    major, minor = floors["protobuf"].split(".")
+    text = re.sub(r"(?<=Domain\.PUBLIC,\n)( +)\d+,\s+\d+,\s+\d+,", rf"\g<1>{major},\n\g<1>{minor},\n\g<1>0,", text)
+    return re.sub(r"(?<=GRPC_GENERATED_VERSION = ')[\d.]+", f"{floors['grpcio']}.0", text)
 
 
 def _in_our_pool(text: str) -> str:

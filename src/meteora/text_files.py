@@ -32,6 +32,9 @@ _ENCODINGS: Final = {
 
 LONGEST_MARK_BYTES: Final = 4
 
+_NO_WAIT: Final[int] = getattr(os, "O_NONBLOCK", 0)
+"""Without this flag, opening a named pipe blocks until there is a writer. Windows has neither."""
+
 
 def read_text(path: Path, max_bytes: int) -> str:
     """Return the text of a file, whose lines end in a line feed, however they were saved.
@@ -47,16 +50,21 @@ def read_file(path: Path, max_bytes: int) -> bytes:
     Raises `ConfigurationError` if it can't be read, or has more than `max_bytes`.
     """
     try:
-        # Without O_NONBLOCK, opening a named pipe blocks until there is a writer.
-        with os.fdopen(os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC), "rb") as file:
-            head = _head_of_pipe(path, file.fileno()) if stat.S_ISFIFO(os.fstat(file.fileno()).st_mode) else b""
-            os.set_blocking(file.fileno(), True)
+        with open(path, "rb", opener=_open_at_once) as file:
+            head = b""
+            if _NO_WAIT:
+                head = _head_of_pipe(path, file.fileno()) if stat.S_ISFIFO(os.fstat(file.fileno()).st_mode) else b""
+                os.set_blocking(file.fileno(), True)
             data = head + file.read(max_bytes + 1)
     except OSError as error:
         raise ConfigurationError(f"{path} can't be read: {error.strerror}") from error
     if len(data) > max_bytes:
         raise ConfigurationError(f"{path} is longer than {max_bytes} bytes: it is probably the wrong file")
     return data
+
+
+def _open_at_once(path: str, flags: int) -> int:
+    return os.open(path, flags | _NO_WAIT)
 
 
 def _head_of_pipe(path: Path, descriptor: int) -> bytes:

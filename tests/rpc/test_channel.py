@@ -85,7 +85,7 @@ def test_the_status_and_the_metadata_of_a_failure_are_the_servers(kind: RpcServe
         async with channel_to(kind, unary_unary(refuse)) as channel:
             failure = await failure_of(unary(channel)(b""))
             assert (failure.code(), failure.details()) == (grpc.StatusCode.FAILED_PRECONDITION, "not now")
-            assert dict(failure.trailing_metadata())["reason"] == "busy"
+            assert failure.trailing_metadata()["reason"] == "busy"
 
     run(story())
 

@@ -239,7 +239,7 @@ def test_what_the_method_raises_is_explained_by_it(is_late: bool) -> None:
                 probe.waiting[0].set_exception(Bent("all bent"))
             error = await failure_of(call)
             assert (error.code(), error.details()) == (grpc.StatusCode.DATA_LOSS, "all bent")
-            assert dict(error.trailing_metadata() or ())["what"] == "bent"
+            assert error.trailing_metadata()["what"] == "bent"
 
     run(story())
 

@@ -262,6 +262,9 @@ def test_a_message_that_is_not_compressed_may_come_under_any_encoding() -> None:
 
 
 def test_a_length_is_refused_before_what_it_announces_has_come(kind: RpcServerKind) -> None:
+    if kind == "grpcio" and grpc.__version__.startswith("1.68."):
+        pytest.skip("grpcio's lowest release waits for the message")
+
     async def story() -> None:
         async with serving(kind, unary_unary(echo)) as address, http2_client(address) as client:
             response = await client.request(framed(b"x", length=2**31), is_whole=False)

@@ -183,6 +183,8 @@ def test_who_watches_the_health_is_told_of_a_change(kind: RpcServerKind) -> None
 
 def test_who_no_longer_watches_the_health_is_forgotten(kind: RpcServerKind) -> None:
     servicer = health.aio.HealthServicer()
+    if not hasattr(servicer, "_watcher_count_by_service"):
+        pytest.skip("this release of the library does not count its watchers")
 
     async def story() -> None:
         async with standard_services(kind, servicer) as address, channel_to(address) as channel:

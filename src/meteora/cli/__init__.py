@@ -43,6 +43,9 @@ __all__ = ["commands", "main", "run"]
 _BUILD = "compiled" if find_spec("meteora.compiled__mypyc") else "pure Python"
 """The library is part of wheels that `tools/compile_modules.py` has compiled modules for."""
 
+_OF_NODES = frozenset({"rocksdict", "uvloop", "fcntl", "resource"})
+"""Modules that only a node needs, and that some Pythons lack."""
+
 _EXAMPLES = examples(
     "meteora start                 run a node, alone",
     "meteora put greeting hello    set a key",
@@ -126,6 +129,14 @@ def run(arguments: Sequence[str]) -> int:
     except MeteoraError as error:
         _report(with_options(str(error)))
         return exit_status_of(error)
+    except ModuleNotFoundError as error:
+        if error.name not in _OF_NODES:
+            raise
+        _report(
+            f"this command needs the module {error.name}, which this Python lacks. Nodes and their data need Linux and "
+            "Python 3.11 to 3.14; the clients work without it"
+        )
+        return FAILED
     return result if isinstance(result, int) else SUCCESS
 
 

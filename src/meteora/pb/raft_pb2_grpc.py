@@ -6,7 +6,7 @@ import warnings
 from meteora.pb import common_pb2 as common__pb2
 from meteora.pb import raft_pb2 as raft__pb2
 
-GRPC_GENERATED_VERSION = '1.85.1'
+GRPC_GENERATED_VERSION = '1.68.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 

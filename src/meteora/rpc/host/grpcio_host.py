@@ -72,7 +72,6 @@ class GrpcioServer(RpcServer):
         self._max_requests = None if bounds is None else bounds.max_requests
         self._options = (*OPTIONS, ("grpc.max_receive_message_length", max_message_bytes))
         self._generic_handlers: list[grpc.GenericRpcHandler] = []
-        self._method_handlers: list[tuple[str, Mapping[str, Handler]]] = []
         self._calls = _Calls(tls)
         self._server: grpc.aio.Server | None = None
 
@@ -82,7 +81,8 @@ class GrpcioServer(RpcServer):
 
     def add_registered_method_handlers(self, service_name: str, method_handlers: Mapping[str, Handler]) -> None:
         """Register the methods of a service before `start`."""
-        self._method_handlers.append((service_name, method_handlers))
+        # Older releases of grpc.aio ignore registered methods. Those come before all generic handlers.
+        self._generic_handlers.insert(0, grpc.method_handlers_generic_handler(service_name, dict(method_handlers)))
 
     async def start(self) -> None:
         """Return when clients can connect. Raise `AddressInUse`."""
@@ -94,8 +94,6 @@ class GrpcioServer(RpcServer):
             options=self._options,
             maximum_concurrent_rpcs=self._max_requests,
         )
-        for service_name, method_handlers in self._method_handlers:
-            server.add_registered_method_handlers(service_name, method_handlers)
         try:
             # grpcio binds its own sockets. It can, because no socket listens on the reserved ones.
             for reservation in self._bound:

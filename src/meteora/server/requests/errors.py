@@ -83,7 +83,7 @@ def failure_of(error: RequestError) -> kv_pb2.Failure:
 
 def error_of(failure: grpc.aio.AioRpcError, what: str) -> RequestError:
     """The error that another node answered with, or that calling it came to; `what` was asked of it."""
-    outcome = dict(failure.trailing_metadata() or ()).get(OUTCOME_KEY)
+    outcome = next((value for key, value in failure.trailing_metadata() or () if key == OUTCOME_KEY), None)
     detail = f"{what}: {failure.details() or failure.code().name}"
     if outcome is not None and (failure.details() or "").startswith(NO_ROOM):
         return NoRoom(detail)
