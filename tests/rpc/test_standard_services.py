@@ -10,6 +10,7 @@ from pathlib import Path
 from urllib.request import Request, urlopen
 
 import grpc
+import pytest
 from grpc_health.v1 import health, health_pb2
 from grpc_health.v1.health_pb2_grpc import HealthStub, add_HealthServicer_to_server
 from grpc_reflection.v1alpha import reflection
