@@ -173,7 +173,7 @@ def run(parts: Sequence[str], plan: Plan, data: Path, output: Path) -> int:
         for part in parts:
             try:
                 PARTS[part](bench)
-            except (LoadFailed, NotReady) as error:
+            except (LoadFailed, NotReady, TimeoutError) as error:
                 failed = True
                 print(f"{part} failed, and is not in the results: {error}", flush=True)
             save(results, output.with_suffix(".json"))

@@ -7,8 +7,9 @@ from typing import Final
 
 import grpc
 
-from bench.processes import NotReady, ServerProcess, free_port, stop_all, wait_until
+from bench.processes import NotReady, ServerProcess, free_port
 from meteora.client import Client, ClusterStatus
+from meteora.embedded.process import local_options, stop_all, wait_until
 from meteora.errors import MeteoraError
 from meteora.pb import kv_pb2, kv_pb2_grpc
 
@@ -99,12 +100,9 @@ class MeteoraCluster:
     def _prepare_node(self) -> int:
         place = len(self.nodes)
         raft_port, kv_port = free_port(), free_port()
-        ports = ["-r", str(raft_port), "-k", str(kv_port)]
-        data = ["-d", str(self._folder / str(place + 1) / "data")]
-        join = ["-p", f"127.0.0.1:{self._raft_ports[0]}"] if place else []
-        start = [*self._command, "start", "-i", str(place + 1), "-a", "127.0.0.1"]
-        self.nodes.append(ServerProcess([*start, *ports, *data, *join], self._folder / f"{place + 1}.log"))
         self._raft_ports.append(raft_port)
+        options = local_options(place + 1, raft_port, kv_port, self._folder, self._raft_ports[0])
+        self.nodes.append(ServerProcess([*self._command, "start", *options], self._folder / f"{place + 1}.log"))
         self.addresses.append(f"127.0.0.1:{kv_port}")
         return place
 

@@ -3,49 +3,30 @@
 Linux only: memory is read from /proc.
 """
 
-import signal
+import os
 import socket
-import subprocess
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Final, Self
+from typing import Final
+
+from meteora.embedded.process import Process
 
 FIRST_PORT: Final = 15_000
 LAST_PORT: Final = 19_999
 """Below what the system gives to outgoing connections, and apart from those of the tests."""
 
-STOP_SECONDS: Final = 20.0
-"""How long a process may take to stop before it is killed."""
-
-ASK_AGAIN_SECONDS: Final = 0.02
-
 
 class NotReady(Exception):
-    """A system did not come up, or did not do what was waited for, in time."""
+    """A system is not running, or did not answer."""
 
 
-class ServerProcess:
-    """One process of a system, with its output in a file."""
+class ServerProcess(Process):
+    """One process of a system, with its use of the machine."""
 
     def __init__(self, command: Sequence[str], log: Path) -> None:
         """Starts nothing yet."""
-        self.command = list(command)
-        self._log = log
-        self._process: subprocess.Popen[bytes] | None = None
-
-    def start(self) -> Self:
-        """Starts it; it may take a while until it serves."""
-        with self._log.open("ab") as log:
-            self._process = subprocess.Popen(
-                self.command, stdout=log, stderr=log, stdin=subprocess.DEVNULL, start_new_session=True
-            )
-        return self
-
-    @property
-    def is_running(self) -> bool:
-        """Whether it runs now."""
-        return self._process is not None and self._process.poll() is None
+        super().__init__(command, log, os.environ, start_new_session=True)
 
     @property
     def memory_mib(self) -> float:
@@ -66,41 +47,13 @@ class ServerProcess:
         return time.clock_gettime(~int(self._proc().name) << 3 | 2)
 
     def _proc(self) -> Path:
-        if self._process is None or not self.is_running:
+        if not self.is_running:
             raise NotReady(f"{self.command[0]} is not running:\n{self.last_words()}")
-        return Path(f"/proc/{self._process.pid}")
+        return Path(f"/proc/{self.process.pid}")
 
     def last_words(self) -> str:
         """The end of what it printed."""
-        return self._log.read_text(errors="replace")[-2000:] if self._log.exists() else ""
-
-    def kill(self) -> None:
-        """`kill -9`, and waits until it is gone."""
-        if self._process is not None:
-            self._process.kill()
-            self._process.wait()
-
-    def tell_to_stop(self) -> None:
-        """SIGTERM."""
-        if self._process is not None and self.is_running:
-            self._process.send_signal(signal.SIGTERM)
-
-    def wait_or_kill(self) -> None:
-        """Waits until it has stopped, and kills it if it doesn't."""
-        if self._process is None:
-            return
-        try:
-            self._process.wait(STOP_SECONDS)
-        except subprocess.TimeoutExpired:
-            self.kill()
-
-
-def stop_all(processes: Sequence[ServerProcess]) -> None:
-    """Stops them, all at once."""
-    for process in processes:
-        process.tell_to_stop()
-    for process in processes:
-        process.wait_or_kill()
+        return self.output[-2000:]
 
 
 _next_port = FIRST_PORT
@@ -120,13 +73,3 @@ def free_port() -> int:
                 continue
             return port
     raise NotReady(f"no free port from {FIRST_PORT} to {LAST_PORT}")
-
-
-def wait_until(condition: Callable[[], bool], what: str, timeout_seconds: float) -> float:
-    """Asks until it is true, and returns after how many seconds it was. Raises `NotReady` if that takes too long."""
-    start = time.monotonic()
-    while not condition():
-        if time.monotonic() - start > timeout_seconds:
-            raise NotReady(f"{what}: not within {timeout_seconds:.0f} s")
-        time.sleep(ASK_AGAIN_SECONDS)
-    return time.monotonic() - start

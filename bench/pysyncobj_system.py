@@ -9,9 +9,10 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final
 
-from bench.processes import NotReady, free_port, wait_until
+from bench.processes import NotReady, free_port
 from bench.program import Task
 from bench.systems import new_folder
+from meteora.embedded.process import wait_until
 
 START_SECONDS: Final = 60.0
 STOP_SECONDS: Final = 10.0

@@ -8,10 +8,10 @@ import grpc
 from bench import payloads
 from bench.load import CHANNEL_OPTIONS
 from bench.plan import Bench, named_nodes
-from bench.processes import wait_until
 from bench.results import DURATION, MEMORY, Sample
 from bench.systems import SYSTEMS, Cluster, leader_address, memory_mib, running
 from bench.turns import take_turns
+from meteora.embedded.process import wait_until
 
 RESTART_PART: Final = "restart"
 CATCH_UP_PART: Final = "catch-up"

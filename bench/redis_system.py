@@ -12,9 +12,10 @@ from pathlib import Path
 from shutil import which
 from typing import Final
 
-from bench.processes import ServerProcess, free_port, stop_all, wait_until
+from bench.processes import ServerProcess, free_port
 from bench.results import P50, P99, THROUGHPUT, Sample
 from bench.systems import new_folder
+from meteora.embedded.process import stop_all, wait_until
 
 START_SECONDS: Final = 20.0
 CALL_SECONDS: Final = 600.0

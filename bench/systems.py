@@ -40,7 +40,7 @@ class Cluster(Protocol):
         ...
 
     def leader(self) -> int:
-        """The place of the leader in `nodes`. Raises `NotReady` if there is none for long."""
+        """The place of the leader in `nodes`. Raises `TimeoutError` if there is none for long."""
         ...
 
     def term(self) -> int:

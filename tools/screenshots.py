@@ -5,15 +5,11 @@ work of the machine shows in the plots.
 """
 
 import argparse
-import socket
-import subprocess
-import sys
-import tempfile
 import threading
 import time
 from pathlib import Path
 
-from meteora.client import Client
+from meteora import Client, Node
 from meteora.errors import MeteoraError
 from tools.chromium import Chromium
 
@@ -30,24 +26,6 @@ PICTURES = {
     "status-phone.png": ("light", 375),
 }
 """By the name: the colours, and the width of the page."""
-
-
-def free_ports(count: int) -> list[int]:
-    """Ports that nobody has now."""
-    probes = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    ports: list[int] = [probe.getsockname()[1] for probe in probes]
-    for probe in probes:
-        probe.close()
-    return ports
-
-
-def start(node_id: int, kv_port: int, raft_port: int, peer_port: int, folder: Path) -> "subprocess.Popen[bytes]":
-    """One node; all but the first join that."""
-    ports = ["-a", "127.0.0.1", "-r", str(raft_port), "-k", str(kv_port)]
-    peer = [] if raft_port == peer_port else ["-p", f"127.0.0.1:{peer_port}"]
-    command = [sys.executable, "-m", "meteora", "start", "-i", str(node_id), *ports, "-d", str(folder / str(node_id))]
-    with (folder / f"{node_id}.log").open("wb") as log:
-        return subprocess.Popen([*command, *peer], stdout=log, stderr=log)
 
 
 def work(number: int, endpoints: list[str], stopped: threading.Event) -> None:
@@ -112,18 +90,10 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=LOAD_SECONDS, help="of load before they are taken")
     options = parser.parse_args()
     options.folder.mkdir(parents=True, exist_ok=True)
-    ports, nodes = free_ports(6), []
-    with tempfile.TemporaryDirectory() as folder:
-        try:
-            for node_id in (1, 2, 3):
-                raft_port, kv_port = ports[2 * node_id - 2 : 2 * node_id]
-                nodes.append(start(node_id, kv_port, raft_port, ports[0], Path(folder)))
-            load_and_take([f"127.0.0.1:{port}" for port in ports[1::2]], options.seconds, options.folder)
-        finally:
-            for node in nodes:
-                node.terminate()
-            for node in nodes:
-                node.wait()
+    with Node() as first:
+        peer = first.raft_address
+        with Node(id=2, peer_raft_address=peer) as second, Node(id=3, peer_raft_address=peer) as third:
+            load_and_take([node.endpoint for node in (first, second, third)], options.seconds, options.folder)
 
 
 if __name__ == "__main__":

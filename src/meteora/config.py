@@ -210,6 +210,8 @@ class NodeConfig:
     heartbeat_ticks: int = 1
     election_ticks: int = 10
     """A follower without a message from a leader for this long, or up to twice as long, starts an election."""
+    peer_routes: tuple[tuple[str, str], ...] = ()
+    """Raft addresses of peers, each with the address that this node dials instead: a test's proxy."""
     cert_file: Path | None = setting(
         None,
         "--cert-file",

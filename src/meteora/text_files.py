@@ -103,6 +103,14 @@ def encoding_of(data: bytes) -> tuple[bytes, str]:
     return next(((mark, name) for mark, name in _ENCODINGS.items() if data.startswith(mark)), (b"", "utf-8"))
 
 
+def without_traces_of_files(value: str) -> str:
+    """Return the value of a variable without the byte order mark and the line end of the file that it came from.
+
+    `$(cat FILE)` and files of variables leave them, if FILE was saved on Windows.
+    """
+    return value.removeprefix("\ufeff").rstrip("\r\n")
+
+
 class TextLines:
     """The lines of a stream, one after the other. Nothing beyond them is taken from the stream."""
 

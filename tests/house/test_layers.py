@@ -40,9 +40,11 @@ ROOMS: dict[str, set[str]] = {
     "web": {"http2", "tls"},
     # The disk of a node that does not run, without its server.
     "offline": {"node", "raft", "state", "storage"},
-    "client": {"clocks", "http2", "pb", "pem", "rpc.client.call", "rpc.wire", "tls"},
+    "client": {"clocks", "http2", "pb", "pem", "rpc.client.call", "rpc.wire", "text_files", "tls"},
     "migrate": {"client", "pb", "rpc.client.call", "rpc.wire", "http2"},
     "cli": {"client", "migrate", "offline", "server", "settings", "text_files"},
+    "embedded": {"client", "settings", "storage.durable_files"},
+    "pytest_plugin": {"client", "embedded"},
     "__main__": {"cli"},
     "observability": set(),
     "addresses": set(),
@@ -62,6 +64,8 @@ ROOMS: dict[str, set[str]] = {
 """Which other rooms a room may import; a dotted one means that module of it only."""
 
 WIRING: dict[str, set[str]] = {
+    "meteora.embedded.__main__": {"cli", "storage.data_directory"},
+    "meteora.testing.proxy": {"embedded.proxy"},
     "meteora.server.assembly": {"state", "storage"},
     "meteora.server.directory_notes": {"storage"},
     "meteora.server.startup": {"storage"},
@@ -79,6 +83,7 @@ LIBRARIES: dict[str, set[str]] = {
     "asyncio": {
         "cli",
         "client",
+        "embedded",
         "http1",
         "http2",
         "migrate",
@@ -92,7 +97,7 @@ LIBRARIES: dict[str, set[str]] = {
         "transport",
         "web",
     },
-    "click": {"cli"},
+    "click": {"cli", "embedded"},
     "cryptography": {"pem", "tls"},
     "google": {"client", "descriptors", "migrate", "rpc", "server", "transport"},
     "grpc": {"rpc", "server", "transport"},
@@ -102,6 +107,7 @@ LIBRARIES: dict[str, set[str]] = {
     "hpack": {"http2"},
     "logging": {"observability"},
     "prometheus_client": {"observability"},
+    "pytest": {"pytest_plugin"},
     "rocksdict": {"storage"},
     "ssl": {"client", "pem", "tls"},
     "tomllib": {"cli"},

@@ -13,6 +13,7 @@ import click
 
 from meteora.config import NODE_ID
 from meteora.settings import Choice, Count, Directory, File, Flag, Kind, Names, Seconds, Text, WholeNumber
+from meteora.text_files import without_traces_of_files
 
 
 def type_of(kind: Kind) -> "click.ParamType[Any] | Callable[[Any], Any]":
@@ -37,14 +38,6 @@ def type_of(kind: Kind) -> "click.ParamType[Any] | Callable[[Any], Any]":
         case Names():
             return names
     assert_never(kind)
-
-
-def without_traces_of_files(value: str) -> str:
-    """Return the value of a variable without the byte order mark and the line end of the file that it came from.
-
-    `$(cat FILE)` and files of variables leave them, if FILE was saved on Windows.
-    """
-    return value.removeprefix("\ufeff").rstrip("\r\n")
 
 
 class EnvironmentOption(click.Option):

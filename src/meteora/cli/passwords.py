@@ -13,10 +13,9 @@ from typing import Final
 
 import click
 
-from meteora.cli.parameters import without_traces_of_files
 from meteora.cli.standard_input import NAME, is_terminal, read_line
 from meteora.errors import ConfigurationError
-from meteora.text_files import TextLines, decoded, read_file
+from meteora.text_files import TextLines, decoded, read_file, without_traces_of_files
 
 VARIABLE: Final = "METEORA_PASSWORD"
 

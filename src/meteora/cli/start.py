@@ -1,6 +1,7 @@
 """The command that runs a node. Its options are the settings that `NodeConfig` declares."""
 
 import os
+from collections.abc import Callable
 from typing import Any
 
 import click
@@ -8,6 +9,7 @@ import click
 from meteora.cli.exit_status import SUCCESS
 from meteora.cli.help_text import examples
 from meteora.cli.node_options import node_config, warnings_of, with_node_options
+from meteora.config import NodeConfig
 from meteora.observability.logs import quieten_grpc
 
 
@@ -31,10 +33,14 @@ def start(context: click.Context, /, **_options: Any) -> int:
     Each option also has a variable, METEORA_ and its long name, as in METEORA_RAFT_PORT; and a key in the TOML file of
     --config, as in raft-port = 7001. Options override variables, and those override the file.
     """
-    config = node_config(context)
+    serve(node_config(context))
+    return SUCCESS
+
+
+def serve(config: NodeConfig, **hooks: Callable[[], None]) -> None:
+    """Load the server, and run a node. `hooks` are for `meteora.server.run`."""
     quieten_grpc()
     # Loading the server takes longer than a client's whole command. So wrong settings are rejected before.
     from meteora.server import run  # noqa: PLC0415
 
-    run(config, tuple(warnings_of(os.environ)))
-    return SUCCESS
+    run(config, tuple(warnings_of(os.environ)), **hooks)

@@ -6,7 +6,7 @@ The blocking twin is generated from this file.
 from collections.abc import Callable, Sequence
 from functools import partial
 from types import TracebackType
-from typing import Self
+from typing import Any, Self
 
 from meteora.client.aio.admin import AsyncAdministration
 from meteora.client.aio.coordination import AsyncCoordination
@@ -17,6 +17,7 @@ from meteora.client.core.etcd_methods import DELETE_RANGE
 from meteora.client.core.login import Login
 from meteora.client.core.routing import Routes
 from meteora.client.entries import HasLeaseId
+from meteora.client.environment import with_environment
 from meteora.client.reading import SerializableRead
 from meteora.client.tls import TlsConfig, plain_endpoints, target_of
 from meteora.client.users import end_of_prefix
@@ -86,6 +87,15 @@ class AsyncClient(AsyncReader, AsyncWriter, AsyncCoordination, AsyncAdministrati
             tls=tls,
             prefer=prefer,
         )
+
+    @classmethod
+    def from_env(cls, **options: Any) -> Self:
+        """Make a client from the variables that the commands read. `options` of the constructor override them.
+
+        They are `METEORA_ENDPOINTS`; `METEORA_CACERT`, `METEORA_CERT`, `METEORA_KEY` and `METEORA_SERVER_NAME`; and
+        `METEORA_USER` with `METEORA_PASSWORD_FILE` or `METEORA_PASSWORD`. Raises `ConfigurationError`.
+        """
+        return cls(**with_environment(options))
 
     def __reduce__(self) -> tuple[Callable[[], object], tuple[()]]:
         """Let copies, pickled ones included, be new clients with the same settings."""

@@ -13,7 +13,7 @@ import asyncio
 import random
 import secrets
 import time
-from collections.abc import AsyncIterator, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import cached_property, partial
 from typing import Any
@@ -85,7 +85,7 @@ from meteora.server.services.meteora.peer_service import PeerService
 from meteora.server.services.meteora.raft_service import RaftService
 from meteora.server.services.meteora.reflection import reflection_of
 from meteora.server.services.meteora.replies import Replies
-from meteora.server.startup import confirm_membership, ensure_member, ensure_usable, removed_error
+from meteora.server.startup import confirm_membership, ensure_member, ensure_usable, needs_peers, removed_error
 from meteora.server.tls import NodeTls, open_tls
 from meteora.server.web.metrics import NodeMetrics
 from meteora.server.web.peer_statuses import PeerStatuses
@@ -162,8 +162,10 @@ _log = get_logger("server")
 class Server:
     """A whole node: disk, peers, services."""
 
-    def __init__(self, config: NodeConfig) -> None:
+    def __init__(self, config: NodeConfig, on_started: Callable[[], None] = lambda: None) -> None:
+        """`on_started` is called before the node waits for its peers to admit it, and when it serves."""
         self._config = config
+        self._on_started = on_started
         self._parts = AsyncExitStack()
         self._health: HealthReporter
         self._directory: DataDirectory
@@ -196,8 +198,10 @@ class Server:
         self._parts.callback(self._directory.close)
         ensure_usable(config, self._directory)
         self.tls = await self._open_tls()
-        self._dialler = Dialler(self.tls.outgoing)
+        self._dialler = Dialler(self.tls.outgoing, config.peer_routes)
         raft_server, kv_server = self._bind()
+        if needs_peers(config, self._directory):
+            self._on_started()
         reception = partial(self._reception, raft_server)
         self._has_just_joined = await ensure_member(config, self._directory, self._dialler, reception)
         log, state_machine, snapshots = await self._open_disk()
@@ -212,6 +216,7 @@ class Server:
             await self._metrics_server.start()
             self._parts.push_async_callback(self._metrics_server.stop, 0.0)
         self._tell_where()
+        self._on_started()
 
     def _tell_where(self) -> None:
         config = self._config

@@ -68,6 +68,12 @@ def removed_error(config: NodeConfig, identity: Identity) -> DataDirectoryError:
 # 2. Go on, join, or found
 
 
+def needs_peers(config: NodeConfig, directory: DataDirectory) -> bool:
+    """Return whether `ensure_member` waits for other nodes."""
+    identity = directory.identity
+    return bool(config.peers_to_ask) and (identity is None or not identity.cluster_id or identity.removed)
+
+
 async def ensure_member(config: NodeConfig, directory: DataDirectory, dialler: Dialler, reception: Reception) -> bool:
     """Make the node a member of a cluster if it is in none, and return whether it has joined one just now.
 

@@ -1,6 +1,7 @@
 """Connections to peers, with or without TLS: for the streams of Raft, and for other calls between nodes."""
 
 import asyncio
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final, cast
 
 from meteora.addresses import parse_address
@@ -20,14 +21,16 @@ CONNECT_SECONDS: Final = 10.0
 class Dialler:
     """Makes connections to the Raft addresses of other nodes. `tls` checks their certificates."""
 
-    def __init__(self, tls: OutgoingTls | None = None) -> None:
+    def __init__(self, tls: OutgoingTls | None = None, routes: Iterable[tuple[str, str]] = ()) -> None:
+        """`routes`: addresses of nodes, each with the address to dial instead."""
         self._tls = tls
+        self._routes = dict(routes)
 
     async def connect(self, address: str) -> ClientConnection:
         """Return a connection to `address` (host:port). Raise `ConnectionError` with the reason if there is none."""
         try:
             async with asyncio.timeout(CONNECT_SECONDS):
-                connection = await connect(*parse_address(address), self._tls)
+                connection = await connect(*parse_address(self._routes.get(address, address)), self._tls)
         except TimeoutError as error:
             raise ConnectionError(f"can't connect: no answer within {CONNECT_SECONDS:g} s") from error
         except ConfigurationError as error:

@@ -57,7 +57,7 @@ FLAGS = [
     (["--peer-auto-tls"], "METEORA_PEER_AUTO_TLS", "peer_auto_tls"),
 ]
 
-NOT_OPTIONS = {"tick_seconds", "heartbeat_ticks", "election_ticks"}
+NOT_OPTIONS = {"peer_routes", "tick_seconds", "heartbeat_ticks", "election_ticks"}
 """Settings that users have not been promised."""
 
 

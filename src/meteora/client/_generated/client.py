@@ -4,7 +4,7 @@
 from collections.abc import Callable, Sequence
 from functools import partial
 from types import TracebackType
-from typing import Self
+from typing import Any, Self
 
 from meteora.client._generated.admin import Administration
 from meteora.client._generated.reader import Reader
@@ -14,6 +14,7 @@ from meteora.client.core.etcd_methods import DELETE_RANGE
 from meteora.client.core.login import Login
 from meteora.client.core.routing import Routes
 from meteora.client.entries import HasLeaseId
+from meteora.client.environment import with_environment
 from meteora.client.reading import SerializableRead
 from meteora.client.recipes.blocking import Coordination
 from meteora.client.tls import TlsConfig, plain_endpoints, target_of
@@ -84,6 +85,15 @@ class Client(Reader, Writer, Coordination, Administration):
             tls=tls,
             prefer=prefer,
         )
+
+    @classmethod
+    def from_env(cls, **options: Any) -> Self:
+        """Make a client from the variables that the commands read. `options` of the constructor override them.
+
+        They are `METEORA_ENDPOINTS`; `METEORA_CACERT`, `METEORA_CERT`, `METEORA_KEY` and `METEORA_SERVER_NAME`; and
+        `METEORA_USER` with `METEORA_PASSWORD_FILE` or `METEORA_PASSWORD`. Raises `ConfigurationError`.
+        """
+        return cls(**with_environment(options))
 
     def __reduce__(self) -> tuple[Callable[[], object], tuple[()]]:
         """Let copies, pickled ones included, be new clients with the same settings."""

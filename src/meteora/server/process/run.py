@@ -4,7 +4,7 @@ import asyncio
 import gc
 import signal
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import uvloop
 
@@ -31,11 +31,11 @@ in turns on one node."""
 _log = get_logger("config")
 
 
-def run(config: NodeConfig, warnings: Sequence[str] = ()) -> None:
+def run(config: NodeConfig, warnings: Sequence[str] = (), on_started: Callable[[], None] = lambda: None) -> None:
     """Run a node until it is told to stop, or is removed from its cluster.
 
-    `warnings` are what is to be logged of how it was configured. Raises a `MeteoraError` if the node can't start, or
-    can't go on.
+    `warnings` are what is to be logged of how it was configured; `on_started` is for `Server`. Raises a
+    `MeteoraError` if the node can't start, or can't go on.
     """
     unblock_stderr()
     configure(config.log_level, config.log_format, config.node_id)
@@ -51,14 +51,14 @@ def run(config: NodeConfig, warnings: Sequence[str] = ()) -> None:
     sys.setswitchinterval(SWITCH_SECONDS)
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         try:
-            runner.run(_serve(config))
+            runner.run(_serve(config, on_started))
         except RaftError as error:
             raise InternalError(
                 f"the node stopped, because what must hold does not: {error}. Its data is kept; please report this"
             ) from error
 
 
-async def _serve(config: NodeConfig) -> None:
+async def _serve(config: NodeConfig, on_started: Callable[[], None]) -> None:
     stop = asyncio.Event()
     loop = asyncio.get_running_loop()
     for each in (signal.SIGINT, signal.SIGTERM):
@@ -66,7 +66,7 @@ async def _serve(config: NodeConfig) -> None:
     manager = ServiceManager()
     pings = asyncio.create_task(manager.stay_alive())
     try:
-        while await _serve_once(Server(config), stop, manager):
+        while await _serve_once(Server(config, on_started), stop, manager):
             pass
     finally:
         pings.cancel()

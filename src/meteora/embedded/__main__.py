@@ -1,0 +1,128 @@
+"""The child process: `meteora start` with the settings in the record, until no process has a claim.
+
+python -m meteora.embedded DATA_DIRECTORY GATE_DESCRIPTOR
+"""
+
+import os
+import shutil
+import signal
+import sys
+import threading
+import time
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+import click
+
+from meteora.addresses import reachable_endpoint
+from meteora.cli.error_messages import words_of
+from meteora.cli.node_options import node_config
+from meteora.cli.start import serve, start
+from meteora.config import SETTINGS, NodeConfig
+from meteora.embedded.directory import Directory
+from meteora.embedded.process import LOOPBACK, STOP_SECONDS
+from meteora.errors import ConfigurationError, DataDirectoryError, MeteoraError
+from meteora.settings import Flag
+from meteora.storage.data_directory import read_identity
+
+CHECK_SECONDS: Final = 0.1
+"""Seconds between two checks for users."""
+
+MAX_LOG_BYTES: Final = 8 << 20
+"""Size at which `log` replaces `log.1`."""
+
+
+class Child:
+    """This process, as the node of one directory."""
+
+    def __init__(self, directory: Directory, gate: int) -> None:
+        self._directory = directory
+        self._gate = gate
+        self._running = directory.hold_as_node()
+        self._order = directory.read()
+        self._monitor = threading.Thread(target=self._stop_when_unused, name="users", daemon=True)
+        self._used_at = time.monotonic()
+        self._is_unused = False
+
+    def run(self) -> int:
+        """Run the node. Return the exit status."""
+        directory = self._directory
+        try:
+            config = self._config()
+            serve(config, on_started=lambda: self._report_start(config))
+            identity = read_identity(directory.data_directory)
+            if identity is not None and identity.removed:
+                # A restart would let the node join again, against the will of the operator.
+                raise DataDirectoryError(f"node {identity.node_id} was removed from its cluster")
+        except MeteoraError as error:
+            sys.stderr.write(f"meteora: error: {error}\n")
+            with suppress(OSError):
+                directory.write(directory.read(), error=str(error), error_class=type(error).__name__)
+            return 1
+        finally:
+            if self._is_unused and self._order.is_temporary:
+                shutil.rmtree(directory.data_directory, ignore_errors=True)
+        return 0
+
+    def _config(self) -> NodeConfig:
+        settings = self._order.settings | self._order.free_ports
+        for each in SETTINGS:
+            # An option can only turn a flag on. Its variable can also override a true in the file of --config.
+            if isinstance(each.kind, Flag) and each.key in settings:
+                os.environ[each.variable] = settings.pop(each.key)
+        settings["data-directory"] = str(self._directory.data_directory)
+        try:
+            config = node_config(start.make_context("start", [f"--{key}={text}" for key, text in settings.items()]))
+        except click.UsageError as error:
+            raise ConfigurationError(words_of(error)) from None
+        return replace(config, peer_routes=tuple(self._order.peer_routes.items()))
+
+    def _report_start(self, config: NodeConfig) -> None:
+        if self._monitor.ident is not None:
+            return
+        scheme = "https://" if config.cert_file or config.auto_tls else ""
+        endpoint = f"{scheme}{reachable_endpoint(config.kv_address, f'{LOOPBACK}:1')}"
+        self._directory.write(self._order, pid=os.getpid(), endpoint=endpoint, raft_address=config.raft_address)
+        os.close(self._gate)
+        self._used_at = time.monotonic()
+        self._monitor.start()
+
+    def _stop_when_unused(self) -> None:
+        while not self._is_unused:
+            time.sleep(CHECK_SECONDS)
+            # A full disk, or a lack of descriptors, must not end the checks.
+            with suppress(OSError):
+                self._check()
+                self._rotate_log()
+        os.kill(os.getpid(), signal.SIGTERM)
+        time.sleep(STOP_SECONDS)
+        os.kill(os.getpid(), signal.SIGKILL)
+
+    def _check(self) -> None:
+        directory = self._directory
+        was_removed = not os.fstat(self._running).st_nlink
+        if was_removed or directory.read().is_stopping:
+            self._is_unused = True
+            return
+        # A process that waits for this node to stop holds the gate, so the check must not wait for the gate.
+        with directory.gate(timeout_seconds=0):
+            if directory.has_users():
+                self._used_at = time.monotonic()
+            elif time.monotonic() - self._used_at >= self._order.linger_seconds:
+                self._is_unused = True
+                directory.write(directory.read(), is_stopping=True)
+
+    def _rotate_log(self) -> None:
+        log = self._directory.log
+        if log.stat().st_size > MAX_LOG_BYTES:
+            shutil.copyfile(log, log.with_suffix(".1"))
+            os.truncate(log, 0)
+
+
+if __name__ == "__main__":
+    # The thread that has started this process may block signals. SIGHUP comes if the program ends during a pause.
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    sys.exit(Child(Directory(Path(sys.argv[1])), int(sys.argv[2])).run())

@@ -1,0 +1,64 @@
+"""Keyword arguments as the settings of `meteora start`. The node itself checks their values."""
+
+import os
+from collections.abc import Iterable, Mapping
+from difflib import get_close_matches
+from pathlib import Path
+from typing import Any, Final
+
+from meteora.config import SETTINGS
+from meteora.embedded.process import LOOPBACK
+from meteora.errors import ConfigurationError
+from meteora.settings import File, Flag, Kind
+
+PORTS: Final = ("kv-port", "raft-port")
+"""Settings whose value may be 0, for any free port."""
+
+KINDS: Final[Mapping[str, Kind]] = {"config": File(), **{each.key: each.kind for each in SETTINGS}}
+
+_ADDRESSES: Final = {"address", "advertise-address", "config"}
+"""Settings by which a program says where other hosts reach its node."""
+
+
+def settings_of(arguments: Mapping[str, Any], *, is_temporary: bool) -> dict[str, str]:
+    """Return the text of each setting by the long name of its option. Raise `ConfigurationError`."""
+    texts = {_key(name): _text(name, value) for name, value in arguments.items() if value not in (None, (), [])}
+    defaults = dict.fromkeys(PORTS, "0") if is_temporary else {}
+    if not _ADDRESSES & texts.keys():
+        defaults["address"] = LOOPBACK
+    return defaults | texts
+
+
+def differences(ours: Mapping[str, str], theirs: Mapping[str, str]) -> list[str]:
+    """Describe each setting that has two values. An omitted setting has its default."""
+    defaults = {each.key: _as_text(each.default) for each in SETTINGS if each.default not in (None, ())}
+    secrets = {each.key for each in SETTINGS if each.is_secret}
+    found = []
+    for key in sorted(ours.keys() | theirs.keys()):
+        here, there = (side.get(key, defaults.get(key, "not set")) for side in (ours, theirs))
+        if here != there:
+            name = key.replace("-", "_")
+            found.append(f"{name} differs" if key in secrets else f"{name} is {there} there and {here} here")
+    return found
+
+
+def _key(name: str) -> str:
+    key = name.replace("_", "-")
+    if key not in KINDS:
+        similar = get_close_matches(name, [each.replace("-", "_") for each in KINDS], n=1, cutoff=0.4)
+        raise ConfigurationError(f"a node has no setting {name}" + (f": did you mean {similar[0]}?" if similar else ""))
+    return key
+
+
+def _text(name: str, value: Any) -> str:
+    kind = KINDS[_key(name)]
+    if isinstance(kind, Flag) != isinstance(value, bool):
+        expected = "True or False" if isinstance(kind, Flag) else "a value, not True or False"
+        raise ConfigurationError(f"{name} is {value!r}: expected {expected}")
+    # A process with another working directory may restart the node.
+    is_path = isinstance(kind, File) and isinstance(value, str | os.PathLike) and value != ""
+    return str(Path(value).absolute()) if is_path else _as_text(value)
+
+
+def _as_text(value: Any) -> str:
+    return ",".join(map(str, value)) if isinstance(value, Iterable) and not isinstance(value, str) else str(value)

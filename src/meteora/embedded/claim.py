@@ -1,0 +1,162 @@
+"""One process's claim on the node of a data directory: the node runs while any process has one."""
+
+import os
+import shutil
+import sys
+import sysconfig
+import tempfile
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final
+
+from meteora import __version__
+from meteora.embedded.arguments import PORTS, differences, settings_of
+from meteora.embedded.directory import START_SECONDS, Directory, Record
+from meteora.embedded.process import STOP_SECONDS, Process, ReservedPorts, neutral_environment, wait_until
+from meteora.errors import ConfigurationError, DataDirectoryError, StartupError
+
+_SHOWN_LINES: Final = 5
+"""Lines of the log in the error about a node that ended without a message."""
+
+
+class Claim:
+    """A claim, which one thread at a time uses. Its methods block, and raise `MeteoraError`."""
+
+    def __init__(
+        self,
+        data_directory: str | os.PathLike[str] | None,
+        arguments: Mapping[str, Any],
+        *,
+        linger_seconds: float = 0.0,
+        peer_routes: Mapping[str, str] | None = None,
+    ) -> None:
+        """Start nothing. Without `data_directory`, the node is temporary."""
+        if data_directory == "":
+            raise ConfigurationError("data_directory is empty: name a directory, or none for a temporary node")
+        is_temporary = data_directory is None
+        self._order = Record(
+            release=__version__,
+            settings=settings_of(arguments, is_temporary=is_temporary),
+            peer_routes=dict(peer_routes or {}),
+            linger_seconds=0.0 if is_temporary else linger_seconds,
+            is_temporary=is_temporary,
+        )
+        path = tempfile.mkdtemp(prefix="meteora-") if data_directory is None else data_directory
+        self.directory = Directory(Path(path).absolute())
+        self.child: Process | None = None
+        """The latest node that this process has started."""
+        self._ports = ReservedPorts()
+        self._lock: int | None = None
+
+    def take(self) -> Record:
+        """Take the claim, and start the node unless it runs. Return its record. Call `release` also after an error."""
+        directory = self.directory
+        with self._translated_errors():
+            directory.make()
+            with directory.gate() as gate:
+                found, is_shared = directory.read(), directory.has_users()
+                different = differences(self._order.settings, found.settings)
+                if is_shared and different:
+                    raise ConfigurationError(
+                        f"other processes use the node in {directory.data_directory} with other settings "
+                        f"({'; '.join(different)}): give all the same, or stop those processes first"
+                    )
+                self._lock = directory.hold_as_user()
+                # A node that lingers without users gives way to other settings, and to another release.
+                is_outdated = not is_shared and (different or found.release != __version__)
+                if is_outdated or found.is_stopping or found.error:
+                    self._stop_node()
+                if not directory.is_running():
+                    self._start_node(gate, found.free_ports if is_shared else self._free_ports())
+                return directory.read()
+
+    def restart(self) -> bool:
+        """Start the node if it is gone, and return whether it was. Raise the error with which it has ended."""
+        directory = self.directory
+        with self._translated_errors():
+            if directory.is_running():
+                return False
+            with directory.gate() as gate:
+                if directory.is_running():
+                    return False
+                found = directory.read()
+                found.check()
+                self._start_node(gate, found.free_ports)
+                return True
+
+    def release(self) -> None:
+        """Give up the claim. If it was the last one, and the node does not linger, wait until the node has ended."""
+        had_claim = self._lock is not None
+        self.close_descriptors()
+        is_last = not had_claim
+        # The directory may have been removed. The node then stops by itself.
+        with suppress(OSError):
+            if had_claim and not self._order.linger_seconds:
+                with self.directory.gate():
+                    if is_last := not self.directory.has_users():
+                        self._stop_node()
+        if is_last and self.child is not None:
+            self.child.kill()
+        if is_last and self._order.is_temporary:
+            shutil.rmtree(self.directory.data_directory, ignore_errors=True)
+
+    def close_descriptors(self) -> None:
+        """Give up this process's copy of the claim, without a look at the node."""
+        lock, self._lock = self._lock, None
+        if lock is not None:
+            os.close(lock)
+        self._ports.close()
+
+    def _free_ports(self) -> dict[str, str]:
+        return {key: str(self._ports.reserve()) for key in PORTS if self._order.settings.get(key) == "0"}
+
+    def _stop_node(self) -> None:
+        """Ask by the record, and not by a signal: the node's process id may be of another container."""
+        directory = self.directory
+        if directory.is_running():
+            directory.write(directory.read(), is_stopping=True)
+            wait_until(lambda: not directory.is_running(), "the node has stopped", STOP_SECONDS + 5)
+
+    def _start_node(self, gate: int, free_ports: dict[str, str]) -> None:
+        directory = self.directory
+        if self.child is not None:
+            self.child.kill()  # It has released its lock, and is ending.
+        order = replace(self._order, free_ports=free_ports)
+        directory.write(order)
+        # -P: a file in the working directory must not replace a module. In a process group of its own, the node misses
+        # the program's Ctrl-C, and the system resumes it if it is paused when the program ends.
+        command = [sys.executable, "-P", "-m", "meteora.embedded", str(directory.data_directory), str(gate)]
+        child = self.child = Process(command, directory.log, _environment(), pass_fds=[gate], process_group=0).start()
+        try:
+            wait_until(lambda: directory.read().pid or not child.is_running, "the node has started", START_SECONDS)
+        except TimeoutError:
+            child.kill()
+            raise
+        answer = directory.read()
+        answer.check()
+        if not answer.pid:
+            status, lines = child.process.returncode, " | ".join(child.output.splitlines()[-_SHOWN_LINES:])
+            message = f"the node ended with status {status} while it started; {directory.log} ends with: {lines}"
+            if status > 0:
+                directory.write(order, error=message)
+            raise StartupError(message)
+
+    @contextmanager
+    def _translated_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except TimeoutError as error:
+            raise StartupError(f"{error}; see {self.directory.log}") from error
+        except OSError as error:
+            path = self.directory.data_directory
+            raise DataDirectoryError(f"no node can be started in data directory {path}: {error}") from error
+
+
+def _environment() -> dict[str, str]:
+    """Return the environment in which a child finds this package, also if the program has changed `sys.path` for it."""
+    environment, home = neutral_environment(), str(Path(__file__).parents[2])
+    if home not in (sysconfig.get_path("purelib"), sysconfig.get_path("platlib")):
+        environment["PYTHONPATH"] = os.pathsep.join(filter(None, (environment.get("PYTHONPATH"), home)))
+    return environment

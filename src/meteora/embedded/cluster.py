@@ -1,0 +1,180 @@
+"""Real nodes on the loopback that a test kills, pauses and isolates. No node restarts by itself."""
+
+import os
+import signal
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any, Final, Self
+
+from meteora.client import AsyncClient, Client, MemberStatus
+from meteora.embedded.claim import Claim
+from meteora.embedded.clients import Clients
+from meteora.embedded.links import Links
+from meteora.embedded.process import LOOPBACK, Process, ReservedPorts, wait_until
+from meteora.errors import ConfigurationError, RequestError
+
+TIMEOUT_SECONDS: Final = 30.0
+"""Default timeout of a test's clients, and of waits for a leader: enough for elections on a busy machine."""
+
+_STATUS_SECONDS: Final = 1.0
+"""Timeout of one status request. A paused node delays the answer by half of it."""
+
+
+class Member:
+    """One node of a `Cluster`. Each method returns when it has taken effect."""
+
+    def __init__(self, node_id: int, endpoint: str, claim: Claim, links: Links, isolated: set[int]) -> None:
+        self.id = node_id
+        """The node id, from 1."""
+        self.endpoint = endpoint
+        """The KV address."""
+        self.log_file: Path = claim.directory.log
+        """The file with the log of all starts."""
+        self._claim = claim
+        self._links = links
+        self._isolated = isolated
+        self._is_paused = False
+
+    def __repr__(self) -> str:
+        return f"<node {self.id} at {self.endpoint}>"
+
+    @property
+    def is_available(self) -> bool:
+        """Whether the node runs, and is neither paused nor isolated."""
+        return self._child.is_running and not self._is_paused and self.id not in self._isolated
+
+    def kill(self) -> None:
+        """End the node by SIGKILL. It keeps its data and its ports."""
+        self._child.kill()
+        self._is_paused = False
+
+    def start(self) -> None:
+        """Start the node again, unless it runs."""
+        self._claim.restart()
+
+    def pause(self) -> None:
+        """Freeze the node by SIGSTOP. Its connections stay open, and get no answers."""
+        if self._child.is_running:
+            self._child.process.send_signal(signal.SIGSTOP)
+            os.waitid(os.P_PID, self._child.process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+            self._is_paused = True
+
+    def resume(self) -> None:
+        """Let a paused node continue."""
+        self._child.process.send_signal(signal.SIGCONT)
+        self._is_paused = False
+
+    def isolate(self) -> None:
+        """Cut the node's links to its peers, until `Cluster.heal`. Clients still reach it."""
+        self._isolated.add(self.id)
+        self._links.isolate(self._isolated)
+
+    @property
+    def _child(self) -> Process:
+        assert self._claim.child is not None
+        return self._claim.child
+
+
+class Cluster:
+    """A temporary cluster of `size` voters. `settings` are those of `Node`, for each of them."""
+
+    def __init__(self, size: int = 3, **settings: Any) -> None:
+        """Start the nodes, and wait until all vote."""
+        if size < 1:
+            raise ConfigurationError(f"size is {size}: a cluster has at least one node")
+        self.members: list[Member] = []
+        """The nodes, by ascending id."""
+        self._clients = Clients(timeout_seconds=TIMEOUT_SECONDS)
+        self._isolated: set[int] = set()
+        with ExitStack() as parts:
+            ports = ReservedPorts()
+            parts.callback(ports.close)
+            raft_ports = {node_id: ports.reserve() for node_id in range(1, size + 1)}
+            self._links = Links(raft_ports, ports)
+            parts.callback(self._links.close)
+            self._links.open()
+            claims = []
+            for node_id, raft_port in raft_ports.items():
+                kv_port, peer = ports.reserve(), f"{LOOPBACK}:{raft_ports[1]}" if node_id > 1 else None
+                own = {"id": node_id, "raft_port": raft_port, "kv_port": kv_port, "peer_raft_address": peer}
+                claim = Claim(None, settings | own, peer_routes=self._links.routes_of(node_id))
+                parts.callback(_end, claim)
+                claims.append(claim)
+                self.members.append(Member(node_id, f"{LOOPBACK}:{kv_port}", claim, self._links, self._isolated))
+            with ThreadPoolExecutor(size) as threads:
+                list(threads.map(Claim.take, claims))
+            wait_until(lambda: self._all_vote(claims), "all nodes vote", 2 * TIMEOUT_SECONDS)
+            parts.callback(self._clients.close)
+            self._parts = parts.pop_all()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    @property
+    def endpoints(self) -> list[str]:
+        """The KV addresses of all nodes."""
+        return [member.endpoint for member in self.members]
+
+    def client(self, **options: Any) -> Client:
+        """Return a new client with these options of `Client`; its default timeout is 30 s. `close` closes it."""
+        return self._clients.new(self.endpoints, options)
+
+    def async_client(self, **options: Any) -> AsyncClient:
+        """Return a new client with these options of `AsyncClient`, for `async with`."""
+        return self._clients.new_async(self.endpoints, options)
+
+    def leader(self) -> Member:
+        """Wait until an available node leads, and return it. Raise `TimeoutError`, at once without a majority."""
+        available = {member.id: member for member in self.members if member.is_available}
+        if len(available) <= len(self.members) // 2:
+            raise TimeoutError(f"no leader is possible: {len(available)} of {len(self.members)} nodes are available")
+        found: list[Member] = []
+
+        def one_leads() -> bool:
+            statuses = [each for each in self._statuses() if each.node_id in available]
+            terms = {each.progress.term if each.progress else None for each in statuses}
+            found[:] = [available[each.node_id] for each in statuses if each.role == "leader"]
+            return bool(found) and len(terms) == 1
+
+        wait_until(one_leads, "an available node leads", TIMEOUT_SECONDS)
+        return found[0]
+
+    def followers(self) -> list[Member]:
+        """Return the available nodes but the leader. Raise as `leader`."""
+        leader = self.leader()
+        return [member for member in self.members if member.is_available and member is not leader]
+
+    def heal(self) -> None:
+        """End the isolation of all nodes."""
+        self._isolated.clear()
+        self._links.isolate(self._isolated)
+
+    def close(self) -> None:
+        """Kill the nodes, and remove their data."""
+        self._parts.close()
+
+    def _all_vote(self, claims: list[Claim]) -> bool:
+        for claim in claims:
+            claim.directory.read().check()
+        statuses = self._statuses()
+        applied = {each.progress.applied_index if each.progress else None for each in statuses}
+        # A node knows that all vote only when it has applied the last promotion.
+        return sum(each.is_voter for each in statuses) == len(claims) and len(applied) == 1
+
+    def _statuses(self) -> tuple[MemberStatus, ...]:
+        endpoints = [member.endpoint for member in self.members if member.is_available] or self.endpoints
+        try:
+            with Client(endpoints, timeout_seconds=_STATUS_SECONDS) as client:
+                return client.status().members
+        except RequestError:
+            return ()
+
+
+def _end(claim: Claim) -> None:
+    if claim.child is not None:
+        claim.child.kill()
+    claim.release()

@@ -1,0 +1,139 @@
+"""The files by which processes share one node: `.embedded/` in its data directory.
+
+    users     each process with a claim holds a shared lock
+    running   the node holds an exclusive lock
+    gate      a process holds an exclusive lock while it takes a claim, starts the node, or decides to stop it
+    record    the settings of the node, and its state, as JSON
+    log       the output of the node; `log.1` has the part before
+
+The system releases the locks of a killed process. Invariants:
+
+- A starting node inherits the gate, and keeps it until it has started. So the next holder never sees half a start.
+- Only the holder of the gate tests `users`. So no claim is taken between that test and the decision to stop.
+"""
+
+import fcntl
+import json
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import asdict, dataclass, field, fields, replace
+from pathlib import Path
+from typing import Any, Final
+
+from meteora import errors
+from meteora.embedded.process import wait_until
+from meteora.storage.durable_files import make_directory
+
+START_SECONDS: Final = 600.0
+"""Seconds for a node to start, which includes the replay of its log."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Record:
+    """The order for a node, from the process that starts it, and the node's answer."""
+
+    release: str = ""
+    settings: dict[str, str] = field(default_factory=dict)
+    """Values by the long names of the options of `meteora start`."""
+    free_ports: dict[str, str] = field(default_factory=dict)
+    """The ports that replace those settings whose value is 0."""
+    peer_routes: dict[str, str] = field(default_factory=dict)
+    linger_seconds: float = 0.0
+    is_temporary: bool = False
+    """Whether the node removes the data directory after its last user."""
+
+    pid: int = 0
+    """0 until the node has started."""
+    endpoint: str = ""
+    raft_address: str = ""
+    is_stopping: bool = False
+    error: str = ""
+    """The message with which the node has ended."""
+    error_class: str = ""
+
+    def check(self) -> None:
+        """Raise the error with which the node has ended, if there is one."""
+        if self.error:
+            kind: type[errors.MeteoraError] = getattr(errors, self.error_class, errors.StartupError)
+            raise kind(self.error)
+
+
+class Directory:
+    """The files of one node. All methods raise `OSError`."""
+
+    def __init__(self, data_directory: Path) -> None:
+        self.data_directory = data_directory
+        self._path = data_directory / ".embedded"
+        self.log = self._path / "log"
+
+    def make(self) -> None:
+        """Create the directories that are missing."""
+        make_directory(self.data_directory)
+        self._path.mkdir(mode=0o700, exist_ok=True)
+
+    def read(self) -> Record:
+        """Return the record; an empty one if there is none, or if a power loss has damaged it."""
+        try:
+            content = json.loads((self._path / "record").read_bytes())
+        except (FileNotFoundError, ValueError):
+            return Record()
+        # Another release may have written more fields.
+        return Record(**{each.name: content[each.name] for each in fields(Record) if each.name in content})
+
+    def write(self, record: Record, **changes: Any) -> None:
+        """Replace the record atomically. It needs no fsync, because no node survives a power loss."""
+        new = self._path / f"record.{os.getpid()}"
+        new.write_text(json.dumps(asdict(replace(record, **changes))))
+        new.replace(self._path / "record")
+
+    @contextmanager
+    def gate(self, timeout_seconds: float = START_SECONDS) -> Iterator[int]:
+        """Hold the gate, and yield its descriptor."""
+        with self._opened("gate") as gate:
+            wait_until(lambda: _try_lock(gate, fcntl.LOCK_EX), "another process has started the node", timeout_seconds)
+            yield gate
+
+    def hold_as_user(self) -> int:
+        """Return a descriptor that keeps the node running while this process, or a fork of it, has it open."""
+        return self._held("users", fcntl.LOCK_SH)
+
+    def hold_as_node(self) -> int:
+        """Return a descriptor that shows the node as running while it is open."""
+        return self._held("running", fcntl.LOCK_EX)
+
+    def has_users(self) -> bool:
+        """Return whether any process has a claim. The caller holds the gate."""
+        with self._opened("users") as users:
+            return not _try_lock(users, fcntl.LOCK_EX)
+
+    def is_running(self) -> bool:
+        """Return whether the node's process exists."""
+        with self._opened("running") as running:
+            return not _try_lock(running, fcntl.LOCK_SH)
+
+    def _open(self, name: str) -> int:
+        return os.open(self._path / name, os.O_RDWR | os.O_CREAT, 0o600)
+
+    def _held(self, name: str, kind: int) -> int:
+        descriptor = self._open(name)
+        fcntl.flock(descriptor, kind)
+        return descriptor
+
+    @contextmanager
+    def _opened(self, name: str) -> Iterator[int]:
+        descriptor = self._open(name)
+        try:
+            yield descriptor
+        finally:
+            # Closing alone would leave the lock to a fork that another thread has made.
+            fcntl.flock(descriptor, fcntl.LOCK_UN)
+            os.close(descriptor)
+
+
+def _try_lock(descriptor: int, kind: int) -> bool:
+    try:
+        fcntl.flock(descriptor, kind | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True

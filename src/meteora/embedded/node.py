@@ -1,0 +1,174 @@
+"""`meteora.Node`: a claim on a node, and a thread that takes the claim, restarts the node, and releases the claim."""
+
+import asyncio
+import importlib
+import math
+import os
+import threading
+from concurrent.futures import Future
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, Self
+
+from meteora.embedded.claim import Claim
+from meteora.embedded.clients import Clients
+from meteora.embedded.directory import Record
+from meteora.errors import ConfigurationError, MeteoraError
+from meteora.observability.logs import OnceLog, get_logger
+
+if TYPE_CHECKING:
+    from meteora.client import AsyncClient, Client
+
+CHECK_SECONDS: Final = 0.2
+"""Seconds between two checks that the node runs."""
+
+_log = get_logger("embedded")
+
+
+class Node:
+    """A node in a child process.
+
+        with Node("data", id=1, address="10.0.0.1", initial_cluster=PEERS) as node:
+            node.client().put("key", "value")
+
+    `settings` are the options of `meteora start`, with underscores. `METEORA_` variables have no effect. The node
+    listens on 127.0.0.1 unless `address`, `advertise_address` or `config` is given, and port 0 is any free port.
+    Without `data_directory`, the node has free ports and a temporary directory, and ends with this object.
+
+    Processes that name one directory share one node, and any of them restarts it after a kill. The node stops
+    `linger_seconds` after the last of them has closed its `Node`, or has ended in any way.
+
+    The constructor returns when the node serves, or waits for other nodes. It raises the `MeteoraError` with which the
+    node refuses to start. On a running event loop it returns at once, and `async with` waits instead.
+    """
+
+    def __init__(
+        self, data_directory: str | os.PathLike[str] | None = None, *, linger_seconds: float = 5.0, **settings: Any
+    ) -> None:
+        if not 0 <= linger_seconds < math.inf:
+            raise ConfigurationError(f"linger_seconds is {linger_seconds!r}: expected a number of seconds from 0")
+        self._claim = Claim(data_directory, settings, linger_seconds=linger_seconds)
+        self._clients = Clients()
+        self._owner = os.getpid()
+        self._started: Future[Record] = Future()
+        self._started.set_running_or_notify_cancel()
+        self._closing, self._released = threading.Event(), threading.Event()
+        threading.Thread(target=self._run, name="meteora node", daemon=True).start()
+        if not _is_on_event_loop():
+            try:
+                importlib.import_module("meteora.client")  # While the child loads its own modules.
+                self._started.result()
+            except BaseException:
+                self._closing.set()
+                raise
+
+    def __enter__(self) -> Self:
+        self._started.result()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    async def __aenter__(self) -> Self:
+        try:
+            await asyncio.to_thread(importlib.import_module, "meteora.client")
+            await asyncio.wrap_future(self._started)
+        except BaseException:
+            self._closing.set()
+            raise
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        try:
+            await self._clients.close_async()
+        finally:
+            await asyncio.to_thread(self.close)
+
+    @property
+    def endpoint(self) -> str:
+        """The KV address, for clients."""
+        return self._started.result().endpoint
+
+    @property
+    def raft_address(self) -> str:
+        """The Raft address, for the `peer_raft_address` of a node that joins this one."""
+        return self._started.result().raft_address
+
+    @property
+    def data_directory(self) -> Path:
+        """The absolute path of the node's data."""
+        return self._claim.directory.data_directory
+
+    @property
+    def log_file(self) -> Path:
+        """The file with the node's log."""
+        return self._claim.directory.log
+
+    @property
+    def pid(self) -> int:
+        """The process id of the node's latest start; 0 during a restart."""
+        self._started.result()
+        return self._claim.directory.read().pid
+
+    def client(self, **options: Any) -> "Client":
+        """Return a new client with these options of `Client`. `close` closes it. Raise as `check`."""
+        self.check()
+        return self._clients.new(self.endpoint, options)
+
+    def async_client(self, **options: Any) -> "AsyncClient":
+        """Return a new client with these options of `AsyncClient`. `async with` closes it. Raise as `check`."""
+        self.check()
+        return self._clients.new_async(self.endpoint, options)
+
+    def check(self) -> None:
+        """Raise the `MeteoraError` with which the node has ended, such as `JoinRefused`. No restart follows one."""
+        self._started.result()
+        if self._closing.is_set():
+            raise RuntimeError("this Node is closed: make a new one")
+        self._claim.directory.read().check()
+
+    def close(self) -> None:
+        """Stop using the node. If it has no other user and does not linger, wait until it has ended."""
+        try:
+            self._clients.close()
+        finally:
+            self._closing.set()
+            if os.getpid() == self._owner:
+                self._released.wait()
+            else:
+                self._claim.close_descriptors()  # A fork has no copy of the thread.
+
+    def _run(self) -> None:
+        failure: Exception | None = None
+        try:
+            self._started.set_result(self._claim.take())
+            self._supervise()
+        except Exception as error:
+            if self._started.done():
+                raise
+            failure = error
+        finally:
+            try:
+                self._claim.release()
+            finally:
+                self._released.set()
+                if failure is not None:
+                    self._started.set_exception(failure)
+        if self._claim.child is not None and self._claim.child.is_running:
+            self._claim.child.process.wait()  # A node that outlives this claim must not stay as a zombie.
+
+    def _supervise(self) -> None:
+        failures = OnceLog(_log)
+        while not self._closing.wait(CHECK_SECONDS):
+            try:
+                if self._claim.restart():
+                    _log.warning("restarted the node", directory=self.data_directory)
+            except MeteoraError as error:
+                failures.error("node is down", str(error), cause=error)
+
+
+def _is_on_event_loop() -> bool:
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return False
+    return True

@@ -1,0 +1,137 @@
+"""A server in a process of its own, and the command line of a node on this host."""
+
+import os
+import signal
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import nullcontext
+from pathlib import Path
+from typing import Any, Final, Self
+
+LOOPBACK: Final = "127.0.0.1"
+
+START: Final = (sys.executable, "-m", "meteora", "start")
+"""The command `meteora start` of this Python."""
+
+STOP_SECONDS: Final = 20.0
+"""Seconds for a server to stop: more than a leader needs to transfer its role."""
+
+POLL_SECONDS: Final = 0.02
+
+
+class Process:
+    """A command that can be started, stopped and started again."""
+
+    def __init__(
+        self, command: Sequence[str], log: Path | None, environment: Mapping[str, str] | None = None, **options: Any
+    ) -> None:
+        """Start nothing. The output is appended to `log`; None: it is this process's. `options` are for `Popen`."""
+        self.command = list(command)
+        self.log = log
+        self.environment = dict(neutral_environment() if environment is None else environment)
+        self._options = options
+        self._process: subprocess.Popen[bytes] | None = None
+
+    def start(self) -> Self:
+        """Start the command, without waiting until it serves."""
+        self._process = self._spawn()
+        return self
+
+    def _spawn(self) -> subprocess.Popen[bytes]:
+        with self.log.open("ab") if self.log else nullcontext() as log:
+            return subprocess.Popen(
+                self.command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=self.environment, **self._options
+            )
+
+    @property
+    def process(self) -> subprocess.Popen[bytes]:
+        """The process of the latest start."""
+        assert self._process is not None
+        return self._process
+
+    @property
+    def is_running(self) -> bool:
+        """Whether the process was started and has not ended."""
+        return self._process is not None and self._process.poll() is None
+
+    @property
+    def output(self) -> str:
+        """The log of all starts."""
+        return self.log.read_text(errors="replace") if self.log and self.log.exists() else ""
+
+    def kill(self) -> None:
+        """Send SIGKILL if the process runs, and wait until it has ended."""
+        if self.is_running:
+            self.process.kill()
+            self.process.wait()
+
+    def stop(self, number: signal.Signals = signal.SIGTERM, timeout_seconds: float = STOP_SECONDS) -> int:
+        """Send a signal, and return the exit status. Raise `subprocess.TimeoutExpired`."""
+        self.process.send_signal(number)
+        return self.wait(timeout_seconds)
+
+    def wait(self, timeout_seconds: float = STOP_SECONDS) -> int:
+        """Return the exit status when the process has ended. Raise `subprocess.TimeoutExpired`."""
+        return self.process.wait(timeout_seconds)
+
+
+def stop_all(processes: Iterable[Process]) -> None:
+    """Stop the processes together, and kill those that don't stop in time."""
+    running = [each for each in processes if each.is_running]
+    for each in running:
+        each.process.terminate()
+    deadline = time.monotonic() + STOP_SECONDS
+    for each in running:
+        try:
+            each.wait(max(deadline - time.monotonic(), 0))
+        except subprocess.TimeoutExpired:
+            each.kill()
+
+
+def neutral_environment() -> dict[str, str]:
+    """Return the environment without Meteora's settings, and without systemd's socket, which is this process's."""
+    return {name: value for name, value in os.environ.items() if not name.startswith(("METEORA_", "NOTIFY_SOCKET"))}
+
+
+def local_options(node_id: int, raft_port: int, kv_port: int, folder: Path, first_raft_port: int) -> list[str]:
+    """Return the options of one node of a cluster on the loopback. The first node founds it, and the others join."""
+    options = ["-i", str(node_id), "-a", LOOPBACK, "-r", str(raft_port), "-k", str(kv_port)]
+    options += ["-d", str(folder / str(node_id) / "data")]
+    return options if raft_port == first_raft_port else [*options, "-p", f"{LOOPBACK}:{first_raft_port}"]
+
+
+class ReservedPorts:
+    """Free ports that stay free for their servers, also while these are down.
+
+    A socket is bound to each port, and never listens. Linux then lets a server with SO_REUSEADDR listen there, but
+    gives the port to no program that asks for any free one.
+    """
+
+    def __init__(self) -> None:
+        self._sockets: list[socket.socket] = []
+
+    def reserve(self) -> int:
+        """Return another port."""
+        holder = socket.socket()
+        self._sockets.append(holder)
+        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        holder.bind(("", 0))
+        return int(holder.getsockname()[1])
+
+    def close(self) -> None:
+        """Release all ports."""
+        while self._sockets:
+            self._sockets.pop().close()
+
+
+def wait_until(condition: Callable[[], object], what: str, timeout_seconds: float) -> float:
+    """Poll until `condition` holds, and return the seconds that this took. Raise `TimeoutError` with `what`."""
+    began_at = time.monotonic()
+    while not condition():
+        if time.monotonic() - began_at > timeout_seconds:
+            raise TimeoutError(f"not within {timeout_seconds:g} s: {what}")
+        time.sleep(POLL_SECONDS)
+    return time.monotonic() - began_at

@@ -1,0 +1,76 @@
+"""The fixtures, in runs of pytest as a program's own tests make them."""
+
+import os
+import subprocess
+import sys
+
+from meteora.embedded.cluster import Cluster
+from meteora.embedded.process import wait_until
+from tests.embedded.waiting import PATIENT_SECONDS
+
+TESTS = """
+import meteora
+
+def test_leaves_keys_and_a_lease(meteora_client):
+    with meteora.Client.from_env(timeout_seconds=60) as other:
+        other.put("key", "value")
+    assert meteora_client.get("key") == b"value"
+    global lease
+    lease = meteora_client.lease(ttl_seconds=600)
+    lease.__enter__()
+
+def test_enables_auth(meteora_client):
+    assert (len(meteora_client.entries("")), meteora_client.leases()) == (0, ())
+    meteora_client.add_user("root", "password")
+    meteora_client.grant_role("root", "root")
+    meteora_client.enable_users()
+
+def test_finds_no_users(meteora_client):
+    assert meteora_client.users() == ()
+
+def test_fails(meteora_cluster):
+    leader = meteora_cluster.leader()
+    leader.isolate()
+    with meteora.Client.from_env(timeout_seconds=60) as client:
+        client.put("a", "1")
+    meteora_cluster.heal()
+    raise ZeroDivisionError
+"""
+
+
+def test_each_test_begins_empty_and_a_failure_shows_logs(tmp_path):
+    (tmp_path / "test_program.py").write_text(TESTS)
+    (tmp_path / "temporary").mkdir()
+    environment = {**os.environ, "METEORA_CACERT": "of-production.pem", "TMPDIR": str(tmp_path / "temporary")}
+    command = [sys.executable, "-m", "pytest", "-p", "meteora.pytest_plugin"]
+    run = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
+    assert "1 failed, 3 passed" in run.stdout, run.stdout
+    assert "FAILED test_program.py::test_fails - ZeroDivisionError" in run.stdout
+    assert all(f"node {number} server: serving" in run.stdout for number in (1, 2, 3))
+    assert list((tmp_path / "temporary").iterdir()) == []
+
+
+def test_plugin_loads_nothing_until_a_fixture_is_used():
+    source = "import sys, meteora.pytest_plugin; print([name for name in sys.modules if name.startswith('meteora.')])"
+    assert subprocess.check_output([sys.executable, "-c", source], text=True) == "['meteora.pytest_plugin']\n"
+
+
+def test_cluster_serves_through_each_fault(no_leaks):
+    with Cluster() as cluster:
+        client = cluster.client()
+
+        def has_applied(member, revision_index):
+            progress = client.status().members[member.id - 1].progress
+            return progress is not None and progress.applied_index >= revision_index
+
+        for fault, repair in (("isolate", None), ("pause", "resume"), ("kill", "start")):
+            old = cluster.leader()
+            getattr(old, fault)()
+            new = cluster.leader()
+            assert new is not old
+            assert len(cluster.followers()) == 1
+            client.put("key", fault)
+            index = client.status().members[new.id - 1].progress.applied_index
+            assert not has_applied(old, index)
+            (getattr(old, repair) if repair else cluster.heal)()
+            wait_until(lambda: has_applied(old, index), "the old leader has caught up", PATIENT_SECONDS)  # noqa: B023

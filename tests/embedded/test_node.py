@@ -1,0 +1,211 @@
+"""`meteora.Node`: its start, its users, its restarts and its end."""
+
+import asyncio
+import os
+import shutil
+import signal
+import socket
+
+import pytest
+
+from meteora import Node
+from meteora.client import TlsConfig
+from meteora.embedded.process import wait_until
+from meteora.errors import AddressInUse, ConfigurationError, DataDirectoryError, JoinRefused, MeteoraError
+from tests.embedded.waiting import PATIENT_SECONDS, is_alive, state_of, wait_for_end
+
+pytestmark = pytest.mark.usefixtures("no_leaks")
+
+ANY_PORTS = {"kv_port": 0, "raft_port": 0}
+
+WORKER = """
+import sys, meteora
+node = meteora.Node(sys.argv[1], kv_port=0, raft_port=0, linger_seconds=0)
+print(node.pid, node.endpoint, flush=True)
+sys.stdin.read()
+"""
+
+
+def client_of(node, **options):
+    return node.client(timeout_seconds=PATIENT_SECONDS, **options)
+
+
+def error_of(node):
+    """Wait until the node has ended with an error, and return that."""
+
+    def error():
+        try:
+            return node.check()
+        except MeteoraError as raised:
+            return raised
+
+    wait_until(error, "the node has failed", PATIENT_SECONDS)
+    return error()
+
+
+def test_temporary_node_serves_and_leaves_nothing(monkeypatch, tmp_path):
+    monkeypatch.setenv("METEORA_ID", "not a number")
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "secrets.py").write_text("raise SystemExit('a module of the program')")
+    with Node() as node:
+        client, pid = client_of(node), node.pid
+        client.put("key", "value")
+        assert client.get("key") == b"value"
+        assert node.endpoint.startswith("127.0.0.1:")
+    wait_for_end(pid)
+    assert not node.data_directory.exists()
+    with pytest.raises(RuntimeError, match="closed"):
+        node.client()
+
+
+def test_async_with_does_not_block_the_loop():
+    async def use():
+        node = Node(auto_tls=True)
+        entering = asyncio.ensure_future(node.__aenter__())
+        await asyncio.sleep(0)
+        assert not entering.done()
+        await entering
+        async with node:
+            assert node.endpoint.startswith("https://")
+            tls = TlsConfig(ca_file=next(node.data_directory.glob("auto-tls/kv*cert*")))
+            client = node.async_client(tls=tls, timeout_seconds=PATIENT_SECONDS)
+            await client.put("key", "value")
+            assert await client.get("key") == b"value"
+        return node
+
+    assert not asyncio.run(use()).data_directory.exists()
+
+
+def test_cancelled_start_leaves_nothing():
+    async def cancel():
+        node = Node()
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(0), node:
+                pass
+        return node.data_directory
+
+    directory = asyncio.run(cancel())
+    wait_until(lambda: not directory.exists(), "the directory is gone", PATIENT_SECONDS)
+
+
+def test_workers_share_one_node_until_the_last_is_killed(program, tmp_path):
+    workers = [program(WORKER, tmp_path) for _ in range(3)]
+    [line] = {worker.stdout.readline() for worker in workers}
+    pid = int(line.split()[0])
+    with Node(tmp_path, linger_seconds=0, **ANY_PORTS) as node:
+        client_of(node).put("key", "value")
+        for worker in workers:
+            worker.kill()
+            worker.wait()
+        assert (client_of(node).get("key"), node.pid) == (b"value", pid)
+        last = program(WORKER, tmp_path)
+        assert last.stdout.readline() == line
+    assert is_alive(pid)
+    last.kill()
+    wait_for_end(pid)
+
+
+def test_any_user_restarts_a_killed_node(program, tmp_path):
+    starter = program(WORKER, tmp_path)
+    pid = int(starter.stdout.readline().split()[0])
+    with Node(tmp_path, linger_seconds=0, **ANY_PORTS) as node:
+        client = client_of(node)
+        client.put("key", "value")
+        starter.kill()
+        starter.wait()
+        os.kill(pid, signal.SIGKILL)
+        wait_for_end(pid)
+        assert client.get("key") == b"value"
+
+
+def test_killed_program_leaves_no_temporary_node(program):
+    source = "import sys, meteora; n = meteora.Node(); print(n.pid, n.data_directory, flush=True); sys.stdin.read()"
+    user = program(source)
+    pid, directory = user.stdout.readline().split()
+    os.kill(int(pid), signal.SIGSTOP)
+    wait_until(lambda: state_of(int(pid)) == "T", "the node is paused", PATIENT_SECONDS)
+    user.kill()
+    wait_for_end(int(pid))
+    assert not os.path.lexists(directory)
+
+
+def test_fork_that_closes_leaves_the_node_to_its_parent(program):
+    source = """
+import os, meteora
+with meteora.Node() as node:
+    if not os.fork():
+        node.client(timeout_seconds=60).put("key", "of the fork")
+        node.close()
+        os._exit(0)
+    os.wait()
+    print(node.client(timeout_seconds=60).get("key"))
+"""
+    assert program(source).stdout.read() == "b'of the fork'\n"
+
+
+def test_lingering_node_is_reused_unless_settings_differ(tmp_path):
+    with Node(tmp_path, linger_seconds=PATIENT_SECONDS, **ANY_PORTS) as node:
+        client_of(node).put("key", "value")
+        pid = node.pid
+    with Node(tmp_path, id=1, **ANY_PORTS) as node:
+        assert node.pid == pid
+        with pytest.raises(ConfigurationError, match="lease_reads is False there and True here"):
+            Node(tmp_path, lease_reads=True, **ANY_PORTS)
+    with Node(tmp_path, lease_reads=True, linger_seconds=0, **ANY_PORTS) as node:
+        assert node.pid != pid
+        assert client_of(node).get("key") == b"value"
+
+
+def test_node_ends_when_its_directory_is_removed(tmp_path):
+    with Node(tmp_path / "data", linger_seconds=10 * PATIENT_SECONDS, **ANY_PORTS) as node:
+        pid = node.pid
+    shutil.rmtree(tmp_path / "data" / ".embedded")
+    wait_for_end(pid)
+
+
+def test_node_returns_before_its_peers_have_started(free_port):
+    ports = [free_port(), free_port()]
+    peers = [f"127.0.0.1:{port}" for port in ports]
+    with Node(id=1, raft_port=ports[0], initial_cluster=peers) as first:
+        with Node(id=2, raft_port=ports[1], initial_cluster=peers) as second:
+            client_of(second).put("key", "value")
+            pid = second.pid
+            client_of(first).leave(2)
+            assert "node 2 was removed" in str(error_of(second))
+            wait_for_end(pid)
+        assert client_of(first).get("key") == b"value"
+
+
+def test_later_refusal_is_raised_and_ends_the_restarts(caplog):
+    with Node() as first, Node(id=2, peer_raft_address=first.endpoint) as second:
+        assert isinstance(error_of(second), JoinRefused)
+        wait_until(lambda: "node is down" in caplog.text, "the failure is logged", PATIENT_SECONDS)
+        assert second.log_file.read_text().count("asking to join") == 1
+        with pytest.raises(JoinRefused, match="not its KV address"):
+            second.client()
+
+
+def test_taken_port_raises_the_nodes_message():
+    with socket.create_server(("127.0.0.1", 0)) as other, pytest.raises(AddressInUse, match="in use by another"):
+        Node(kv_port=other.getsockname()[1])
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ({"kv_prot": 1}, "no setting kv_prot: did you mean kv_port"),
+        ({"lease_reads": "no"}, "expected True or False"),
+        ({"linger_seconds": -1}, "expected a number of seconds"),
+        ({"data_directory": ""}, "data_directory is empty"),
+        ({"id": 0}, "'0' is not a node id"),
+    ],
+)
+def test_wrong_setting_is_named(arguments, message):
+    with pytest.raises(ConfigurationError, match=message):
+        Node(**arguments)
+
+
+def test_file_in_place_of_the_directory_is_named(tmp_path):
+    (tmp_path / "file").touch()
+    with pytest.raises(DataDirectoryError, match=str(tmp_path / "file")):
+        Node(tmp_path / "file")

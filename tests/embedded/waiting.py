@@ -1,0 +1,23 @@
+"""Waits for the processes of nodes, which need not be children of the test."""
+
+from pathlib import Path
+
+from meteora.embedded.process import wait_until
+
+PATIENT_SECONDS = 60.0
+
+
+def state_of(pid: int) -> str:
+    """Return the letter that `ps` shows; Z also for a process that is gone."""
+    try:
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0]
+    except (FileNotFoundError, ProcessLookupError):
+        return "Z"
+
+
+def is_alive(pid: int) -> bool:
+    return state_of(pid) != "Z"
+
+
+def wait_for_end(pid: int) -> None:
+    wait_until(lambda: not is_alive(pid), f"process {pid} has ended", PATIENT_SECONDS)
