@@ -50,7 +50,7 @@ class Probe:
         self.timeouts: list[float | None] = []
         self.refuses: Exception | None = None
 
-    def begin(self, request: bytes, headers: dict[bytes, bytes], timeout_seconds: float | None) -> Step:
+    def begin(self, request: bytes, headers: dict[bytes, bytes], timeout_seconds: float | None, _: object) -> Step:
         if self.refuses is not None:
             raise self.refuses
         self.timeouts.append(timeout_seconds)
@@ -128,7 +128,7 @@ def test_method_gets_its_headers_and_may_answer_at_once() -> None:
     async def story() -> None:
         server = create_rpc_server("http2", "127.0.0.1", 0, max_message_bytes=MAX_MESSAGE_BYTES)
         register(server, unary_unary(handle))
-        method = FastMethod(lambda message, headers, _: message + headers.get(b"id", b""), explain)
+        method = FastMethod(lambda message, headers, *_: message + headers.get(b"id", b""), explain)
         server.add_fast_methods(SERVICE, {NAME: method})
         async with running(server) as address, channel_to(address) as channel:
             answers = [await called(channel, metadata=each) for each in ([("id", "1")], [("id", "2")], [])]

@@ -377,12 +377,15 @@ class StateMachine:
         return _BuiltBatch(last, effects_of_entries, results)
 
     def _apply_to_keys(self, keyspace: KeyspaceStore, command: Command, entry: Entry) -> WriteResult:
+        before = keyspace.keyspace.revision
         effect = keyspace.apply(command, entry)
         revision = keyspace.keyspace.revision
         if command.keeps_result:
             self._sessions.keep_result(command, encode_result(command, revision, effect))
         is_transaction = command.kind is CommandKind.TRANSACTION and isinstance(effect, Effect)
         replaced = keyspace.keyspace.replaced if is_transaction else None
+        if command.kind is CommandKind.DELETE and revision == before:
+            replaced = []
         return _new(
             WriteResult, (entry.index, revision, effect, replaced, command.value if command.keeps_result else None)
         )

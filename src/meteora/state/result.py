@@ -41,7 +41,8 @@ class WriteResult(NamedTuple):
     effect: Result = None
     """The effect of a command, or why it had none. If a lease was ended before, only its revision is kept."""
     replaced: list[bytes | None] | None = None
-    """`Keyspace.replaced` of a put or a transaction that this node has just applied. It saves a read of the history."""
+    """`Keyspace.replaced` of a put or a transaction that this node has just applied. It saves a read of the history.
+    Empty for a delete that has found no key."""
     command_value: bytes | None = None
     """The value of a command that `keeps_result`. A client may have given its request id to another write, too."""
 

@@ -74,6 +74,10 @@ class Context(NamedTuple):
         """Return the client's address."""
         return "simulated:1"
 
+    def auth_context(self) -> Mapping[str, Iterable[bytes]]:
+        """Return the names in the client's certificate: it has none."""
+        return {}
+
     def time_remaining(self) -> float | None:
         """Return the seconds until the deadline."""
         return None if self.deadline is None else self.deadline - asyncio.get_running_loop().time()

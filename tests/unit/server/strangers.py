@@ -11,11 +11,12 @@ import pytest
 from meteora.features import OWN_RELEASE, SUPPORTED_LEVEL
 from meteora.node.node import Node
 from meteora.node.requests import staleness
+from meteora.rpc.host import remote_of
 from meteora.rpc.host.http2_host import Http2Server
 from meteora.server.requests.call import OwnCall
 from meteora.server.requests.gate import Gate
 from meteora.server.requests.limits import Limits
-from meteora.server.requests.methods import SERVICES
+from meteora.server.requests.methods import rpc_of
 from meteora.server.requests.policy import Policy
 from meteora.server.requests.request import FastEntry
 from meteora.server.requests.server import PolicyServer
@@ -38,6 +39,12 @@ class Stranger:
 
     def invocation_metadata(self) -> tuple[tuple[str, str], ...]:
         return self._metadata
+
+    def peer(self) -> str:
+        return "ipv4:192.0.2.1:40000"
+
+    def auth_context(self) -> dict[str, list[bytes]]:
+        return {}
 
     def time_remaining(self) -> float:
         return self._seconds
@@ -91,7 +98,8 @@ def policy_of(node: Node, *, forwards: bool = True) -> Policy:
 def begin(node: Node, service: str, operation: Any, request: Any, **metadata: str) -> Any:
     """Begin a call on the fast path, and return its first step."""
     headers = {key.encode(): value.encode() for key, value in metadata.items()}
-    return FastEntry(policy_of(node), SERVICES[service], operation).begin(request.SerializeToString(), headers, None)
+    entry = FastEntry(policy_of(node), rpc_of(service, "Put"), operation)
+    return entry.begin(request.SerializeToString(), headers, None, remote_of(Stranger()))
 
 
 class Served:

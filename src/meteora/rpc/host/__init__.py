@@ -20,6 +20,7 @@ from meteora.rpc.host.grpcio_host import GrpcioServer
 from meteora.rpc.host.http2_host import Http2Server
 from meteora.rpc.host.json.connect import longest_body_bytes
 from meteora.rpc.host.places import places_of
+from meteora.rpc.host.remote import Remote, remote_of
 from meteora.rpc.host.server import Pressure, RpcServer
 from meteora.rpc.wire.framing import frame
 from meteora.rpc.wire.parts import Messages, Parts, each_message
@@ -32,6 +33,7 @@ __all__ = [
     "Messages",
     "Parts",
     "Pressure",
+    "Remote",
     "RpcServer",
     "Step",
     "Wait",
@@ -44,6 +46,7 @@ __all__ = [
     "interrupt",
     "longest_body_bytes",
     "places_of",
+    "remote_of",
 ]
 
 

@@ -15,6 +15,7 @@ from meteora.http2 import ServerStream
 from meteora.observability.histogram import MEASURED_OF
 from meteora.rpc.host.call import START, TRAILERS_OK
 from meteora.rpc.host.method import Method
+from meteora.rpc.host.remote import Remote
 from meteora.rpc.host.running import Running, stopping
 from meteora.rpc.wire.deadline import expiry, parse_timeout_seconds
 from meteora.rpc.wire.framing import frame, whole_message
@@ -30,14 +31,24 @@ _TIMEOUT: Final = b"grpc-timeout"
 _CANCELLED: Final = number_of(grpc.StatusCode.CANCELLED)
 
 
+class Observer:
+    """Hears once how a call has ended."""
+
+    def end(self, error: BaseException | None, response_bytes: int) -> None:
+        """Take the error of the call, or the size of its response. Must not raise."""
+        raise NotImplementedError
+
+
 class Wait:
     """A step that waits for a future, which is done in time and can be cancelled. `then` gets its result."""
 
-    __slots__ = ("future", "then")
+    __slots__ = ("future", "observer", "then")
 
     def __init__(self, future: "asyncio.Future[Any]", then: Callable[[Any], "Step"]) -> None:
         self.future = future
         self.then = then
+        self.observer: Observer | None = None
+        """Only that of a call's first step counts."""
 
 
 Step = bytes | Parts | Wait
@@ -48,19 +59,32 @@ Step = bytes | Parts | Wait
 class FastMethod:
     """A unary method as a function."""
 
-    begin: Callable[[bytes, dict[bytes, bytes], float | None], Step]
-    """Takes the encoded request, its headers, and the client's timeout in seconds (None: no limit)."""
+    begin: Callable[[bytes, dict[bytes, bytes], float | None, Remote], Step]
+    """Takes the encoded request, its headers, the client's timeout in seconds (None: no limit), and its connection."""
     explain: Callable[["grpc.aio.ServicerContext[Any, Any]", Exception], Awaitable[None]]
     """Ends the call after an error of a step, by the context's `abort`; returns if it does not know the error."""
 
 
 async def finished(step: Step) -> bytes | Parts:
     """Return the response that a step leads to."""
-    while isinstance(step, Wait):
-        # An error refers to this frame, and the future to the error: no variable keeps the future.
-        futures, then, step = [step.future], step.then, b""
-        step = then(await futures.pop())
+    observer = step.observer if isinstance(step, Wait) else None
+    try:
+        while isinstance(step, Wait):
+            # An error refers to this frame, and the future to the error: no variable keeps the future.
+            futures, then, step = [step.future], step.then, b""
+            step = then(await futures.pop())
+    except BaseException as error:
+        if observer is not None:
+            observer.end(error, 0)
+        raise
+    if observer is not None:
+        observer.end(None, size_of(step))
     return step
+
+
+def size_of(response: bytes | Parts) -> int:
+    """Return the bytes of an encoded response."""
+    return len(response) if isinstance(response, bytes) else sum(map(len, response))
 
 
 class FastRoute:
@@ -88,12 +112,13 @@ class FastRoute:
 class _FastCall:
     """One call on the fast path."""
 
-    __slots__ = ("_admitted_bytes", "_has_expired", "_route", "_stream", "_timer", "_wait")
+    __slots__ = ("_admitted_bytes", "_has_expired", "_observer", "_route", "_stream", "_timer", "_wait")
 
     def __init__(self, route: FastRoute, stream: ServerStream) -> None:
         self._route = route
         self._stream = stream
         self._wait: Wait | None = None
+        self._observer: Observer | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._admitted_bytes = 0
         self._has_expired = False
@@ -107,10 +132,12 @@ class _FastCall:
                     raise expiry()
                 self._timer = running.loop.call_later(timeout_seconds, self._expire)
             self._admitted_bytes = running.admission.enter(len(message))
-            step = self._route.fast.begin(message, fields, timeout_seconds)
+            step = self._route.fast.begin(message, fields, timeout_seconds, self._stream.server_connection)
         except Exception as error:  # noqa: BLE001  each is answered, as if a handler had raised it
             self._fail(error)
         else:
+            if isinstance(step, Wait):
+                self._observer = step.observer
             self._take(step)
 
     def _take(self, step: Step) -> None:
@@ -122,7 +149,7 @@ class _FastCall:
             stream.on_ended = future.cancel
             future.add_done_callback(self._resume)
             return
-        self._end()
+        self._end(None, size_of(step))
         self._route.counts.ok += 1
         if isinstance(step, bytes):
             stream.respond(START, frame(step), TRAILERS_OK)
@@ -144,7 +171,7 @@ class _FastCall:
         stream.on_ended = None
         error = asyncio.CancelledError() if future.cancelled() else future.exception()
         if stream.ending is not None:
-            self._end()
+            self._end(asyncio.CancelledError())
             route.counts.count(_CANCELLED)
         elif self._has_expired:
             self._fail(expiry())
@@ -158,7 +185,7 @@ class _FastCall:
             else:
                 self._take(step)
 
-    def _end(self) -> None:
+    def _end(self, error: BaseException | None, response_bytes: int = 0) -> None:
         route = self._route
         self._wait = None
         if self._timer is not None:
@@ -167,11 +194,13 @@ class _FastCall:
             route.running.admission.leave(self._admitted_bytes)
         if self._stream in route.counts.measured:
             route.counts.end(self._stream)
+        if self._observer is not None:
+            self._observer.end(error, response_bytes)
 
     def _fail(self, error: BaseException) -> None:
         """End the call as `CallContext.fail` does."""
         # Not in the task: if the client disconnects at once, the task ends before it begins.
-        self._end()
+        self._end(error)
         self._route.running.serve(self._stream, _explain(self._route, self._stream, error))
 
 

@@ -9,9 +9,10 @@ from typing import Any, Final, Protocol
 import grpc
 
 from meteora.addresses import Address, is_wildcard
-from meteora.rpc.host import called_host
+from meteora.rpc.host import called_host, remote_of
+from meteora.server.activity.record import Rpc
 from meteora.server.requests.caller import Caller, Kind
-from meteora.server.requests.methods import Needs, Service
+from meteora.server.requests.methods import SERVICES, Needs
 from meteora.server.requests.policy import Policy
 from meteora.server.requests.request import Request
 from meteora.server.requests.stream_permissions import StreamPermissions
@@ -54,15 +55,21 @@ class OwnCall:
 class Call(Request):
     """A request with its context."""
 
-    def __init__(self, policy: Policy, service: Service, needs: Needs, context: Any, *, takes_members: bool) -> None:
+    def __init__(self, policy: Policy, rpc: Rpc, context: Any, *, takes_members: bool) -> None:
         """`takes_members`: it came by the port on which members prove themselves to one another."""
         metadata = metadata_of(context)
-        super().__init__(policy, metadata, context.time_remaining(), service.is_of_etcd)
+        super().__init__(policy, rpc, metadata, context.time_remaining(), remote_of(context))
         self.context: grpc.aio.ServicerContext[Any, Any] = context
         self.was_forwarded = FORWARDED_KEY.encode() in metadata
-        self._service = service
-        self._needs = needs
-        self._takes_members = takes_members
+        self._service = SERVICES[rpc.service]
+        self._needs = self._service.methods[rpc.method]
+        self._takes_members = self.is_of_peer = takes_members
+
+    def __enter__(self) -> "Call":
+        return self
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        self.end(error, 0)
 
     # Authentication and permissions
 
@@ -79,9 +86,10 @@ class Call(Request):
             # again.
             return
         is_root_needed = needs is Needs.ROOT
-        await policy.gate.admit(
+        caller = await policy.gate.admit(
             self._authorization, self.deadline, is_root_needed=is_root_needed, takes_members=self._takes_members
         )
+        self.user = caller.user
 
     def caller(self) -> Caller:
         """Return the caller by the state of this moment: a call may outlast its token."""

@@ -9,8 +9,10 @@ from typing import Any, Final, NamedTuple
 
 import grpc
 
+from meteora.server.activity.record import Rpc
 from meteora.server.requests.errors import explain
 from meteora.server.requests.etcd_errors import explain as explain_to_etcd
+from meteora.server.requests.long_calls import SHARES
 
 
 class Needs(Enum):
@@ -156,3 +158,22 @@ SERVICES: Final[Mapping[str, Service]] = {
     "grpc.health.v1.Health": _of_others({"Check": Needs.NOTHING, "List": Needs.NOTHING, "Watch": Needs.NOTHING}),
     "grpc.reflection.v1alpha.ServerReflection": _of_others({"ServerReflectionInfo": Needs.LOGIN}),
 }
+
+_UNAUDITED: Final = frozenset(
+    {"Get", "Range", "RangeStream", "Watch", "Leader", "Observe", "LeaseKeepAlive", "LeaseTimeToLive", "LeaseLeases"}
+    | {"Status", "NodeStatus", "AuthStatus", "MemberList", "Meet", "Leases", "ServerReflectionInfo"}
+)
+"""Methods that only read, or renew a lease, and are no administration. The audit log has all others."""
+
+
+def rpc_of(service_name: str, method: str, *, is_stream: bool = False) -> Rpc:
+    """Return what the records of a method's requests know of it."""
+    service = SERVICES[service_name]
+    is_brief = service.methods[method] in (Needs.KEYS, Needs.LOGIN) and not is_stream and method not in SHARES
+    return Rpc(
+        service_name,
+        method,
+        is_of_etcd=service.is_of_etcd,
+        is_audited=method not in _UNAUDITED,
+        is_brief=is_brief,
+    )

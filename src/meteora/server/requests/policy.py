@@ -5,6 +5,7 @@ from typing import Final
 
 from meteora.errors import NotApplied, OutcomeUnknown, Overloaded, RequestError
 from meteora.node.node import Node
+from meteora.server.activity.record import Journal
 from meteora.server.requests.gate import Gate
 from meteora.server.requests.limits import Limits
 
@@ -32,6 +33,7 @@ class Policy:
         self.limits = limits
         self.timeout_seconds = timeout_seconds
         self.forwards = forwards
+        self.journal = Journal()
         self._loop = asyncio.get_running_loop()
 
     def deadline(self, remaining_seconds: float | None) -> float:

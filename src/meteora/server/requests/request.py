@@ -13,11 +13,12 @@ from typing import Final
 
 from meteora.errors import NotApplied, OutcomeUnknown, Overloaded, PermissionDenied, RequestError, Unauthenticated
 from meteora.raft.errors import ensure
-from meteora.rpc.host import Step, Wait
+from meteora.rpc.host import Remote, Step, Wait
+from meteora.rpc.host.fast_path import size_of
+from meteora.server.activity.record import Record, Rpc
 from meteora.server.requests.caller import NOBODY, Caller
 from meteora.server.requests.gate import AUTHORIZATION_KEY, TOKEN_KEY
-from meteora.server.requests.methods import Service
-from meteora.server.requests.policy import Policy
+from meteora.server.requests.policy import Policy, deadline_after
 from meteora.server.requests.request_ids import REQUEST_ID_KEY, parse_request_id
 from meteora.state.command import RequestId
 from meteora.state.users import Access
@@ -42,16 +43,18 @@ class MustWait(Exception):
         self.needs_leader = needs_leader
 
 
-class Request:
+class Request(Record):
     """A request that a client or another node has sent."""
 
     def __init__(
-        self, policy: Policy, metadata: dict[bytes, bytes], timeout_seconds: float | None, is_of_etcd: bool
+        self, policy: Policy, rpc: Rpc, metadata: dict[bytes, bytes], timeout_seconds: float | None, remote: Remote
     ) -> None:
-        """`is_of_etcd`: see `Service`. Raises `OtherCluster`."""
+        """Raises `OtherCluster`."""
+        Record.__init__(self, policy.journal, rpc, remote, policy.journal.now())
+        is_of_etcd = rpc.is_of_etcd
         if CLUSTER_KEY in metadata and metadata[CLUSTER_KEY] != policy.cluster:
             raise OtherCluster(f"belongs to another cluster, {policy.cluster.decode()}")
-        self.deadline = policy.deadline(timeout_seconds)
+        self.deadline = deadline_after(timeout_seconds, policy.timeout_seconds, self.began_at)
         """Time in the event loop's clock at which the node gives up."""
         self.is_identified = False
         """Whether the service has asked who calls."""
@@ -84,7 +87,12 @@ class Request:
         """Return the caller, by the users and roles of this moment."""
         if self._caller is None or self.have_users_changed:
             self._caller = self._policy.gate.identify(self._authorization)
+            self.user = self.user or self._caller.user
         return self._caller
+
+    def identified_user(self) -> str:
+        """Return the user by the users of this moment."""
+        return self.caller().user if self._policy.users.is_enabled else ""
 
     def ensure_may(self, access: Access, key: bytes, range_end: bytes = b"") -> None:
         """Raise `Unauthenticated` or `PermissionDenied` unless the caller has access to a key, or to all of a range.
@@ -189,6 +197,7 @@ class Request:
         self.is_identified = True
         if self._policy.users.is_enabled:
             self._caller = await self._policy.gate.admit(self._authorization, self.deadline)
+            self.user = self._caller.user
 
     def unserved(self, cause: NotApplied | Overloaded, *, may_be_applied: bool) -> RequestError:
         """Return the error of a write that this node could not admit because of `cause`."""
@@ -198,14 +207,29 @@ class Request:
 class FastEntry:
     """The entry to one operation, for all its requests."""
 
-    def __init__(self, policy: Policy, service: Service, operation: Callable[[bytes, Request], Step]) -> None:
+    def __init__(self, policy: Policy, rpc: Rpc, operation: Callable[[bytes, Request], Step]) -> None:
         self._policy = policy
-        self._is_of_etcd = service.is_of_etcd
+        self._rpc = rpc
         self._operation = operation
 
-    def begin(self, message: bytes, metadata: dict[bytes, bytes], timeout_seconds: float | None) -> Step:
+    def begin(
+        self, message: bytes, metadata: dict[bytes, bytes], timeout_seconds: float | None, remote: Remote
+    ) -> Step:
         """Run the operation: at once, or when the node can admit the request."""
-        request = Request(self._policy, metadata, timeout_seconds, self._is_of_etcd)
+        request = Request(self._policy, self._rpc, metadata, timeout_seconds, remote)
+        request.size_bytes = len(message)
+        try:
+            step = self._first_step(message, request)
+        except Exception as error:
+            request.end(error, 0)
+            raise
+        if isinstance(step, Wait):
+            step.observer = request
+        else:
+            request.end(None, size_of(step))
+        return step
+
+    def _first_step(self, message: bytes, request: Request) -> Step:
         try:
             return self._run(message, request)
         except MustWait as obstacle:

@@ -18,11 +18,12 @@ import grpc
 from google.protobuf.message import DecodeError
 
 from meteora.raft.errors import ensure
-from meteora.rpc.host import FastMethod, Messages, Parts, RpcServer, finished
+from meteora.rpc.host import FastMethod, Messages, Parts, RpcServer, finished, remote_of
+from meteora.server.activity.record import Rpc
 from meteora.server.requests.call import Call, metadata_of
 from meteora.server.requests.errors import OTHER_CLUSTER_METADATA
 from meteora.server.requests.long_calls import SHARES, LongCalls
-from meteora.server.requests.methods import SERVICES, Needs, Service
+from meteora.server.requests.methods import SERVICES, Needs, Service, rpc_of
 from meteora.server.requests.policy import Policy
 from meteora.server.requests.request import FastEntry, OtherCluster
 
@@ -55,18 +56,27 @@ class PolicyServer:
         for name in method_handlers:
             ensure(name in service.methods, f"no rule says what /{service_name}/{name} needs of its callers")
         fast = {
-            name: FastMethod(FastEntry(self._policy, service, handler.unary_unary).begin, partial(_explain, service))
+            name: FastMethod(
+                FastEntry(self._policy, rpc_of(service_name, name), handler.unary_unary).begin,
+                partial(_explain, service),
+            )
             for name, handler in method_handlers.items()
             if name in service.fast
         }
         handlers = {
-            name: _handler_of(fast[name]) if name in fast else self._judged(service, name, handler)
+            name: _handler_of(fast[name]) if name in fast else self._judged(service_name, name, handler)
             for name, handler in method_handlers.items()
         }
         self._server.add_registered_method_handlers(service_name, handlers)
         self._server.add_fast_methods(service_name, fast)
 
-    def _judged(self, service: Service, method: str, handler: Any) -> Any:
+    def _call(self, rpc: Rpc, request: object, context: Any) -> Call:
+        call = Call(self._policy, rpc, context, takes_members=self._takes_members)
+        call.message = request
+        return call
+
+    def _judged(self, service_name: str, method: str, handler: Any) -> Any:
+        service = SERVICES[service_name]
         needs = service.methods[method]
         takes_context = method in service.with_context
         share = SHARES.get(method)
@@ -74,22 +84,23 @@ class PolicyServer:
             return handler
         behaviour: Any = handler.unary_unary or handler.unary_stream or handler.stream_unary or handler.stream_stream
 
-        async def admitted(context: Any) -> Any:
+        rpc = rpc_of(service_name, method, is_stream=handler.request_streaming or handler.response_streaming)
+
+        async def admitted(call: Call) -> Any:
             """Return what the handler takes beside the request."""
             if share is not None and self._long_calls is not None:
-                await self._long_calls.enter(share, context)
-            call = Call(self._policy, service, needs, context, takes_members=self._takes_members)
+                await self._long_calls.enter(share, call.context)
             await call.admit()
-            return context if takes_context else call
+            return call.context if takes_context else call
 
-        def ensure_asked(call: Any) -> None:
+        def ensure_asked(call: Call) -> None:
             ensure(needs is not Needs.KEYS or call.is_identified, f"{method} answers without asking who calls")
 
         async def answer(request: Any, context: Any) -> Any:
             try:
-                call = await admitted(context)
-                response = behaviour(request, call)
-                response = await response if inspect.isawaitable(response) else response
+                with self._call(rpc, request, context) as call:
+                    response = behaviour(request, await admitted(call))
+                    response = call.response = await response if inspect.isawaitable(response) else response
             except Exception as error:
                 await _explain(service, context, error)
                 raise
@@ -98,13 +109,14 @@ class PolicyServer:
 
         async def stream(request: Any, context: Any) -> Any:
             try:
-                call = await admitted(context)
-                with nullcontext() if takes_context else call.using_token():
-                    async with aclosing(behaviour(request, call)) as responses:
-                        async for response in responses:
-                            ensure_asked(call)
-                            yield response
-                            del response  # An idle stream must not keep it.
+                with self._call(rpc, request, context) as call:
+                    argument = await admitted(call)
+                    with nullcontext() if takes_context else call.using_token():
+                        async with aclosing(behaviour(request, argument)) as responses:
+                            async for response in responses:
+                                ensure_asked(call)
+                                yield response
+                                del response  # An idle stream must not keep it.
             except Exception as error:
                 await _explain(service, context, error)
                 raise
@@ -124,7 +136,8 @@ def _handler_of(method: FastMethod) -> "grpc.RpcMethodHandler[Any, Any]":
         # Plain HTTP passes a message that it has made from JSON.
         message = request if isinstance(request, bytes) else request.SerializeToString()
         try:
-            return await finished(method.begin(message, metadata_of(context), context.time_remaining()))
+            metadata, remote = metadata_of(context), remote_of(context)
+            return await finished(method.begin(message, metadata, context.time_remaining(), remote))
         except Exception as error:
             await method.explain(context, error)
             raise

@@ -13,7 +13,7 @@ from meteora.features import OWN_RELEASE, SUPPORTED_LEVEL
 from meteora.raft.errors import InvariantViolation
 from meteora.rpc.host.http2_host import Http2Server
 from meteora.server.requests.call import Call
-from meteora.server.requests.methods import SERVICES, Needs
+from meteora.server.requests.methods import SERVICES, Needs, rpc_of
 from meteora.server.requests.server import PolicyServer
 from meteora.state.users import Access, Change
 from tests.house.source import PACKAGE
@@ -160,9 +160,8 @@ def test_a_call_that_stays_is_judged_again_once_auth_is_enabled(tmp_path: Path) 
         async with running(tmp_path, Network(), release=OWN_RELEASE) as one:
             node = one.node
             await until(lambda: node.feature_level.current == SUPPORTED_LEVEL)
-            service = SERVICES["meteora.kv.KvService"]
             context: Any = Context()
-            call = Call(policy_of(node), service, Needs.KEYS, context, takes_members=False)
+            call = Call(policy_of(node), rpc_of("meteora.kv.KvService", "Batch"), context, takes_members=False)
             call.ensure_may(Access.READ, b"a", b"b")
             await node.change_users(Change(0, enabled=True, secret=b"secret"), soon())
             with pytest.raises(Unauthenticated):
@@ -173,7 +172,7 @@ def test_a_call_that_stays_is_judged_again_once_auth_is_enabled(tmp_path: Path) 
 
 def asking_for_a_leader(one: Running) -> Call:
     context = Stranger(hasleader="true")
-    return Call(policy_of(one.node), SERVICES["etcdserverpb.Watch"], Needs.KEYS, context, takes_members=False)
+    return Call(policy_of(one.node), rpc_of("etcdserverpb.Watch", "Watch"), context, takes_members=False)
 
 
 def test_call_that_needs_a_leader_outlasts_an_election(tmp_path: Path) -> None:

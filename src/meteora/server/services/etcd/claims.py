@@ -74,7 +74,10 @@ class Claims:
 
     async def change(self, transaction: Transaction, call: Call) -> Effect:
         """Apply a transaction. Raises `EtcdError`, and as `KeyspaceChanges` does."""
-        return effect_of(await self._node.keyspace.transact(transaction, call.next_deadline()), _REASONS)
+        call.subject = transaction
+        effect = effect_of(await self._node.keyspace.transact(transaction, call.next_deadline()), _REASONS)
+        call.note_effect(effect)
+        return effect
 
     async def read(self, query: Query, call: Call) -> tuple[list[KeyValue], int]:
         """Return the pairs that a query finds, and the revision of the state."""

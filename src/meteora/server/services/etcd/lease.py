@@ -28,7 +28,7 @@ from meteora.server.services.etcd.lease_access import (
     may_see,
     read_as,
 )
-from meteora.state.keyspace.effects import Refusal
+from meteora.state.keyspace.effects import Effect, Refusal
 from meteora.state.keyspace.lease_commands import MAX_TTL_SECONDS, Grant
 from meteora.state.keyspace.lease_reads import read_attached, read_lease, read_leases
 from meteora.state.keyspace.reads import View
@@ -100,6 +100,8 @@ class LeaseService:
         result = await self._node.keyspace.revoke_lease(request.ID, call.deadline, request_id)
         if isinstance(result.effect, Refusal):
             raise EtcdError(REASONS[result.effect])
+        if isinstance(result.effect, Effect):
+            call.note_effect(result.effect)
         return self._headed(rpc_pb2.LeaseRevokeResponse(), result.revision)
 
     async def LeaseKeepAlive(  # noqa: N802

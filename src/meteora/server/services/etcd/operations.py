@@ -46,7 +46,7 @@ class KvOperations:
 
     def read(self, message: bytes, request: Request) -> Step:
         """Read keys, as they are or as they were."""
-        query = query_of(message)
+        query = request.subject = query_of(message)
         request.admit_read(query.is_serializable)
         request.ensure_may(Access.READ, query.key, query.end)
         read = partial(self._read_range, query)
@@ -64,23 +64,26 @@ class KvOperations:
     def put(self, message: bytes, request: Request) -> Step:
         """Give a key a value."""
         put = put_of(message)
+        transaction = request.subject = alone(put)
         if len(message) > self._max_request_bytes:
             raise EtcdError(Reason.REQUEST_TOO_LARGE)
-        return _Write(self, request, alone(put), put).begin()
+        return _Write(self, request, transaction, put).begin()
 
     def delete(self, message: bytes, request: Request) -> Step:
         """Delete keys."""
         delete = delete_of(message)
-        return _Write(self, request, alone(delete), delete).begin()
+        transaction = request.subject = alone(delete)
+        return _Write(self, request, transaction, delete).begin()
 
     def transact(self, message: bytes, request: Request) -> Step:
         """Compare keys, and change or read others at the same instant."""
-        transaction = transaction_of(message)
+        transaction = request.subject = transaction_of(message)
         if len(message) > self._max_request_bytes:
             self._ensure_conditional_put(transaction, len(message))
         parts = parts_of(transaction)
         if any(isinstance(each, (Put, Delete)) for each in parts):
             return _Write(self, request, transaction, None).begin()
+        request.is_audited = False
         serializable = all(each.query.is_serializable for each in parts if isinstance(each, Read) and each.query)
         request.admit_read(serializable)
         _ensure_may(request, transaction)
@@ -158,10 +161,12 @@ class _Write:
         return Wait(node.keyspace.transact(self._transaction, deadline, self._request_id), self._respond)
 
     def _respond_to_plain_put(self, result: WriteResult | None) -> Step:
-        return self._service.headers.alone(seen(result).revision)
+        revision = self._request.revision = seen(result).revision
+        return self._service.headers.alone(revision)
 
     def _respond_with_previous(self, result: WriteResult | None) -> Step:
         applied = seen(result)
+        self._request.revision = applied.revision
         return self._report(tuple.__new__(Effect, (applied.revision, (True,), 1, (0,))), applied.replaced)
 
     def _respond(self, result: WriteResult | None) -> Step:
@@ -173,6 +178,7 @@ class _Write:
         effect = effect_of(result, REASONS_OF_PUT if isinstance(operation, Put) else REASONS)
         if not seen(result).index:
             ensure_effect_of(self._transaction, effect)
+        request.note_effect(effect)
         if isinstance(operation, Put) and not operation.shows_previous:
             return service.headers.alone(effect.revision)
         return self._report(effect, seen(result).replaced)

@@ -15,10 +15,12 @@ from typing import Any, Final, NamedTuple
 from meteora.errors import InvalidRequest, NotApplied, Overloaded, RequestError
 from meteora.node.node import Node
 from meteora.pb import common_pb2, kv_pb2
+from meteora.server.activity.record import Record
 from meteora.server.requests.call import Call
 from meteora.server.requests.errors import failure_of
 from meteora.server.services.meteora.operations import ensure_may_read, queue_get, queue_write
 from meteora.server.services.meteora.replies import revision_of
+from meteora.state.keyspace.transaction import Delete, Put, Transaction
 from meteora.state.result import WriteResult
 
 MAX_REPLY_VALUE_BYTES: Final = 3 << 20
@@ -37,11 +39,11 @@ async def serve_operations(node: Node, operations: Sequence[kv_pb2.Operation], c
     Raises as `Call.identify`: without knowing the caller, nothing can be said of any operation.
     """
     try:
-        await call.identify()
-    except (NotApplied, Overloaded) as cause:
-        is_retry = any(_is_retry(each) for each in operations)
-        raise call.unserved(cause, may_be_applied=is_retry) from None
-    await call.wait(not all(operation.get.serializable for operation in operations))
+        await _admit(operations, call)
+    except BaseException:
+        writes = tuple(_write_in(each) for each in operations if each.HasField("put") or each.HasField("delete"))
+        call.subject, call.is_audited = Transaction((), writes, ()), bool(writes)
+        raise
     batch = _Batch(node, call)
     try:
         for operation in operations:
@@ -49,6 +51,19 @@ async def serve_operations(node: Node, operations: Sequence[kv_pb2.Operation], c
         return await batch.results()
     finally:
         batch.abandon()
+
+
+async def _admit(operations: Sequence[kv_pb2.Operation], call: Call) -> None:
+    try:
+        await call.identify()
+    except (NotApplied, Overloaded) as cause:
+        is_retry = any(_is_retry(each) for each in operations)
+        raise call.unserved(cause, may_be_applied=is_retry) from None
+    await call.wait(not all(operation.get.serializable for operation in operations))
+
+
+def _write_in(operation: kv_pb2.Operation) -> Put | Delete:
+    return Put(operation.put.key) if operation.HasField("put") else Delete(operation.delete.key)
 
 
 def _is_retry(operation: kv_pb2.Operation) -> bool:
@@ -72,13 +87,19 @@ class _Batch:
         self._state = node.stale_reads.state()
         self._begun: list[_Queued | kv_pb2.Result] = []
         self._value_bytes = 0
+        self._parts = call.parts = [] if call.journal.auditor is not None or call.journal.samplers else None
 
     def begin(self, operation: kv_pb2.Operation) -> None:
         """Queue an operation, or note at once why not."""
+        call = self._call
         try:
             self._begun.append(self._queue(operation))
         except RequestError as error:
             self._begun.append(_failed(error))
+            call.error = error.with_traceback(None)
+        if self._parts is not None:
+            self._parts.append(call.split())
+        call.error = None
 
     def _queue(self, operation: kv_pb2.Operation) -> _Queued | kv_pb2.Result:
         match operation.WhichOneof("operation"):
@@ -88,6 +109,7 @@ class _Batch:
                 return self._queue_read(operation.get)
             case "delete":
                 return self._queue_write(operation.delete)
+        self._call.verb, self._call.subject = "get", None
         raise InvalidRequest("an operation is a get, a put or a delete; this one is empty, or of a later release")
 
     def _queue_write(self, write: kv_pb2.PutReq | kv_pb2.DeleteReq) -> _Queued | kv_pb2.Result:
@@ -113,6 +135,8 @@ class _Batch:
             if not each.future.done():
                 await asyncio.wait((each.future,))
             results.append(self._result(each))
+            if self._parts is not None:
+                _note(self._parts[position], each.future)
             self._begun[position] = results[-1]
         return results
 
@@ -125,10 +149,14 @@ class _Batch:
 
     def abandon(self) -> None:
         """Take back the operations that no client waits for."""
-        for each in self._begun:
-            if isinstance(each, _Queued) and not each.future.cancel() and not each.future.cancelled():
+        for position, each in enumerate(self._begun):
+            if not isinstance(each, _Queued):
+                continue
+            if not each.future.cancel() and not each.future.cancelled():
                 # It has ended: asyncio would log an error that nothing has looked at.
                 each.future.exception()
+            if self._parts is not None:
+                _note(self._parts[position], each.future)
 
     def _read(self, key: bytes, value: bytes | None) -> kv_pb2.Result:
         ensure_may_read(self._call, key)
@@ -146,6 +174,16 @@ class _Batch:
         if (age := self._node.stale_reads.age_milliseconds(self._state)) is not None:
             result.staleness_milliseconds = age
         return result
+
+
+def _note(part: Record, ended: asyncio.Future[Any]) -> None:
+    """Note the outcome of an operation in its record."""
+    part.error = asyncio.CancelledError() if ended.cancelled() else ended.exception()
+    result = ended.result() if part.error is None else None
+    if isinstance(result, bytes):
+        part.size_bytes = len(result)
+    else:
+        part.note_result(result)
 
 
 def _written(_: WriteResult | None) -> kv_pb2.Result:

@@ -1,5 +1,6 @@
 """`meteora.kv.KvService`: Get, Put and Delete; `batch` serves Batch."""
 
+from collections.abc import Callable
 from functools import partial
 
 from meteora.node.node import Node
@@ -11,6 +12,7 @@ from meteora.server.requests.request import Request
 from meteora.server.services.meteora.batch import serve_operations
 from meteora.server.services.meteora.operations import ensure_may_read, queue_get, queue_write
 from meteora.server.services.meteora.replies import Replies
+from meteora.state.result import WriteResult
 
 
 class KvService:
@@ -45,10 +47,16 @@ class KvService:
         result, replies = queue_write(self._node, request, write), self._replies
         if result is None:
             return replies.elsewhere(kv_pb2.PutReply())
-        return Wait(result, replies.written_at if write.tell_revision else replies.written)
+        respond = replies.written_at if write.tell_revision else replies.written
+        return Wait(result, respond if request.journal.auditor is None else partial(_noted, request, respond))
 
     async def Batch(self, request: kv_pb2.BatchReq, call: Call) -> kv_pb2.BatchReply:  # noqa: N802
         """Serve many operations, each of which stands for itself."""
         call.ensure_count(len(request.operations))
         self._node.counts.batch_operations += len(request.operations)
         return self._replies.batch(await serve_operations(self._node, request.operations, call))
+
+
+def _noted(request: Request, respond: Callable[[WriteResult | None], bytes], result: WriteResult | None) -> bytes:
+    request.note_result(result)
+    return respond(result)

@@ -1,0 +1,244 @@
+"""The facts about a request, and the journal that takes them when the request ends.
+
+Rules:
+
+- A service notes only references to what it has anyway. Text is made when somebody reads it.
+- Nothing that leaves a record is a value, a password or a token.
+"""
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from google.protobuf.message import DecodeError
+
+from meteora.addresses import Address
+from meteora.errors import OutcomeUnknown, PermissionDenied, RequestError, Unauthenticated
+from meteora.observability.logs import OnceLog, get_logger
+from meteora.rpc.host import Remote
+from meteora.rpc.host.fast_path import Observer
+from meteora.state.keyspace.effects import Effect
+from meteora.state.keyspace.query import Query
+from meteora.state.keyspace.transaction import Delete, Put, Read, Transaction, parts_of, taken
+from meteora.state.result import WriteResult
+
+LARGE_DELETE_KEYS: Final = 100
+"""Keys from which a delete is logged."""
+
+SLOW_SECONDS: Final = 0.5
+"""Time from which a request is logged."""
+
+LOGGED_AGAIN_SECONDS: Final = 10.0
+"""Seconds between two lines about the slow requests of one host, user and method."""
+
+SHOWN_KEY_BYTES: Final = 256
+"""Bytes of a key in the ordinary log."""
+
+_log = get_logger("requests")
+
+
+class Rpc:
+    """A method, as records know it."""
+
+    def __init__(self, service: str, method: str, *, is_of_etcd: bool, is_audited: bool, is_brief: bool) -> None:
+        self.service = service
+        self.method = method
+        self.name = f"{service}/{method}"
+        self.is_of_etcd = is_of_etcd
+        """See `Service`."""
+        self.is_audited = is_audited
+        """Whether it is a write or an administrative call."""
+        self.is_brief = is_brief
+        """Whether it waits for nothing but the cluster, so that a long call is a slow one."""
+
+
+class Named:
+    """A key or a range that a request names."""
+
+    def __init__(self, verb: str, key: bytes, end: bytes = b"") -> None:
+        self.verb = verb
+        """One of get, put and delete."""
+        self.key = key
+        self.end = end
+
+
+class Record(Observer):
+    """One request, or one operation of a batch."""
+
+    def __init__(self, journal: "Journal", rpc: Rpc, remote: Remote, began_at: float) -> None:
+        self.journal = journal
+        self.rpc = rpc
+        self.remote = remote
+        self.began_at = began_at
+        """Time of arrival in the event loop's clock."""
+        self.user = ""
+        """The user that the caller was admitted as, even if the request has ended its token."""
+        self.is_audited = rpc.is_audited
+        self.is_of_peer = False
+        """Whether it came by the Raft port."""
+        self.subject: object = None
+        """The keys: a `Transaction`, a `Query`, or one key with `verb`."""
+        self.verb = "get"
+        self.message: object = None
+        """The request of a handler."""
+        self.response: object = None
+        self.size_bytes = 0
+        """Bytes of the request and its response."""
+        self.effect: Effect | None = None
+        self.revision = 0
+        """The revision that the request has made; 0 if it has made none, or this node has not seen which."""
+        self.error: BaseException | None = None
+        self.parts: list[Record] | None = None
+        """The operations of a batch, if anybody follows them."""
+
+    def note_effect(self, effect: Effect) -> None:
+        """Note what a transaction, or the end of a lease, has done."""
+        self.effect = effect
+        if effect.changes:
+            self.revision = effect.revision
+
+    def note_result(self, result: WriteResult | None) -> None:
+        """Note the result of a plain put or delete."""
+        if result is not None and (result.replaced is None or result.replaced):
+            self.revision = result.revision
+
+    def split(self) -> "Record":
+        """Return a record of its own for the operation of a batch that was noted last."""
+        part = Record(self.journal, self.rpc, self.remote, self.began_at)
+        part.user, part.verb, part.subject = self.user, self.verb, self.subject
+        part.size_bytes, part.error, part.is_audited = self.size_bytes, self.error, self.verb != "get"
+        self.size_bytes = 0
+        return part
+
+    def identified_user(self) -> str:
+        """Return the user of a request that has ended before its admission."""
+        return ""
+
+    def end(self, error: BaseException | None, response_bytes: int) -> None:
+        """Pass the record to the journal, unless it is of no interest."""
+        journal, effect = self.journal, self.effect
+        took_seconds: float = journal.now() - self.began_at
+        if (
+            journal.samplers
+            or (self.is_audited and (error is not None or journal.auditor is not None))
+            or took_seconds >= SLOW_SECONDS
+            or (effect is not None and effect.changes >= LARGE_DELETE_KEYS)
+        ):
+            self.user = self.user or self.identified_user()
+            self.size_bytes += response_bytes
+            self.error = error or self.error
+            journal.take(self, took_seconds)
+        # The traceback of an error refers to the record.
+        self.error = self.parts = None
+
+    def named(self) -> list[Named]:
+        """Return the keys of the operations that took place; those of all branches while that is unknown."""
+        subject = self.subject
+        if isinstance(subject, bytes):
+            return [Named(self.verb, subject)]
+        if isinstance(subject, Query):
+            return [Named("get", subject.key, subject.end)]
+        if not isinstance(subject, Transaction):
+            return []
+        named: list[Named] = []
+        for each in parts_of(subject) if self.effect is None else _taken(subject, self.effect):
+            if isinstance(each, Put):
+                named.append(Named("put", each.key))
+            elif isinstance(each, Delete):
+                named.append(Named("delete", each.key, each.end))
+            elif isinstance(each, Read) and each.query is not None:
+                named.append(Named("get", each.query.key, each.query.end))
+        return named
+
+    def deleted(self, named: list[Named]) -> int:
+        """Return how many keys a transaction, or the end of a lease, has deleted."""
+        count = 0 if self.effect is None else self.effect.changes
+        for each in named:
+            if count and each.verb == "put":
+                count -= 1
+        return count
+
+    def outcome(self) -> str:
+        """Return ok, denied (for lack of a login or a permission), refused (nothing was done), or unknown."""
+        error = self.error
+        if error is None or self.revision or self.effect is not None:
+            return "ok"
+        if isinstance(error, (Unauthenticated, PermissionDenied)):
+            return "denied"
+        is_refusal = isinstance(error, (RequestError, DecodeError)) and not isinstance(error, OutcomeUnknown)
+        return "refused" if is_refusal else "unknown"
+
+    def caller_fields(self) -> dict[str, str]:
+        """Return the user, the address and the certificate's name, as far as the caller has them."""
+        peer, certificate = self.remote.peer, self.remote.certificate
+        fields = {
+            "user": self.user,
+            "address": "" if peer is None else str(Address(peer[0], peer[1])),
+            "certificate": "" if certificate is None else next(iter(certificate.names), ""),
+        }
+        return {name: value for name, value in fields.items() if value}
+
+
+def _taken(transaction: Transaction, effect: Effect) -> list[Put | Delete | Read]:
+    branches = iter(effect.branches)
+    return taken(transaction, lambda _: next(branches, False))
+
+
+class Journal:
+    """The readers of one node's records."""
+
+    def __init__(self) -> None:
+        self.now: Callable[[], float] = asyncio.get_running_loop().time
+        self.auditor: Callable[[Record], None] | None = None
+        """Takes writes and administrative calls."""
+        self.samplers: list[Callable[[Record], None]] = []
+        """Take all records."""
+        self._once = OnceLog(_log, again_after_seconds=LOGGED_AGAIN_SECONDS)
+
+    def take(self, record: Record, took_seconds: float) -> None:
+        """Pass on the record of a request that has ended, and log it if it is notable."""
+        if record.parts is None:
+            self.pass_on(record)
+        else:
+            for part in record.parts:
+                self.pass_on(part)
+        if record.error is not None or (record.effect is not None and record.effect.changes >= LARGE_DELETE_KEYS):
+            self._log_deletes(record)
+        if took_seconds >= SLOW_SECONDS and record.rpc.is_brief:
+            fields = _fields(record, record.named())
+            self._once.warning(
+                "slow request", _source(record), took_seconds=round(took_seconds, 3), **fields, outcome=record.outcome()
+            )
+
+    def pass_on(self, record: Record) -> None:
+        """Pass a record to its readers."""
+        if record.is_audited and self.auditor is not None:
+            self.auditor(record)
+        for sampler in self.samplers:
+            sampler(record)
+
+    def _log_deletes(self, record: Record) -> None:
+        named = record.named()
+        deletes, count = [each for each in named if each.verb == "delete"], record.deleted(named)
+        ranges = [each for each in deletes if each.end]
+        if count >= LARGE_DELETE_KEYS:
+            fields = _fields(record, ranges or deletes)
+            _log.warning("many keys were deleted", deleted=count, revision=record.revision, **fields)
+        elif ranges and record.outcome() == "unknown":
+            # The longest deletes outlast their clients.
+            key = _source(record), ranges[0].key[:SHOWN_KEY_BYTES]
+            self._once.warning("a range may have been deleted", key, **_fields(record, ranges))
+
+
+def _source(record: Record) -> tuple[str, str, str]:
+    peer = record.remote.peer
+    return "" if peer is None else peer[0], record.user, record.rpc.name
+
+
+def _fields(record: Record, named: list[Named]) -> dict[str, str]:
+    """Return the caller, the method and the first of these keys, for the ordinary log."""
+    fields = {**record.caller_fields(), "call": record.rpc.name}
+    for name, key in (("key", named[0].key), ("end", named[0].end)) if named else ():
+        if key:
+            fields[name] = key[:SHOWN_KEY_BYTES].decode(errors="backslashreplace")
+    return fields
