@@ -15,6 +15,7 @@ heard from every member, so that all replicas are at the new level from the same
 | 3     | 0.4.0 | a change of users never shortens a token |
 | 3     | 0.4.0 | the command that marks the time of a revision, and the records of the timeline |
 | 3     | 0.4.0 | a compare of the number of keys in a range |
+| 3     | 0.4.0 | a password hash may be bcrypt, from a snapshot of etcd |
 
 Rules for whoever adds to what nodes write for one another, be it in the log, the state, a snapshot or a message:
 
@@ -60,6 +61,9 @@ LEVEL_OF_TIMELINE: Final = 3
 
 LEVEL_OF_COUNTS: Final = 3
 """A compare of the number of keys in a range."""
+
+LEVEL_OF_BCRYPT: Final = 3
+"""A password hash may be bcrypt, from a snapshot of etcd."""
 
 SUPPORTED_LEVEL: Final = 3
 """The highest level that this release knows: what it stores, every later release reads."""

@@ -39,6 +39,8 @@ TARGETS: Final[dict[str, str]] = {
     "small-files": "storage_targets.small_files",
     "manifest": "storage_targets.manifest",
     "backup-file": "storage_targets.backup_file",
+    "etcd-snapshot": "etcd_targets.etcd_snapshot",
+    "etcd-restore": "etcd_targets.etcd_restore",
     "command-batch": "storage_targets.command_batch",
     "addresses": "text_targets.addresses",
     "config-file": "text_targets.config_file",

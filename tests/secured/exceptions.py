@@ -5,6 +5,7 @@ EXCLUDED = {
         "*users.py",
         "etcd/test_auth.py",
         "etcd/test_etcdctl.py",
+        "etcd/test_snapshots.py",
         "etcd/test_copying.py::test_import_warns",
     ),
     "it needs a cluster of an earlier feature level": ("client/test_entries.py::test_cluster_without_revisions",),

@@ -1,11 +1,13 @@
 """The commands that take a backup of a running cluster, and make a new cluster of a backup."""
 
+import fcntl
 import os
 import shlex
 from collections.abc import Iterator
 from contextlib import contextmanager
+from io import BufferedReader
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, BinaryIO, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 import click
 
@@ -16,17 +18,21 @@ from meteora.cli.files import replaced
 from meteora.cli.help_text import examples
 from meteora.cli.node_options import with_options_of
 from meteora.cli.node_settings import checked
-from meteora.cli.output import progress, write_line, write_output
+from meteora.cli.output import progress, warn, write_line, write_output
 from meteora.cli.standard_input import standard_input
 from meteora.config import SETTINGS, NodeConfig
 from meteora.errors import BackupDamaged
 
 if TYPE_CHECKING:
     from meteora.client import Client
+    from meteora.offline.etcd.records import Contents
     from meteora.offline.restore import Read
 
 _PLACE: Final = ("address", "raft_port", "kv_port", "advertise_address")
 """Settings that are part of a node's addresses."""
+
+_PACKED: Final = {b"\x1f\x8b": "gzip", b"PK": "zip", b"\x28\xb5\x2f\xfd": "zstd", b"\xfd7zXZ": "xz", b"BZh": "bzip2"}
+"""The first bytes of compressed files, with their programs."""
 
 _quiet = click.option("--quiet", "is_quiet", is_flag=True, help="No progress bar.")
 
@@ -72,41 +78,89 @@ def backup(file: Path, is_check: bool, is_quiet: bool, **options: Any) -> int:
     backup goes to stdout.
     """
     if is_check:
-        _write_read("complete", _verified(file, is_quiet))
+        write_line(f"complete: {_summary(_verified(file, is_quiet))}")
         return SUCCESS
     return _take(file=file, is_quiet=is_quiet, **options)
 
 
-@click.command(epilog=examples("meteora restore monday.backup -d /tmp/meteora/1/data"))
+@click.command(
+    epilog=examples("meteora restore monday.backup -d /tmp/meteora/1/data", "meteora restore etcd.db -d /var/lib/etcd")
+)
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False, allow_dash=True))
 @with_options_of("node_id", "data_directory", *_PLACE)
 @with_bump_revision
+@click.option(
+    "--skip-hash-check",
+    "skips_hash",
+    is_flag=True,
+    help="Accept a database of etcd without the hash of a snapshot, such as member/snap/db.",
+)
 @_quiet
-def restore(*, file: Path, bump_revision: int | None, is_quiet: bool, **settings: Any) -> int:
-    """Make the data directory of a new cluster's first node from the backup in FILE.
+def restore(*, file: Path, bump_revision: int | None, skips_hash: bool, is_quiet: bool, **settings: Any) -> int:
+    """Make the data directory of a new cluster's first node from FILE: a backup, or a snapshot of etcd 3.4 to 3.7.
 
     This command starts no node: `meteora start` with the same -i and -d does, and other nodes join it with -p. With -,
     the backup comes from stdin.
     """
-    from meteora.offline.restore import restore_backup  # noqa: PLC0415  likewise
+    from meteora.offline.restore import restore_backup, restore_etcd_snapshot  # noqa: PLC0415  likewise
     from meteora.server.process.file_handles import raise_limit  # noqa: PLC0415  takes long to load
 
     raise_limit()
     config = checked(NodeConfig(**settings))
     with _opened(file) as (source, size_bytes), progress("restoring", is_quiet=is_quiet) as show:
-        read = restore_backup(
-            source,
-            config.data_directory,
-            node_id=config.node_id,
-            kv_address=config.kv_address,
-            raft_address=config.raft_address,
-            tell=lambda position: show(position, size_bytes),
-            bump_revision=bump_revision,
-        )
-    _write_read("restored", read)
-    write_first_revision(read.first_revision)
+        options: dict[str, Any] = {
+            "node_id": config.node_id,
+            "kv_address": config.kv_address,
+            "raft_address": config.raft_address,
+            "tell": lambda position: show(position, size_bytes),
+            "bump_revision": bump_revision,
+        }
+        contents = None
+        if _is_of_etcd(source):
+            _refuse_if_in_use(source)
+            contents, revision = restore_etcd_snapshot(
+                source, config.data_directory, checks_hash=not skips_hash, **options
+            )
+            summary = _summary_of_etcd(contents)
+        else:
+            read = restore_backup(source, config.data_directory, **options)
+            summary, revision = _summary(read), read.first_revision
+    write_line(f"restored: {summary}")
+    write_first_revision(revision)
     write_line(f"Start it with: {_start_command(config)}; others join with -p.")
+    if contents is not None:
+        _write_advice(contents)
     return SUCCESS
+
+
+def _is_of_etcd(source: BufferedReader) -> bool:
+    """Return whether a file begins with the number of page 0. A pipe may show only its first byte."""
+    return source.peek(1)[:1] == b"\x00"
+
+
+def _refuse_if_in_use(source: BufferedReader) -> None:
+    """Raise `BackupDamaged` if a running etcd has locked the file: it changes while it is read."""
+    try:
+        fcntl.flock(source, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except BlockingIOError:
+        raise BackupDamaged("a running etcd uses it: save a snapshot with etcdctl snapshot save") from None
+    except OSError:
+        return  # The file system has no locks, so no etcd runs on it.
+
+
+def _summary_of_etcd(contents: "Contents") -> str:
+    return (
+        f"{contents.keys} keys, {contents.leases} leases, {contents.users} users and {contents.roles} roles of etcd's "
+        f"revision {contents.revision}; auth is {'enabled' if contents.is_auth_enabled else 'disabled'}"
+    )
+
+
+def _write_advice(contents: "Contents") -> None:
+    write_line("Unlike with etcd, restore on this host only: each restore makes a cluster of its own.")
+    if contents.orphans:
+        warn(f"{contents.orphans} keys name leases that the snapshot lacks: as in etcd, they stay until deleted")
+    if contents.is_auth_enabled and not contents.has_root_password:
+        warn("root has no password: it can only log in by a certificate, on a node with --cert-users")
 
 
 def _start_command(config: NodeConfig) -> str:
@@ -123,29 +177,39 @@ def _verified(file: Path, is_quiet: bool) -> "Read":
     from meteora.offline.restore import verify_backup  # noqa: PLC0415  takes long to load
 
     with _opened(file) as (source, size_bytes), progress("reading", is_quiet=is_quiet) as show:
+        if _is_of_etcd(source):
+            raise BackupDamaged("it is none of Meteora's. To check a snapshot of etcd, restore it to a spare directory")
         return verify_backup(source, lambda position: show(position, size_bytes))
 
 
-def _write_read(what: str, read: "Read") -> None:
+def _summary(read: "Read") -> str:
     header, summary, members, _ = read
     known = ", ".join(f"{each} at {member.raft_address}" for each, member in members.by_id.items())
-    write_line(
-        f"{what}: {summary.records} records as of entry {summary.index} of term {summary.term}; taken "
+    return (
+        f"{summary.records} records as of entry {summary.index} of term {summary.term}; taken "
         f"{header.created_at} by node {header.node_id} of cluster {header.cluster_id}, release {header.release}, with "
         f"the members {known}"
     )
 
 
 @contextmanager
-def _opened(file: Path) -> Iterator[tuple[BinaryIO, int]]:
+def _opened(file: Path) -> Iterator[tuple[BufferedReader, int]]:
     """Open a backup, and return it with its size in bytes, 0 if that isn't known. Errors name the file."""
     try:
         if str(file) == "-":
-            yield standard_input(), 0
+            yield _unpacked(cast(BufferedReader, standard_input())), 0
         else:
             with file.open("rb") as source:
-                yield source, os.fstat(source.fileno()).st_size
+                yield _unpacked(source), os.fstat(source.fileno()).st_size
     except BackupDamaged as error:
         raise BackupDamaged(f"{file} can't be used as a backup: {error}") from None
     except OSError as error:
         raise click.ClickException(f"{file} can't be read: {error.strerror}") from error
+
+
+def _unpacked(source: BufferedReader) -> BufferedReader:
+    """Return the file. Raise `BackupDamaged` if it is compressed."""
+    for magic, program in _PACKED.items():
+        if source.peek(len(magic)).startswith(magic):
+            raise BackupDamaged(f"it is compressed with {program}: unpack it first")
+    return source

@@ -1,4 +1,4 @@
-"""Makes the data directory of a new cluster's first node of a backup.
+"""Makes the data directory of a new cluster's first node from a backup, or from a snapshot of etcd.
 
 The state of the backup is taken as it is, sessions and former members included, and a log is put after it that begins
 where it ends: its entries leave the new node alone, and raise the revision (`meteora.node.disk.new_history`).
@@ -14,9 +14,10 @@ The cluster gets a new id. Members of the one that was backed up can't be mixed 
 
 import asyncio
 import secrets
+import shutil
 import time
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
 from datetime import datetime
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
@@ -24,6 +25,8 @@ from typing import BinaryIO, Final, NamedTuple
 from meteora.errors import BackupDamaged, Corruption, DataDirectoryError, ReleaseTooOld, SnapshotDamaged
 from meteora.node.cluster.members import Member, Members
 from meteora.node.disk.new_history import begin_history
+from meteora.offline.etcd.bolt import Bolt
+from meteora.offline.etcd.records import INDEX, TERM, Contents, Conversion
 from meteora.raft import HardState
 from meteora.state.backup import BackupReader, Header, Summary
 from meteora.state.machine import StateMachine
@@ -39,7 +42,15 @@ from meteora.state.records import (
 from meteora.state.renewal import Bump
 from meteora.state.snapshots import build_state
 from meteora.state.users import META_KEY, SECRET_BYTES, with_secret
-from meteora.storage.data_directory import LOCK, UNFINISHED_RESTORE, DataDirectory, contents, held_anew, unusable
+from meteora.storage.data_directory import (
+    LOCK,
+    UNFINISHED_RESTORE,
+    DataDirectory,
+    contents,
+    held_anew,
+    refuse_etcd,
+    unusable,
+)
 from meteora.storage.disk_errors import disk_errors
 from meteora.storage.disk_thread import DiskThread
 from meteora.storage.durable_files import make_directory, move, sync_directory
@@ -54,6 +65,8 @@ Tell = Callable[[int], object]
 
 _NOTICED: Final = (APPLIED_KEY, MEMBERSHIP_KEY, LEVEL_KEY)
 """Keys of records that describe the backup. They are checked after all was read, and before any use."""
+
+_TABLES: Final = "tables"
 
 
 class Read(NamedTuple):
@@ -90,18 +103,56 @@ def restore_backup(
     `ConfigurationError`, `BackupDamaged`, `DiskFull` or `DiskFailure`; then all is as it was.
     """
     with _workshop(root) as work:
-        read = _make_state(file, work, tell)
-        bump = _bump(read.header, bump_revision)
-        revision = _make_member(work, read, node_id, Member(kv_address, raft_address), bump)
-        for name in ("raft", _state_name(read.summary.index), "identity"):
-            move(work / name, root / name)
+        reader = BackupReader(file)
+        tables = _write_tables(work, _followed(reader, tell))
+        read = _read(reader, tables.noticed)
+        position, bump = (read.summary.index, read.summary.term), _bump(read.header, bump_revision)
+        _make_state(work, tables, *position)
+        revision = _make_member(work, position, node_id, Member(kv_address, raft_address), bump)
     return read._replace(first_revision=revision)
+
+
+def restore_etcd_snapshot(
+    file: BinaryIO,
+    root: Path,
+    *,
+    node_id: int,
+    kv_address: str,
+    raft_address: str,
+    tell: Tell,
+    bump_revision: int | None = None,
+    checks_hash: bool = True,
+) -> tuple[Contents, int]:
+    """Do as `restore_backup`, with a snapshot of etcd. Return its contents, and the first revision."""
+    with _workshop(root) as work:
+        with _seekable(file, work / "snapshot") as source:
+            conversion = Conversion(Bolt(source), tell, checks_hash=checks_hash)
+            with closing(conversion.records(work / "scratch")) as records:
+                tables = _write_tables(work, records)
+        _make_state(work, tables, INDEX, TERM)
+        bump = Bump(time.time(), bump_revision)
+        revision = _make_member(work, (INDEX, TERM), node_id, Member(kv_address, raft_address), bump)
+    return conversion.contents, revision
+
+
+@contextmanager
+def _seekable(file: BinaryIO, path: Path) -> Iterator[BinaryIO]:
+    """Yield the file, or a copy at `path` if it is a pipe."""
+    if file.seekable():
+        yield file
+        return
+    with path.open("w+b") as copy:
+        shutil.copyfileobj(file, copy)
+        copy.flush()
+        yield copy
+    path.unlink()
 
 
 @contextmanager
 def _workshop(root: Path) -> Iterator[Path]:
-    """The directory to work in, in the directory `root`, which is found empty, and is again if the work fails."""
+    """Yield a directory to work in, and move its node up to `root`. That must be empty, and is again after an error."""
     try:
+        refuse_etcd(root)
         if contents(root):
             raise DataDirectoryError(
                 f"{root} is not empty: a backup is restored into an empty directory; choose another one with -d"
@@ -116,6 +167,8 @@ def _workshop(root: Path) -> Iterator[Path]:
             make_empty(work)
             with disk_errors(root):
                 yield work
+                for path in (work / "raft", *work.glob("kv-*"), work / "identity"):
+                    move(path, root / path.name)
         except BaseException:
             _make_as_it_was(root, existed=existed)
             raise
@@ -147,27 +200,26 @@ def _bump(header: Header, distance: int | None) -> Bump:
         return Bump(now, distance)  # An unreadable date is no reason to reject the data.
 
 
-def _make_state(file: BinaryIO, work: Path, tell: Tell) -> Read:
-    tables = work / "tables"
-    make_empty(tables)
-    reader = BackupReader(file)
-    writer = TablesWriter(tables, Unthrottled(), new_table, _NOTICED)
-    writer.write(_renewed(_followed(reader, tell)))
-    read = _read(reader, writer.noticed)
-    index, term = read.summary.index, read.summary.term
+def _write_tables(work: Path, records: Iterable[tuple[bytes, bytes]]) -> TablesWriter:
+    make_empty(work / _TABLES)
+    writer = TablesWriter(work / _TABLES, Unthrottled(), new_table, _NOTICED)
+    writer.write(_renewed(records))
+    return writer
+
+
+def _make_state(work: Path, writer: TablesWriter, index: int, term: int) -> None:
     membership = writer.noticed.get(MEMBERSHIP_KEY, b"")
     manifest = Manifest(index=index, term=term, membership=membership, tables=tuple(writer.tables))
     try:
-        state = build_state(Unthrottled(), tables, manifest, work / _state_name(index), new_database)
+        state = build_state(Unthrottled(), work / _TABLES, manifest, work / _state_name(index), new_database)
     except SnapshotDamaged as error:
         raise BackupDamaged(str(error)) from error
     state.database.close()
-    return read
 
 
-def _make_member(work: Path, read: Read, node_id: int, member: Member, bump: Bump) -> int:
-    """Add an identity and a log to the state. Return the first revision."""
-    index, term = read.summary.index, read.summary.term
+def _make_member(work: Path, position: tuple[int, int], node_id: int, member: Member, bump: Bump) -> int:
+    """Add an identity and a log to the state at an index and term. Return the first revision."""
+    index, term = position
     with ExitStack() as parts:
         directory = DataDirectory.open(work, node_id)
         parts.callback(directory.close)
@@ -192,7 +244,7 @@ def _followed(reader: BackupReader, tell: Tell) -> Iterator[tuple[bytes, bytes]]
             tell(reader.position_bytes)
 
 
-def _renewed(pairs: Iterator[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
+def _renewed(pairs: Iterable[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
     """The same, with a secret of their own for the members of the new cluster: there is none in a backup."""
     for key, value in pairs:
         if key != META_KEY:

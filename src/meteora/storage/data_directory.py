@@ -19,6 +19,7 @@ import itertools
 import json
 import os
 import re
+import shlex
 import threading
 import zlib
 from collections.abc import Iterable, Iterator
@@ -357,6 +358,7 @@ def read_identity(path: Path) -> Identity | None:
 def _refuse_strangers(path: Path) -> None:
     """Raise `DataDirectoryError` if the directory is somebody else's; before anything is written there."""
     try:
+        refuse_etcd(path)
         names = sorted(each.name for each in path.iterdir()) if path.is_dir() else []
     except OSError as error:
         raise unusable(path, error) from error
@@ -366,6 +368,20 @@ def _refuse_strangers(path: Path) -> None:
         raise DataDirectoryError(
             f"data directory {path} has things in it that are not Meteora's ({', '.join(strangers[:3])}{more}): choose "
             "an empty one with -d"
+        )
+
+
+def refuse_etcd(path: Path) -> None:
+    """Raise `DataDirectoryError`, with the commands that move the data, if etcd has its data here. Raise `OSError`."""
+    member = path / "member"
+    if (member / "snap").exists():
+        # A hidden name counts as nothing here, and keeps etcd's data on their volume for the way back.
+        aside = shlex.join(["mv", str(member), str(path / ".member")])
+        raise DataDirectoryError(
+            f"data directory {path} has the data of etcd, which Meteora can't run on; nothing was changed. To move "
+            "them, run etcd again, stop its clients, and save a snapshot: `etcdctl snapshot save etcd.db`. Stop etcd, "
+            f"and on every member run `{aside}`. Then, on one member only, run "
+            f"`meteora restore etcd.db -d {shlex.quote(str(path))}`, and start that member first"
         )
 
 

@@ -1,5 +1,7 @@
 """Hashes of passwords, made and checked by argon2 on a thread of their own.
 
+A user from a snapshot of etcd has a bcrypt hash, with the cost that etcd chose, until its password changes.
+
 Rules:
 
 - An attempt costs the same whether or not there is such a user, and all together have a limit: a flood of logins takes
@@ -20,8 +22,9 @@ from concurrent.futures import ThreadPoolExecutor
 from time import monotonic
 from typing import Any, Final, NamedTuple, TypeVar
 
+import bcrypt
 from argon2 import PasswordHasher
-from argon2.exceptions import InvalidHashError, VerificationError
+from argon2.exceptions import VerificationError
 
 from meteora.errors import InvalidRequest, Overloaded
 
@@ -29,6 +32,9 @@ MAX_WAITING: Final = 32
 """Hashes that are made or wait for it: a second's work, or so."""
 
 MAX_PASSWORD_BYTES: Final = 1024
+
+BCRYPT_PASSWORD_BYTES: Final = 72
+"""bcrypt, and so etcd, ignores the rest of a longer password."""
 
 FREE_FAILURES: Final = 4
 """In a row, before the first wait."""
@@ -81,8 +87,10 @@ class Passwords:
     def _verify(self, password_hash: str, password: str) -> bool:
         self._nobodys = self._nobodys or self._hasher.hash("")
         try:
+            if password_hash.startswith("$2"):
+                return bcrypt.checkpw(password.encode()[:BCRYPT_PASSWORD_BYTES], password_hash.encode())
             return self._hasher.verify(password_hash or self._nobodys, password)
-        except (VerificationError, InvalidHashError):
+        except (VerificationError, ValueError):  # Both libraries raise `ValueError` for a malformed hash.
             return False
 
     async def _run(self, work: Callable[..., T], *arguments: str, begin: Callable[[], None] = lambda: None) -> T:

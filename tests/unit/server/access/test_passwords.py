@@ -2,6 +2,7 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any
 
+import bcrypt
 import pytest
 
 from meteora.errors import InvalidRequest, Overloaded
@@ -37,6 +38,18 @@ def test_only_the_right_password_is_right() -> None:
         assert await passwords.is_right(known, "secret")
         assert not await passwords.is_right(known, "Secret")
         assert not await passwords.is_right("no hash at all", "secret")
+
+    with_passwords(story)
+
+
+@pytest.mark.parametrize("password", ["pässword", "x" * 100])
+def test_bcrypt_hash_from_etcd_is_checked(password: str) -> None:
+    known = bcrypt.hashpw(password.encode()[:72], bcrypt.gensalt(4, b"2a")).decode()
+
+    async def story(passwords: Passwords) -> None:
+        assert await passwords.is_right(known, password)
+        assert not await passwords.is_right(known, f"y{password}")
+        assert not await passwords.is_right(known[:20], password)
 
     with_passwords(story)
 

@@ -1,0 +1,1 @@
+"""Reads a snapshot of etcd: `bolt` knows its pages, `snapshot` its content, and `records` makes a state of that."""

@@ -1,0 +1,177 @@
+"""Reads a file of bbolt, the database of etcd: named buckets, each a B+ tree of pages. Numbers are little-endian.
+
+    page            its number, kind, count of elements, and count of further pages that belong to it; then the elements
+    pages 0 and 1   the root of all buckets after each of the last two transactions, with a checksum
+    branch element  the place of a key, and the page below it
+    leaf element    flags, and the place of a key with its value behind it, counted from the element
+    bucket          a value in the root tree: the bucket's first page, or 0 and then a leaf page inline
+
+Only pages 0 and 1 have a checksum.
+
+Rule: whatever the file says, a walk ends within as many pages as the file has, and holds one value at a time.
+"""
+
+import os
+import struct
+from collections.abc import Iterator
+from typing import BinaryIO, Final, NamedTuple
+
+from meteora.config import HIGHEST_MAX_REQUEST_BYTES, MAX_KEY_BYTES
+from meteora.errors import BackupDamaged
+
+MAX_ITEM_BYTES: Final = HIGHEST_MAX_REQUEST_BYTES + MAX_KEY_BYTES
+"""Bytes of a key with its value. No node could take a longer one."""
+
+MAX_DEPTH: Final = 32
+"""Levels of a tree. Each branch has two pages below it at least, so no disk holds a deeper one."""
+
+_MAGIC: Final = 0xED0CDAED
+_VERSION: Final = 2
+_BRANCH: Final = 1
+_LEAF: Final = 2
+
+_PAGE: Final = struct.Struct("<QHHI")
+_META: Final = struct.Struct("<III4xQ16xQQQ")
+_BRANCH_ELEMENT: Final = struct.Struct("<8xQ")
+_LEAF_ELEMENT: Final = struct.Struct("<4xIII")
+_BUCKET: Final = struct.Struct("<Q8x")
+
+
+class Item(NamedTuple):
+    """A key of a bucket, with its value."""
+
+    key: bytes
+    value: bytes
+    offset: int
+    """The place of the value in the file."""
+
+
+class _Meta(NamedTuple):
+    """The database after one transaction."""
+
+    transaction: int
+    page_bytes: int
+    pages: int
+    root: int
+
+
+class Bolt:
+    """One database in a seekable file. All methods raise `BackupDamaged` if the file is damaged or can't be read."""
+
+    def __init__(self, file: BinaryIO) -> None:
+        self._file = file
+        self.size_bytes = file.seek(0, os.SEEK_END)
+        self.walked_bytes = 0
+        """Bytes of the pages that all walks have entered."""
+        first = self._read_meta(0)
+        self._meta = max(first, self._read_meta(first.page_bytes))
+        expected_bytes = self._meta.pages * self._meta.page_bytes
+        if self.size_bytes < expected_bytes:
+            raise BackupDamaged(f"it ends at byte {self.size_bytes} of {expected_bytes}: copy or save it again")
+
+    def bucket(self, name: bytes) -> Iterator[Item] | None:
+        """Return the items of a bucket, by key; None if there is no such bucket."""
+        found = next((each for each in self._walk(*self._extent(self._meta.root)) if each.key == name), None)
+        if found is None:
+            return None
+        if len(found.value) < _BUCKET.size:
+            raise damaged(found.offset, "a bucket is cut off")
+        (root,) = _BUCKET.unpack_from(found.value)
+        inline = found.offset + _BUCKET.size, found.offset + len(found.value)
+        return self._walk(*(self._extent(root) if root else inline))
+
+    def read(self, offset: int, size_bytes: int) -> bytes:
+        """Return so many bytes of the file."""
+        try:
+            self._file.seek(offset)
+            data = self._file.read(size_bytes)
+        except OSError as error:
+            raise BackupDamaged(f"it can't be read at byte {offset}: {error.strerror}") from error
+        if len(data) < size_bytes:
+            raise BackupDamaged(f"it ends before byte {offset + size_bytes}: copy or save it again")
+        return data
+
+    def _read_meta(self, offset: int) -> _Meta:
+        data = self.read(offset + _PAGE.size, _META.size)
+        magic, version, page_bytes, root, pages, transaction, checksum = _META.unpack(data)
+        if data.startswith(_MAGIC.to_bytes(4, "big")):
+            raise BackupDamaged("a big-endian machine wrote it: copy that etcd with meteora import --from-etcd")
+        if magic != _MAGIC and not offset:
+            raise BackupDamaged("it begins neither as a backup of Meteora does, nor as a snapshot of etcd")
+        # bbolt would go on with the other page, and silently lose the last transaction.
+        if (magic, version, checksum) != (_MAGIC, _VERSION, fnv(data[:-8])) or page_bytes < _PAGE.size + _META.size:
+            raise damaged(offset, "the header of its database is wrong")
+        return _Meta(transaction, page_bytes, pages, root)
+
+    def _extent(self, page: int) -> tuple[int, int]:
+        """Return where a page begins, and where its last further page ends."""
+        _, page_bytes, pages, _ = self._meta
+        if not 2 <= page < pages:
+            raise BackupDamaged(f"it is damaged: it refers to page {page} of {pages}")
+        number, _, _, further = _PAGE.unpack(self.read(page * page_bytes, _PAGE.size))
+        if number != page or page + further >= pages:
+            raise damaged(page * page_bytes, f"page {page} has a wrong header")
+        return page * page_bytes, (page + 1 + further) * page_bytes
+
+    def _walk(self, begin: int, end: int) -> Iterator[Item]:
+        """Yield the items of the tree whose first page has this extent."""
+        last_key, left_bytes = b"", self.size_bytes
+        path: list[Iterator[tuple[int, int]]] = [iter([(begin, end)])]
+        while path:
+            extent = next(path[-1], None)
+            if extent is None:
+                path.pop()
+                continue
+            begin, end = extent
+            left_bytes -= end - begin
+            self.walked_bytes += end - begin
+            if left_bytes < 0 or len(path) > MAX_DEPTH:
+                raise damaged(begin, "its pages form no tree")
+            kind, elements = self._elements(begin, end)
+            if kind == _BRANCH:
+                path.append(self._extent(page) for (page,) in _BRANCH_ELEMENT.iter_unpack(elements))
+                continue
+            for item in self._items(begin, end, elements):
+                if item.key <= last_key:
+                    raise damaged(item.offset, "its keys are not in order")
+                last_key = item.key
+                yield item
+
+    def _elements(self, begin: int, end: int) -> tuple[int, bytes]:
+        """Return the kind of a page, and its elements."""
+        _, kind, count, _ = _PAGE.unpack(self.read(begin, _PAGE.size))
+        size_bytes = count * _LEAF_ELEMENT.size
+        if not (kind == _LEAF or (kind == _BRANCH and count)) or begin + _PAGE.size + size_bytes > end:
+            raise damaged(begin, "a page is neither a branch nor a leaf")
+        return kind, self.read(begin + _PAGE.size, size_bytes)
+
+    def _items(self, begin: int, end: int, elements: bytes) -> Iterator[Item]:
+        element = begin + _PAGE.size
+        # The items follow the elements without a gap, so a wrong count or length shows.
+        offset = element + len(elements)
+        for distance, key_bytes, value_bytes in _LEAF_ELEMENT.iter_unpack(elements):
+            size_bytes = key_bytes + value_bytes
+            if element + distance != offset or offset + size_bytes > end:
+                raise damaged(element, "an item is not in its place")
+            if size_bytes > MAX_ITEM_BYTES:
+                raise BackupDamaged(
+                    f"it has a value of {value_bytes} bytes, and a node takes {HIGHEST_MAX_REQUEST_BYTES} at most: "
+                    "delete that key in etcd, compact, and save a new snapshot"
+                )
+            data = self.read(offset, size_bytes)
+            yield Item(data[:key_bytes], data[key_bytes:], offset + key_bytes)
+            element += _LEAF_ELEMENT.size
+            offset += size_bytes
+
+
+def damaged(offset: int, what: str) -> BackupDamaged:
+    """Return the error for damage at a place in the file."""
+    return BackupDamaged(f"it is damaged at byte {offset}: {what}")
+
+
+def fnv(data: bytes) -> int:
+    """Return the 64-bit FNV-1a hash."""
+    value = 0xCBF29CE484222325
+    for byte in data:
+        value = (value ^ byte) * 0x100000001B3 % 2**64
+    return value

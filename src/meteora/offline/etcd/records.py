@@ -1,0 +1,183 @@
+"""Turns a snapshot of etcd into the records of a state, in their order.
+
+etcd stores changes by revision, and a state has the latest versions by key. A scratch database sorts them, so memory
+grows only with leases, users and roles, as a node's does:
+
+1. Each change replaces or deletes the version of its key. A long value stays in the file, and its place is noted.
+2. Each version that is left adds the records for its lease and its long value.
+3. A scan yields all records, and reads the long values in the order of the file.
+"""
+
+import struct
+from collections.abc import Callable, Generator, Iterable, Iterator
+from contextlib import closing
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from meteora.config import MAX_KEY_BYTES
+from meteora.errors import BackupDamaged
+from meteora.features import LEVEL_OF_BCRYPT
+from meteora.offline.etcd.bolt import Bolt
+from meteora.offline.etcd.snapshot import Snapshot, check_hash
+from meteora.state.checksum import Checkpoint, RollingHash
+from meteora.state.keyspace.records import (
+    LARGE,
+    Lease,
+    Version,
+    apart_bytes_of,
+    attached_key,
+    decode_version,
+    inline_value,
+    large_key,
+    latest_key,
+    latest_range,
+    lease_key,
+)
+from meteora.state.keyspace.store import Revisions
+from meteora.state.records import APPLIED_KEY, END, LEVEL_KEY, ROLLING_HASH_KEY, encode_level, encode_position
+from meteora.state.users import FROM_KEY, ROOT, Change, Users
+from meteora.storage.rocks import MEBIBYTE, Profile, Rocks, WriteBatch
+from meteora.storage.snapshot_files import remove
+
+INDEX: Final = 1
+TERM: Final = 1
+"""The position of the state: its log begins after this entry."""
+
+_SCRATCH: Final = Profile(
+    write_ahead_log=False,
+    memtable_bytes=32 * MEBIBYTE,
+    memtable_count=2,
+    block_cache_bytes=8 * MEBIBYTE,
+    bloom_bits_per_key=0,
+    compressed=True,
+)
+
+_HASHING: Final = (0.0, 0.1)
+_READING: Final = (0.1, 0.55)
+_LINKING: Final = (0.55, 0.7)
+_WRITING: Final = (0.7, 1.0)
+"""The shares of the whole time at which each step usually begins and ends."""
+
+_TOLD_RECORDS: Final = 100
+"""Records between two reports of the progress."""
+
+_PLACE: Final = struct.Struct(">QI")
+
+_Write = tuple[bytes, bytes | None]
+"""A record to store; None deletes it."""
+
+
+@dataclass(slots=True)
+class Contents:
+    """The facts about a snapshot."""
+
+    revision: int = 0
+    keys: int = 0
+    leases: int = 0
+    users: int = 0
+    roles: int = 0
+    is_auth_enabled: bool = False
+    has_root_password: bool = False
+    orphans: int = 0
+    """Keys whose lease the snapshot lacks. etcd would keep them forever, so they lose the lease."""
+
+
+class Conversion:
+    """The records of one snapshot."""
+
+    def __init__(self, bolt: Bolt, tell: Callable[[int], object], *, checks_hash: bool) -> None:
+        """`tell` gets the progress, as a share of the file's bytes. Raises `BackupDamaged`."""
+        self._bolt = bolt
+        self._tell = tell
+        if checks_hash:
+            check_hash(bolt, lambda offset: self._report(_HASHING, offset, bolt.size_bytes))
+        self._snapshot = Snapshot(bolt)
+        self._leases = dict(self._snapshot.leases())
+        self._changes = 0
+        self._written = 0
+        self.contents = Contents(leases=len(self._leases))
+        """Complete once `records` has ended."""
+
+    def records(self, scratch: Path) -> Generator[tuple[bytes, bytes], None, None]:
+        """Yield all records, ascending. `scratch` is a new directory. Raises `BackupDamaged` or `StorageError`."""
+        with closing(Rocks(scratch, _SCRATCH)) as database:
+            _write(database, self._versions())
+            _write(database, self._links(database))
+            _write(database, self._others())
+            for count, (key, record) in enumerate(database.scan(b"", END, fills_cache=False)):
+                yield key, self._snapshot.value_at(*_PLACE.unpack(record)) if key[:1] == LARGE else record
+                if not count % _TOLD_RECORDS:
+                    self._report(_WRITING, count, self._written)
+        remove(scratch)
+
+    def _versions(self) -> Iterator[_Write]:
+        for pair, is_deletion, item in self._snapshot.changes():
+            if is_deletion:
+                yield latest_key(pair.key), None
+            else:
+                value = pair.value
+                version = Version(
+                    pair.mod_revision, pair.create_revision, pair.version, 0, pair.lease, apart_bytes_of(value)
+                )
+                place = _PLACE.pack(item.offset, len(item.value)) if version.is_apart else b""
+                yield latest_key(pair.key), version.encode(value) + place
+            self._changes += 1
+            if not self._changes % _TOLD_RECORDS:
+                self._report(_READING, self._bolt.walked_bytes, self._bolt.size_bytes)
+
+    def _links(self, database: Rocks) -> Iterator[_Write]:
+        contents = self.contents
+        for record_key, record in database.scan(*latest_range(b"", FROM_KEY), fills_cache=False):
+            key, version = record_key[1:], decode_version(record)
+            if len(key) > MAX_KEY_BYTES:
+                raise BackupDamaged(
+                    f"the key that begins with {key[:50]!r} has {len(key)} bytes, and a node takes {MAX_KEY_BYTES} at "
+                    "most: delete it in etcd, and save a new snapshot"
+                )
+            is_orphan = version.lease != 0 and version.lease not in self._leases
+            if is_orphan:
+                version = version._replace(lease=0)
+                contents.orphans += 1
+            if is_orphan or version.is_apart:
+                yield record_key, version.encode(inline_value(record))
+            if version.is_apart:
+                yield large_key(version.mod_revision, key), record[-_PLACE.size :]
+            if version.lease:
+                yield attached_key(version.lease, key), b""
+            self._written += 1 + version.is_apart + bool(version.lease)
+            contents.keys += 1
+            if not contents.keys % _TOLD_RECORDS:
+                self._report(_LINKING, contents.keys, self._changes)
+
+    def _others(self) -> Iterator[_Write]:
+        snapshot, contents = self._snapshot, self.contents
+        for lease, ttl_seconds in self._leases.items():
+            yield lease_key(lease), Lease(ttl_seconds, granted_at=INDEX).encode()
+        users = Users()
+        change = Change(0, dict(snapshot.users()), dict(snapshot.roles()), enabled=snapshot.is_auth_enabled())
+        yield from users.apply(change) or ()
+        contents.users, contents.roles, contents.is_auth_enabled = len(users.users), len(users.roles), users.is_enabled
+        contents.has_root_password = ROOT in users.users and bool(users.users[ROOT].password_hash)
+        revision = contents.revision = snapshot.revision
+        yield APPLIED_KEY, encode_position(INDEX, TERM, LEVEL_OF_BCRYPT, Revisions(revision, revision))
+        yield LEVEL_KEY, encode_level(LEVEL_OF_BCRYPT)
+        yield ROLLING_HASH_KEY, RollingHash(Checkpoint(INDEX, INDEX, 0)).record()
+
+    def _report(self, step: tuple[float, float], done: int, whole: int) -> None:
+        begin, end = step
+        share = begin + (end - begin) * min(done / max(whole, 1), 1.0)
+        self._tell(int(share * self._bolt.size_bytes))
+
+
+def _write(database: Rocks, writes: Iterable[_Write]) -> None:
+    batch = WriteBatch()
+    for key, record in writes:
+        if record is None:
+            batch.delete(key)
+        else:
+            batch.put(key, record)
+        if batch.size_bytes() >= MEBIBYTE:
+            database.write(batch)
+            batch = WriteBatch()
+    database.write(batch)

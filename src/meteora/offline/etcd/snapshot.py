@@ -1,0 +1,185 @@
+"""The content of a snapshot of etcd: a bbolt database, and then its SHA-256. `member/snap/db` lacks only the hash.
+
+    key                   revision (u64, big-endian), "_", number (u64), and "t" for a deletion  ->  mvccpb.KeyValue
+    meta                  the compacted revision; since 3.6 `storageVersion`
+    lease                 id  ->  leasepb.Lease
+    auth                  `authEnabled`
+    authUsers, authRoles  name  ->  authpb.User, authpb.Role
+
+These buckets are the same from 3.4 to 3.7. The others describe the members and their alarms.
+
+Rule: a user gets no right that etcd would deny. A permission or a password that etcd can't use is left out.
+"""
+
+import hashlib
+import re
+import struct
+from collections.abc import Callable, Iterator
+from typing import Final, NamedTuple, TypeVar
+
+from google.protobuf.message import DecodeError, Message
+
+from meteora.errors import BackupDamaged
+from meteora.offline.etcd.bolt import Bolt, Item, damaged
+from meteora.pb.etcd import auth_pb2, lease_pb2
+from meteora.pb.etcd.kv_pb2 import KeyValue
+from meteora.state.backup import DIGEST_BYTES, SEALED_BYTES
+from meteora.state.keyspace.lease_commands import MAX_TTL_SECONDS
+from meteora.state.users import FROM_KEY, Access, Permission, Role, User
+
+NEWEST_VERSION: Final = (3, 7)
+"""The last etcd whose format is known. A later one may store what this reader would miss."""
+
+_HASHED_BYTES: Final = 1 << 20
+"""Bytes that the hash takes at a time."""
+
+_CHANGE_KEY: Final = re.compile(rb"[\x00-\x7f].{7}_.{8}t?", re.DOTALL)
+_REVISION: Final = struct.Struct(">Q")
+_PUT_KEY_BYTES: Final = 17
+_BCRYPT: Final = re.compile(rb"\$2[abxy]\$\d\d\$[./A-Za-z0-9]{53}")
+_ACCESSES: Final = {
+    auth_pb2.Permission.READ: Access.READ,
+    auth_pb2.Permission.WRITE: Access.WRITE,
+    auth_pb2.Permission.READWRITE: Access.READWRITE,
+}
+
+_Message = TypeVar("_Message", bound=Message)
+
+
+class KeyChange(NamedTuple):
+    """A put or a deletion in the history of the keys."""
+
+    pair: KeyValue
+    """The key after a put; only the key's name after a deletion."""
+    is_deletion: bool
+    item: Item
+
+
+def check_hash(bolt: Bolt, tell: Callable[[int], object]) -> None:
+    """Raise `BackupDamaged` unless the file ends with its hash. Call `tell` with the bytes that were read."""
+    if bolt.size_bytes % SEALED_BYTES != DIGEST_BYTES:
+        raise BackupDamaged(
+            "it does not end with the hash that etcdctl snapshot save adds. If it is the file member/snap/db of an "
+            "etcd that was stopped cleanly, give --skip-hash-check"
+        )
+    digest, end = hashlib.sha256(), bolt.size_bytes - DIGEST_BYTES
+    for offset in range(0, end, _HASHED_BYTES):
+        digest.update(bolt.read(offset, min(_HASHED_BYTES, end - offset)))
+        tell(offset)
+    if digest.digest() != bolt.read(end, DIGEST_BYTES):
+        raise BackupDamaged("its hash does not match: it is damaged")
+
+
+class Snapshot:
+    """The data of one etcd. All methods raise `BackupDamaged` if they are damaged, or of a later etcd."""
+
+    def __init__(self, bolt: Bolt) -> None:
+        self._bolt = bolt
+        meta = {item.key: item for item in self._bucket(b"meta") if item.key.endswith((b"CompactRev", b"Version"))}
+        if b"storageVersion" in meta:
+            _check_version(meta.pop(b"storageVersion").value)
+        # A compaction may have removed the last change, if that was a deletion.
+        self.revision = max([1, *map(_compacted_revision, meta.values())])
+        """The latest revision, once `changes` has ended."""
+
+    def changes(self) -> Iterator[KeyChange]:
+        """Yield the changes that no compaction has removed, oldest first. The last one of a key is its state."""
+        for item in self._bucket(b"key"):
+            revision = _revision(item.key, item.offset)
+            self.revision = max(self.revision, revision)
+            # `etcdutl snapshot restore --bump-revision` leaves a revision without a key.
+            if not item.value:
+                continue
+            pair, is_deletion = _decoded(KeyValue, item), len(item.key) > _PUT_KEY_BYTES
+            is_put = pair.version >= 1 and 1 <= pair.create_revision <= pair.mod_revision == revision
+            if not pair.key or not (is_deletion or is_put):
+                raise damaged(item.offset, f"no etcd has {pair.key[:50]!r} like that at revision {revision}")
+            yield KeyChange(pair, is_deletion, item)
+
+    def value_at(self, offset: int, size_bytes: int) -> bytes:
+        """Return the value of a put again, by the place and the length of its item."""
+        return _decoded(KeyValue, Item(b"", self._bolt.read(offset, size_bytes), offset)).value
+
+    def leases(self) -> Iterator[tuple[int, int]]:
+        """Yield the id of each lease, with the seconds that it was granted for."""
+        for item in self._bucket(b"lease"):
+            lease = _decoded(lease_pb2.Lease, item)
+            if not lease.ID or item.key != lease.ID.to_bytes(8, signed=True) or not 1 <= lease.TTL <= MAX_TTL_SECONDS:
+                raise damaged(item.offset, "a lease has a wrong id or time to live")
+            yield lease.ID, lease.TTL
+
+    def is_auth_enabled(self) -> bool:
+        """Return whether requests need a user."""
+        is_enabled = False
+        for item in self._bucket(b"auth"):
+            # Damage here must not open the store to everybody.
+            if item.key != b"authRevision" and (item.key != b"authEnabled" or item.value not in (b"\x00", b"\x01")):
+                raise damaged(item.offset, "it does not say whether auth is enabled")
+            is_enabled |= item[:2] == (b"authEnabled", b"\x01")
+        return is_enabled
+
+    def users(self) -> Iterator[tuple[str, User]]:
+        """Yield each user, with its name."""
+        for item in self._bucket(b"authUsers"):
+            user = _decoded(auth_pb2.User, item)
+            has_password = not user.options.no_password and _BCRYPT.fullmatch(user.password)
+            yield _name(item, user.name), User(user.password.decode() if has_password else "", tuple(user.roles))
+
+    def roles(self) -> Iterator[tuple[str, Role]]:
+        """Yield each role, with its name."""
+        for item in self._bucket(b"authRoles"):
+            role = _decoded(auth_pb2.Role, item)
+            granted = filter(_grants_access, role.keyPermission)
+            permissions = (Permission(_ACCESSES[each.permType], each.key, each.range_end) for each in granted)
+            yield _name(item, role.name), Role(tuple(permissions))
+
+    def _bucket(self, name: bytes) -> Iterator[Item]:
+        items = self._bolt.bucket(name)
+        if items is None:
+            raise BackupDamaged(f"it has no bucket {name.decode()}: it is damaged, or another program's database")
+        return items
+
+
+def _check_version(text: bytes) -> None:
+    found = re.match(rb"(\d{1,9})\.(\d{1,9})", text)
+    if found and (int(found[1]), int(found[2])) > NEWEST_VERSION:
+        newest = ".".join(map(str, NEWEST_VERSION))
+        raise BackupDamaged(
+            f"etcd {found[0].decode()} wrote it, and this release knows the format up to {newest}: copy that etcd with "
+            "meteora import --from-etcd"
+        )
+
+
+def _compacted_revision(item: Item) -> int:
+    return _revision(item.value, item.offset)
+
+
+def _revision(data: bytes, offset: int) -> int:
+    if not _CHANGE_KEY.fullmatch(data):
+        raise damaged(offset, f"{data[:50].hex()} is no revision")
+    revision: int = _REVISION.unpack_from(data)[0]
+    return revision
+
+
+def _decoded(kind: type[_Message], item: Item) -> _Message:
+    try:
+        return kind.FromString(item.value)
+    except DecodeError as error:
+        raise damaged(item.offset, f"a {kind.DESCRIPTOR.name} can't be read") from error
+
+
+def _name(item: Item, name: bytes) -> str:
+    if name != item.key:
+        raise damaged(item.offset, "a user or role has two names")
+    try:
+        return name.decode()
+    except UnicodeDecodeError as error:
+        raise BackupDamaged(
+            f"the name {name[:50]!r} is not UTF-8: delete that user or role in etcd, and save a new snapshot"
+        ) from error
+
+
+def _grants_access(permission: auth_pb2.Permission) -> bool:
+    """Return whether a permission covers any key in etcd, which sorts the empty key last."""
+    key, end = permission.key, permission.range_end
+    return permission.permType in _ACCESSES and bool(key) and (end in (b"", FROM_KEY) or key < end)

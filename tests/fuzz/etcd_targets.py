@@ -1,0 +1,86 @@
+"""Snapshots of etcd: any content in a right database, and then any bytes changed. No hash protects the reader."""
+
+import shutil
+from contextlib import suppress
+from io import BytesIO
+
+from meteora.errors import BackupDamaged, ConfigurationError
+from meteora.offline.etcd.bolt import Bolt
+from meteora.offline.etcd.snapshot import Snapshot
+from meteora.offline.restore import restore_etcd_snapshot
+from meteora.offline.verify import verify
+from meteora.pb.etcd import auth_pb2, lease_pb2
+from tests.fuzz.choices import Choices
+from tests.fuzz.storage_targets import scratch
+from tests.unit.offline.etcd.files import EMPTY, SAMPLE, database_of, delete, put, revision_key
+
+
+def etcd_snapshot(data: bytes) -> None:
+    """The reader alone, which is fast."""
+    with suppress(BackupDamaged):
+        snapshot = Snapshot(Bolt(BytesIO(_file(Choices(data)))))
+        for pair, is_deletion, item in snapshot.changes():
+            assert is_deletion or pair.mod_revision <= snapshot.revision < 2**63
+            assert snapshot.value_at(item.offset, len(item.value)) == pair.value
+        list(snapshot.leases()), list(snapshot.users()), list(snapshot.roles()), snapshot.is_auth_enabled()
+
+
+def etcd_restore(data: bytes) -> None:
+    """A restore makes a directory without damage, or none."""
+    root, file = scratch() / "restored", BytesIO(_file(Choices(data)))
+    try:
+        contents, _ = restore_etcd_snapshot(
+            file, root, node_id=1, kv_address="a:1", raft_address="a:2", tell=lambda _: None, checks_hash=False
+        )
+    except (BackupDamaged, ConfigurationError):
+        assert not root.exists()
+        return
+    read = verify(root, print)
+    shutil.rmtree(root)
+    assert (read.damages, read.keys) == (0, contents.keys)
+
+
+def _file(choices: Choices) -> bytes:
+    if choices.byte() % 4 == 3:
+        file = bytearray(SAMPLE)
+    else:
+        buckets: dict[str, dict[bytes, bytes]] = {name: {} for name in EMPTY}
+        for _ in range(choices.byte() % 12):
+            name, (key, value) = _item(choices)
+            buckets[name][key] = value
+        file = bytearray(database_of(**{name: sorted(items.items()) for name, items in buckets.items()}))
+    for _ in range(choices.byte() % 4):
+        # Headers and elements are at the beginning of a page, and pages at multiples of 512.
+        offset = (choices.byte() * 512 + choices.byte() + 256 * choices.flag()) % len(file)
+        file[offset] = choices.byte()
+    return bytes(file[: -choices.small() * 100 or None] if choices.byte() > 240 else file)
+
+
+def _item(choices: Choices) -> tuple[str, tuple[bytes, bytes]]:
+    def number() -> int:
+        return (choices.small() + 2**63) % 2**64 - 2**63
+
+    def name() -> bytes:
+        return choices.one_of((b"a", b"b", b"root", b"\x00", b"\xff", b""))
+
+    revision, key = choices.small() % 2**63, name()
+    match choices.byte() % 10:
+        case 0 | 1 | 2:
+            fields = {"create_revision": number(), "version": number()} if choices.byte() > 200 else {}
+            return "key", put(revision, key, choices.chunk(), choices.byte() % 2, lease=number(), **fields)
+        case 3:
+            return "key", delete(revision, key)
+        case 4:
+            return "lease", (revision.to_bytes(8), lease_pb2.Lease(ID=revision, TTL=number()).SerializeToString())
+        case 5:
+            return "authUsers", (key, auth_pb2.User(name=key, password=choices.chunk()).SerializeToString())
+        case 6:
+            permission = {"permType": choices.byte() % 4, "key": name(), "range_end": name()}
+            return "authRoles", (key, auth_pb2.Role(name=key, keyPermission=[permission]).SerializeToString())
+        case 7:
+            return "auth", (b"authEnabled", bytes([choices.byte() % 3]))
+        case 8:
+            items = ((b"finishedCompactRev", revision_key(revision)), (b"storageVersion", b"3.%d.0" % revision))
+            return "meta", choices.one_of(items)
+        case _:
+            return choices.one_of(list(EMPTY)), (choices.chunk(), choices.chunk())
