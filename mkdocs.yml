@@ -48,6 +48,7 @@ nav:
   - Python client: python-client.md
   - Operate:
       - Deployment: deployment.md
+      - Move from etcd: move-from-etcd.md
       - Operations: operations.md
       - Monitoring: monitoring.md
       - See and undo: inspect.md
