@@ -42,14 +42,14 @@ def test_only_the_right_password_is_right() -> None:
     with_passwords(story)
 
 
-@pytest.mark.parametrize("password", ["pässword", "x" * 100])
+@pytest.mark.parametrize("password", ["pässword", "x" * 100], ids=["short", "long"])
 def test_bcrypt_hash_from_etcd_is_checked(password: str) -> None:
     known = bcrypt.hashpw(password.encode()[:72], bcrypt.gensalt(4, b"2a")).decode()
 
     async def story(passwords: Passwords) -> None:
         assert await passwords.is_right(known, password)
         assert not await passwords.is_right(known, f"y{password}")
-        assert not await passwords.is_right(known[:20], password)
+        assert not await passwords.is_right(known.replace("$04$", "$99$"), password)
 
     with_passwords(story)
 
