@@ -1,4 +1,4 @@
-"""The text of addresses: host:port, with an IPv6 host in brackets.
+"""The text of addresses: host:port, with an IPv6 host in brackets, and URLs, which have a scheme before that.
 
 This module checks addresses from people and other nodes once. All other code has strings that were parsed.
 """
@@ -6,6 +6,7 @@ This module checks addresses from people and other nodes once. All other code ha
 import ipaddress
 import re
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from meteora.errors import ConfigurationError
@@ -19,6 +20,18 @@ MAX_HOST_CHARACTERS: Final = 253
 must have a limit."""
 
 
+MAX_CLIENT_URLS: Final = 16
+"""URLs that a member advertises to clients. They are in its record, as its name is."""
+
+
+def ensure_member_name(name: str) -> None:
+    """Raise `ConfigurationError` unless a member can have this name."""
+    if len(name) > MAX_HOST_CHARACTERS or not name.isprintable():
+        raise ConfigurationError(
+            f"{name[:40]!r} is not a name: expected up to {MAX_HOST_CHARACTERS} printable characters"
+        )
+
+
 class Address(NamedTuple):
     """The address of a listener. The host is without brackets; the text has them where they are necessary."""
 
@@ -29,7 +42,26 @@ class Address(NamedTuple):
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
 
-def parse_address(text: str) -> Address:
+class Url(NamedTuple):
+    """An address, and whether its connections use TLS."""
+
+    address: Address
+    is_tls: bool = False
+
+    def __str__(self) -> str:
+        return f"{'https' if self.is_tls else 'http'}://{self.address}"
+
+
+def parse_url(text: str, *, min_port: int = 1) -> Url:
+    """Return the URL in `text`. Raise `ConfigurationError` unless it is http:// or https:// and an address."""
+    scheme, _, address = text.strip().partition("://")
+    if scheme.lower() in {"http", "https"}:
+        with suppress(ConfigurationError):
+            return Url(parse_address(address.removesuffix("/"), min_port=min_port), scheme.lower() == "https")
+    raise ConfigurationError(f"{text[:300]!r} is not a node's URL: expected http://host:port or https://host:port")
+
+
+def parse_address(text: str, *, min_port: int = 1) -> Address:
     """Return the address in `text`. Raise `ConfigurationError` if it is not host:port or [IPv6]:port."""
     host = text.strip().rpartition(":")[0].strip("[]")
     if len(host) > MAX_HOST_CHARACTERS:
@@ -37,7 +69,7 @@ def parse_address(text: str) -> Address:
             f"{text[:20]!r}... is not an address: a host has at most {MAX_HOST_CHARACTERS} characters"
         )
     match = _HOST_AND_PORT.fullmatch(text.strip())
-    if match is None or not 1 <= int(match["port"]) <= MAX_PORT:
+    if match is None or not min_port <= int(match["port"]) <= MAX_PORT:
         raise ConfigurationError(f"{text!r} is not an address: expected host:port or [IPv6]:port, port 1-{MAX_PORT}")
     if match["ipv6"] is not None and not is_ipv6(match["ipv6"]):
         raise ConfigurationError(f"{text!r} is not an address: {match['ipv6']!r} is not an IPv6 address")

@@ -1,10 +1,11 @@
 """Everything that can be set about a node, in one frozen object; units are in the names."""
 
+import math
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, Literal, get_args
+from typing import Final, Literal, NamedTuple, get_args
 
-from meteora.addresses import MAX_PORT
+from meteora.addresses import MAX_PORT, Address, Url, parse_url
 from meteora.retention import DEFAULT_HISTORY
 from meteora.settings import Choice, Count, Directory, File, Flag, Names, Seconds, Text, WholeNumber, declared, setting
 
@@ -24,6 +25,11 @@ DEFAULT_RAFT_PORT = 7000
 MAX_NODE_ID: Final = (1 << 64) - 1
 """Ids are uint64 in messages; 0 is no node."""
 
+ANY_NODE_ID: Final = 0
+"""As `NodeConfig.node_id`: the node keeps the id of its data directory, or gets one from its cluster."""
+
+ClusterState = Literal["new", "existing"]
+TlsVersion = Literal["TLS1.2", "TLS1.3"]
 RpcServerKind = Literal["http2", "grpcio"]
 LogFormat = Literal["text", "json"]
 LogLevel = Literal["debug", "info", "warning", "error"]
@@ -40,6 +46,17 @@ _BUFFERED_BYTES = WholeNumber("BYTES", "number of bytes", 1 << 40, minimum=1 << 
 _DISK_BYTES = WholeNumber("BYTES", "number of bytes", (1 << 63) - 1, minimum=0)
 
 
+_URLS = Names("URL[,...]")
+
+
+class Timing(NamedTuple):
+    """The timers of Raft, in ticks."""
+
+    tick_seconds: float
+    heartbeat_ticks: int
+    election_ticks: int
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeConfig:
     """The settings of one node.
@@ -48,6 +65,12 @@ class NodeConfig:
     """
 
     node_id: int = setting(1, "-i", "--id", kind=NODE_ID, meaning="Number of this node, unique in the cluster.")
+    name: str | None = setting(
+        None,
+        "--name",
+        kind=Text("NAME"),
+        meaning="Name of this node in lists of the members. With it and without --id, the cluster chooses the id.",
+    )
     address: str = setting("0.0.0.0", "-a", "--address", kind=Text("HOST"), meaning="Host to listen on.")
     raft_port: int = setting(
         DEFAULT_RAFT_PORT, "-r", "--raft-port", kind=_PORT, meaning="Port that other nodes connect to."
@@ -80,6 +103,13 @@ class NodeConfig:
         meaning="Raft addresses of the nodes that form a cluster together, the same on all of them; ignored once this "
         "node is a member.",
     )
+    initial_cluster_state: ClusterState | None = setting(
+        None,
+        "--initial-cluster-state",
+        kind=Choice(get_args(ClusterState)),
+        meaning="As in etcd. existing: join only as a member that was added before. new: form the cluster, and after a "
+        "removal act as with existing.",
+    )
     learner: bool = setting(
         False,
         "--learner",
@@ -99,6 +129,30 @@ class NodeConfig:
         kind=Text("HOST"),
         meaning="Host at which other nodes and clients reach this node.",
         default_meaning="--address",
+    )
+    listen_client_urls: tuple[str, ...] = setting(
+        (),
+        "--listen-client-urls",
+        kind=_URLS,
+        meaning="URLs to listen on for clients, in place of --address and --kv-port. Only those with https speak TLS.",
+    )
+    listen_peer_urls: tuple[str, ...] = setting(
+        (), "--listen-peer-urls", kind=_URLS, meaning="The same for other nodes, in place of --address and --raft-port."
+    )
+    advertise_client_urls: tuple[str, ...] = setting(
+        (),
+        "--advertise-client-urls",
+        kind=_URLS,
+        meaning="URLs at which clients reach this node. Default: the first that it listens on.",
+    )
+    advertise_peer_url: str | None = setting(
+        None,
+        "--advertise-peer-url",
+        kind=Text("URL"),
+        meaning="URL at which other nodes reach this node. Default: the first that it listens on.",
+    )
+    listen_metrics_urls: tuple[str, ...] = setting(
+        (), "--listen-metrics-urls", kind=_URLS, meaning="URLs for metrics and probes; https has the TLS of clients."
     )
     metrics_address: str | None = setting(
         None,
@@ -205,11 +259,18 @@ class NodeConfig:
         meaning="Time after which a quiet watch that asks for its progress gets the current revision. Set 5 for "
         "Kubernetes.",
     )
+    heartbeat_seconds: float | None = setting(
+        None, "--heartbeat-seconds", kind=Seconds(), meaning="Time between a leader's heartbeats. Default: 0.1."
+    )
+    election_timeout_seconds: float | None = setting(
+        None,
+        "--election-timeout-seconds",
+        kind=Seconds(),
+        meaning="A follower without a message from a leader for this long, or up to twice as long, starts an election. "
+        "Default: ten heartbeats.",
+    )
     tick_seconds: float = 0.1
-    """The core's unit of time in seconds."""
-    heartbeat_ticks: int = 1
-    election_ticks: int = 10
-    """A follower without a message from a leader for this long, or up to twice as long, starts an election."""
+    """The longest tick. Leases and deadlines are checked at each tick, so a longer heartbeat takes several."""
     peer_routes: tuple[tuple[str, str], ...] = ()
     """Raft addresses of peers, each with the address that this node dials instead: a test's proxy."""
     cert_file: Path | None = setting(
@@ -238,6 +299,12 @@ class NodeConfig:
         meaning="Take the common name of a client's certificate as its user, unless it logs in; needs "
         "--trusted-ca-file.",
     )
+    client_allowed_names: tuple[str, ...] = setting(
+        (),
+        "--client-allowed-names",
+        kind=Names("NAME[,...]"),
+        meaning="The same as --peer-allowed-names, for clients; needs --trusted-ca-file.",
+    )
     auto_tls: bool = setting(
         False,
         "--auto-tls",
@@ -264,13 +331,26 @@ class NodeConfig:
         (),
         "--peer-allowed-names",
         kind=Names("NAME[,...]"),
-        meaning="Names of which each peer's certificate must have one, as its CN or in its SAN.",
+        meaning="Names of which each peer's certificate must have one, as its CN or in its SAN. CN=NAME and "
+        "SAN=NAME count only there.",
     )
     peer_auto_tls: bool = setting(
         False,
         "--peer-auto-tls",
         kind=Flag(),
         meaning="TLS between peers with certificates that nobody checks: for a first try.",
+    )
+    tls_min_version: TlsVersion = setting(
+        "TLS1.2", "--tls-min-version", kind=Choice(get_args(TlsVersion)), meaning="Oldest version of TLS on all ports."
+    )
+    tls_max_version: TlsVersion = setting(
+        "TLS1.3", "--tls-max-version", kind=Choice(get_args(TlsVersion)), meaning="Newest version of TLS on all ports."
+    )
+    cipher_suites: tuple[str, ...] = setting(
+        (),
+        "--cipher-suites",
+        kind=Names("SUITE[,...]"),
+        meaning="Allowed suites of TLS 1.2, by IANA's names. Only ECDHE with AES-GCM or ChaCha20 is ever used.",
     )
     rpc_server: RpcServerKind = setting(
         "http2", "--rpc-server", kind=Choice(get_args(RpcServerKind)), meaning="Server for gRPC clients."
@@ -293,9 +373,60 @@ class NodeConfig:
         return self.address.removeprefix("[").removesuffix("]")
 
     @property
+    def has_client_tls(self) -> bool:
+        """Return whether this node has a certificate for clients."""
+        return self.cert_file is not None or self.auto_tls
+
+    @property
+    def has_peer_tls(self) -> bool:
+        """Return whether this node has a certificate for peers."""
+        return self.peer_cert_file is not None or self.peer_auto_tls
+
+    @property
+    def client_listeners(self) -> tuple[Url, ...]:
+        """Return where this node listens for clients."""
+        ports = (self.kv_port,) if self.etcd_port is None else (self.kv_port, self.etcd_port)
+        by_ports = tuple(Url(Address(self.host, port), self.has_client_tls) for port in ports)
+        return _listeners(self.listen_client_urls) or by_ports
+
+    @property
+    def peer_listeners(self) -> tuple[Url, ...]:
+        """Return where this node listens for other nodes."""
+        return _listeners(self.listen_peer_urls) or (Url(Address(self.host, self.raft_port), self.has_peer_tls),)
+
+    @property
+    def metrics_listeners(self) -> tuple[Url, ...]:
+        """Return where this node listens for scrapers and probes alone."""
+        plain = () if self.metrics_address is None else (f"http://{self.metrics_address}",)
+        return _listeners((*self.listen_metrics_urls, *plain))
+
+    @property
+    def client_urls(self) -> tuple[Url, ...]:
+        """Return where clients reach this node."""
+        return tuple(map(parse_url, self.advertise_client_urls)) or (self._advertised(self.client_listeners[0]),)
+
+    @property
+    def peer_url(self) -> Url:
+        """Return where other nodes reach this node. It connects to them by the same scheme."""
+        given = self.advertise_peer_url
+        return self._advertised(self.peer_listeners[0]) if given is None else parse_url(given)
+
+    def _advertised(self, listener: Url) -> Url:
+        host, port = listener.address
+        return Url(Address((self.advertise_address or host).strip("[]"), port), listener.is_tls)
+
+    @property
+    def timing(self) -> Timing:
+        """Return the timers of Raft."""
+        heartbeat_seconds = self.heartbeat_seconds or self.tick_seconds
+        ticks = math.ceil(heartbeat_seconds / self.tick_seconds)
+        heartbeats = (self.election_timeout_seconds or 10 * heartbeat_seconds) / heartbeat_seconds
+        return Timing(heartbeat_seconds / ticks, ticks, round(heartbeats * ticks))
+
+    @property
     def raft_address(self) -> str:
         """Return host:port of this node's Raft service, for others."""
-        return f"{self.advertised_host}:{self.raft_port}"
+        return str(self.peer_url.address)
 
     @property
     def peers_to_ask(self) -> tuple[str, ...]:
@@ -307,7 +438,11 @@ class NodeConfig:
     @property
     def kv_address(self) -> str:
         """Return host:port of this node's KV service, for others."""
-        return f"{self.advertised_host}:{self.kv_port}"
+        return str(self.client_urls[0].address)
+
+
+def _listeners(urls: tuple[str, ...]) -> tuple[Url, ...]:
+    return tuple(dict.fromkeys(parse_url(url, min_port=0) for url in urls))
 
 
 SETTINGS: Final = declared(NodeConfig)

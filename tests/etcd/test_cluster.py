@@ -185,13 +185,6 @@ def test_announced_member_takes_no_address_of_another(members, cluster, free_por
     assert "meteora leave -i 2" in refusal(join, cluster, node_id, cluster.nodes[1].config.raft_address)[1]
 
 
-@pytest.mark.parametrize("node_id", [1, 2, 3])
-def test_address_of_a_running_member_is_not_updated(members, node_id, free_port):
-    code, details = refusal(members.update, node_id, f"http://127.0.0.1:{free_port()}")
-    assert code == "FAILED_PRECONDITION"
-    assert "--advertise-address" in details
-
-
 def test_address_of_a_member_that_is_down_can_change(members, silent, free_port):
     url = url_of(f"127.0.0.1:{free_port()}")
     members.update(silent, url)

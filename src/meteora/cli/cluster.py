@@ -93,6 +93,9 @@ def transfer(client: "Client", node_id: int) -> int:
 def as_table(cluster: "ClusterStatus") -> str:
     """Return the status as a table for people."""
     rows = [_COLUMNS, *map(_row, cluster.members)]
+    if any(member.name for member in cluster.members):
+        names = ("NAME", *(member.name or "-" for member in cluster.members))
+        rows = [(row[0], name, *row[1:]) for row, name in zip(rows, names, strict=True)]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     lines = [_aligned(row, widths) for row in rows]
     if cluster.leader_id is None:
@@ -142,6 +145,7 @@ def _member_as_json(member: "MemberStatus") -> dict[str, Any]:
     progress, space = member.progress, member.room
     return {
         "id": member.node_id,
+        "name": member.name,
         "role": member.role,
         "voter": member.is_voter,
         "kv_address": member.kv_address,

@@ -21,7 +21,7 @@ from meteora.cli.node_settings import problems_of
 from meteora.cli.origins import config_file, origin, placed
 from meteora.cli.output import warn
 from meteora.cli.start import start
-from meteora.config import SETTINGS, NodeConfig
+from meteora.config import ANY_NODE_ID, SETTINGS, NodeConfig
 from meteora.errors import ConfigurationError, printable
 from meteora.settings import Setting, as_plain, as_toml
 
@@ -100,9 +100,14 @@ def _problems(context: click.Context) -> list[str]:
     ]
 
 
+def _value(config: NodeConfig, setting: Setting) -> Any:
+    """Return the value of a setting; None for an id that the cluster chooses."""
+    return None if (setting.field, config.node_id) == ("node_id", ANY_NODE_ID) else getattr(config, setting.field)
+
+
 def _as_text(context: click.Context, config: NodeConfig) -> str:
     rows = [("SETTING", "VALUE", "FROM")]
-    rows += [(each.key, _in_words(each, getattr(config, each.field)), origin(context, each)) for each in SETTINGS]
+    rows += [(each.key, _in_words(each, _value(config, each)), origin(context, each)) for each in SETTINGS]
     widths = [max(len(row[column]) for row in rows) for column in range(2)]
     return "\n".join(f"{key:{widths[0]}}  {value:{widths[1]}}  {origin}" for key, value, origin in rows)
 
@@ -121,7 +126,7 @@ def _in_words(setting: Setting, value: Any) -> str:
 def _as_json(context: click.Context, config: NodeConfig) -> str:
     report = {}
     for setting in SETTINGS:
-        value = as_plain(getattr(config, setting.field))
+        value = as_plain(_value(config, setting))
         shown = {"secret": True} if setting.is_secret and value is not None else {"value": value}
         report[setting.key] = {**shown, "from": origin(context, setting)}
     return json.dumps(report, indent=2)
@@ -129,9 +134,7 @@ def _as_json(context: click.Context, config: NodeConfig) -> str:
 
 def _as_toml(context: click.Context, config: NodeConfig) -> str:
     """Return a file for --config that leads to the same settings, except for secrets."""
-    return "\n".join(
-        _toml_line(setting, getattr(config, setting.field), origin(context, setting)) for setting in SETTINGS
-    )
+    return "\n".join(_toml_line(setting, _value(config, setting), origin(context, setting)) for setting in SETTINGS)
 
 
 def _toml_line(setting: Setting, value: Any, origin: str) -> str:

@@ -11,12 +11,13 @@ from pathlib import Path
 from typing import Any, Final, TypeVar
 
 import click
+from click.core import ParameterSource
 
 from meteora.cli.config_file import nearest, read_config_file
 from meteora.cli.node_settings import checked
 from meteora.cli.origins import config_file, placed, remember_file
 from meteora.cli.parameters import EnvironmentOption, type_of
-from meteora.config import SETTINGS, NodeConfig
+from meteora.config import ANY_NODE_ID, SETTINGS, NodeConfig
 from meteora.errors import ConfigurationError
 from meteora.settings import Choice, Count, Directory, File, Flag, Kind, Names, Seconds, Setting, Text, WholeNumber
 
@@ -89,8 +90,11 @@ def node_config(context: click.Context) -> NodeConfig:
         more = len(file.problems) - 1
         hint = f"; `meteora config check --config {file.path}` lists {more} more" if more else ""
         raise ConfigurationError(file.problems[0] + hint)
+    values = {setting.field: context.params[setting.field] for setting in SETTINGS}
+    if values["name"] and context.get_parameter_source("node_id") is ParameterSource.DEFAULT:
+        values["node_id"] = ANY_NODE_ID
     try:
-        return checked(NodeConfig(**{setting.field: context.params[setting.field] for setting in SETTINGS}))
+        return checked(NodeConfig(**values))
     except ConfigurationError as error:
         raise ConfigurationError(placed(context, str(error))) from None
 

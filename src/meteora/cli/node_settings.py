@@ -5,11 +5,21 @@ option.
 """
 
 import re
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from meteora.addresses import Address, is_ipv6, is_wildcard, parse_address
+from meteora.addresses import (
+    MAX_CLIENT_URLS,
+    Address,
+    Url,
+    ensure_member_name,
+    is_ipv6,
+    is_wildcard,
+    parse_address,
+    parse_url,
+)
 from meteora.config import NodeConfig
 from meteora.errors import ConfigurationError
 from meteora.retention import parse_retention
@@ -18,6 +28,12 @@ _ORIGIN: Final = re.compile(r"[a-z][a-z0-9+.-]*://[^/?#\s]+", re.IGNORECASE)
 """The origin of a page as browsers write it, without a path."""
 
 _LOOPBACK_HOSTS: Final = frozenset({"localhost", "127.0.0.1", "::1"})
+
+
+MIN_HEARTBEAT_SECONDS: Final = 0.001
+MAX_ELECTION_SECONDS: Final = 50.0
+MIN_HEARTBEATS_PER_ELECTION: Final = 5
+"""etcd's limits."""
 
 
 def checked(config: NodeConfig) -> NodeConfig:
@@ -65,7 +81,79 @@ def _with_initial_cluster(config: NodeConfig) -> NodeConfig:
     return replace(config, initial_cluster=addresses)
 
 
+def _with_name(config: NodeConfig) -> NodeConfig:
+    try:
+        ensure_member_name(config.name or "")
+    except ConfigurationError as error:
+        raise ConfigurationError(f"--name {error}") from None
+    if config.name == "":
+        raise ConfigurationError("--name is empty: give a name, or leave the option out")
+    return config
+
+
+def _with_urls(config: NodeConfig) -> NodeConfig:
+    peer = () if config.advertise_peer_url is None else (config.advertise_peer_url,)
+    _urls("--advertise-client-urls", config.advertise_client_urls)
+    if len(config.advertise_client_urls) > MAX_CLIENT_URLS:
+        raise ConfigurationError(f"--advertise-client-urls has more than {MAX_CLIENT_URLS} URLs")
+    if config.listen_client_urls and config.etcd_port is not None:
+        raise ConfigurationError("--etcd-port has no effect with --listen-client-urls: add a URL with that port")
+    clients = _urls("--listen-client-urls", config.listen_client_urls, min_port=0)
+    metrics = _urls("--listen-metrics-urls", config.listen_metrics_urls, min_port=0)
+    peers = _urls("--listen-peer-urls", config.listen_peer_urls, min_port=0)
+    _check_schemes([*clients, *metrics], "--", has_tls=config.has_client_tls, is_all=bool(clients))
+    _check_schemes(
+        [*peers, *_urls("--advertise-peer-url", peer)], "--peer-", has_tls=config.has_peer_tls, is_all=bool(peers)
+    )
+    if (clients and not config.client_urls[0].address.port) or (peers and not config.peer_url.address.port):
+        raise ConfigurationError("port 0 can't be advertised: give --advertise-client-urls, or --advertise-peer-url")
+    addresses = [url.address for url in (*clients, *metrics, *peers) if url.address.port]
+    if twice := [address for address in addresses if addresses.count(address) > 1]:
+        raise ConfigurationError(f"two URLs to listen on have {twice[0]}: each needs an address of its own")
+    return config
+
+
+def _urls(option: str, texts: Iterable[str], *, min_port: int = 1) -> list[Url]:
+    try:
+        return list(dict.fromkeys(parse_url(text, min_port=min_port) for text in texts))
+    except ConfigurationError as error:
+        raise ConfigurationError(f"{option} {error}") from None
+
+
+def _check_schemes(urls: Sequence[Url], prefix: str, *, has_tls: bool, is_all: bool) -> None:
+    """`is_all`: whether the URLs replace the service's port, which has TLS if there is a certificate."""
+    secure = [url for url in urls if url.is_tls]
+    if secure and not has_tls:
+        raise ConfigurationError(f"{secure[0]} needs {prefix}cert-file and {prefix}key-file, or {prefix}auto-tls")
+    if has_tls and is_all and not secure:
+        raise ConfigurationError(
+            f"{urls[0]} would be plain text, despite {prefix}cert-file or {prefix}auto-tls: write https"
+        )
+
+
+def _with_timers(config: NodeConfig) -> NodeConfig:
+    heartbeat = config.heartbeat_seconds or config.tick_seconds
+    election = config.election_timeout_seconds or 10 * heartbeat
+    if heartbeat < MIN_HEARTBEAT_SECONDS or election > MAX_ELECTION_SECONDS:
+        raise ConfigurationError(
+            f"--heartbeat-seconds must be at least {MIN_HEARTBEAT_SECONDS:g}, and --election-timeout-seconds at most "
+            f"{MAX_ELECTION_SECONDS:g}"
+        )
+    if round(election / heartbeat, 6) < MIN_HEARTBEATS_PER_ELECTION:
+        raise ConfigurationError(
+            f"--election-timeout-seconds {election:g} is less than {MIN_HEARTBEATS_PER_ELECTION} heartbeats of "
+            f"{heartbeat:g} s"
+        )
+    if config.lease_reads and config.timing != NodeConfig(tick_seconds=config.tick_seconds).timing:
+        raise ConfigurationError(
+            "--lease-reads needs the default heartbeat and election timeout: reads could be stale if members differed"
+        )
+    return config
+
+
 def _with_own_ports(config: NodeConfig) -> NodeConfig:
+    if config.listen_client_urls or config.listen_peer_urls:
+        return config
     if config.raft_port == config.kv_port:
         raise _same_port("--raft-port and --kv-port are both", config.raft_port)
     if config.etcd_port in (config.raft_port, config.kv_port):
@@ -88,7 +176,7 @@ def _with_metrics_address(config: NodeConfig) -> NodeConfig:
         return config
     address = _address("--metrics-address", config.metrics_address)
     for option, port in (("--kv-port", config.kv_port), ("--raft-port", config.raft_port)):
-        if address.port == port:
+        if address.port == port and not (config.listen_client_urls or config.listen_peer_urls):
             raise _same_port(f"--metrics-address and {option} both have", port)
     return replace(config, metrics_address=str(address))
 
@@ -120,13 +208,13 @@ def _with_another_peer(config: NodeConfig) -> NodeConfig:
         return config
     try:
         peer = parse_address(config.peer_raft_address)
-        hosts = {parse_address(f"{host}:1").host for host in (config.address, config.advertised_host)}
+        hosts = {url.address.host for url in (*config.peer_listeners, config.peer_url) if url.address.port == peer.port}
     except ConfigurationError:
         # Another step reports this.
         return config
     if any(map(is_wildcard, hosts)):
         hosts |= _LOOPBACK_HOSTS
-    if peer.port == config.raft_port and peer.host in hosts:
+    if peer.host in hosts:
         raise ConfigurationError(
             f"--peer-raft-address {peer} is this node's own Raft address: expected that of another member;"
             " to start a new cluster, leave it out"
@@ -140,6 +228,8 @@ def _with_tls(config: NodeConfig) -> NodeConfig:
         raise ConfigurationError("--client-cert-auth needs --trusted-ca-file: the CA of the clients' certificates")
     if config.cert_users and config.trusted_ca_file is None:
         raise ConfigurationError("--cert-users needs --trusted-ca-file: the CA of the clients' certificates")
+    if config.client_allowed_names and config.trusted_ca_file is None:
+        raise ConfigurationError("--client-allowed-names needs --trusted-ca-file: the CA of the clients' certificates")
     if config.trusted_ca_file is not None and config.cert_file is None and not config.auto_tls:
         raise ConfigurationError(
             "--trusted-ca-file needs TLS on the KV port: give --cert-file and --key-file, or --auto-tls for a first try"
@@ -162,6 +252,15 @@ def _with_peer_tls(config: NodeConfig) -> NodeConfig:
             raise ConfigurationError(
                 f"{option} needs --peer-cert-file and --peer-key-file: the certificate of this node"
             )
+    return config
+
+
+def _with_tls_restrictions(config: NodeConfig) -> NodeConfig:
+    versions = config.tls_min_version, config.tls_max_version
+    if versions[0] > versions[1]:
+        raise ConfigurationError(f"--tls-min-version {versions[0]} is above --tls-max-version {versions[1]}")
+    if config.rpc_server == "grpcio" and (config.cipher_suites or versions[0] == versions[1]):
+        raise ConfigurationError("--rpc-server grpcio can't restrict the versions and cipher suites of TLS")
     return config
 
 
@@ -194,6 +293,9 @@ _STEPS: Final = (
     _with_advertise_address,
     _with_peer,
     _with_initial_cluster,
+    _with_name,
+    _with_urls,
+    _with_timers,
     _with_own_ports,
     _with_origins,
     _with_metrics_address,
@@ -202,5 +304,6 @@ _STEPS: Final = (
     _with_history,
     _with_tls,
     _with_peer_tls,
+    _with_tls_restrictions,
 )
 """Each returns the settings in their usual form, or raises `ConfigurationError`."""

@@ -61,6 +61,8 @@ class MemberStatus:
     """None if the node did not answer."""
     room: NodeRoom | None
     """Disk space; None if the node did not answer, or runs a release that does not report it."""
+    name: str = ""
+    """The node's `--name`; empty without one."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -147,6 +149,7 @@ def _member(member: raft_pb2.Member, answer: raft_pb2.NodeStatusReply | None) ->
         raft_address=member.address.raft_address,
         progress=None if answer is None else _progress(answer),
         room=None if answer is None else _room(answer),
+        name=member.name,
     )
 
 

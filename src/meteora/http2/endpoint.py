@@ -2,7 +2,8 @@
 
 import asyncio
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Collection
+from functools import partial
 from typing import Final
 
 from meteora.http2 import frames
@@ -43,22 +44,26 @@ class Endpoint(EndpointState[ServerConnection]):
         self._servers: list[asyncio.Server] = []
         self._sweeper: asyncio.TimerHandle | None = None
 
-    async def start(self, *listeners: socket.socket, backlog: int = 100) -> None:
-        """Accept connections on listening sockets, which `stop` closes; up to `backlog` wait on each of them."""
+    async def start(self, *listeners: socket.socket, backlog: int = 100, plain: Collection[socket.socket] = ()) -> None:
+        """Accept connections on listening sockets, which `stop` closes; up to `backlog` wait on each of them.
+
+        Those that are also in `plain` speak no TLS.
+        """
         loop = asyncio.get_running_loop()
         for listener in listeners:
-            self._servers.append(await loop.create_server(self._accept, sock=listener, backlog=backlog))
+            accept = partial(self._accept, None if listener in plain else self._tls)
+            self._servers.append(await loop.create_server(accept, sock=listener, backlog=backlog))
         self._sweeper = loop.call_later(SWEEP_SECONDS, self._sweep, loop)
 
-    def _accept(self) -> asyncio.Protocol:
+    def _accept(self, tls: IncomingTls | None) -> asyncio.Protocol:
         reason = f"more than {self.bounds.max_connections} at a time"
         if not self._takes_connection(reason):
             self.refused_connections += 1
             self.told.warning("connections are refused", "connections", reason=reason)
             return _TurnedAway()
-        if self._tls is None:
+        if tls is None:
             return ServerConnection(self)
-        return self._tls.new_layer(lambda: ServerConnection(self), _farewell)
+        return tls.new_layer(lambda: ServerConnection(self), _farewell)
 
     def _takes_connection(self, reason: str) -> bool:
         """Return whether one more connection fits. If none does, an unfinished handshake is dropped for it."""

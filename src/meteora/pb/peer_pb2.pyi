@@ -126,26 +126,34 @@ class SnapshotWanted(_message.Message):
     def __init__(self, table_number: _Optional[int] = ..., offset_bytes: _Optional[int] = ..., is_complete: _Optional[bool] = ..., refusal: _Optional[str] = ..., is_damaged: _Optional[bool] = ...) -> None: ...
 
 class JoinReq(_message.Message):
-    __slots__ = ("node_id", "address", "instance_id", "level", "version", "learner")
+    __slots__ = ("node_id", "address", "instance_id", "level", "version", "learner", "name", "client_urls", "needs_announcement")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     INSTANCE_ID_FIELD_NUMBER: _ClassVar[int]
     LEVEL_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     LEARNER_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    CLIENT_URLS_FIELD_NUMBER: _ClassVar[int]
+    NEEDS_ANNOUNCEMENT_FIELD_NUMBER: _ClassVar[int]
     node_id: int
     address: _common_pb2.NodeAddress
     instance_id: int
     level: int
     version: str
     learner: bool
-    def __init__(self, node_id: _Optional[int] = ..., address: _Optional[_Union[_common_pb2.NodeAddress, _Mapping]] = ..., instance_id: _Optional[int] = ..., level: _Optional[int] = ..., version: _Optional[str] = ..., learner: _Optional[bool] = ...) -> None: ...
+    name: str
+    client_urls: _containers.RepeatedScalarFieldContainer[str]
+    needs_announcement: bool
+    def __init__(self, node_id: _Optional[int] = ..., address: _Optional[_Union[_common_pb2.NodeAddress, _Mapping]] = ..., instance_id: _Optional[int] = ..., level: _Optional[int] = ..., version: _Optional[str] = ..., learner: _Optional[bool] = ..., name: _Optional[str] = ..., client_urls: _Optional[_Iterable[str]] = ..., needs_announcement: _Optional[bool] = ...) -> None: ...
 
 class JoinReply(_message.Message):
-    __slots__ = ("cluster_id",)
+    __slots__ = ("cluster_id", "node_id")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
+    NODE_ID_FIELD_NUMBER: _ClassVar[int]
     cluster_id: int
-    def __init__(self, cluster_id: _Optional[int] = ...) -> None: ...
+    node_id: int
+    def __init__(self, cluster_id: _Optional[int] = ..., node_id: _Optional[int] = ...) -> None: ...
 
 class LeasesReq(_message.Message):
     __slots__ = ("renewed", "asked")

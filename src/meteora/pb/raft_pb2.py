@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from meteora.pb import common_pb2 as common__pb2
 
 
-DESCRIPTOR = _POOL.AddSerializedFile(b'\n\nraft.proto\x12\x0cmeteora.raft\x1a\x0c\x63ommon.proto\"\xa1\x01\n\nConfChange\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x31\n\x0b\x63hange_type\x18\x02 \x01(\x0e\x32\x1c.meteora.raft.ConfChangeType\x12\x0f\n\x07node_id\x18\x03 \x01(\x04\x12\x0f\n\x07\x63ontext\x18\x04 \x01(\x0c\x12\r\n\x05\x66orce\x18\x05 \x01(\x08\x12\x13\n\x0binstance_id\x18\x06 \x01(\x04\x12\x0e\n\x06is_new\x18\x07 \x01(\x08\"\x1e\n\x0bTransferReq\x12\x0f\n\x07node_id\x18\x01 \x01(\x04\"\xd6\x01\n\x0bStatusReply\x12$\n\x05state\x18\x01 \x01(\x0e\x32\x15.meteora.common.State\x12>\n\x0b\x61\x64\x64ress_map\x18\x02 \x03(\x0b\x32).meteora.raft.StatusReply.AddressMapEntry\x12\x11\n\tleader_id\x18\x03 \x01(\x04\x1aN\n\x0f\x41\x64\x64ressMapEntry\x12\x0b\n\x03key\x18\x01 \x01(\x04\x12*\n\x05value\x18\x02 \x01(\x0b\x32\x1b.meteora.common.NodeAddress:\x02\x38\x01\"\xd6\x01\n\x0b\x43hangeReply\x12$\n\x05state\x18\x01 \x01(\x0e\x32\x15.meteora.common.State\x12>\n\x0b\x61\x64\x64ress_map\x18\x02 \x03(\x0b\x32).meteora.raft.ChangeReply.AddressMapEntry\x12\x11\n\tleader_id\x18\x03 \x01(\x04\x1aN\n\x0f\x41\x64\x64ressMapEntry\x12\x0b\n\x03key\x18\x01 \x01(\x04\x12*\n\x05value\x18\x02 \x01(\x0b\x32\x1b.meteora.common.NodeAddress:\x02\x38\x01\"h\n\x06Member\x12\n\n\x02id\x18\x01 \x01(\x04\x12,\n\x07\x61\x64\x64ress\x18\x02 \x01(\x0b\x32\x1b.meteora.common.NodeAddress\x12\x0f\n\x07learner\x18\x03 \x01(\x08\x12\x13\n\x0binstance_id\x18\x04 \x01(\x04\"\xd9\x03\n\x0fNodeStatusReply\x12\x12\n\ncluster_id\x18\x01 \x01(\x04\x12\x0f\n\x07node_id\x18\x02 \x01(\x04\x12 \n\x04role\x18\x03 \x01(\x0e\x32\x12.meteora.raft.Role\x12\x11\n\tleader_id\x18\x04 \x01(\x04\x12\x0c\n\x04term\x18\x05 \x01(\x04\x12\x14\n\x0c\x63ommit_index\x18\x06 \x01(\x04\x12\x15\n\rapplied_index\x18\x07 \x01(\x04\x12\x12\n\nlast_index\x18\x08 \x01(\x04\x12%\n\x07members\x18\t \x03(\x0b\x32\x14.meteora.raft.Member\x12\x0f\n\x07version\x18\n \x01(\t\x12\x11\n\tdiffering\x18\x0b \x03(\x04\x12\r\n\x05level\x18\x0c \x01(\r\x12\x17\n\x0fsupported_level\x18\r \x01(\r\x12\x15\n\rolder_members\x18\x0e \x01(\t\x12#\n\x06\x61larms\x18\x0f \x03(\x0b\x32\x13.meteora.raft.Alarm\x12\x14\n\x0cstored_bytes\x18\x10 \x01(\x04\x12\x13\n\x0bquota_bytes\x18\x11 \x01(\x04\x12\x12\n\nfree_bytes\x18\x12 \x01(\x04\x12\x16\n\x0emin_free_bytes\x18\x13 \x01(\x04\x12\x17\n\x0fis_lone_founder\x18\x14 \x01(\x08\"P\n\x05\x41larm\x12\x0f\n\x07node_id\x18\x01 \x01(\x04\x12%\n\x04kind\x18\x02 \x01(\x0e\x32\x17.meteora.raft.AlarmKind\x12\x0f\n\x07message\x18\x03 \x01(\t*A\n\x0e\x43onfChangeType\x12\x0b\n\x07\x41\x64\x64Node\x10\x00\x12\x0e\n\nRemoveNode\x10\x01\x12\x12\n\x0e\x41\x64\x64LearnerNode\x10\x02*B\n\x04Role\x12\x0c\n\x08\x46OLLOWER\x10\x00\x12\x11\n\rPRE_CANDIDATE\x10\x01\x12\r\n\tCANDIDATE\x10\x02\x12\n\n\x06LEADER\x10\x03*@\n\tAlarmKind\x12\x0c\n\x08NO_ALARM\x10\x00\x12\t\n\x05QUOTA\x10\x01\x12\x0e\n\nDISK_SPACE\x10\x02\x12\n\n\x06RAISED\x10\x03\x32\xa4\x02\n\x0bRaftService\x12;\n\x06Status\x12\x14.meteora.common.Null\x1a\x19.meteora.raft.StatusReply\"\x00\x12\x45\n\x0c\x43hangeConfig\x12\x18.meteora.raft.ConfChange\x1a\x19.meteora.raft.ChangeReply\"\x00\x12\x43\n\nNodeStatus\x12\x14.meteora.common.Null\x1a\x1d.meteora.raft.NodeStatusReply\"\x00\x12L\n\x12TransferLeadership\x12\x19.meteora.raft.TransferReq\x1a\x19.meteora.raft.ChangeReply\"\x00\x62\x06proto3')
+DESCRIPTOR = _POOL.AddSerializedFile(b'\n\nraft.proto\x12\x0cmeteora.raft\x1a\x0c\x63ommon.proto\"\xb2\x01\n\nConfChange\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x31\n\x0b\x63hange_type\x18\x02 \x01(\x0e\x32\x1c.meteora.raft.ConfChangeType\x12\x0f\n\x07node_id\x18\x03 \x01(\x04\x12\x0f\n\x07\x63ontext\x18\x04 \x01(\x0c\x12\r\n\x05\x66orce\x18\x05 \x01(\x08\x12\x13\n\x0binstance_id\x18\x06 \x01(\x04\x12\x0e\n\x06is_new\x18\x07 \x01(\x08\x12\x0f\n\x07is_move\x18\x08 \x01(\x08\"\x1e\n\x0bTransferReq\x12\x0f\n\x07node_id\x18\x01 \x01(\x04\"\xd6\x01\n\x0bStatusReply\x12$\n\x05state\x18\x01 \x01(\x0e\x32\x15.meteora.common.State\x12>\n\x0b\x61\x64\x64ress_map\x18\x02 \x03(\x0b\x32).meteora.raft.StatusReply.AddressMapEntry\x12\x11\n\tleader_id\x18\x03 \x01(\x04\x1aN\n\x0f\x41\x64\x64ressMapEntry\x12\x0b\n\x03key\x18\x01 \x01(\x04\x12*\n\x05value\x18\x02 \x01(\x0b\x32\x1b.meteora.common.NodeAddress:\x02\x38\x01\"\xd6\x01\n\x0b\x43hangeReply\x12$\n\x05state\x18\x01 \x01(\x0e\x32\x15.meteora.common.State\x12>\n\x0b\x61\x64\x64ress_map\x18\x02 \x03(\x0b\x32).meteora.raft.ChangeReply.AddressMapEntry\x12\x11\n\tleader_id\x18\x03 \x01(\x04\x1aN\n\x0f\x41\x64\x64ressMapEntry\x12\x0b\n\x03key\x18\x01 \x01(\x04\x12*\n\x05value\x18\x02 \x01(\x0b\x32\x1b.meteora.common.NodeAddress:\x02\x38\x01\"v\n\x06Member\x12\n\n\x02id\x18\x01 \x01(\x04\x12,\n\x07\x61\x64\x64ress\x18\x02 \x01(\x0b\x32\x1b.meteora.common.NodeAddress\x12\x0f\n\x07learner\x18\x03 \x01(\x08\x12\x13\n\x0binstance_id\x18\x04 \x01(\x04\x12\x0c\n\x04name\x18\x05 \x01(\t\"\xd9\x03\n\x0fNodeStatusReply\x12\x12\n\ncluster_id\x18\x01 \x01(\x04\x12\x0f\n\x07node_id\x18\x02 \x01(\x04\x12 \n\x04role\x18\x03 \x01(\x0e\x32\x12.meteora.raft.Role\x12\x11\n\tleader_id\x18\x04 \x01(\x04\x12\x0c\n\x04term\x18\x05 \x01(\x04\x12\x14\n\x0c\x63ommit_index\x18\x06 \x01(\x04\x12\x15\n\rapplied_index\x18\x07 \x01(\x04\x12\x12\n\nlast_index\x18\x08 \x01(\x04\x12%\n\x07members\x18\t \x03(\x0b\x32\x14.meteora.raft.Member\x12\x0f\n\x07version\x18\n \x01(\t\x12\x11\n\tdiffering\x18\x0b \x03(\x04\x12\r\n\x05level\x18\x0c \x01(\r\x12\x17\n\x0fsupported_level\x18\r \x01(\r\x12\x15\n\rolder_members\x18\x0e \x01(\t\x12#\n\x06\x61larms\x18\x0f \x03(\x0b\x32\x13.meteora.raft.Alarm\x12\x14\n\x0cstored_bytes\x18\x10 \x01(\x04\x12\x13\n\x0bquota_bytes\x18\x11 \x01(\x04\x12\x12\n\nfree_bytes\x18\x12 \x01(\x04\x12\x16\n\x0emin_free_bytes\x18\x13 \x01(\x04\x12\x17\n\x0fis_lone_founder\x18\x14 \x01(\x08\"P\n\x05\x41larm\x12\x0f\n\x07node_id\x18\x01 \x01(\x04\x12%\n\x04kind\x18\x02 \x01(\x0e\x32\x17.meteora.raft.AlarmKind\x12\x0f\n\x07message\x18\x03 \x01(\t*A\n\x0e\x43onfChangeType\x12\x0b\n\x07\x41\x64\x64Node\x10\x00\x12\x0e\n\nRemoveNode\x10\x01\x12\x12\n\x0e\x41\x64\x64LearnerNode\x10\x02*B\n\x04Role\x12\x0c\n\x08\x46OLLOWER\x10\x00\x12\x11\n\rPRE_CANDIDATE\x10\x01\x12\r\n\tCANDIDATE\x10\x02\x12\n\n\x06LEADER\x10\x03*@\n\tAlarmKind\x12\x0c\n\x08NO_ALARM\x10\x00\x12\t\n\x05QUOTA\x10\x01\x12\x0e\n\nDISK_SPACE\x10\x02\x12\n\n\x06RAISED\x10\x03\x32\xa4\x02\n\x0bRaftService\x12;\n\x06Status\x12\x14.meteora.common.Null\x1a\x19.meteora.raft.StatusReply\"\x00\x12\x45\n\x0c\x43hangeConfig\x12\x18.meteora.raft.ConfChange\x1a\x19.meteora.raft.ChangeReply\"\x00\x12\x43\n\nNodeStatus\x12\x14.meteora.common.Null\x1a\x1d.meteora.raft.NodeStatusReply\"\x00\x12L\n\x12TransferLeadership\x12\x19.meteora.raft.TransferReq\x1a\x19.meteora.raft.ChangeReply\"\x00\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -36,30 +36,30 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_STATUSREPLY_ADDRESSMAPENTRY']._serialized_options = b'8\001'
   _globals['_CHANGEREPLY_ADDRESSMAPENTRY']._loaded_options = None
   _globals['_CHANGEREPLY_ADDRESSMAPENTRY']._serialized_options = b'8\001'
-  _globals['_CONFCHANGETYPE']._serialized_start=1336
-  _globals['_CONFCHANGETYPE']._serialized_end=1401
-  _globals['_ROLE']._serialized_start=1403
-  _globals['_ROLE']._serialized_end=1469
-  _globals['_ALARMKIND']._serialized_start=1471
-  _globals['_ALARMKIND']._serialized_end=1535
+  _globals['_CONFCHANGETYPE']._serialized_start=1367
+  _globals['_CONFCHANGETYPE']._serialized_end=1432
+  _globals['_ROLE']._serialized_start=1434
+  _globals['_ROLE']._serialized_end=1500
+  _globals['_ALARMKIND']._serialized_start=1502
+  _globals['_ALARMKIND']._serialized_end=1566
   _globals['_CONFCHANGE']._serialized_start=43
-  _globals['_CONFCHANGE']._serialized_end=204
-  _globals['_TRANSFERREQ']._serialized_start=206
-  _globals['_TRANSFERREQ']._serialized_end=236
-  _globals['_STATUSREPLY']._serialized_start=239
-  _globals['_STATUSREPLY']._serialized_end=453
-  _globals['_STATUSREPLY_ADDRESSMAPENTRY']._serialized_start=375
-  _globals['_STATUSREPLY_ADDRESSMAPENTRY']._serialized_end=453
-  _globals['_CHANGEREPLY']._serialized_start=456
-  _globals['_CHANGEREPLY']._serialized_end=670
-  _globals['_CHANGEREPLY_ADDRESSMAPENTRY']._serialized_start=375
-  _globals['_CHANGEREPLY_ADDRESSMAPENTRY']._serialized_end=453
-  _globals['_MEMBER']._serialized_start=672
-  _globals['_MEMBER']._serialized_end=776
-  _globals['_NODESTATUSREPLY']._serialized_start=779
-  _globals['_NODESTATUSREPLY']._serialized_end=1252
-  _globals['_ALARM']._serialized_start=1254
-  _globals['_ALARM']._serialized_end=1334
-  _globals['_RAFTSERVICE']._serialized_start=1538
-  _globals['_RAFTSERVICE']._serialized_end=1830
+  _globals['_CONFCHANGE']._serialized_end=221
+  _globals['_TRANSFERREQ']._serialized_start=223
+  _globals['_TRANSFERREQ']._serialized_end=253
+  _globals['_STATUSREPLY']._serialized_start=256
+  _globals['_STATUSREPLY']._serialized_end=470
+  _globals['_STATUSREPLY_ADDRESSMAPENTRY']._serialized_start=392
+  _globals['_STATUSREPLY_ADDRESSMAPENTRY']._serialized_end=470
+  _globals['_CHANGEREPLY']._serialized_start=473
+  _globals['_CHANGEREPLY']._serialized_end=687
+  _globals['_CHANGEREPLY_ADDRESSMAPENTRY']._serialized_start=392
+  _globals['_CHANGEREPLY_ADDRESSMAPENTRY']._serialized_end=470
+  _globals['_MEMBER']._serialized_start=689
+  _globals['_MEMBER']._serialized_end=807
+  _globals['_NODESTATUSREPLY']._serialized_start=810
+  _globals['_NODESTATUSREPLY']._serialized_end=1283
+  _globals['_ALARM']._serialized_start=1285
+  _globals['_ALARM']._serialized_end=1365
+  _globals['_RAFTSERVICE']._serialized_start=1569
+  _globals['_RAFTSERVICE']._serialized_end=1861
 # @@protoc_insertion_point(module_scope)

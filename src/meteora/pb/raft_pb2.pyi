@@ -40,7 +40,7 @@ DISK_SPACE: AlarmKind
 RAISED: AlarmKind
 
 class ConfChange(_message.Message):
-    __slots__ = ("id", "change_type", "node_id", "context", "force", "instance_id", "is_new")
+    __slots__ = ("id", "change_type", "node_id", "context", "force", "instance_id", "is_new", "is_move")
     ID_FIELD_NUMBER: _ClassVar[int]
     CHANGE_TYPE_FIELD_NUMBER: _ClassVar[int]
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
@@ -48,6 +48,7 @@ class ConfChange(_message.Message):
     FORCE_FIELD_NUMBER: _ClassVar[int]
     INSTANCE_ID_FIELD_NUMBER: _ClassVar[int]
     IS_NEW_FIELD_NUMBER: _ClassVar[int]
+    IS_MOVE_FIELD_NUMBER: _ClassVar[int]
     id: int
     change_type: ConfChangeType
     node_id: int
@@ -55,7 +56,8 @@ class ConfChange(_message.Message):
     force: bool
     instance_id: int
     is_new: bool
-    def __init__(self, id: _Optional[int] = ..., change_type: _Optional[_Union[ConfChangeType, str]] = ..., node_id: _Optional[int] = ..., context: _Optional[bytes] = ..., force: _Optional[bool] = ..., instance_id: _Optional[int] = ..., is_new: _Optional[bool] = ...) -> None: ...
+    is_move: bool
+    def __init__(self, id: _Optional[int] = ..., change_type: _Optional[_Union[ConfChangeType, str]] = ..., node_id: _Optional[int] = ..., context: _Optional[bytes] = ..., force: _Optional[bool] = ..., instance_id: _Optional[int] = ..., is_new: _Optional[bool] = ..., is_move: _Optional[bool] = ...) -> None: ...
 
 class TransferReq(_message.Message):
     __slots__ = ("node_id",)
@@ -98,16 +100,18 @@ class ChangeReply(_message.Message):
     def __init__(self, state: _Optional[_Union[_common_pb2.State, str]] = ..., address_map: _Optional[_Mapping[int, _common_pb2.NodeAddress]] = ..., leader_id: _Optional[int] = ...) -> None: ...
 
 class Member(_message.Message):
-    __slots__ = ("id", "address", "learner", "instance_id")
+    __slots__ = ("id", "address", "learner", "instance_id", "name")
     ID_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     LEARNER_FIELD_NUMBER: _ClassVar[int]
     INSTANCE_ID_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
     id: int
     address: _common_pb2.NodeAddress
     learner: bool
     instance_id: int
-    def __init__(self, id: _Optional[int] = ..., address: _Optional[_Union[_common_pb2.NodeAddress, _Mapping]] = ..., learner: _Optional[bool] = ..., instance_id: _Optional[int] = ...) -> None: ...
+    name: str
+    def __init__(self, id: _Optional[int] = ..., address: _Optional[_Union[_common_pb2.NodeAddress, _Mapping]] = ..., learner: _Optional[bool] = ..., instance_id: _Optional[int] = ..., name: _Optional[str] = ...) -> None: ...
 
 class NodeStatusReply(_message.Message):
     __slots__ = ("cluster_id", "node_id", "role", "leader_id", "term", "commit_index", "applied_index", "last_index", "members", "version", "differing", "level", "supported_level", "older_members", "alarms", "stored_bytes", "quota_bytes", "free_bytes", "min_free_bytes", "is_lone_founder")

@@ -13,8 +13,9 @@ import asyncio
 import random
 import secrets
 import time
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import replace
 from functools import cached_property, partial
 from typing import Any
 
@@ -22,9 +23,9 @@ from grpc_health.v1 import health
 from grpc_health.v1.health_pb2_grpc import add_HealthServicer_to_server
 from grpc_reflection.v1alpha.reflection_pb2_grpc import add_ServerReflectionServicer_to_server
 
-from meteora.addresses import parse_address
+from meteora.addresses import Url
 from meteora.clocks import seconds_awake_or_not
-from meteora.config import MAX_KEY_BYTES, NodeConfig
+from meteora.config import MAX_KEY_BYTES, NodeConfig, RpcServerKind
 from meteora.features import OWN_RELEASE
 from meteora.node import Node, NodeSettings, Removal
 from meteora.node.disk.recovery import replay
@@ -53,10 +54,10 @@ from meteora.server.access.passwords import Passwords
 from meteora.server.background_errors import monitor_background_errors
 from meteora.server.directory_notes import keep_level_noted, note_failure, note_removal
 from meteora.server.leases import LeaderLine, LeaseRequests
-from meteora.server.membership.cluster import Cluster
+from meteora.server.membership.cluster import Cluster, member_of
 from meteora.server.membership.finding import PeerSearch, asking_by
 from meteora.server.membership.founding import Newcomer
-from meteora.server.membership.joining import warn_of_vote
+from meteora.server.membership.joining import join_request, report_ready, warn_of_vote
 from meteora.server.membership.shutdown import leave_or_transfer
 from meteora.server.process import file_handles
 from meteora.server.requests.errors import NOT_APPLIED_METADATA
@@ -99,6 +100,7 @@ from meteora.storage.data_directory import Identity as StoredIdentity
 from meteora.storage.disk_space import disk_space
 from meteora.storage.disk_thread import DiskThread
 from meteora.storage.raft_log import RaftLog
+from meteora.tls import IncomingTls
 from meteora.transport.dialler import Dialler
 from meteora.transport.interface import Identity
 from meteora.transport.outgoing import GrpcTransport
@@ -204,6 +206,7 @@ class Server:
             self._on_started()
         reception = partial(self._reception, raft_server)
         self._has_just_joined = await ensure_member(config, self._directory, self._dialler, reception)
+        self._config = replace(config, node_id=self._stored_identity.node_id)
         log, state_machine, snapshots = await self._open_disk()
         await self._start_node(log, state_machine, snapshots)
         self._register(raft_server, kv_server)
@@ -220,9 +223,12 @@ class Server:
 
     def _tell_where(self) -> None:
         config = self._config
-        metrics = {} if config.metrics_address is None else {"metrics": config.metrics_address}
+        addresses = ",".join(str(url.address) for url in config.metrics_listeners)
+        metrics = {"metrics": addresses} if addresses else {}
         cluster = f"{self._cluster.cluster_id:016x}"
         _log.info("serving", kv=config.kv_address, raft=config.raft_address, **metrics, cluster=cluster)
+        if config.name:
+            self._run_beside(report_ready(self.node, member_of(join_request(config, self._identity.instance_id))))
 
     async def _open_tls(self) -> NodeTls:
         tls = await asyncio.to_thread(open_tls, self._config, self._directory.path)
@@ -255,9 +261,9 @@ class Server:
             node_id=config.node_id,
             instance_id=identity.instance_id,
             session_id=secrets.randbits(63) + 1,
-            tick_seconds=config.tick_seconds,
-            election_ticks=config.election_ticks,
-            heartbeat_ticks=config.heartbeat_ticks,
+            tick_seconds=config.timing.tick_seconds,
+            election_ticks=config.timing.election_ticks,
+            heartbeat_ticks=config.timing.heartbeat_ticks,
             snapshot_catchup_entries=config.snapshot_catchup_entries,
             is_founder=self._stored_identity.founder,
             lease_reads=config.lease_reads,
@@ -282,7 +288,8 @@ class Server:
             identity.cluster_id,
             self._dialler,
             lambda: self._gate.member_authorization,
-            has_proven_peers=self._config.peer_trusted_ca_file is not None,
+            has_proven_peers=config.peer_trusted_ca_file is not None
+            and all(url.is_tls for url in config.peer_listeners),
         )
         self.node.failed.add_done_callback(partial(note_failure, self._directory))
         self.node.start(transport)
@@ -334,18 +341,15 @@ class Server:
     def _bind(self) -> tuple[RpcServer, RpcServer]:
         config = self._config
         kv_bytes = self._kv_message_bytes
-        kind, host = config.rpc_server, config.host
         raft_server = self._create_raft_server()
-        kv_server = self.kv_server = create_rpc_server(
-            kind,
-            host,
-            config.kv_port,
+        kv_server = self.kv_server = _server_at(
+            config.client_listeners,
+            config.rpc_server,
+            self.tls.kv,
             max_message_bytes=kv_bytes,
-            tls=self.tls.kv,
             bounds=self._kv_bounds,
             reserved_services=_RESERVED_SERVICES,
             refusal_metadata=NOT_APPLIED_METADATA,
-            second_port=config.etcd_port,
         )
         self._metrics_server = self._create_metrics_server()
         for server in (raft_server, kv_server, self._metrics_server):
@@ -356,12 +360,11 @@ class Server:
 
     def _create_raft_server(self) -> RpcServer:
         config = self._config
-        return create_rpc_server(
+        return _server_at(
+            config.peer_listeners,
             config.rpc_server,
-            config.host,
-            config.raft_port,
+            self.tls.raft,
             max_message_bytes=MAX_PEER_MESSAGE_BYTES,
-            tls=self.tls.raft,
             bounds=RAFT_BOUNDS,
             refusal_metadata=NOT_APPLIED_METADATA,
         )
@@ -381,10 +384,14 @@ class Server:
 
     def _create_metrics_server(self) -> RpcServer | None:
         """Our own server whatever serves gRPC: no call is registered with it, and grpcio's knows nothing else."""
-        if self._config.metrics_address is None:
+        urls, of_clients = self._config.metrics_listeners, self.tls.kv
+        if not urls:
             return None
-        host, port = parse_address(self._config.metrics_address)
-        return create_rpc_server("http2", host, port, max_message_bytes=0, bounds=METRICS_BOUNDS)
+        # The handshakes of each server count for its own limits.
+        tls = of_clients and IncomingTls(
+            of_clients.certificates, service="metrics", allowed_names=of_clients.allowed_names
+        )
+        return _server_at(urls, "http2", tls, max_message_bytes=0, bounds=METRICS_BOUNDS)
 
     @cached_property
     def _kv_bounds(self) -> Bounds:
@@ -458,7 +465,8 @@ class Server:
         self._lease_service = LeaseService(node, cluster_id, self._lease_requests(), self._config.max_buffered_bytes)
         port.serve(add_LeaseServicer_to_server, self._lease_service)
         port.serve(add_WatchServicer_to_server, WatchService(node, cluster_id))
-        schemes = Schemes(*("http://" if each is None else "https://" for each in (self.tls.kv, self.tls.raft)))
+        own_urls = self._config.client_urls[0], self._config.peer_url
+        schemes = Schemes(*("https://" if url.is_tls else "http://" for url in own_urls))
         port.serve(add_ClusterServicer_to_server, ClusterService(node, cluster, schemes, self._transport.disconnected))
         port.serve(add_AuthServicer_to_server, EtcdAuthService(node, cluster_id, administration))
         claims = Claims(node)
@@ -540,6 +548,12 @@ class Server:
         # On the Raft port, too, some may be waiting for the node.
         await self.node.stop()
         await stopping
+
+
+def _server_at(urls: Sequence[Url], kind: RpcServerKind, tls: IncomingTls | None, **options: Any) -> RpcServer:
+    """Return one server for all of `urls`. The options are those of `create_rpc_server`."""
+    first, *more = sorted(urls, key=lambda url: not url.is_tls)
+    return create_rpc_server(kind, *first.address, tls=tls if first.is_tls else None, more=more, **options)
 
 
 async def _cancel(task: asyncio.Task[Any]) -> None:

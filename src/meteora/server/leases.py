@@ -125,11 +125,11 @@ class LeaseRequests:
         if node.leads:
             ttls, remaining = await node.leases.answer(renewed, others, deadline)
             return ttls + remaining
-        leader = node.members.by_id.get(node.leader_id)
+        leader = node.peer_addresses.get(node.leader_id)
         if leader is None:
             raise NotApplied(node.leadership.why_unanswered())
         request = peer_pb2.LeasesReq(renewed=renewed, asked=others)
-        reply = await self._ask(leader.raft_address, request, ATTEMPT_SECONDS)
+        reply = await self._ask(leader, request, ATTEMPT_SECONDS)
         if (len(reply.ttl_seconds), len(reply.remaining_seconds)) != (len(renewed), len(others)):
             raise NotApplied("the leader has not answered for all leases")
         return [*reply.ttl_seconds, *reply.remaining_seconds]

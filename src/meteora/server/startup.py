@@ -15,13 +15,13 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, contextmanager
 from datetime import UTC, datetime
 
-from meteora.config import NodeConfig
+from meteora.config import ANY_NODE_ID, NodeConfig
 from meteora.errors import ConfigurationError, DataDirectoryError
 from meteora.features import SUPPORTED_LEVEL
-from meteora.node import Member, Node, Removal
+from meteora.node import Node, Removal
 from meteora.node.disk.recovery import create_cluster
 from meteora.observability.logs import get_logger
-from meteora.server.membership.cluster import Cluster
+from meteora.server.membership.cluster import Cluster, member_of
 from meteora.server.membership.founding import Former, Newcomer, meet
 from meteora.server.membership.joining import announce, ask_until_heard, join, join_request, keep_address_recorded
 from meteora.storage.data_directory import DataDirectory, Identity
@@ -87,7 +87,7 @@ async def ensure_member(config: NodeConfig, directory: DataDirectory, dialler: D
         return False
     # Absolute, because a relative path from the wrong working directory is a common mistake.
     _log.info("no member's data in the data directory", directory=str(config.data_directory.absolute()))
-    if identity.node_id != config.node_id:
+    if config.node_id not in (ANY_NODE_ID, identity.node_id):
         # No cluster has admitted it under the old id. The node with the new id needs an instance id of its own.
         _make_log(config, directory, identity.node_id)
         identity = _create_identity(config, directory)
@@ -96,9 +96,16 @@ async def ensure_member(config: NodeConfig, directory: DataDirectory, dialler: D
         await _found(config, directory, identity)
         return False
     _make_log(config, directory, identity.node_id)
-    request = join_request(config, identity.instance_id)
-    directory.set_cluster(await join(dialler, members, request))
+    request = join_request(config, identity.instance_id, needs_announcement=_needs_announcement(config, directory))
+    reply = await join(dialler, members, request)
+    directory.set_cluster(reply.cluster_id, node_id=reply.node_id)
     return True
+
+
+def _needs_announcement(config: NodeConfig, directory: DataDirectory) -> bool:
+    """Return whether the node must have been added. A service manager restarts one that was removed on purpose."""
+    state = config.initial_cluster_state
+    return state == "existing" or (state == "new" and directory.former is not None)
 
 
 def _set_aside_removed(directory: DataDirectory) -> None:
@@ -122,7 +129,7 @@ def _go_on(config: NodeConfig, directory: DataDirectory, identity: Identity) -> 
         raise DataDirectoryError(
             f"data directory {config.data_directory} is of a member, but its log, raft/, is gone, and "
             "with it what the node has promised: let it join anew: meteora leave -i "
-            f"{config.node_id} at another member, then start it with -p and an empty directory"
+            f"{identity.node_id} at another member, then start it with -p and an empty directory"
         )
     if config.peer_raft_address is not None or config.initial_cluster:
         option = "--initial-cluster" if config.initial_cluster else "-p"
@@ -139,7 +146,13 @@ async def _members_to_join(
     former = directory.former
     if not config.peers_to_ask and former is not None:
         raise removed_error(config, former)
-    if not config.initial_cluster:
+    if config.initial_cluster_state and config.initial_cluster and config.raft_address not in config.initial_cluster:
+        raise ConfigurationError(
+            f"--initial-cluster lacks {config.raft_address}, the address that this node advertises to its peers"
+        )
+    if config.initial_cluster_state == "existing" and not config.peers_to_ask:
+        raise ConfigurationError("--initial-cluster-state existing needs the other members in --initial-cluster")
+    if not config.initial_cluster or _needs_announcement(config, directory):
         return config.peers_to_ask
     left = None if former is None else Former(former.cluster_id, former.peers)
     # The other nodes of the list ask this one the same question at the same time.
@@ -150,9 +163,11 @@ async def _members_to_join(
 async def _found(config: NodeConfig, directory: DataDirectory, identity: Identity) -> None:
     if config.learner:
         raise ConfigurationError("a node with --learner can't found a cluster: give -p the Raft address of a member")
-    member = Member(config.kv_address, config.raft_address, identity.instance_id)
+    if identity.node_id == ANY_NODE_ID:
+        identity = directory.create_identity(1, identity.instance_id)
+    member = member_of(join_request(config, identity.instance_id))._replace(promote=False)
     with _opened_log(directory) as log:
-        await create_cluster(log, config.node_id, member, SUPPORTED_LEVEL)
+        await create_cluster(log, identity.node_id, member, SUPPORTED_LEVEL)
     # The identity comes last: until it names a cluster there is none, and the next start repeats all of this.
     cluster_id = secrets.randbits(63) + 1
     directory.set_cluster(cluster_id, founder=True)
@@ -202,7 +217,7 @@ async def confirm_membership(
     `disconnected` gives the peers without a stream. A node that the cluster does not admit after all notes its removal,
     and so stops.
     """
-    request = join_request(config, instance_id)
+    request = join_request(config, instance_id, needs_announcement=config.initial_cluster_state is not None)
     is_unknown = config.peers_to_ask and not node.members.by_id
     if is_unknown and not await ask_until_heard(dialler, node, config.peers_to_ask, request):
         node.removal.note(Removal.WHILE_RUNNING if has_just_joined else Removal.WHILE_DOWN)
@@ -212,5 +227,4 @@ async def confirm_membership(
         missing = disconnected()
         return [address for peer, address in node.peer_addresses.items() if peer not in missing]
 
-    own = Member(config.kv_address, config.raft_address, instance_id)
-    await keep_address_recorded(node, own, lambda: announce(dialler, reachable, request, cluster))
+    await keep_address_recorded(node, member_of(request), lambda: announce(dialler, reachable, request, cluster))

@@ -10,7 +10,7 @@ from meteora.config import NodeConfig
 from meteora.errors import DataDirectoryError
 from meteora.observability.logs import get_logger
 from meteora.tls import Certificates, IncomingTls, OutgoingTls, TlsFiles
-from meteora.tls.contexts import HTTP1, HTTP2
+from meteora.tls.contexts import HTTP1, HTTP2, Restrictions
 from meteora.tls.self_signed import self_signed_files
 
 AUTO_TLS_FOLDER = "auto-tls"
@@ -43,13 +43,15 @@ def open_tls(config: NodeConfig, data_directory: Path) -> NodeTls:
     Raises `ConfigurationError` or `DataDirectoryError`.
     """
     kv, raft = _kv_files(config, data_directory), _raft_files(config, data_directory)
-    incoming = (
-        IncomingTls(Certificates(kv, alpn=_SPOKEN_ON_KV, serves_clients=True), service="kv") if kv is not None else None
-    )
+    restrictions = Restrictions(config.tls_min_version, config.tls_max_version, config.cipher_suites)
+    incoming = None
+    if kv is not None:
+        of_kv = Certificates(kv, alpn=_SPOKEN_ON_KV, serves_clients=True, restrictions=restrictions)
+        incoming = IncomingTls(of_kv, service="kv", allowed_names=config.client_allowed_names)
     if raft is None:
         return NodeTls(incoming)
     names = config.peer_allowed_names
-    certificates = Certificates(raft, checks_address=not names)
+    certificates = Certificates(raft, checks_address=not names, restrictions=restrictions)
     if not names and incoming is not None and _have_one_authority(incoming.certificates, certificates):
         _log.warning(
             "whoever has the certificate of a client can be a peer, because one CA has signed both: give "
@@ -58,7 +60,7 @@ def open_tls(config: NodeConfig, data_directory: Path) -> NodeTls:
     return NodeTls(
         incoming,
         IncomingTls(certificates, service="raft", allowed_names=names),
-        OutgoingTls(certificates, allowed_names=names),
+        OutgoingTls(certificates, allowed_names=names) if config.peer_url.is_tls else None,
     )
 
 
@@ -90,7 +92,8 @@ def _raft_files(config: NodeConfig, data_directory: Path) -> TlsFiles | None:
 
 def _self_signed(config: NodeConfig, data_directory: Path, service: str) -> tuple[Path, Path]:
     folder = data_directory / AUTO_TLS_FOLDER
-    hosts = {host.strip("[]") for host in (config.address, config.advertised_host, socket.gethostname())}
+    urls = (*config.client_listeners, *config.client_urls, *config.peer_listeners, config.peer_url)
+    hosts = {socket.gethostname(), *(url.address.host for url in urls)}
     try:
         return self_signed_files(folder, service, hosts | set(_LOCAL_HOSTS))
     except OSError as error:

@@ -63,6 +63,7 @@ class Identity:
     """Whose state a data directory holds."""
 
     node_id: int
+    """0 until a cluster has chosen it."""
     instance_id: int
     """Drawn once for this state; tells a node that joins again from another with the same id. Never 0."""
     cluster_id: int = 0
@@ -97,7 +98,7 @@ class DataDirectory:
 
     @classmethod
     def open(cls, path: Path, node_id: int) -> "DataDirectory":
-        """Lock the directory at `path`, made if it isn't there, for the node `node_id`.
+        """Lock the directory at `path`, made if it isn't there, for the node `node_id`; 0: for any node.
 
         It may be that of a node with another id if that one never became a member of a cluster. Raises
         `DataDirectoryError` if it is in use, can't be written, or holds anything but this node's state.
@@ -143,11 +144,13 @@ class DataDirectory:
         ensure(instance_id != 0, "instance id 0")
         return self._store(Identity(node_id=node_id, instance_id=instance_id))
 
-    def set_cluster(self, cluster_id: int, *, founder: bool = False) -> Identity:
-        """Note, durably, which cluster the node belongs to, now that it does."""
+    def set_cluster(self, cluster_id: int, *, founder: bool = False, node_id: int = 0) -> Identity:
+        """Note, durably, which cluster the node belongs to, now that it does, and the id that it got there, if any."""
         identity = self._known_identity()
         ensure(cluster_id != 0 and identity.cluster_id in (0, cluster_id), f"{self._path} has a cluster already")
-        return self._store(replace(identity, cluster_id=cluster_id, founder=founder))
+        return self._store(
+            replace(identity, cluster_id=cluster_id, founder=founder, node_id=node_id or identity.node_id)
+        )
 
     def mark_removed(self, peers: Iterable[str]) -> Identity:
         """Note, durably, that the node was removed from its cluster, and the Raft addresses of those who stay."""
@@ -407,7 +410,7 @@ def _refuse_foreign(path: Path, identity: Identity | None, node_id: int) -> None
                 f"data directory {path} has {' and '.join(databases)} but no identity, so it is not Meteora's, or not "
                 "whole: restore identity from a copy, or choose another directory with -d"
             )
-    elif identity.node_id != node_id and identity.cluster_id:
+    elif node_id not in (0, identity.node_id) and identity.cluster_id:
         raise DataDirectoryError(
             f"data directory {path} belongs to node {identity.node_id}, and this is node {node_id}: start it with "
             f"-i {identity.node_id}, or choose another directory with -d"

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 from meteora.errors import ConfigurationError, MeteoraError
 from meteora.observability.logs import OnceLog, get_logger
 from meteora.pem import PemFile, certificates_in, load_pair, read_pem, why_not_for_grpc
-from meteora.tls.contexts import HTTP2, client_context, server_context
+from meteora.tls.contexts import HTTP2, Restrictions, client_context, server_context
 from meteora.tls.counters import TlsCounters
 from meteora.tls.self_signed import is_fresh
 
@@ -83,6 +83,7 @@ class Certificates:
         alpn: Sequence[str] = (HTTP2,),
         checks_address: bool = True,
         serves_clients: bool = False,
+        restrictions: Restrictions | None = None,
     ) -> None:
         """Load the files; blocks. Raise `ConfigurationError`, which names the option and the file.
 
@@ -95,6 +96,7 @@ class Certificates:
         self._alpn = tuple(alpn)
         self._checks_address = checks_address
         self._serves_clients = serves_clients
+        self._restrictions = restrictions or Restrictions()
         self._renewal_log = OnceLog(_log, again_after_seconds=RENEWAL_LOG_SECONDS)
         self._tried = _fingerprint(files)
         self._changed_to: object = None
@@ -165,6 +167,7 @@ class Certificates:
         chain = certificates_in(cert)
         server, client = server_context(ca, self._alpn), client_context(ca, checks_address=self._checks_address)
         for context in (server, client):
+            self._restrictions.apply(context)
             load_pair(context, cert, key)
         return Loaded(
             server=server,

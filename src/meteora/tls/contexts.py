@@ -7,8 +7,9 @@ certificates each new connection is verified in full.
 
 import ssl
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
+from meteora.errors import ConfigurationError
 from meteora.pem import PemFile, load_authorities
 
 HTTP2: Final = "h2"
@@ -17,6 +18,40 @@ HTTP2: Final = "h2"
 HTTP1: Final = "http/1.1"
 
 _CIPHERS_OF_1_2: Final = "ECDHE+AESGCM:ECDHE+CHACHA20"
+
+_SUITES: Final = {
+    f"TLS_ECDHE_{signature}_WITH_{of_iana}": f"ECDHE-{signature}-{of_openssl}"
+    for signature in ("ECDSA", "RSA")
+    for of_iana, of_openssl in (
+        ("AES_128_GCM_SHA256", "AES128-GCM-SHA256"),
+        ("AES_256_GCM_SHA384", "AES256-GCM-SHA384"),
+        ("CHACHA20_POLY1305_SHA256", "CHACHA20-POLY1305"),
+        ("CHACHA20_POLY1305", "CHACHA20-POLY1305"),  # Go's earlier name.
+    )
+}
+"""OpenSSL's names of the same suites, by IANA's."""
+
+_VERSIONS: Final = {"TLS1.2": ssl.TLSVersion.TLSv1_2, "TLS1.3": ssl.TLSVersion.TLSv1_3}
+
+
+class Restrictions(NamedTuple):
+    """An operator's further limits on TLS."""
+
+    min_version: str = "TLS1.2"
+    max_version: str = "TLS1.3"
+    cipher_suites: Sequence[str] = ()
+    """IANA's names of the allowed suites of TLS 1.2; empty for all."""
+
+    def apply(self, context: ssl.SSLContext) -> None:
+        """Restrict a context of this module. Raise `ConfigurationError` if that leaves no suite for TLS 1.2."""
+        context.minimum_version, context.maximum_version = _VERSIONS[self.min_version], _VERSIONS[self.max_version]
+        if self.cipher_suites and self.min_version == "TLS1.2":
+            usable = [_SUITES[name] for name in self.cipher_suites if name in _SUITES]
+            if not usable:
+                raise ConfigurationError(
+                    f"--cipher-suites has no suite that a node uses: add one of {', '.join(_SUITES)}"
+                )
+            context.set_ciphers(":".join(usable))
 
 
 def server_context(ca: PemFile | None, alpn: Sequence[str]) -> ssl.SSLContext:

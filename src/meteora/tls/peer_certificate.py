@@ -28,10 +28,13 @@ class PeerCertificate(NamedTuple):
     def bears_one_of(self, names: Iterable[str]) -> bool:
         """Return whether the certificate has one of these names. Upper and lower case are the same.
 
-        A wildcard in a certificate is a name like any other here: the list must have it as it stands.
+        A wildcard in a certificate is a name like any other here: the list must have it as it stands. `CN=name`
+        matches only the common name, exactly, and `SAN=name` only an alternative name.
         """
-        listed = {name.lower() for name in names}
-        return any(name.lower() in listed for name in self.names)
+        common = f"CN={self.common_name}" if self.common_name else None
+        others = {name.lower() for name in self.names if not name.lower().startswith(("cn=", "san="))}
+        others |= {f"san={name.lower()}" for name in self.alternative_names}
+        return any(name == common or name.lower() in others for name in names)
 
 
 def peer_certificate(connection: ssl.SSLObject) -> PeerCertificate | None:

@@ -46,6 +46,7 @@ def test_status_is_json_for_programs(run: Run, node: Remote) -> None:
         "members": [
             {
                 "id": 1,
+                "name": "",
                 "role": "leader",
                 "voter": True,
                 "kv_address": node.endpoint,
@@ -65,6 +66,7 @@ def test_status_is_json_for_programs(run: Run, node: Remote) -> None:
             },
             {
                 "id": 2,
+                "name": "",
                 "role": "unreachable",
                 "voter": True,
                 "kv_address": dead,

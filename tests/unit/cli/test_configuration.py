@@ -130,7 +130,7 @@ def test_the_table_has_a_line_for_each_setting(run: Run, file: Path) -> None:
     head, *rows = run("config", "show", "--config", str(file)).out.decode().splitlines()
     assert head.split() == ["SETTING", "VALUE", "FROM"]
     assert [row.split()[0] for row in rows] == [setting.key for setting in SETTINGS]
-    assert rows[3].split() == ["kv-port", "5001", f"{file}:3"]
+    assert rows[4].split() == ["kv-port", "5001", f"{file}:3"]
 
 
 def test_a_host_is_shown_as_it_is_used(run: Run) -> None:
@@ -238,13 +238,29 @@ TLS_ENDINGS = ("cert_file", "key_file", "ca_file", "cert_auth", "cert_users", "a
 TLS = st.sampled_from([{}, FILES, {"auto_tls": True}, FILES | CA])
 PEER_TLS = st.sampled_from([{}, {"auto_tls": True}, FILES | CA, FILES | CA | {"allowed_names": ("node-1", "node-2")}])
 
+RELATED: dict[str, Any] = {
+    "listen_client_urls": ("http://a:1", "https://[::1]:2"),
+    "listen_peer_urls": ("http://a:3",),
+    "listen_metrics_urls": ("http://a:4",),
+    "advertise_client_urls": ("https://b:1",),
+    "advertise_peer_url": "http://b:3",
+    "heartbeat_seconds": 0.25,
+    "election_timeout_seconds": 5.0,
+    "cipher_suites": ("TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",),
+    "etcd_port": None,
+    "lease_reads": False,
+    "rpc_server": "http2",
+}
+"""Values of settings of which random ones hardly ever go together."""
+
 
 @st.composite
 def configs(draw: st.DrawFn) -> NodeConfig:
     """Settings that go together."""
     tls = draw(TLS) | {f"peer_{name}": value for name, value in draw(PEER_TLS).items()}
     others = [each for each in SETTINGS if "tls" not in each.field and not each.field.endswith(TLS_ENDINGS)]
-    return NodeConfig(**{each.field: draw(values(each.kind)) for each in others}, **tls)
+    drawn = {each.field: draw(values(each.kind)) for each in others if each.field not in RELATED}
+    return NodeConfig(**drawn, **draw(st.sampled_from([{}, RELATED])), **tls)
 
 
 @given(configs().filter(lambda config: not problems_of(config)))

@@ -40,6 +40,19 @@ OPTIONS: list[tuple[list[str], str, str, str, Any]] = [
     (["--peer-key-file"], "METEORA_PEER_KEY_FILE", "/tmp/f", "peer_key_file", Path("/tmp/f")),
     (["--peer-trusted-ca-file"], "METEORA_PEER_TRUSTED_CA_FILE", "/tmp/f", "peer_trusted_ca_file", Path("/tmp/f")),
     (["--peer-allowed-names"], "METEORA_PEER_ALLOWED_NAMES", "a, b,,a", "peer_allowed_names", ("a", "b")),
+    (["--name"], "METEORA_NAME", "infra 1", "name", "infra 1"),
+    (["--initial-cluster-state"], "METEORA_INITIAL_CLUSTER_STATE", "new", "initial_cluster_state", "new"),
+    (["--listen-client-urls"], "METEORA_LISTEN_CLIENT_URLS", "http://a:1", "listen_client_urls", ("http://a:1",)),
+    (["--listen-peer-urls"], "METEORA_LISTEN_PEER_URLS", "http://a:1", "listen_peer_urls", ("http://a:1",)),
+    (["--listen-metrics-urls"], "METEORA_LISTEN_METRICS_URLS", "http://a:1", "listen_metrics_urls", ("http://a:1",)),
+    (["--advertise-client-urls"], "METEORA_ADVERTISE_CLIENT_URLS", "u", "advertise_client_urls", ("u",)),
+    (["--advertise-peer-url"], "METEORA_ADVERTISE_PEER_URL", "http://a:1", "advertise_peer_url", "http://a:1"),
+    (["--heartbeat-seconds"], "METEORA_HEARTBEAT_SECONDS", "0.25", "heartbeat_seconds", 0.25),
+    (["--election-timeout-seconds"], "METEORA_ELECTION_TIMEOUT_SECONDS", "5", "election_timeout_seconds", 5.0),
+    (["--client-allowed-names"], "METEORA_CLIENT_ALLOWED_NAMES", "a,b", "client_allowed_names", ("a", "b")),
+    (["--tls-min-version"], "METEORA_TLS_MIN_VERSION", "TLS1.3", "tls_min_version", "TLS1.3"),
+    (["--tls-max-version"], "METEORA_TLS_MAX_VERSION", "TLS1.2", "tls_max_version", "TLS1.2"),
+    (["--cipher-suites"], "METEORA_CIPHER_SUITES", "a,b", "cipher_suites", ("a", "b")),
     (["--rpc-server"], "METEORA_RPC_SERVER", "grpcio", "rpc_server", "grpcio"),
     (["--log-format"], "METEORA_LOG_FORMAT", "json", "log_format", "json"),
     (["--log-level"], "METEORA_LOG_LEVEL", "debug", "log_level", "debug"),
@@ -57,7 +70,7 @@ FLAGS = [
     (["--peer-auto-tls"], "METEORA_PEER_AUTO_TLS", "peer_auto_tls"),
 ]
 
-NOT_OPTIONS = {"peer_routes", "tick_seconds", "heartbeat_ticks", "election_ticks"}
+NOT_OPTIONS = {"peer_routes", "tick_seconds"}
 """Settings that users have not been promised."""
 
 
@@ -151,6 +164,20 @@ def test_every_setting_has_an_option_and_is_tested_here() -> None:
         (["--initial-cluster", "a:7000", "-p", "b:7000"], "leave one of them out"),
         (["-a", "0.0.0.0:5000"], "--address '0.0.0.0:5000' is not a host"),
         (["--advertise-address", "a:5000"], "--advertise-address 'a:5000' is not a host"),
+        (["--name", "a\nb"], "is not a name"),
+        (["--listen-client-urls", "unix://a:1"], "--listen-client-urls 'unix://a:1' is not a node's URL"),
+        (["--listen-client-urls", "https://a:1"], "https://a:1 needs --cert-file"),
+        (["--listen-metrics-urls", "https://a:1"], "https://a:1 needs --cert-file"),
+        (["--advertise-peer-url", "https://a:1"], "https://a:1 needs --peer-cert-file"),
+        (["--listen-client-urls", "http://a:1", "--auto-tls"], "http://a:1 would be plain text"),
+        (["--listen-peer-urls", "http://a:1", "--peer-auto-tls"], "http://a:1 would be plain text"),
+        (["--listen-peer-urls", "http://a:0"], "port 0 can't be advertised"),
+        (["--listen-peer-urls", "http://a:1", "--listen-client-urls", "http://a:1"], "two URLs to listen on have a:1"),
+        (["--heartbeat-seconds", "0.3", "--election-timeout-seconds", "1"], "less than 5 heartbeats"),
+        (["--heartbeat-seconds", "6"], "at most 50"),
+        (["--election-timeout-seconds", "5", "--lease-reads"], "--lease-reads needs the default"),
+        (["--tls-min-version", "TLS1.3", "--rpc-server", "grpcio"], "grpcio can't restrict"),
+        (["--client-allowed-names", "a"], "needs --trusted-ca-file"),
         (["--max-request-bytes", "0"], "'0' is not a number of bytes"),
         (["--max-request-bytes", "33554433"], "expected a number from 1 to 33554432 (32 MiB, "),
         (["--request-timeout-seconds", "0"], "'0' is not a number of seconds"),

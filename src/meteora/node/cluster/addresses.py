@@ -80,6 +80,8 @@ class PeerAddresses:
                 continue
             after = members.by_id.get(peer)
             has_moved = after is not None and after.raft_address != before.raft_address
-            if after is None or (has_moved and contact.raft_address == before.raft_address):
+            # A member that an operator has moved runs at its old address until it is restarted.
+            is_ahead = after is not None and after.moved_from == contact.raft_address
+            if after is None or (has_moved and not is_ahead and contact.raft_address == before.raft_address):
                 self.replaced[peer] = contact.raft_address
                 del self._contacts[peer]

@@ -13,12 +13,16 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple, Self
 
 from meteora.errors import Corruption
+from meteora.features import LEVEL_OF_NAMES
 from meteora.raft import ConfChange, Configuration
 from meteora.state.json_records import flag, number, parsed, text
 
 MEMBERS_VERSION = 1
 
 _LATER = "; if a later release wrote it, start this node with that one"
+
+_OPTIONAL = frozenset({"name", "client_urls", "moved_from"})
+"""Fields of a member that are left out if they are empty: earlier releases stop at them."""
 
 MAX_REMOVED = 1_000
 """Former members that are remembered, so that they can be told; an older one is only not answered."""
@@ -35,6 +39,25 @@ class Member(NamedTuple):
     """Drawn once for a data directory: another directory under the same node id is another node. 0: not known yet."""
     promote: bool = False
     """Becomes a voter by itself once it has caught up."""
+    name: str = ""
+    client_urls: tuple[str, ...] = ()
+    """The URLs that the member advertises; empty if `kv_address` says it all."""
+    moved_from: str = ""
+    """The Raft address that an operator has replaced, for as long as the member itself states no other."""
+
+    def at_level(self, level: int) -> "Member":
+        """Return this record without the fields that a cluster at the feature level can't store."""
+        return self if level >= LEVEL_OF_NAMES else self._replace(name="", client_urls=(), moved_from="")
+
+    def restated(self, stated: "Member") -> "Member":
+        """Return this record with the name and the addresses that the member states. An operator's move stands."""
+        place = self if stated.raft_address == self.moved_from else stated
+        return stated._replace(
+            raft_address=place.raft_address,
+            moved_from=place.moved_from,
+            instance_id=self.instance_id,
+            promote=self.promote,
+        )
 
 
 class Members(NamedTuple):
@@ -54,6 +77,11 @@ class Members(NamedTuple):
         by_id = {member: known.get(member, nowhere) for member in sorted(configuration.members)}
         gone = tuple((node_id, self.by_id[node_id].instance_id) for node_id in sorted(self.by_id.keys() - by_id.keys()))
         return Members(configuration, by_id, (self.removed + gone)[-MAX_REMOVED:], len(gone) or self.removed_last)
+
+    def free_id(self) -> int:
+        """Return the lowest id that no node has, or has run with."""
+        taken = self.by_id.keys() | {node_id for node_id, instance_id in self.removed if instance_id}
+        return min(set(range(1, len(taken) + 2)) - taken)
 
     def was_removed_long_ago(self, node_id: int, instance_id: int) -> bool:
         """Whether somebody else was removed since this former member was.
@@ -76,7 +104,7 @@ class Members(NamedTuple):
             "auto_leave": configuration.auto_leave,
             "removed": self.removed,
             "removed_last": self.removed_last,
-            "members": {str(node_id): member._asdict() for node_id, member in self.by_id.items()},
+            "members": _encode_members(self.by_id),
         }
         return json.dumps(record).encode()
 
@@ -105,7 +133,7 @@ class Members(NamedTuple):
 
 def encode_context(members: Mapping[int, Member]) -> bytes:
     """Return the context of a membership change: the nodes that it adds."""
-    return json.dumps({str(node_id): member._asdict() for node_id, member in members.items()}).encode()
+    return json.dumps(_encode_members(members)).encode()
 
 
 def decode_context(context: bytes) -> dict[int, Member]:
@@ -118,12 +146,31 @@ def decode_context(context: bytes) -> dict[int, Member]:
         raise Corruption(f"the context of a membership change can't be read: {error!r}{_LATER}") from error
 
 
+def _encode_members(members: Mapping[int, Member]) -> dict[str, Any]:
+    return {
+        str(node_id): {field: value for field, value in member._asdict().items() if value or field not in _OPTIONAL}
+        for node_id, member in members.items()
+    }
+
+
 def _decode_members(fields: Mapping[str, Any]) -> dict[int, Member]:
     return {number(int(node_id)): _decode_member(**each) for node_id, each in fields.items()}
 
 
-def _decode_member(kv_address: Any, raft_address: Any, instance_id: Any = 0, promote: Any = False) -> Member:
-    return Member(text(kv_address), text(raft_address), number(instance_id), flag(promote))
+def _decode_member(
+    *,
+    kv_address: Any,
+    raft_address: Any,
+    instance_id: Any = 0,
+    promote: Any = False,
+    name: Any = "",
+    client_urls: Any = (),
+    moved_from: Any = "",
+) -> Member:
+    urls = tuple(map(text, client_urls))
+    return Member(
+        text(kv_address), text(raft_address), number(instance_id), flag(promote), text(name), urls, text(moved_from)
+    )
 
 
 def _ids(fields: Any) -> frozenset[int]:

@@ -11,6 +11,7 @@ Rule: servicers can't distinguish the hosts, and neither can clients that follow
 
 from collections.abc import Collection, Sequence
 
+from meteora.addresses import Url
 from meteora.config import RpcServerKind
 from meteora.http2 import Bounds
 from meteora.http2.bounds import HeldBytes
@@ -60,17 +61,17 @@ def create_rpc_server(
     bounds: Bounds | None = None,
     reserved_services: Collection[str] = (),
     refusal_metadata: Sequence[tuple[str, str]] = (),
-    second_port: int | None = None,
+    more: Sequence[Url] = (),
 ) -> RpcServer:
     """Return a server for one address, of the chosen kind, with requests up to `max_message_bytes`.
 
-    With `second_port`, clients can also connect to that port of the address.
+    Clients can also connect to the URLs in `more`. Those without TLS are exempt from `tls`.
 
     With `tls`, it accepts only clients that `tls` admits. Beyond `bounds`, it rejects all requests, except a few for
     `reserved_services`; the response has `refusal_metadata`. grpcio limits only the number of requests.
     """
     if kind == "grpcio":
-        return GrpcioServer(host, port, max_message_bytes, tls, bounds, second_port=second_port)
+        return GrpcioServer(host, port, max_message_bytes, tls, bounds, more=more)
     return Http2Server(
         host,
         port,
@@ -79,5 +80,5 @@ def create_rpc_server(
         bounds,
         reserved_services=reserved_services,
         refusal_metadata=refusal_metadata,
-        second_port=second_port,
+        more=more,
     )

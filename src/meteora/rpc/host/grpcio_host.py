@@ -1,11 +1,12 @@
 """gRPC on grpcio's own asynchronous server: much slower, for cases in which Meteora's own causes problems."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 import grpc
 
+from meteora.addresses import Url
 from meteora.http2 import Bounds
 from meteora.rpc.host import listener
 from meteora.rpc.host.grpcio_requests import with_readable_requests
@@ -65,9 +66,9 @@ class GrpcioServer(RpcServer):
         tls: IncomingTls | None = None,
         bounds: Bounds | None = None,
         *,
-        second_port: int | None = None,
+        more: Sequence[Url] = (),
     ) -> None:
-        super().__init__(host, port, second_port)
+        super().__init__(host, port, more)
         self._tls = tls
         self._max_requests = None if bounds is None else bounds.max_requests
         self._options = (*OPTIONS, ("grpc.max_receive_message_length", max_message_bytes))
@@ -96,8 +97,8 @@ class GrpcioServer(RpcServer):
         )
         try:
             # grpcio binds its own sockets. It can, because no socket listens on the reserved ones.
-            for reservation in self._bound:
-                self._add_port(server, listener.numeric_address_of(reservation))
+            for reservation, url in self._bound.items():
+                self._add_port(server, listener.numeric_address_of(reservation), is_tls=url.is_tls)
         except RuntimeError as error:
             raise listener.refusal(self._host, self.port, str(error)) from error
         finally:
@@ -105,8 +106,8 @@ class GrpcioServer(RpcServer):
         await server.start()
         self._server = server
 
-    def _add_port(self, server: grpc.aio.Server, address: str) -> None:
-        if self._tls is None:
+    def _add_port(self, server: grpc.aio.Server, address: str, *, is_tls: bool) -> None:
+        if self._tls is None or not is_tls:
             server.add_insecure_port(address)
         else:
             server.add_secure_port(address, credentials_of(self._tls))

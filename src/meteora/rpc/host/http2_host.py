@@ -7,6 +7,7 @@ from typing import Final
 
 import grpc
 
+from meteora.addresses import Url
 from meteora.http1 import Http1Gateway
 from meteora.http2 import Bounds, Endpoint
 from meteora.observability.histogram import CallCounts
@@ -37,9 +38,9 @@ class Http2Server(RpcServer):
         *,
         reserved_services: Collection[str] = (),
         refusal_metadata: Sequence[tuple[str, str]] = (),
-        second_port: int | None = None,
+        more: Sequence[Url] = (),
     ) -> None:
-        super().__init__(host, port, second_port)
+        super().__init__(host, port, more)
         self._application = Application(
             max_message_bytes, reserved_services=reserved_services, refusal_metadata=refusal_metadata
         )
@@ -102,10 +103,12 @@ class Http2Server(RpcServer):
             methods, running = self._application.methods, self._application.running
             add_connect_methods(self._web, methods, running, self._thread)
             add_gateway_methods(self._web, self._routes, methods, running, self._thread)
-        listener.listen(self._bound, self._host, self.port)
-        await self._endpoint.start(*self._bound, backlog=listener.BACKLOG)
+        for bound, url in self._bound.items():
+            listener.listen([bound], *url.address)
+        plain = [bound for bound, url in self._bound.items() if not url.is_tls]
+        await self._endpoint.start(*self._bound, backlog=listener.BACKLOG, plain=plain)
         # The endpoint closes them when it stops.
-        self._bound = []
+        self._bound = {}
         self._is_started = True
 
     def drain(self) -> None:

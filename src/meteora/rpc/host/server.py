@@ -2,12 +2,13 @@
 
 import abc
 import socket
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NoReturn
 
 import grpc
 
+from meteora.addresses import Address, Url
 from meteora.observability.histogram import CallCounts
 from meteora.rpc.host import listener
 from meteora.rpc.host.fast_path import FastMethod
@@ -30,18 +31,18 @@ class Pressure:
 
 
 class RpcServer(grpc.aio.Server):
-    """Serves standard servicers on one address, from `start` to `stop`, once.
+    """Serves standard servicers on its addresses, from `start` to `stop`, once.
 
     Code that registers services can use it as a `grpc.aio.Server`. But its address is an argument of its constructor,
     and its owner stops it, so no caller waits for its termination.
     """
 
-    def __init__(self, host: str, port: int, second_port: int | None) -> None:
+    def __init__(self, host: str, port: int, more: Sequence[Url]) -> None:
         self.port = port
         """If it was 0, the real one after `bind`."""
         self._host = host
-        self._second_port = second_port
-        self._bound: list[socket.socket] = []
+        self._more = more
+        self._bound: dict[socket.socket, Url] = {}
 
     @abc.abstractmethod
     def add_generic_rpc_handlers(self, generic_rpc_handlers: Iterable[grpc.GenericRpcHandler]) -> None:
@@ -82,14 +83,14 @@ class RpcServer(grpc.aio.Server):
         For a caller that must own the address before it tells others about it. Raise `AddressInUse`.
         """
         if not self._bound:
-            self._bound = listener.bind(self._host, self.port)
-            self.port = self._bound[0].getsockname()[1]
-            if self._second_port is not None:
-                self._bound += listener.bind(self._host, self._second_port)
+            # The first address has TLS if the server has.
+            for url in (Url(Address(self._host, self.port), is_tls=True), *self._more):
+                self._bound |= dict.fromkeys(listener.bind(*url.address), url)
+            self.port = next(iter(self._bound)).getsockname()[1]
 
     def _release(self) -> None:
         while self._bound:
-            self._bound.pop().close()
+            self._bound.popitem()[0].close()
 
     @abc.abstractmethod
     async def start(self) -> None:

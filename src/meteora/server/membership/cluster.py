@@ -4,6 +4,7 @@
   cluster its majority. A read replica asks to stay a learner.
 - A data directory joins under a node id once. The same directory may ask again (its first answer may have been lost);
   another one with the same id is refused, because the id's votes and acknowledgements are not on its disk.
+- A newcomer without an id gets the one that was announced at its address, or else a free one.
 - No newcomer joins at the address of another member.
 - A data directory that was removed is never let in again, even if it was removed before it had begun.
 - A leader that is to be removed hands over first, and is removed by its successor: who takes a member out stays, and
@@ -23,7 +24,7 @@ from typing import TypeVar
 import grpc
 from google.protobuf.message import DecodeError
 
-from meteora.addresses import parse_address
+from meteora.addresses import MAX_CLIENT_URLS, ensure_member_name, parse_address, parse_url
 from meteora.errors import (
     ChangeRefused,
     ConfigurationError,
@@ -85,41 +86,57 @@ class Cluster:
             raft_addresses=self._node.peer_addresses.values() if request.cluster_id == self.cluster_id else (),
         )
 
-    async def join(self, request: peer_pb2.JoinReq, asked: Asked) -> None:
-        """Add the node that asks, or admit it again.
+    async def join(self, request: peer_pb2.JoinReq, asked: Asked) -> int:
+        """Add the node that asks, or admit it again. Return its id.
 
         Raises `InvalidRequest`, `ChangeRefused` if the id belongs to another node or this directory was removed,
         `NotApplied`, or `OutcomeUnknown`.
         """
-        if not (request.node_id and request.instance_id and request.address.raft_address):
+        if not ((request.node_id or request.name) and request.instance_id and request.address.raft_address):
             raise InvalidRequest("who joins has a node_id and an instance_id that are not 0, and a raft_address")
         _ensure_address(request.address)
+        _ensure_name_and_urls(request)
         remaining = await self._wait_for_leader(asked.deadline)
-        if not self._node.leads:
-            await self._pass_on(lambda channel: _join_there(channel, request, remaining, self._metadata), asked)
-            return
-        address = request.address
-        member = Member(address.kv_address, address.raft_address, request.instance_id, promote=not request.learner)
-        await self._admit(request.node_id, member, Release(request.level, request.version), asked)
+        if self._node.leads:
+            return await self._admit(request, asked)
+        return await self._pass_on(lambda channel: _join_there(channel, request, remaining, self._metadata), asked)
 
-    async def _admit(self, node_id: int, newcomer: Member, release: Release, asked: Asked) -> None:
-        is_new = False
+    async def _admit(self, request: peer_pb2.JoinReq, asked: Asked) -> int:
+        node_id, is_new = 0, False
 
         def admission() -> ConfChange | None:
-            nonlocal is_new
-            self._ensure_new_enough(release)
+            nonlocal node_id, is_new
+            self._ensure_new_enough(Release(request.level, request.version))
+            member = newcomer = member_of(request).at_level(self._node.feature_level.current)
+            node_id = request.node_id or self._id_for(newcomer)
             known = self._known_as(node_id, newcomer.instance_id)
             is_new = known is None or known.instance_id == 0
             if is_new and (known is None or known.raft_address != newcomer.raft_address):
                 self._ensure_vacant(newcomer.raft_address)
-            self._ensure_expected(node_id, known)
-            # A member keeps its role; its address may be new. An announced node votes only if both sides want that.
-            may_vote = newcomer.promote or not is_new
-            member = newcomer if known is None else newcomer._replace(promote=known.promote and may_vote)
+            if known is None:
+                self._ensure_needs_no_announcement(node_id, request)
+            else:
+                # A member keeps its role; its address may be new. An announced node votes only if both sides want that.
+                promote = known.promote and (newcomer.promote or not is_new)
+                member = known.restated(newcomer)._replace(instance_id=newcomer.instance_id, promote=promote)
             return None if member == known else _change_of(self._kind_of(node_id), node_id, member)
 
         if await self._change(admission, asked):
-            _log.info("a node joined" if is_new else "a member moved", node=node_id, address=newcomer.raft_address)
+            address = request.address.raft_address
+            _log.info("a node joined" if is_new else "a member moved", node=node_id, address=address)
+        return node_id
+
+    def _id_for(self, newcomer: Member) -> int:
+        """Return the id that the directory has joined under, or that was announced at its address, or a free one."""
+        members = self._node.members
+        joined = (*((node_id, each.instance_id) for node_id, each in members.by_id.items()), *members.removed)
+        ids = [node_id for node_id, instance_id in joined if instance_id == newcomer.instance_id]
+        ids += [
+            node_id
+            for node_id, each in members.by_id.items()
+            if not each.instance_id and each.raft_address == newcomer.raft_address
+        ]
+        return ids[0] if ids else members.free_id()
 
     def _ensure_new_enough(self, release: Release) -> None:
         """Raises `ChangeRefused` if a release can't take part in what the cluster does."""
@@ -142,9 +159,14 @@ class Cluster:
                 f"node {node_id} was announced at {raft_address}: start the node there with -i {node_id}, or {remedy}"
             )
 
-    def _ensure_expected(self, node_id: int, known: Member | None) -> None:
-        """Raises `ChangeRefused` for a newcomer that root has not announced, where nothing else proves who it is."""
-        if known is None and self._node.users.is_enabled and not self._has_proven_peers:
+    def _ensure_needs_no_announcement(self, node_id: int, request: peer_pb2.JoinReq) -> None:
+        """Raise `ChangeRefused` if a newcomer must be announced: by its own wish, or as nothing proves who it is."""
+        if request.needs_announcement:
+            raise ChangeRefused(
+                f"no member was added at {request.address.raft_address}: add this node by etcdctl member add, with "
+                "that address in --peer-urls, and start it again"
+            )
+        if self._node.users.is_enabled and not self._has_proven_peers:
             raise ChangeRefused(
                 f"users are enabled, so root has to add node {node_id} before it joins: "
                 f"meteora add-member -i {node_id} RAFT_ADDRESS"
@@ -227,6 +249,10 @@ class Cluster:
         if known is None:
             self._ensure_vacant(address.raft_address)
         member = known or Member("", "")
+        if request.is_move and member.instance_id:
+            stated = member.moved_from or member.raft_address
+            member = member._replace(moved_from="" if stated == address.raft_address else stated)
+            member = member.at_level(self._node.feature_level.current)
         if address.raft_address:
             member = member._replace(kv_address=address.kv_address, raft_address=address.raft_address)
         is_voter = request.change_type == raft_pb2.AddNode
@@ -393,10 +419,10 @@ class Cluster:
     ) -> _Answer:
         """Ask the leader. `is_first`: another node may have forwarded the request, but to a leader, which this was."""
         leader_id = self._node.leader_id
-        leader = self._node.members.by_id.get(leader_id)
+        leader = self._node.peer_addresses.get(leader_id)
         if (asked.was_forwarded and not is_first) or leader is None:
             raise NotApplied(f"node {self._node.node_id} doesn't lead; nothing was changed, try again")
-        async with self._dialler.open_channel(leader.raft_address) as channel:
+        async with self._dialler.open_channel(leader) as channel:
             asked.ensure_allowed()
             try:
                 return await call(channel)
@@ -426,14 +452,39 @@ def _ensure_address(address: common_pb2.NodeAddress) -> None:
             raise InvalidRequest(f"{name}: {error}") from error
 
 
+def _ensure_name_and_urls(request: peer_pb2.JoinReq) -> None:
+    """Raise `InvalidRequest` unless a node could have been started with them."""
+    if len(request.client_urls) > MAX_CLIENT_URLS:
+        raise InvalidRequest(f"a member has at most {MAX_CLIENT_URLS} client_urls")
+    try:
+        ensure_member_name(request.name)
+        for url in request.client_urls:
+            parse_url(url)
+    except ConfigurationError as error:
+        raise InvalidRequest(str(error)) from error
+
+
+def member_of(request: peer_pb2.JoinReq) -> Member:
+    """Return the record that a node asks for."""
+    return Member(
+        request.address.kv_address,
+        request.address.raft_address,
+        request.instance_id,
+        promote=not request.learner,
+        name=request.name,
+        client_urls=tuple(str(parse_url(url)) for url in request.client_urls),
+    )
+
+
 def _change_of(kind: ChangeKind, node_id: int, member: Member) -> ConfChange:
     return ConfChange((Change(kind, node_id),), context=encode_context({node_id: member}))
 
 
 async def _join_there(
     channel: grpc.aio.Channel, request: peer_pb2.JoinReq, timeout_seconds: float, metadata: _Metadata
-) -> None:
-    await PeerServiceStub(channel).Join(request, timeout=timeout_seconds, metadata=metadata)
+) -> int:
+    reply = await PeerServiceStub(channel).Join(request, timeout=timeout_seconds, metadata=metadata)
+    return reply.node_id or request.node_id
 
 
 async def _change_there(

@@ -34,6 +34,9 @@ ASK_AGAIN_SECONDS = 5.0
 CHECK_RECORD_SECONDS = 1.0
 """Between two looks at the address that the cluster has on record for this node."""
 
+CHECK_READY_SECONDS = 0.05
+"""Between two checks whether a starting node is ready."""
+
 TOLD_AGAIN_SOON_SECONDS = 5.0
 """After the first log line about a trouble, so that whoever looks on sees that it lasts."""
 
@@ -72,8 +75,8 @@ class Troubles:
         self._log.warning("can't join yet, trying on", peer=self._peer, cause=cause)
 
 
-async def join(dialler: Dialler, peers: Sequence[str], request: peer_pb2.JoinReq) -> int:
-    """Ask one peer after another until the cluster has taken this node in: its id. Raises `JoinRefused`."""
+async def join(dialler: Dialler, peers: Sequence[str], request: peer_pb2.JoinReq) -> peer_pb2.JoinReply:
+    """Ask one peer after another until the cluster has admitted this node. Raises `JoinRefused`."""
     troubles = {peer: Troubles(_log, peer) for peer in peers}
     _log.info("asking to join", peer=",".join(peers))
     for peer in itertools.cycle(peers):
@@ -124,26 +127,39 @@ def cause_of(failure: grpc.aio.AioRpcError, waited_seconds: float) -> str:
     return details
 
 
-async def _ask(dialler: Dialler, peer_raft_address: str, request: peer_pb2.JoinReq) -> int:
+async def _ask(dialler: Dialler, peer_raft_address: str, request: peer_pb2.JoinReq) -> peer_pb2.JoinReply:
     async with dialler.open_channel(peer_raft_address) as channel:
-        reply = await PeerServiceStub(channel).Join(request, timeout=ATTEMPT_SECONDS)
-    return reply.cluster_id
+        reply: peer_pb2.JoinReply = await PeerServiceStub(channel).Join(request, timeout=ATTEMPT_SECONDS)
+    return reply
 
 
 async def keep_address_recorded(node: Node, own: Member, tell: Callable[[], Awaitable[object]]) -> None:
-    """Call `tell` whenever the cluster has another address on record for this node than its `own`; until cancelled.
+    """Call `tell` whenever this node's address or name on record differs from its `own`; until cancelled.
 
     An old address may come on record at any time: when this node applies entries from before its start, or when the
     leader gets a request late that an earlier run of this node has sent.
     """
     told: Member | None = None
+    told_at_level = 0
     while True:
-        known = node.members.by_id.get(node.node_id)
-        if known is not None and known is not told and known.instance_id in (0, own.instance_id):
-            if (known.kv_address, known.raft_address) != (own.kv_address, own.raft_address):
+        known, level = node.members.by_id.get(node.node_id), node.feature_level.current
+        is_news = known is not told or level != told_at_level
+        if known is not None and is_news and known.instance_id in (0, own.instance_id):
+            if known != known.restated(own.at_level(level)):
                 await tell()
-            told = known
+            told, told_at_level = known, level
         await asyncio.sleep(CHECK_RECORD_SECONDS)
+
+
+async def report_ready(node: Node, own: Member) -> None:
+    """Log etcd's line for a member that serves: it knows a leader, and has its name and its role on record."""
+    while True:
+        known, stated = node.members.by_id.get(node.node_id), own.at_level(node.feature_level.current)
+        is_recorded = known is not None and known.instance_id == own.instance_id and known == known.restated(stated)
+        if known is not None and is_recorded and not known.promote and node.leader_id:
+            break
+        await asyncio.sleep(CHECK_READY_SECONDS)
+    _log.info("ready to serve client requests", program=f"Meteora {OWN_RELEASE.version}", name=own.name)
 
 
 async def warn_of_vote(node: Node, instance_id: int) -> None:
@@ -202,8 +218,9 @@ async def _tell_peers(dialler: Dialler, peers: Sequence[str], request: peer_pb2.
     return False
 
 
-def join_request(config: NodeConfig, instance_id: int) -> peer_pb2.JoinReq:
+def join_request(config: NodeConfig, instance_id: int, *, needs_announcement: bool = False) -> peer_pb2.JoinReq:
     """Return the request of a node that asks to join."""
+    has_urls = config.listen_client_urls or config.advertise_client_urls
     address = common_pb2.NodeAddress(kv_address=config.kv_address, raft_address=config.raft_address)
     return peer_pb2.JoinReq(
         node_id=config.node_id,
@@ -212,4 +229,7 @@ def join_request(config: NodeConfig, instance_id: int) -> peer_pb2.JoinReq:
         level=OWN_RELEASE.level,
         version=OWN_RELEASE.version,
         learner=config.learner,
+        name=config.name,
+        client_urls=map(str, config.client_urls) if has_urls else (),
+        needs_announcement=needs_announcement,
     )

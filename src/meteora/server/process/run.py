@@ -38,7 +38,7 @@ def run(config: NodeConfig, warnings: Sequence[str] = (), on_started: Callable[[
     `MeteoraError` if the node can't start, or can't go on.
     """
     unblock_stderr()
-    configure(config.log_level, config.log_format, config.node_id)
+    configure(config.log_level, config.log_format, config.node_id or None)
     for warning in warnings:
         _log.warning(warning)
     core_files.write_none()
@@ -66,7 +66,7 @@ async def _serve(config: NodeConfig, on_started: Callable[[], None]) -> None:
     manager = ServiceManager()
     pings = asyncio.create_task(manager.stay_alive())
     try:
-        while await _serve_once(Server(config, on_started), stop, manager):
+        while await _serve_once(Server(config, on_started), config, stop, manager):
             pass
     finally:
         pings.cancel()
@@ -74,7 +74,7 @@ async def _serve(config: NodeConfig, on_started: Callable[[], None]) -> None:
         manager.finish()
 
 
-async def _serve_once(server: Server, stop: asyncio.Event, manager: ServiceManager) -> bool:
+async def _serve_once(server: Server, config: NodeConfig, stop: asyncio.Event, manager: ServiceManager) -> bool:
     """Serve until `stop`, or until the node can't go on. True if it is to be started again."""
     starting, stopped = asyncio.create_task(server.start()), asyncio.create_task(stop.wait())
     try:
@@ -83,6 +83,7 @@ async def _serve_once(server: Server, stop: asyncio.Event, manager: ServiceManag
         if not starting.done():
             return False
         await starting
+        configure(config.log_level, config.log_format, server.node.node_id)
         manager.tell(READY)
         await server.run_until(stopped)
         if stop.is_set():

@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection, Mapping
 from typing import Any, Final, TypeVar
 
 from meteora.errors import ChangeRefused
+from meteora.features import LEVEL_OF_NAMES
 from meteora.node.cluster.members import Member
 from meteora.node.node import Node
 from meteora.observability.logs import get_logger
@@ -53,12 +54,12 @@ class ClusterService:
     async def MemberAdd(  # noqa: N802
         self, request: rpc_pb2.MemberAddRequest, call: Call
     ) -> rpc_pb2.MemberAddResponse:
-        """Announce a member. It joins under the id in the response, and votes once it has caught up."""
+        """Announce a member. It gets the id in the response, and votes once it has caught up."""
         address = address_in(request.peerURLs)
         await self._node.catch_up(call.deadline)
         while True:
             self._ensure_free(address)
-            node_id = self._free_id()
+            node_id = self._node.members.free_id()
             kind = raft_pb2.AddLearnerNode if request.isLearner else raft_pb2.AddNode
             change = _addition(kind, node_id, common_pb2.NodeAddress(raft_address=address))
             change.is_new = True
@@ -89,18 +90,22 @@ class ClusterService:
     async def MemberUpdate(  # noqa: N802
         self, request: rpc_pb2.MemberUpdateRequest, call: Call
     ) -> rpc_pb2.MemberUpdateResponse:
-        """Record the address of a member that is down. A running one would record its own again."""
+        """Record the address at which a member is to be restarted."""
         address = address_in(request.peerURLs)
         member = await self._member(request.ID, call)
         if address in (member.raft_address, call.reachable(member.raft_address)):
             return self._response(rpc_pb2.MemberUpdateResponse(), self._members, call)
         self._ensure_free(address)
-        if member.instance_id and request.ID not in self._disconnected():
+        is_running = member.instance_id and request.ID not in self._disconnected()
+        if is_running and self._node.feature_level.current < LEVEL_OF_NAMES:
+            # It would record its own address again.
             raise EtcdError(Reason.MEMBER_RUNS)
         is_learner = request.ID in self._node.members.configuration.learners and not member.promote
         kind = raft_pb2.AddLearnerNode if is_learner else raft_pb2.AddNode
         place = common_pb2.NodeAddress(kv_address=member.kv_address, raft_address=address)
-        await self._change(_addition(kind, request.ID, place), call)
+        change = _addition(kind, request.ID, place)
+        change.is_move = True
+        await self._change(change, call)
         members = {**self._members, request.ID: member._replace(raft_address=address)}
         return self._response(rpc_pb2.MemberUpdateResponse(), members, call)
 
@@ -131,14 +136,6 @@ class ClusterService:
     def _ensure_free(self, raft_address: str) -> None:
         if any(member.raft_address == raft_address for member in self._members.values()):
             raise EtcdError(Reason.MEMBER_URLS_EXIST)
-
-    def _free_id(self) -> int:
-        """Return the lowest id that no node has, or has had: people start the new node with it."""
-        removed = {node_id for node_id, instance_id in self._node.members.removed if instance_id}
-        node_id = 1
-        while node_id in self._members or node_id in removed:
-            node_id += 1
-        return node_id
 
     async def _change(self, change: raft_pb2.ConfChange, call: Call) -> None:
         try:

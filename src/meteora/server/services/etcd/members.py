@@ -7,14 +7,12 @@ names no host: clients can reach it where they have reached this node.
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from meteora.addresses import Address, parse_address
+from meteora.addresses import parse_url
 from meteora.errors import ConfigurationError
 from meteora.node.cluster.members import Member, Members
 from meteora.pb.etcd import rpc_pb2
 from meteora.server.requests.call import Call
 from meteora.server.requests.etcd_errors import EtcdError, Reason
-
-_SCHEMES = ("http://", "https://")
 
 
 class Schemes(NamedTuple):
@@ -28,11 +26,12 @@ def listed(members: Members, by_id: Mapping[int, Member], schemes: Schemes, call
     """Return the members in `by_id`, whose roles are those of `members`, for the list that the caller gets."""
     for node_id, member in sorted(by_id.items()):
         is_started = member.instance_id != 0
+        urls = [url.partition("://") for url in member.client_urls or [schemes.clients + member.kv_address]]
         yield rpc_pb2.Member(
             ID=node_id,
-            name=f"node-{node_id}" if is_started else "",
+            name=(member.name or f"node-{node_id}") if is_started else "",
             peerURLs=[schemes.peers + call.reachable(member.raft_address)],
-            clientURLs=[schemes.clients + call.reachable(member.kv_address)] if is_started else [],
+            clientURLs=[f"{scheme}://{call.reachable(address)}" for scheme, _, address in urls] if is_started else [],
             # An announced member has the role that was asked for. A started one is a learner until it votes: tools wait
             # for that before they stop another member.
             isLearner=node_id not in members.configuration.voters and (is_started or not member.promote),
@@ -43,8 +42,6 @@ def address_in(urls: Iterable[str]) -> str:
     """Return the address in the only URL of a member, as host:port. Raises `EtcdError`."""
     try:
         (url,) = urls
-        (scheme,) = (each for each in _SCHEMES if url.startswith(each))
-        address: Address = parse_address(url.removeprefix(scheme))
+        return str(parse_url(url).address)
     except (ValueError, ConfigurationError):
         raise EtcdError(Reason.INVALID_MEMBER_URLS) from None
-    return str(address)

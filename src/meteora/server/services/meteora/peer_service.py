@@ -25,8 +25,8 @@ class PeerService(PeerReceiver):
     ) -> peer_pb2.JoinReply:
         """Add the caller as a learner."""
         self._warn_of_wildcards(request.address.raft_address, call.context.peer())
-        await self._cluster.join(request, call)
-        return peer_pb2.JoinReply(cluster_id=self._cluster.cluster_id)
+        node_id = await self._cluster.join(request, call)
+        return peer_pb2.JoinReply(cluster_id=self._cluster.cluster_id, node_id=node_id)
 
     async def Meet(  # type: ignore[override]  # noqa: N802  it takes a `Call`
         self,

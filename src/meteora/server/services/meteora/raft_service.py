@@ -62,6 +62,7 @@ class RaftService:
                     address=addresses[each],
                     learner=each in status.configuration.learners,
                     instance_id=member.instance_id,
+                    name=member.name,
                 )
                 for each, member in sorted(self._node.members.by_id.items())
             ],

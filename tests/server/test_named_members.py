@@ -1,0 +1,190 @@
+"""Nodes with names and URLs, which get their ids from the cluster, and etcd's runbooks for their changes."""
+
+import ssl
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from dataclasses import replace
+from http.client import HTTPConnection, HTTPSConnection
+from pathlib import Path
+from typing import Any
+
+import grpc
+import pytest
+
+from meteora.config import ANY_NODE_ID, NodeConfig, RpcServerKind
+from meteora.errors import ConfigurationError, JoinRefused
+from meteora.pb import common_pb2
+from meteora.pb.etcd import rpc_pb2 as pb
+from meteora.pb.etcd.rpc_pb2_grpc import ClusterStub
+from meteora.pb.raft_pb2_grpc import RaftServiceStub
+from tests.server.served import CALL_SECONDS, TICK_SECONDS, LoopThread, ServedNode, wait_until
+
+
+class Named:
+    """Starts nodes by name, each with a directory of that name."""
+
+    def __init__(self, thread: LoopThread, folder: Path, free_port: Callable[[], int]) -> None:
+        self._thread, self._folder, self._free_port = thread, folder, free_port
+        self.nodes: list[ServedNode] = []
+
+    def url(self, scheme: str = "http") -> str:
+        return f"{scheme}://127.0.0.1:{self._free_port()}"
+
+    def config(self, name: str, **settings: Any) -> NodeConfig:
+        urls = {"listen_client_urls": (self.url(),), "listen_peer_urls": (self.url(),)}
+        place = {"node_id": ANY_NODE_ID, "name": name, "data_directory": self._folder / name}
+        return NodeConfig(**{**place, **urls, "tick_seconds": TICK_SECONDS, "initial_cluster_state": "new", **settings})
+
+    def start(self, config: NodeConfig) -> ServedNode:
+        node = ServedNode(self._thread, config)
+        self.nodes.append(node)
+        return node.start()
+
+    def three(self) -> list[ServedNode]:
+        configs = [self.config(name) for name in "abc"]
+        addresses = tuple(each.raft_address for each in configs)
+        with ThreadPoolExecutor(3) as pool:
+            nodes = list(pool.map(self.start, [replace(each, initial_cluster=addresses) for each in configs]))
+        wait_until(lambda: all(len(each.node.members.configuration.voters) == 3 for each in nodes), "all vote")
+        return nodes
+
+    def newcomer(self, name: str, member: ServedNode) -> NodeConfig:
+        config = self.config(name, initial_cluster_state="existing")
+        return replace(config, initial_cluster=(config.raft_address, member.config.raft_address))
+
+
+@pytest.fixture
+def named(tmp_path: Path, free_port: Callable[[], int]) -> Iterator[Named]:
+    with LoopThread() as thread:
+        named = Named(thread, tmp_path, free_port)
+        yield named
+        for node in named.nodes:
+            node.end()
+
+
+def listed(node: ServedNode) -> dict[str, pb.Member]:
+    response = ClusterStub(node.channel).MemberList(pb.MemberListRequest(), timeout=CALL_SECONDS)
+    return {member.name: member for member in response.members}
+
+
+def add(node: ServedNode, config: NodeConfig, *, is_learner: bool = False) -> int:
+    request = pb.MemberAddRequest(peerURLs=[str(config.peer_url)], isLearner=is_learner)
+    return int(ClusterStub(node.channel).MemberAdd(request, timeout=CALL_SECONDS).member.ID)
+
+
+def test_nodes_that_start_together_get_different_ids(named: Named) -> None:
+    nodes = named.three()
+    assert {name: member.ID for name, member in listed(nodes[0]).items()} == {
+        each.config.name: each.node.node_id for each in nodes
+    }
+    assert {member.id: member.name for member in nodes[1].status().members}.keys() == {1, 2, 3}
+
+
+def test_directory_keeps_its_id_and_adopts_the_name(named: Named) -> None:
+    config = named.config("a")
+    named.start(replace(config, node_id=7, name=None)).end()
+    node = named.start(config)
+    wait_until(lambda: "a" in listed(node), "the name is on record")
+    assert listed(node)["a"].ID == 7
+
+
+def test_added_learner_gets_its_id_and_can_be_promoted(named: Named) -> None:
+    first = named.start(named.config("a"))
+    add(first, named.config("never started"))
+    config = named.newcomer("b", first)
+    node_id = add(first, config, is_learner=True)
+    assert named.start(config).node.node_id == node_id == 3
+    assert listed(first)["b"].isLearner
+    ClusterStub(first.channel).MemberPromote(pb.MemberPromoteRequest(ID=node_id), timeout=CALL_SECONDS)
+    assert not listed(first)["b"].isLearner
+
+
+def test_existing_cluster_refuses_a_node_that_was_not_added(named: Named) -> None:
+    first = named.start(named.config("a"))
+    with pytest.raises(JoinRefused, match="etcdctl member add"):
+        named.start(named.newcomer("b", first))
+
+
+def test_first_start_needs_the_own_address_in_the_list(named: Named) -> None:
+    with pytest.raises(ConfigurationError, match="--initial-cluster lacks"):
+        named.start(named.config("a", initial_cluster=(named.config("b").raft_address,)))
+
+
+def test_removed_member_stays_out_until_it_is_added(named: Named) -> None:
+    first, _, third = named.three()
+    ClusterStub(first.channel).MemberRemove(pb.MemberRemoveRequest(ID=third.node.node_id), timeout=CALL_SECONDS)
+    wait_until(third.node.removed.done, "it knows of its removal")
+    third.stop()
+    with pytest.raises(JoinRefused, match="no member was added"):
+        named.start(third.config)
+    assert add(first, third.config) == named.start(third.config).node.node_id == 4
+
+
+@pytest.mark.parametrize("advertises_it", [True, False])
+def test_running_member_is_updated_and_then_restarted(named: Named, advertises_it: bool) -> None:
+    moved, other, _ = named.three()
+    url = named.url()
+    request = pb.MemberUpdateRequest(ID=moved.node.node_id, peerURLs=[url])
+    ClusterStub(other.channel).MemberUpdate(request, timeout=CALL_SECONDS)
+    assert other.put(b"key", b"before").state == common_pb2.OK
+    moved.stop()
+    advertised = url if advertises_it else str(moved.config.peer_url)
+    moved = named.start(replace(moved.config, name="moved", listen_peer_urls=(url,), advertise_peer_url=advertised))
+    wait_until(lambda: "moved" in listed(moved), "it hears the leader, and has stated its name and address")
+    assert listed(moved)["moved"].peerURLs == [url]
+
+
+@pytest.mark.parametrize("kind", ["http2", "grpcio"])
+def test_only_urls_with_https_speak_tls(named: Named, kind: RpcServerKind) -> None:
+    plain, secure = named.url(), named.url("https")
+    urls = {"listen_client_urls": (plain, secure), "advertise_client_urls": (plain, secure)}
+    node = named.start(named.config("a", **urls, auto_tls=True, rpc_server=kind))
+    assert listed(node)["a"].clientURLs == [plain, secure]
+    assert node.tls.kv is not None
+    trust = grpc.ssl_channel_credentials(node.tls.kv.certificates.current.cert_pem)
+    with grpc.secure_channel(secure.removeprefix("https://"), trust) as channel:
+        assert RaftServiceStub(channel).Status(common_pb2.Null(), timeout=CALL_SECONDS).state == common_pb2.OK
+
+
+def unchecked_tls() -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    return context
+
+
+def test_metrics_are_served_at_each_url(named: Named) -> None:
+    config = named.config("a", listen_metrics_urls=(named.url(), named.url("https")), auto_tls=True)
+    named.start(config)
+    plain, secure = (url.address for url in config.metrics_listeners)
+    for connection in (HTTPConnection(*plain), HTTPSConnection(*secure, context=unchecked_tls())):
+        with closing(connection):
+            connection.request("GET", "/metrics")
+            assert connection.getresponse().status == 200
+
+
+def negotiated(named: Named, context: ssl.SSLContext, **settings: Any) -> tuple[str, str]:
+    """Return the cipher and the version that a client gets from a node with these settings."""
+    config = named.config("a", listen_client_urls=(named.url("https"),), auto_tls=True, **settings)
+    named.start(config)
+    with closing(HTTPSConnection(config.kv_address, context=context)) as connection:
+        connection.connect()
+        return connection.sock.cipher()[:2]
+
+
+def test_tls_keeps_to_the_given_version_and_suites(named: Named) -> None:
+    suites = ("TLS_RSA_WITH_RC4_128_SHA", "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305")
+    found = negotiated(named, unchecked_tls(), tls_max_version="TLS1.2", cipher_suites=suites)
+    assert found == ("ECDHE-ECDSA-CHACHA20-POLY1305", "TLSv1.2")
+
+
+def test_tls_below_the_minimum_version_is_refused(named: Named) -> None:
+    context = unchecked_tls()
+    context.maximum_version = ssl.TLSVersion.TLSv1_2
+    with pytest.raises(ssl.SSLError, match="PROTOCOL_VERSION"):
+        negotiated(named, context, tls_min_version="TLS1.3")
+
+
+def test_suites_that_no_node_uses_are_refused(named: Named) -> None:
+    with pytest.raises(ConfigurationError, match="--cipher-suites has no suite"):
+        negotiated(named, unchecked_tls(), cipher_suites=("TLS_RSA_WITH_RC4_128_SHA",))
