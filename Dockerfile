@@ -2,6 +2,7 @@
 #   docker build -t meteorakvs/meteora .
 #   docker run --rm --name meteora -p 5000:5000 -p 7000:7000 -v meteora:/var/lib/meteora meteorakvs/meteora
 # Every option of `meteora start` can be set as METEORA_ and its long name: -e METEORA_ID=2.
+# With --entrypoint etcd, the node takes etcd's flags and variables.
 # Nothing but the volume is written to: --read-only works.
 
 ARG PYTHON_TAG=3.13.11-slim-trixie
@@ -22,7 +23,8 @@ COPY pyproject.toml README.md LICENSE ./
 COPY src ./src
 COPY tools/compile_modules.py ./tools/
 RUN METEORA_COMPILE=1 pip wheel --no-cache-dir --no-deps --no-build-isolation --wheel-dir /wheels . \
-    && pip --python /opt/meteora/bin/python install --no-cache-dir --no-deps --no-index /wheels/*.whl
+    && pip --python /opt/meteora/bin/python install --no-cache-dir --no-deps --no-index /wheels/*.whl \
+    && ln -s meteora /opt/meteora/bin/etcd
 
 FROM python:${PYTHON_TAG}
 ARG VERSION=unknown

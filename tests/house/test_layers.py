@@ -113,6 +113,7 @@ LIBRARIES: dict[str, set[str]] = {
     "ssl": {"client", "pem", "tls"},
     "tomllib": {"cli"},
     "uvloop": {"cli", "server"},
+    "yaml": {"cli"},
 }
 """The rooms that may know a library. One that isn't listed here is either the standard library's or not ours."""
 

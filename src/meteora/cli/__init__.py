@@ -1,9 +1,9 @@
 """The command `meteora`.
 
-Each group of commands has a module: `start` runs a node. `kv`, `watch`, `transactions`, `locks` and `leases` use keys.
-`cluster` shows and changes the members, and `users` the users and roles. `disk` checks the data of a stopped node, or
-makes a new cluster of it. `backup` takes and restores backups, `export` writes and reads keys as lines of JSON.
-`configuration` shows a node's settings, and `completion` is for shells.
+Each group of commands has a module: `start` and `etcd` run a node. `kv`, `watch`, `transactions`, `locks` and `leases`
+use keys. `cluster` shows and changes the members, and `users` the users and roles. `disk` checks the data of a stopped
+node, or makes a new cluster of it. `backup` takes and restores backups, `export` writes and reads keys as lines of
+JSON. `configuration` shows a node's settings, and `completion` is for shells.
 
 Rule: an error is one line on stderr that begins with `meteora: error:`, and an exit status that gives its kind
 (`exit_status`). A command imports slow modules only when it needs them.
@@ -12,6 +12,7 @@ Rule: an error is one line on stderr that begins with `meteora: error:`, and an 
 import sys
 from collections.abc import Sequence
 from importlib.util import find_spec
+from pathlib import Path
 from typing import NoReturn
 
 import click
@@ -23,6 +24,7 @@ from meteora.cli.completion import completion
 from meteora.cli.configuration import config
 from meteora.cli.disk import downgrade, recover, verify
 from meteora.cli.error_messages import with_options, words_of
+from meteora.cli.etcd.command import etcd
 from meteora.cli.exit_status import FAILED, INTERRUPTED, SUCCESS, USAGE, exit_status_of
 from meteora.cli.export import export, import_
 from meteora.cli.help_text import examples, listing
@@ -77,6 +79,7 @@ def commands(context: click.Context) -> None:
 
 for command in (
     start,
+    etcd,
     put,
     get,
     delete,
@@ -107,9 +110,10 @@ for command in (
 
 
 def main() -> NoReturn:
-    """Run the command line of this process, and exit with its status."""
+    """Run the command line of this process, and exit with its status. A link named etcd runs `meteora etcd`."""
     occupy_standard_descriptors()
-    sys.exit(run(sys.argv[1:]))
+    program, *arguments = sys.argv
+    sys.exit(run(["etcd", *arguments] if Path(program).name == "etcd" else arguments))
 
 
 def run(arguments: Sequence[str]) -> int:

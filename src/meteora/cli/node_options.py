@@ -14,6 +14,7 @@ import click
 from click.core import ParameterSource
 
 from meteora.cli.config_file import nearest, read_config_file
+from meteora.cli.etcd.flags import flag_of_variable
 from meteora.cli.node_settings import checked
 from meteora.cli.origins import config_file, placed, remember_file
 from meteora.cli.parameters import EnvironmentOption, type_of
@@ -155,6 +156,8 @@ _SERVICE_VARIABLE: Final = re.compile(
 def warnings_of(environment: Mapping[str, str]) -> Iterator[str]:
     """Yield warnings about variables that have no effect. They are no errors: a variable may be another program's."""
     known = {setting.variable for setting in SETTINGS} | _CLIENT_VARIABLES | {CONFIG_VARIABLE, _BUILD_VARIABLE}
+    if of_etcd := [name for name, value in sorted(environment.items()) if value and flag_of_variable(name)]:
+        yield f"only `meteora etcd` reads etcd's variables, so these have no effect: {', '.join(of_etcd)}"
     for name in sorted(environment):
         if name.startswith("\ufeffMETEORA_"):
             yield f"{name[1:]} is not set: its name begins with a byte order mark, as in a file that is saved with one"

@@ -136,12 +136,12 @@ def _with_timers(config: NodeConfig) -> NodeConfig:
     election = config.election_timeout_seconds or 10 * heartbeat
     if heartbeat < MIN_HEARTBEAT_SECONDS or election > MAX_ELECTION_SECONDS:
         raise ConfigurationError(
-            f"--heartbeat-seconds must be at least {MIN_HEARTBEAT_SECONDS:g}, and --election-timeout-seconds at most "
-            f"{MAX_ELECTION_SECONDS:g}"
+            f"--heartbeat-seconds must be at least {MIN_HEARTBEAT_SECONDS:g} s, and --election-timeout-seconds at most "
+            f"{MAX_ELECTION_SECONDS:g} s"
         )
     if round(election / heartbeat, 6) < MIN_HEARTBEATS_PER_ELECTION:
         raise ConfigurationError(
-            f"--election-timeout-seconds {election:g} is less than {MIN_HEARTBEATS_PER_ELECTION} heartbeats of "
+            f"--election-timeout-seconds is {election:g} s, less than {MIN_HEARTBEATS_PER_ELECTION} heartbeats of "
             f"{heartbeat:g} s"
         )
     if config.lease_reads and config.timing != NodeConfig(tick_seconds=config.tick_seconds).timing:

@@ -15,6 +15,8 @@ _ONE_DASH: Final = re.compile(r"-([a-z][a-z0-9_-]*)(=|$)")
 def reject_one_dash(context: click.Context, arguments: Sequence[str]) -> None:
     """Raise `UsageError` for such an option of the context's command, or of its subcommand. Values may be anything."""
     command = context.command
+    if command.name == "etcd":
+        return
     options = {
         name: each for each in command.get_params(context) if isinstance(each, click.Option) for name in each.opts
     }

@@ -1,7 +1,7 @@
 """The command that runs a node. Its options are the settings that `NodeConfig` declares."""
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import click
@@ -37,10 +37,13 @@ def start(context: click.Context, /, **_options: Any) -> int:
     return SUCCESS
 
 
-def serve(config: NodeConfig, **hooks: Callable[[], None]) -> None:
-    """Load the server, and run a node. `hooks` are for `meteora.server.run`."""
+def serve(config: NodeConfig, warnings: Sequence[str] | None = None, **hooks: Callable[[], None]) -> None:
+    """Load the server, and run a node. `hooks` are for `meteora.server.run`.
+
+    The node first logs `warnings`; by default, those about the environment.
+    """
     quieten_grpc()
     # Loading the server takes longer than a client's whole command. So wrong settings are rejected before.
     from meteora.server import run  # noqa: PLC0415
 
-    run(config, tuple(warnings_of(os.environ)), **hooks)
+    run(config, tuple(warnings_of(os.environ)) if warnings is None else warnings, **hooks)

@@ -27,7 +27,7 @@ Run = Callable[..., Ended]
 def no_settings(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nothing in the environment of whoever runs the tests."""
     for name in list(os.environ):
-        if name.startswith("METEORA_"):
+        if name.startswith(("METEORA_", "ETCD_")):
             monkeypatch.delenv(name)
     # Set by the commands for their own process, which is this one.
     monkeypatch.setenv("GRPC_VERBOSITY", "NONE")

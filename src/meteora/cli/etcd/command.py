@@ -1,0 +1,97 @@
+"""The command that runs a node by etcd's flags."""
+
+import os
+from collections.abc import Iterable, Mapping
+
+import click
+from click.core import ParameterSource
+
+from meteora import __version__
+from meteora.cli.error_messages import words_of
+from meteora.cli.etcd.flags import AS_GIVEN, CONFIG_FILE, CONVERTED, IGNORED, REFUSED
+from meteora.cli.etcd.sources import HELP, VERSION, gather, parse_arguments
+from meteora.cli.etcd.translation import Translation, in_terms_of_etcd, translate
+from meteora.cli.exit_status import SUCCESS
+from meteora.cli.help_text import examples, listing
+from meteora.cli.node_options import node_config, warnings_of
+from meteora.cli.start import serve, start
+from meteora.config import SETTINGS, NodeConfig
+from meteora.errors import ConfigurationError
+
+
+def _flags(title: str, flags: Iterable[str]) -> str:
+    return listing(title, *(f"--{flag}" for flag in sorted(flags)))
+
+
+@click.command(
+    context_settings={"ignore_unknown_options": True},
+    options_metavar="",
+    epilog=examples(
+        "meteora etcd",
+        "meteora etcd --name a --listen-client-urls http://10.0.0.1:2379,http://127.0.0.1:2379",
+        "meteora etcd --config-file /etc/etcd/etcd.conf.yml",
+        "ETCD_NAME=a ETCD_DATA_DIR=/var/lib/etcd meteora etcd",
+    ),
+    add_help_option=False,
+)
+@click.argument("flags", nargs=-1, type=click.UNPROCESSED)
+@click.pass_context
+def etcd(context: click.Context, flags: tuple[str, ...]) -> int:
+    """Run a node of Meteora by etcd's flags.
+
+    The flags, the ETCD_ variables and the YAML file of --config-file are those of etcd 3.5 and 3.6, with their
+    defaults. METEORA_ variables set what these leave open. A link named etcd to the program meteora runs this command.
+    """
+    arguments = parse_arguments(flags)
+    if HELP in arguments:
+        honoured = _flags("Honoured", {CONFIG_FILE, VERSION, *AS_GIVEN, *CONVERTED})
+        click.echo(
+            "\n\n".join((context.get_help(), honoured, _flags("Ignored", IGNORED), _refusals())).replace("\b\n", "")
+        )
+    elif VERSION in arguments:
+        from meteora.server.services.etcd.version import VERSION as API_VERSION  # noqa: PLC0415  takes long to load
+
+        click.echo(f"etcd Version: {API_VERSION}\nThis is Meteora {__version__}, which speaks the API of that release.")
+    else:
+        serve(*configured(arguments))
+    return SUCCESS
+
+
+def _refusals() -> str:
+    return listing("Refused", *(f"--{flag}: {refusal.reason}" for flag, refusal in sorted(REFUSED.items())))
+
+
+def configured(arguments: Mapping[str, str]) -> tuple[NodeConfig, list[str]]:
+    """Return the settings for a parsed command line and this process's environment, and the warnings to log.
+
+    Raise `ConfigurationError`.
+    """
+    given = gather(arguments, os.environ)
+    try:
+        translation = translate(given.values)
+        config = _node_config(translation)
+    except (ConfigurationError, click.UsageError) as error:
+        message = in_terms_of_etcd(words_of(error) if isinstance(error, click.UsageError) else str(error))
+        raise ConfigurationError(f"{given.file}: {message}" if given.file else message) from None
+    others = {name: value for name, value in os.environ.items() if "METEORA_" in name}
+    return config, [*given.warnings, *translation.warnings, *warnings_of(others)]
+
+
+def _node_config(translation: Translation) -> NodeConfig:
+    """Return the settings of `meteora start` with the translated options."""
+    context = start.make_context("start", [])
+    options = {option.name: option for option in start.params}
+    for setting in SETTINGS:
+        is_default = context.get_parameter_source(setting.field) is ParameterSource.DEFAULT
+        text = translation.given.get(setting.key, translation.defaults.get(setting.key) if is_default else None)
+        if text is not None:
+            context.set_parameter_source(setting.field, ParameterSource.COMMANDLINE)
+            context.params[setting.field] = _converted(context, options[setting.field], text)
+    return node_config(context)
+
+
+def _converted(context: click.Context, option: click.Parameter, text: str) -> object:
+    try:
+        return option.type_cast_value(context, text)
+    except click.BadParameter as error:
+        raise ConfigurationError(f"{option.opts[-1]}: {error.message}") from None

@@ -1,0 +1,170 @@
+"""All flags of etcd 3.5 and 3.6, by what a node does with them. Each can also have the prefix `experimental-`.
+
+Rule: a flag about security or durability is ignored only if a node is at least as safe without it.
+"""
+
+from typing import Final, NamedTuple
+
+CONFIG_FILE: Final = "config-file"
+
+CLIENT_TLS: Final = (
+    "cert-file",
+    "key-file",
+    "trusted-ca-file",
+    "client-cert-auth",
+    "auto-tls",
+    "client-cert-allowed-cn",
+    "client-cert-allowed-hostname",
+)
+PEER_TLS: Final = tuple(f"peer-{flag.replace('client-cert-allowed', 'cert-allowed')}" for flag in CLIENT_TLS)
+
+AS_GIVEN: Final = {
+    "name": "name",
+    "data-dir": "data-directory",
+    "auth-token-ttl": "auth-token-ttl-seconds",
+    **{flag: flag for flag in (*CLIENT_TLS, *PEER_TLS) if "allowed" not in flag},
+    **{
+        flag: flag
+        for flag in (
+            "listen-peer-urls",
+            "listen-metrics-urls",
+            "advertise-client-urls",
+            "initial-cluster-state",
+            "max-request-bytes",
+            "snapshot-catchup-entries",
+            "cors",
+            "cipher-suites",
+            "tls-min-version",
+            "tls-max-version",
+        )
+    },
+}
+"""Flags whose values a node takes as they are, with the keys of its settings."""
+
+CONVERTED: Final = {
+    "listen-client-urls": "listen-client-urls",
+    "listen-client-http-urls": "listen-client-urls",
+    "initial-advertise-peer-urls": "advertise-peer-url",
+    "initial-cluster": "initial-cluster",
+    "heartbeat-interval": "heartbeat-seconds",
+    "election-timeout": "election-timeout-seconds",
+    "quota-backend-bytes": "quota-bytes",
+    "auto-compaction-retention": "history",
+    "auto-compaction-mode": "history",
+    "watch-progress-notify-interval": "watch-progress-seconds",
+    "client-cert-allowed-hostname": "client-allowed-names",
+    "client-cert-allowed-cn": "client-allowed-names",
+    "peer-cert-allowed-cn": "peer-allowed-names",
+    "peer-cert-allowed-hostname": "peer-allowed-names",
+    "log-level": "log-level",
+    "log-format": "log-format",
+}
+"""The same for flags with another unit or syntax."""
+
+
+class Refusal(NamedTuple):
+    """Why a node does not start with a flag."""
+
+    reason: str
+    harmless: str = ""
+    """A regular expression for the values that ask for nothing."""
+
+
+_NO_DISCOVERY: Final = Refusal("there is no discovery: list the members in --initial-cluster")
+_NO_REVOCATION: Final = Refusal("a node checks no revocation lists: name the allowed certificates, or replace the CA")
+_ONE_CERTIFICATE: Final = Refusal("a node shows its peers one certificate: give --peer-cert-file one for both uses")
+
+REFUSED: Final = {
+    "discovery": _NO_DISCOVERY,
+    "discovery-srv": _NO_DISCOVERY,
+    "discovery-endpoints": _NO_DISCOVERY,
+    "client-crl-file": _NO_REVOCATION,
+    "peer-crl-file": _NO_REVOCATION,
+    "peer-client-cert-file": _ONE_CERTIFICATE,
+    "peer-client-key-file": _ONE_CERTIFICATE,
+    "wal-dir": Refusal("the log is in the data directory: put --data-dir on the disk that is meant for the log"),
+    "force-new-cluster": Refusal("run `meteora recover --force-new-cluster -d DIRECTORY` once instead", "false"),
+    "auth-token": Refusal("tokens are no JWTs: leave the flag out, and set their time by --auth-token-ttl", "simple"),
+    "host-whitelist": Refusal("a node checks no Host header; it refuses all web pages but those of --cors", r"\*"),
+    "max-txn-ops": Refusal("a transaction has at most 128 operations", r"\d\d?|1[01]\d|12[0-8]"),
+    "proxy": Refusal("there is no proxy mode: give clients the addresses of the members", "off|false"),
+}
+
+_IGNORED_SWITCHES: Final = (
+    "compact-hash-check-enabled",
+    "debug",
+    "discovery-insecure-skip-tls-verify",
+    "discovery-insecure-transport",
+    "enable-distributed-tracing",
+    "enable-grpc-gateway",
+    "enable-lease-checkpoint",
+    "enable-lease-checkpoint-persist",
+    "enable-log-rotation",
+    "enable-pprof",
+    "enable-v2",
+    "initial-corrupt-check",
+    "initial-election-tick-advance",
+    "memory-mlock",
+    "peer-skip-client-san-verification",
+    "pre-vote",
+    "socket-reuse-address",
+    "socket-reuse-port",
+    "stop-grpc-service-on-defrag",
+    "strict-reconfig-check",
+    "txn-mode-write-with-shared-buffer",
+    "unsafe-no-fsync",
+)
+
+IGNORED: Final = (
+    *_IGNORED_SWITCHES,
+    *(f"backend-{part}" for part in ("batch-interval", "batch-limit", "bbolt-freelist-type")),
+    *(f"discovery-{part}" for part in ("cacert", "cert", "key", "user", "password", "token", "fallback", "proxy")),
+    *(f"discovery-{part}-timeout" for part in ("dial", "request", "keepalive")),
+    *(f"distributed-tracing-{part}" for part in ("address", "instance-id", "sampling-rate", "service-name")),
+    *(f"grpc-keepalive-{part}" for part in ("interval", "min-time", "timeout")),
+    *(f"proxy-{part}-timeout" for part in ("dial", "read", "write")),
+    "bcrypt-cost",  # New passwords are hashed by argon2id.
+    "bootstrap-defrag-threshold-megabytes",
+    "client-cert-file",  # With these two, etcd's gateway calls its own gRPC server.
+    "client-key-file",
+    "compact-hash-check-time",  # Members compare their states each second.
+    "compaction-batch-limit",
+    "compaction-sleep-interval",
+    "corrupt-check-time",
+    "discovery-keepalive-time",
+    "discovery-srv-name",
+    "downgrade-check-time",
+    "enable-v2v3",
+    "feature-gates",
+    "initial-cluster-token",  # Each new cluster draws its id.
+    "log-outputs",
+    "log-rotation-config-json",
+    "logger",
+    "max-concurrent-streams",
+    "max-learners",
+    "max-snapshots",
+    "max-wals",
+    "metrics",
+    "proxy-failure-wait",
+    "proxy-refresh-interval",
+    "raft-read-timeout",
+    "raft-write-timeout",
+    "self-signed-cert-validity",  # A node renews the certificates that it makes.
+    "snapshot-count",
+    "v2-deprecation",
+    "warning-apply-duration",
+    "warning-unary-request-duration",
+)
+
+SWITCHES: Final = frozenset(
+    {*_IGNORED_SWITCHES, "auto-tls", "client-cert-auth", "peer-auto-tls", "peer-client-cert-auth", "force-new-cluster"}
+)
+"""Flags that are true without a value, and take one only after `=`."""
+
+FLAGS: Final = frozenset({CONFIG_FILE, *AS_GIVEN, *CONVERTED, *REFUSED, *IGNORED})
+
+
+def flag_of_variable(variable: str) -> str | None:
+    """Return the flag that a variable such as ETCD_DATA_DIR sets; None if it sets none."""
+    flag = variable.removeprefix("ETCD_").lower().replace("_", "-").removeprefix("experimental-")
+    return flag if variable.startswith("ETCD_") and variable.isupper() and flag in FLAGS else None

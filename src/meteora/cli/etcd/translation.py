@@ -1,0 +1,186 @@
+"""From etcd's flags to the settings of a node, as the options of `meteora start` would give them."""
+
+import re
+from collections.abc import Iterator, Mapping
+from typing import Final, NamedTuple
+
+from meteora.addresses import Url, parse_url
+from meteora.cli.etcd.flags import AS_GIVEN, CLIENT_TLS, CONVERTED, IGNORED, PEER_TLS, REFUSED
+from meteora.durations import parse_duration
+from meteora.errors import ConfigurationError
+from meteora.retention import UNTIL_COMPACT
+
+_PEER_URL: Final = "http://localhost:2380"
+_CLIENT_URL: Final = "http://localhost:2379"
+_QUOTA_BYTES: Final = 2 << 30
+
+_LOG_LEVELS: Final = {"warn": "warning", "dpanic": "error", "panic": "error", "fatal": "error"}
+
+Flags = Mapping[str, str]
+_Settings = Iterator[tuple[str, object]]
+
+
+class Translation(NamedTuple):
+    """Settings of a node by their keys, as text."""
+
+    given: dict[str, str]
+    defaults: dict[str, str]
+    """etcd's defaults. They count where Meteora's own variables are silent, too."""
+    warnings: list[str]
+
+
+def translate(flags: Flags) -> Translation:
+    """Return the settings for etcd's flags. Raise `ConfigurationError` for a wrong flag, or one that is refused."""
+    for flag, (reason, harmless) in REFUSED.items():
+        if flag in flags and not re.fullmatch(harmless, flags[flag]):
+            raise ConfigurationError(f"--{flag} is not supported: {reason}")
+    ignored = ", ".join(f"--{flag}" for flag in flags if flag in IGNORED or flag in REFUSED)
+    warnings = [f"these flags of etcd have no effect in Meteora: {ignored}"] if ignored else []
+    peer_urls = _own_peer_urls(flags)
+    if len(peer_urls) > 1:
+        warnings.append(f"a member has one peer URL: this node advertises {peer_urls[0]}")
+    if unused := _unused_tls(flags, peer_urls):
+        warnings.append(
+            f"these flags have no effect, as in etcd: {', '.join(f'--{flag} {why}' for flag, why in unused.items())}"
+        )
+    flags = {flag: value for flag, value in flags.items() if flag not in unused}
+    given: dict[str, object] = {key: flags[flag] for flag, key in AS_GIVEN.items() if flag in flags}
+    given |= dict((*_addresses(flags, peer_urls), *_access(flags), *_times(flags), *_storage(flags), *_logs(flags)))
+    return Translation({key: str(value) for key, value in given.items()}, _defaults(flags), warnings)
+
+
+def in_terms_of_etcd(message: str) -> str:
+    """Return a message about a node's options with etcd's flags in their place."""
+    flags = {key: flag for flag, key in reversed({**AS_GIVEN, **CONVERTED}.items())}
+    return re.sub(r"(?<=--)[a-z-]+", lambda key: flags.get(key[0], key[0]), message)
+
+
+def _defaults(flags: Flags) -> dict[str, str]:
+    name, election_seconds = flags.get("name", "default"), _number(flags, "election-timeout", 1000) / 1000
+    return {
+        "name": name,
+        "data-directory": f"{name}.etcd",
+        "listen-client-urls": _CLIENT_URL,
+        "listen-peer-urls": _PEER_URL,
+        "initial-cluster-state": "new",
+        "election-timeout-seconds": "1",
+        "request-timeout-seconds": str(5 + 2 * election_seconds),
+        "quota-bytes": str(_QUOTA_BYTES),
+        "history": UNTIL_COMPACT,
+        "etcd-metrics": "true",
+        "log-format": "json",
+    }
+
+
+def _own_peer_urls(flags: Flags) -> list[Url]:
+    """Return the URLs that this node may advertise, first those in the list of members; none for the default."""
+    listed = _members(flags).get(flags.get("name", "default"), [])
+    urls = _urls(flags, "initial-advertise-peer-urls") or listed
+    if not urls and any(not url.address.port for url in _urls(flags, "listen-peer-urls")):
+        return [parse_url(_PEER_URL)]
+    return sorted(urls, key=lambda url: (url not in listed, url))
+
+
+def _members(flags: Flags) -> dict[str, list[Url]]:
+    """Return the peer URLs of each member of --initial-cluster, in one order however they were listed."""
+    members: dict[str, list[Url]] = {}
+    for entry in _items(flags, "initial-cluster"):
+        name, _, url = entry.rpartition("=")
+        # `member add` lists those that have not started without a name.
+        members.setdefault(name.strip() or url, []).append(_url("initial-cluster", url))
+    return {name: sorted(urls) for name, urls in members.items()}
+
+
+def _addresses(flags: Flags, peer_urls: list[Url]) -> _Settings:
+    if clients := [*_items(flags, "listen-client-urls"), *_items(flags, "listen-client-http-urls")]:
+        yield "listen-client-urls", ",".join(clients if "listen-client-urls" in flags else [_CLIENT_URL, *clients])
+    if peer_urls:
+        yield "advertise-peer-url", peer_urls[0]
+    members = _members(flags)
+    is_alone = members.keys() == {flags.get("name", "default")} or members == {"default": [parse_url(_PEER_URL)]}
+    if members and not is_alone:
+        # The first node of the list founds the cluster, and etcd's members may each have another order.
+        yield "initial-cluster", ",".join(sorted(str(urls[0].address) for urls in members.values()))
+
+
+def _unused_tls(flags: Flags, peer_urls: list[Url]) -> dict[str, str]:
+    """Return the flags of TLS without an effect, with the reasons. The scheme of a URL decides whether it has TLS."""
+    listened = ("listen-client-urls", "listen-client-http-urls", "listen-metrics-urls")
+    clients = [url for flag in listened for url in _urls(flags, flag)]
+    peers = [*_urls(flags, "listen-peer-urls"), *peer_urls[:1]]
+    unused: dict[str, str] = {}
+    for group, urls, prefix in ((CLIENT_TLS, clients, ""), (PEER_TLS, peers, "peer-")):
+        if not any(url.is_tls for url in urls):
+            unused |= dict.fromkeys(group, "(no URL has https)")
+        elif f"{prefix}cert-file" in flags:
+            unused[f"{prefix}auto-tls"] = "(there is a certificate)"
+    return {flag: why for flag, why in unused.items() if flags.get(flag, "false") != "false"}
+
+
+def _access(flags: Flags) -> _Settings:
+    if flags.get("client-cert-auth") == "true":
+        yield "cert-users", "true"
+    for side in ("client", "peer"):
+        names = [f"CN={name}" for name in _items(flags, f"{side}-cert-allowed-cn")]
+        hosts = [f"SAN={name}" for name in _items(flags, f"{side}-cert-allowed-hostname")]
+        if names and hosts:
+            raise ConfigurationError(f"--{side}-cert-allowed-cn and --{side}-cert-allowed-hostname exclude each other")
+        if names or hosts:
+            yield f"{side}-allowed-names", ",".join(names or hosts)
+
+
+def _times(flags: Flags) -> _Settings:
+    for flag in ("heartbeat-interval", "election-timeout"):
+        if flag in flags:
+            yield CONVERTED[flag], _number(flags, flag) / 1000
+    if seconds := _seconds(flags, "watch-progress-notify-interval"):
+        yield "watch-progress-seconds", seconds
+
+
+def _storage(flags: Flags) -> _Settings:
+    if quota_bytes := _number(flags, "quota-backend-bytes"):
+        yield "quota-bytes", max(quota_bytes, 0)
+    mode, retention = flags.get("auto-compaction-mode", "periodic"), "auto-compaction-retention"
+    if mode not in {"periodic", "revision"}:
+        raise ConfigurationError(f"--auto-compaction-mode is {mode!r}: expected periodic or revision")
+    if mode == "revision" or flags.get(retention, "").isdecimal():
+        if count := _number(flags, retention):
+            yield "history", f"{count}{'rev' if mode == 'revision' else 'h'}"
+    elif _seconds(flags, retention):
+        yield "history", flags[retention]
+
+
+def _logs(flags: Flags) -> _Settings:
+    if level := flags.get("log-level", "").lower():
+        yield "log-level", _LOG_LEVELS.get(level, level)
+    if form := flags.get("log-format"):
+        yield "log-format", "text" if form == "console" else form
+
+
+def _items(flags: Flags, flag: str) -> list[str]:
+    return [item.strip() for item in flags.get(flag, "").split(",") if item.strip()]
+
+
+def _urls(flags: Flags, flag: str) -> list[Url]:
+    return [_url(flag, item) for item in _items(flags, flag)]
+
+
+def _url(flag: str, text: str) -> Url:
+    try:
+        return parse_url(text, min_port=0 if flag.startswith("listen") else 1)
+    except ConfigurationError as error:
+        raise ConfigurationError(f"--{flag} {error}") from None
+
+
+def _number(flags: Flags, flag: str, default: int = 0) -> int:
+    text = flags.get(flag, str(default))
+    if not re.fullmatch(r"-?[0-9]{1,19}", text):
+        raise ConfigurationError(f"--{flag} is {text!r}: expected a whole number")
+    return int(text)
+
+
+def _seconds(flags: Flags, flag: str) -> float:
+    try:
+        return parse_duration(flags.get(flag, "0"))
+    except ValueError as error:
+        raise ConfigurationError(f"--{flag} {error}") from None
