@@ -5,6 +5,7 @@ work of the machine shows in the plots.
 """
 
 import argparse
+import json
 import threading
 import time
 from pathlib import Path
@@ -21,11 +22,12 @@ LOAD_SECONDS = 112.0
 START_SECONDS = 60.0
 
 PICTURES = {
-    "status-light.png": ("light", 1120),
-    "status-dark.png": ("dark", 1120),
-    "status-phone.png": ("light", 375),
+    "status-light.png": ("light", 1120, "/"),
+    "status-dark.png": ("dark", 1120, "/"),
+    "status-phone.png": ("light", 375, "/"),
+    "keys.png": ("light", 1120, "/keys#prefix=shop/&key=shop/settings"),
 }
-"""By the name: the colours, and the width of the page."""
+"""By the name: the colours, the width and the path of the page."""
 
 
 def work(number: int, endpoints: list[str], stopped: threading.Event) -> None:
@@ -53,13 +55,29 @@ def leader(endpoints: list[str]) -> str:
     raise SystemExit(f"the nodes were no cluster within {START_SECONDS:g} s")
 
 
+def fill(endpoints: list[str]) -> None:
+    """Write the keys that the picture of the keys shows."""
+    with Client(endpoints) as client:
+        for folder, count in (("carts", 37), ("orders", 420), ("products", 64)):
+            for number in range(count):
+                client.put(f"shop/{folder}/{number}", "")
+        client.put("shop/banner", "Sale")
+        for workers in (4, None, 16):
+            time.sleep(2)  # The times in the history differ.
+            if workers is None:
+                client.delete("shop/settings")
+            else:
+                client.put("shop/settings", json.dumps({"currency": "EUR", "workers": workers}))
+
+
 def take(browser: Chromium, address: str, folder: Path) -> None:
     """All pictures of one node's page."""
-    for name, (scheme, width) in PICTURES.items():
-        browser.resize(width, 600)
+    for name, (scheme, width, path) in PICTURES.items():
+        browser.resize(width, 400)
         browser.prefer(scheme)
-        browser.open(f"http://{address}/")
-        browser.wait_until("document.querySelectorAll('#members tr').length === 3")
+        browser.open(f"http://{address}{path}")
+        browser.wait_until("document.querySelectorAll('#members tr, #detail time:not(:empty)').length === 3")
+        browser.wait_until("!document.querySelector('[aria-busy=true]')")
         browser.resize(width, browser.evaluate("document.documentElement.scrollHeight"))
         picture = folder / name
         picture.write_bytes(browser.picture())
@@ -69,6 +87,7 @@ def take(browser: Chromium, address: str, folder: Path) -> None:
 def load_and_take(endpoints: list[str], seconds: float, folder: Path) -> None:
     """Pictures of the leader after `seconds` of load."""
     address, stopped = leader(endpoints), threading.Event()
+    fill(endpoints)
     workers = [threading.Thread(target=work, args=(number, endpoints, stopped)) for number in range(3)]
     # Its start would show in the plots.
     with Chromium() as browser:

@@ -130,6 +130,15 @@ def test_long_names_and_numbers_fit_the_page(three: ClusterProcesses, browser: c
     assert browser.evaluate(too_long) == 0
 
 
+def test_the_page_shows_the_figures_of_the_store(three: ClusterProcesses, browser: chromium.Chromium) -> None:
+    open_page(browser, three, 1)
+    store = "revision: '9007199254740993', keys: 1234, leases: 5, watches: 7, watches_behind: 2"
+    browser.evaluate(show(f"status.store = {{ {store}, stored_bytes: 3 * 2 ** 29, quota_bytes: 2 ** 31 }}"))
+    figures = browser.evaluate("[...document.querySelectorAll('#store dd')].map(each => each.textContent)")
+    assert figures == ["9,007,199,254,740,993", "1,234", "1.5 GiB of 2 GiB", "7 2 behind", "5"]
+    assert browser.evaluate("document.querySelector('#usage').value") == 0.75
+
+
 def test_the_page_is_light_or_dark_as_its_reader_likes_it(three: ClusterProcesses, browser: chromium.Chromium) -> None:
     open_page(browser, three, 1)
     grounds = []

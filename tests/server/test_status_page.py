@@ -17,7 +17,7 @@ from meteora.pb.peer_pb2_grpc import add_PeerServiceServicer_to_server
 from meteora.pb.raft_pb2 import NodeStatusReply
 from meteora.pb.raft_pb2_grpc import RaftServiceServicer, add_RaftServiceServicer_to_server
 from meteora.rpc.host import create_rpc_server
-from meteora.server.web import status_page
+from meteora.server.web import census, status_page
 from meteora.server.web.alarms import LAG_ENTRIES, LAG_SAMPLES, View, alarms
 from meteora.server.web.recent import RecentWork, Sample
 from meteora.transport.dialler import Dialler
@@ -84,6 +84,7 @@ def sample(**values: Any) -> Sample:
     ("path", "content_type"),
     [
         ("/", "text/html; charset=utf-8"),
+        ("/keys", "text/html; charset=utf-8"),
         ("/status.css", "text/css; charset=utf-8"),
         ("/status.js", "text/javascript; charset=utf-8"),
         ("/favicon.svg", "image/svg+xml"),
@@ -187,6 +188,18 @@ def test_samples_are_taken_while_nobody_looks(nodes: ServedCluster) -> None:
     page = nodes.leader
     before = len(status_of(page)["samples"])
     wait_until(lambda: len(status_of(page)["samples"]) > before, "another sample")
+
+
+def test_the_keys_and_leases_are_counted(tmp_path: Path, free_port: Callable[[], int]) -> None:
+    with served_cluster(tmp_path, free_port, 1, "http2") as cluster, Client(cluster.leader.config.kv_address) as client:
+        puts = [kv_pb2.Operation(put=kv_pb2.PutReq(key=b"%d" % each)) for each in range(census.PAGE_RECORDS)]
+        cluster.leader.kv.Batch(kv_pb2.BatchReq(operations=puts))
+        with client.lease(ttl_seconds=60) as lease:
+            revision = client.put("leased", "", lease=lease)
+            wanted = {"revision": str(revision), "keys": len(puts) + 1, "leases": 1}
+            wait_until(lambda: wanted.items() <= status_of(cluster.leader)["store"].items(), "all are counted")
+        wanted = {"keys": len(puts), "leases": 0}
+        wait_until(lambda: wanted.items() <= status_of(cluster.leader)["store"].items(), "the lease is gone")
 
 
 def test_no_key_and_no_value_is_told(nodes: ServedCluster) -> None:

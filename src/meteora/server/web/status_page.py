@@ -1,8 +1,8 @@
-"""The page at `/`, and `/status.json`, which it asks every two seconds.
+"""The pages at `/` and `/keys`, and `/status.json`, which the first one asks every two seconds.
 
 The content is collected once a second at most, for any number of readers, and never without one. It has this node's
 view of the cluster; the other members report their progress themselves. No key and no value is in it, so it is
-open to all who reach the port, as `/metrics` is.
+open to all who reach the port, as `/metrics` is. The script of `/keys` reads keys as any client does, with a login.
 """
 
 import asyncio
@@ -16,6 +16,7 @@ import meteora
 from meteora.node import Member, Node
 from meteora.pb.raft_pb2 import NodeStatusReply, Role
 from meteora.server.web.alarms import View, alarms
+from meteora.server.web.census import Census
 from meteora.server.web.member_watch import MemberWatch
 from meteora.server.web.peer_statuses import PeerStatuses
 from meteora.server.web.recent import SAMPLE_SECONDS, RecentWork, Sample, known_matches
@@ -27,8 +28,12 @@ FRESH_SECONDS: Final = 1.0
 
 _FILES: Final = {
     "/": ("index.html", b"text/html; charset=utf-8"),
-    "/status.css": ("status.css", b"text/css; charset=utf-8"),
-    "/status.js": ("status.js", b"text/javascript; charset=utf-8"),
+    "/keys": ("keys.html", b"text/html; charset=utf-8"),
+    **{f"/{name}.css": (f"{name}.css", b"text/css; charset=utf-8") for name in ("status", "keys")},
+    **{
+        f"/{name}.js": (f"{name}.js", b"text/javascript; charset=utf-8")
+        for name in ("common", "status", "bytes", "store", "keys")
+    },
     "/favicon.svg": ("favicon.svg", b"image/svg+xml"),
 }
 """By the path: in the folder `page`."""
@@ -37,12 +42,12 @@ _SAFE: Final = [
     (
         b"content-security-policy",
         b"default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
-        b"base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
+        b"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'",
     ),
     (b"referrer-policy", b"no-referrer"),
     (b"cross-origin-opener-policy", b"same-origin"),
 ]
-"""Nothing but what this node serves is run or shown, and no other site's page holds this one."""
+"""Nothing but what this node serves is run or shown, no text becomes HTML, and no other site's page holds this one."""
 
 
 class StatusPage:
@@ -60,6 +65,7 @@ class StatusPage:
         """Shared by all who ask within `FRESH_SECONDS`."""
         self._looked_at = 0.0
         self._watch = MemberWatch(node, transport)
+        self._census = Census(node)
         self._sampling = asyncio.create_task(self._sample())
 
     def add_to(self, application: WebApplication) -> None:
@@ -74,6 +80,7 @@ class StatusPage:
         for task in tasks:
             task.cancel()
         await asyncio.wait(tasks)
+        await self._census.stop()
         await self._peers.close()
 
     async def _sample(self) -> None:
@@ -96,6 +103,7 @@ class StatusPage:
     # Content
 
     async def _look(self) -> bytes:
+        await self._census.refresh()
         # Where they are by what they say themselves, if they have moved.
         members, links = self._node.members.by_id, self._transport.links
         answers = await self._peers.ask({each: link.address for each, link in links.items() if each in members})
@@ -112,6 +120,7 @@ class StatusPage:
             "leader_id": str(status.leader_id),
             "term": status.term,
             "alarms": alarms(View(node=node, unreachable=unreachable, samples=samples)),
+            "store": self._store(),
             "members": [
                 self._member(each, member, answers.get(each), unreachable)
                 for each, member in sorted(node.members.by_id.items())
@@ -119,6 +128,18 @@ class StatusPage:
             "sample_seconds": SAMPLE_SECONDS,
             "samples": [_sample_row(each) for each in samples],
             "events": [{"at": each.at, "text": each.text} for each in node.events.newest_first()],
+        }
+
+    def _store(self) -> dict[str, Any]:
+        node, usage = self._node, self._node.disk_space.usage
+        return {
+            "revision": str(node.revision),
+            "keys": self._census.keys,
+            "leases": self._census.leases,
+            "stored_bytes": usage.stored_bytes,
+            "quota_bytes": usage.quota_bytes,
+            "watches": len(node.watches),
+            "watches_behind": node.watches.behind,
         }
 
     def _why_unreachable(self, member: int, answer: NodeStatusReply | None) -> str:

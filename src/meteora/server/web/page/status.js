@@ -13,20 +13,12 @@ const PLOTS = [
 ];
 const CLASSES = ["first", "second"];
 
-const byId = (id) => document.getElementById(id);
 const PLOT_MINUTES = 5;
 let heardAt = null;
 let shownVersion = null;
 let wake = () => {};
 // What is on the page, by the part of it.
 const shown = {};
-
-function element(name, text, className) {
-  const made = document.createElement(name);
-  if (text !== undefined) made.textContent = text;
-  if (className) made.className = className;
-  return made;
-}
 
 // What has not changed is left alone: so it can be selected and keeps the focus, and screen readers don't say it again.
 function setText(node, text) {
@@ -40,20 +32,10 @@ function isNew(part, value) {
   return true;
 }
 
-function count(value) {
-  return value === null ? "–" : value.toLocaleString("en");
-}
-
 function short(value) {
   if (value === null || value === undefined) return "–";
   if (value >= 10000) return `${(value / 1000).toFixed(value >= 100000 ? 0 : 1)}k`;
   return value >= 100 ? value.toFixed(0) : value >= 10 ? value.toFixed(1) : value.toFixed(value ? 2 : 0);
-}
-
-function moment(seconds) {
-  const at = new Date(seconds * 1000), two = (number) => String(number).padStart(2, "0");
-  const day = `${at.getFullYear()}-${two(at.getMonth() + 1)}-${two(at.getDate())}`;
-  return `${day} ${two(at.getHours())}:${two(at.getMinutes())}:${two(at.getSeconds())}`;
 }
 
 // Where the page of a member is, as this browser reaches it: one that listens everywhere is on this page's host.
@@ -90,6 +72,21 @@ function showAlarms(alarms) {
     setText(list.children[at], text);
     list.children[at].className = alarms.length ? "alarm" : "none";
   });
+}
+
+function showStore(store) {
+  const quota = store.quota_bytes;
+  const figures = {
+    revision: count(BigInt(store.revision)),
+    keys: count(store.keys),
+    stored: size(store.stored_bytes),
+    quota: quota ? `of ${size(quota)}` : "no quota",
+    watches: count(store.watches),
+    behind: store.watches_behind ? `${count(store.watches_behind)} behind` : "",
+    leases: count(store.leases),
+  };
+  for (const [id, text] of Object.entries(figures)) setText(byId(id), text);
+  Object.assign(byId("usage"), { hidden: !quota, value: quota && store.stored_bytes / quota });
 }
 
 function makeRow(id) {
@@ -220,6 +217,7 @@ function show(status) {
   shownVersion = status.version;
   showPlace(status);
   showAlarms(status.alarms);
+  showStore(status.store);
   showMembers(status);
   showPlots(status);
   showEvents(status.events);

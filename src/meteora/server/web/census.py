@@ -1,0 +1,77 @@
+"""The numbers of keys and of leases, for the status page.
+
+The state stores neither, so the node counts them: only while somebody looks, and in short reads between those of
+clients. Under writes, a number is therefore not that of one instant.
+"""
+
+import asyncio
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from meteora.errors import RequestError
+from meteora.node import Node
+from meteora.state.keyspace.reads import View
+from meteora.state.keyspace.records import LATEST, LEASES
+from meteora.state.keyspace.store import Revisions
+
+PAGE_RECORDS: Final = 1_000
+READ_SECONDS: Final = 5.0
+
+REST_FACTOR: Final = 20
+"""Ratio of the pause after a count to its duration."""
+
+WAIT_SECONDS: Final = 0.2
+"""Longest wait of the page for a count. After that, it shows the previous numbers."""
+
+
+class Census:
+    """Counts the keys and the leases of one node."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self.keys: int | None = None
+        self.leases: int | None = None
+        """Both are None until the first count ends."""
+        self._counted_index = 0
+        self._rests_until = 0.0
+        self._counting: asyncio.Task[None] | None = None
+
+    async def refresh(self) -> None:
+        """Count again if the state has changed and the pause is over. Wait briefly for the result."""
+        is_idle = self._counting is None or self._counting.done()
+        index = self._node.status().applied_index
+        if is_idle and index != self._counted_index and asyncio.get_running_loop().time() >= self._rests_until:
+            self._counting = asyncio.create_task(self._count_all(index))
+            await asyncio.wait([self._counting], timeout=WAIT_SECONDS)
+
+    async def stop(self) -> None:
+        """End a count that is under way."""
+        if self._counting is not None:
+            self._counting.cancel()
+            await asyncio.wait([self._counting])
+
+    async def _count_all(self, index: int) -> None:
+        loop = asyncio.get_running_loop()
+        began_at = loop.time()
+        # The node is overloaded, or has no revisions. The next look tries again.
+        with suppress(RequestError):
+            self.leases = await self._count(LEASES)
+            self.keys = await self._count(LATEST)
+            self._counted_index = index
+        self._rests_until = loop.time() + REST_FACTOR * (loop.time() - began_at)
+
+    async def _count(self, kind: bytes) -> int:
+        """Return the number of records whose keys begin with the byte `kind`."""
+        total, found, lower, upper = 0, PAGE_RECORDS, kind, bytes([kind[0] + 1])
+        while found == PAGE_RECORDS:
+            deadline = asyncio.get_running_loop().time() + READ_SECONDS
+            found, lower = await self._node.read_keyspace(partial(_page, lower, upper), deadline, serializable=True)
+            total += found
+        return total
+
+
+def _page(lower: bytes, upper: bytes, view: View, _: Revisions) -> tuple[int, bytes]:
+    """Return the number of records in a page, and the start of the next page."""
+    records = view.page(lower, upper, PAGE_RECORDS)
+    return len(records), records[-1][0] + b"\x00" if records else upper

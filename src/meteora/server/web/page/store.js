@@ -1,0 +1,250 @@
+// Reads of the store by the node's ordinary API, with the viewer's login. Nothing here writes a key.
+// Keys and values are bytes (bytes.js); revisions and lease ids are BigInts.
+"use strict";
+
+// Sorts after every key: the end of a range without one.
+const NO_END = "\u0100";
+const SCAN_KEYS = 100;
+const WINDOW_FACTOR = 4n;
+// Bytes after a prefix that place a key for `extrapolated`.
+const PLACE_BYTES = 32;
+const QUEUE_KEYS = 100;
+const LEASES_AT_ONCE = 20;
+
+// The token lasts as long as the tab. The password is never kept.
+const login = {
+  get user() { return sessionStorage.getItem("user"); },
+  get token() { return sessionStorage.getItem("token"); },
+  async begin(user, password) {
+    login.end();
+    const { token } = await new Store().call("/v3/auth/authenticate", { name: user, password });
+    sessionStorage.setItem("user", user);
+    sessionStorage.setItem("token", token);
+  },
+  end() { sessionStorage.clear(); },
+};
+
+class Refusal extends Error {
+  constructor(message) { super(message.replace(/^(rpc error: .*desc = )?etcdserver: /, "")); }
+  get needsLogin() { return /user name is empty|invalid auth token/.test(this.message); }
+  get isDenied() { return this.message === "permission denied"; }
+  get isCompacted() { return this.message.endsWith("has been compacted"); }
+}
+
+const least = (a, b) => (a < b ? a : b);
+const greatest = (a, b) => (a > b ? a : b);
+
+function endOfPrefix(prefix) {
+  const kept = prefix.replace(/\xff+$/, "");
+  return kept ? kept.slice(0, -1) + String.fromCharCode(kept.charCodeAt(kept.length - 1) + 1) : NO_END;
+}
+
+// Return a key that is `factor` times as far after `key` as that is after `previous`. Both have the prefix.
+function extrapolated(prefix, previous, key, factor) {
+  const place = (each) => BigInt(`0x${Array.from(each.substr(prefix.length, PLACE_BYTES).padEnd(PLACE_BYTES, "\0"), hex).join("")}`);
+  const digits = (place(key) + factor * (place(key) - place(previous) + 1n)).toString(16).padStart(2 * PLACE_BYTES, "0");
+  return digits.length > 2 * PLACE_BYTES ? NO_END : prefix + digits.replace(/../g, byteOf);
+}
+
+function entryOf(pair) {
+  return {
+    key: atob(pair.key),
+    value: atob(pair.value ?? ""),
+    revision: BigInt(pair.mod_revision),
+    createRevision: BigInt(pair.create_revision),
+    version: Number(pair.version),
+    lease: BigInt(pair.lease ?? 0),
+  };
+}
+
+// Return the name of the lock in whose queue a key is, or null. Such a key is NAME/LEASE, on that lease.
+function lockOf({ key, lease }) {
+  const suffix = `/${lease.toString(16)}`;
+  return lease && key.endsWith(suffix) ? key.slice(0, -suffix.length) : null;
+}
+
+// Return the folder below `prefix` that holds a key, or null. A slash at the start of a key ends no folder.
+function folderOf(key, prefix) {
+  const slash = key.indexOf("/", Math.max(prefix.length, 1));
+  return slash < 0 ? null : key.slice(0, slash + 1);
+}
+
+// The reads of one view. `close` ends those that are under way.
+class Store {
+  #aborter = new AbortController();
+  #readable = null;
+
+  close() { this.#aborter.abort(); }
+  get isClosed() { return this.#aborter.signal.aborted; }
+
+  async #post(path, ...requests) {
+    const response = await fetch(path, {
+      method: "POST",
+      headers: { "content-type": "application/json", ...(login.token && { authorization: `Bearer ${login.token}` }) },
+      body: requests.map((each) => JSON.stringify(each, (_, v) => (typeof v === "bigint" ? `${v}` : v))).join("\n"),
+      signal: this.#aborter.signal,
+    }).catch(() => { throw new Refusal("this node does not answer"); });
+    if (response.ok) return response;
+    const failure = await response.json().catch(() => ({ message: `HTTP status ${response.status}` }));
+    throw new Refusal(failure.message ?? failure.error.message);
+  }
+
+  async call(path, request) {
+    return (await this.#post(path, request)).json();
+  }
+
+  async #range([lower, upper], options) {
+    const bounds = { key: btoa(lower || "\0"), range_end: btoa(upper === NO_END ? "\0" : upper) };
+    const reply = await this.call("/v3/kv/range", { ...bounds, ...options });
+    const entries = (reply.kvs ?? []).map(entryOf);
+    return { entries, count: Number(reply.count ?? 0), hasMore: !!reply.more, revision: BigInt(reply.header.revision) };
+  }
+
+  // Return the ranges that the viewer may read, ascending and disjoint. A node refuses a range that exceeds them.
+  async #permitted() {
+    const isKnown = login.user !== null && (await this.call("/v3/auth/status", {})).enabled;
+    const { roles = [] } = isKnown ? await this.call("/v3/auth/user/get", { name: login.user }) : {};
+    if (!isKnown || roles.includes("root")) return [["", NO_END]];
+    const granted = await Promise.all(roles.map((role) => this.call("/v3/auth/role/get", { role })));
+    const ranges = granted.flatMap(({ perm = [] }) => perm).filter((each) => each.permType !== "WRITE").map((each) => {
+      const key = atob(each.key ?? ""), end = atob(each.range_end ?? "");
+      return [key, end === "\0" ? NO_END : end || `${key}\0`];
+    });
+    const merged = [];
+    for (const [lower, upper] of ranges.sort(([a], [b]) => (a < b ? -1 : +(a > b)))) {
+      const last = merged.at(-1);
+      if (last && lower <= last[1]) last[1] = greatest(upper, last[1]);
+      else merged.push([lower, upper]);
+    }
+    return merged;
+  }
+
+  // Return the readable parts of a prefix, and whether they are all of it.
+  async readable(prefix) {
+    const end = endOfPrefix(prefix), start = prefix || "\0";
+    const ranges = (await (this.#readable ??= this.#permitted()))
+      .map(([lower, upper]) => [greatest(lower, start), least(upper, end)])
+      .filter(([lower, upper]) => lower < upper);
+    return { ranges, isWhole: ranges[0]?.[0] === start && ranges[0][1] === end };
+  }
+
+  async count(prefix) {
+    let total = 0;
+    for (const range of (await this.readable(prefix)).ranges) total += (await this.#range(range, { count_only: true })).count;
+    return total;
+  }
+
+  // Yield the entries directly below a prefix, without values, and {folder, keys, isLock} for each folder.
+  // The scan jumps over the rest of a large folder. A node counts all keys of a range whatever its limit, so each read
+  // covers only a few times as much as the step before it.
+  async *children(prefix) {
+    let lastFolder = null;
+    for (let [lower, upper] of (await this.readable(prefix)).ranges) {
+      for (let previous = null, factor = WINDOW_FACTOR; lower < upper;) {
+        const end = previous === null ? upper : least(upper, extrapolated(prefix, previous, lower, factor));
+        const { entries, hasMore } = await this.#range([lower, end], { limit: SCAN_KEYS, keys_only: true });
+        for (const entry of entries) {
+          const folder = folderOf(entry.key, prefix);
+          if (folder === null) yield entry;
+          if (folder === null || folder === lastFolder) continue;
+          lastFolder = folder;
+          const seen = entries.filter(({ key }) => key.startsWith(folder));
+          const keys = seen.at(-1) === entries.at(-1) ? await this.count(folder) : seen.length;
+          yield { folder, keys, isLock: `${lockOf(entry)}/` === folder };
+        }
+        [previous, lower] = [lower, hasMore ? `${entries.at(-1).key}\0` : end];
+        if (lastFolder !== null && lower.startsWith(lastFolder)) lower = endOfPrefix(lastFolder);
+        factor = entries.length ? WINDOW_FACTOR : factor * factor;
+      }
+    }
+  }
+
+  // Yield the versions of a key, newest first, and {revision, isDeletion} for each deletion, until the history ends.
+  // The first result is null if the key does not exist.
+  async *versions(key) {
+    let { entries: [entry], revision } = await this.#range([key, ""], {}), deletions = null;
+    yield entry ?? null;
+    for (;;) {
+      if (entry) revision = entry.revision;
+      else {
+        deletions ??= await this.#deletions(key);
+        revision = deletions.findLast((each) => each <= revision);
+        if (revision === undefined) return;
+        yield { revision, isDeletion: true };
+      }
+      // Revision 0 would mean the latest.
+      if (--revision === 0n) return;
+      try {
+        [entry] = (await this.#range([key, ""], { revision })).entries;
+      } catch (error) {
+        if (error.isCompacted) return;
+        throw error;
+      }
+      if (entry) yield entry;
+    }
+  }
+
+  // Return the revisions that deleted a key, ascending. Only a watch can find them.
+  async #deletions(key, from = 1n) {
+    const watch = { create_request: { key: btoa(key), start_revision: from, filters: ["NOPUT"] } }, found = [];
+    for await (const { result, error } of jsonLines(await this.#post("/v3/watch", watch, { progress_request: {} }))) {
+      if (error) throw new Refusal(error.message);
+      if (result.compact_revision) return this.#deletions(key, BigInt(result.compact_revision));
+      if (result.canceled) throw new Refusal(result.cancel_reason);
+      // The answer to the progress request follows the last event of the past.
+      if (result.watch_id === "-1") return found;
+      for (const { kv } of result.events ?? []) found.push(BigInt(kv.mod_revision));
+    }
+    throw new Refusal("the node has ended the connection");
+  }
+
+  // Return the approximate time of a revision in seconds; 0 if the cluster does not know it.
+  async timeOf(revision) {
+    const path = "/meteora.maintenance.MaintenanceService/RevisionTimes";
+    const reply = await this.call(path, { revisions: [revision] }).catch(() => ({}));
+    return Number(reply.unixMs?.[0] ?? 0) / 1000;
+  }
+
+  // Return the seconds that a lease has left, and those that it was granted; null if it has ended or is hidden.
+  async lease(id, { withKeys = false } = {}) {
+    const reply = await this.call("/v3/lease/timetolive", { ID: id, keys: withKeys }).catch((error) => {
+      if (!error.isDenied) throw error;
+    });
+    if (!reply?.grantedTTL) return null;
+    return { left: Number(reply.TTL ?? 0), granted: Number(reply.grantedTTL), keys: (reply.keys ?? []).map(atob) };
+  }
+
+  // Return the first entries in the queue of a lock, the holder first, and the number of all.
+  queue(name) {
+    return this.#range([`${name}/`, endOfPrefix(`${name}/`)], { limit: QUEUE_KEYS, sort_order: "ASCEND", sort_target: "CREATE" });
+  }
+
+  // Yield the name of each lock that has a key on a lease which the viewer may see.
+  async *locks() {
+    const { leases = [] } = await this.call("/v3/lease/leases", {}), known = new Set();
+    while (leases.length) {
+      const found = await Promise.all(leases.splice(0, LEASES_AT_ONCE).map(async ({ ID }) => {
+        const keys = (await this.lease(ID, { withKeys: true }))?.keys ?? [];
+        return keys.map((key) => lockOf({ key, lease: BigInt(ID) }));
+      }));
+      for (const name of found.flat().sort()) {
+        if (name === null || known.has(name)) continue;
+        known.add(name);
+        if ((await this.readable(`${name}/`)).isWhole) yield name;
+      }
+    }
+  }
+}
+
+async function* jsonLines(response) {
+  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+  try {
+    for (let rest = "", part; !(part = await reader.read()).done;) {
+      const lines = (rest + part.value).split("\n");
+      rest = lines.pop();
+      for (const line of lines) yield JSON.parse(line);
+    }
+  } finally {
+    await reader.cancel();
+  }
+}
