@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import replace
 from http.client import HTTPConnection, HTTPSConnection
+from io import BytesIO
 from pathlib import Path
 from typing import Any
 
@@ -13,12 +14,14 @@ import grpc
 import pytest
 
 from meteora.config import ANY_NODE_ID, NodeConfig, RpcServerKind
-from meteora.errors import ConfigurationError, JoinRefused
+from meteora.errors import ConfigurationError, DataDirectoryError, JoinRefused
+from meteora.offline.restore import restore_etcd_snapshot
 from meteora.pb import common_pb2
 from meteora.pb.etcd import rpc_pb2 as pb
 from meteora.pb.etcd.rpc_pb2_grpc import ClusterStub
 from meteora.pb.raft_pb2_grpc import RaftServiceStub
 from tests.server.served import CALL_SECONDS, TICK_SECONDS, LoopThread, ServedNode, wait_until
+from tests.unit.offline.etcd.files import put, snapshot_of
 
 
 class Named:
@@ -188,3 +191,30 @@ def test_tls_below_the_minimum_version_is_refused(named: Named) -> None:
 def test_suites_that_no_node_uses_are_refused(named: Named) -> None:
     with pytest.raises(ConfigurationError, match="--cipher-suites has no suite"):
         negotiated(named, unchecked_tls(), cipher_suites=("TLS_RSA_WITH_RC4_128_SHA",))
+
+
+def restored(named: Named, names: str, restored_names: str) -> list[NodeConfig]:
+    """Return the settings of a cluster, of whose directories some have a snapshot of etcd with the key `k`."""
+    configs = [named.config(name) for name in names]
+    for config in configs:
+        if config.name in restored_names:
+            file = BytesIO(snapshot_of(key=[put(2, b"k", b"v")]))
+            place = {"node_id": 1, "kv_address": "0.0.0.0:5000", "raft_address": "0.0.0.0:7000"}
+            restore_etcd_snapshot(file, config.data_directory, tell=lambda _: None, **place)
+    return [replace(each, initial_cluster=tuple(each.raft_address for each in configs)) for each in configs]
+
+
+def test_others_join_the_one_restored_member(named: Named) -> None:
+    a, b = restored(named, "ab", "b")
+    named.start(b)
+    joined = named.start(a)
+    wait_until(lambda: len(joined.node.members.configuration.voters) == 2, "both vote")
+    assert {name: member.ID for name, member in listed(joined).items()} == {"b": 1, "a": 2}
+    assert joined.get(b"k").value == b"v"
+
+
+def test_second_restored_member_does_not_start(named: Named) -> None:
+    a, b = restored(named, "ab", "ab")
+    named.start(a)
+    with pytest.raises(DataDirectoryError, match=f"another one: {a.raft_address}. Restore on one member only"):
+        named.start(b)

@@ -156,7 +156,9 @@ def _summary_of_etcd(contents: "Contents") -> str:
 
 
 def _write_advice(contents: "Contents") -> None:
-    write_line("Unlike with etcd, restore on this host only: each restore makes a cluster of its own.")
+    write_line("Or start it with meteora etcd and etcd's flags, and then the other members with empty directories.")
+    if contents.is_auth_enabled:
+        write_line("Without certificates between peers, root must first add each of them: etcdctl member add.")
     if contents.orphans:
         warn(f"{contents.orphans} keys name leases that the snapshot lacks: as in etcd, they stay until deleted")
     if contents.is_auth_enabled and not contents.has_root_password:

@@ -86,7 +86,14 @@ from meteora.server.services.meteora.peer_service import PeerService
 from meteora.server.services.meteora.raft_service import RaftService
 from meteora.server.services.meteora.reflection import reflection_of
 from meteora.server.services.meteora.replies import Replies
-from meteora.server.startup import confirm_membership, ensure_member, ensure_usable, needs_peers, removed_error
+from meteora.server.startup import (
+    confirm_membership,
+    ensure_member,
+    ensure_only_cluster,
+    ensure_usable,
+    needs_peers,
+    removed_error,
+)
 from meteora.server.tls import NodeTls, open_tls
 from meteora.server.web.metrics import NodeMetrics
 from meteora.server.web.peer_statuses import PeerStatuses
@@ -213,6 +220,7 @@ class Server:
         self._run_beside(self._health.run())
         await raft_server.start()
         self._parts.push_async_callback(raft_server.stop, STREAM_GRACE_SECONDS)
+        await ensure_only_cluster(config, self.node, self._dialler, self._stored_identity.cluster_id)
         await kv_server.start()
         self._parts.push_async_callback(self._stop_answering, kv_server)
         if self._metrics_server is not None:

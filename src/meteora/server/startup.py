@@ -4,6 +4,7 @@ The steps, in the order of this file:
 
 1. `ensure_usable` refuses a data directory whose state must not take part, before anything else is touched.
 2. `ensure_member`: a member goes on. Any other node joins the cluster that it is told of, or founds one.
+   `ensure_only_cluster` then stops a node that was restored on several hosts.
 3. `confirm_membership`, once the node runs: the other members learn its address, and it learns that they know it.
 
 Each step notes its result in the data directory only when it is final, so a crash between two steps repeats the first.
@@ -22,7 +23,7 @@ from meteora.node import Node, Removal
 from meteora.node.disk.recovery import create_cluster
 from meteora.observability.logs import get_logger
 from meteora.server.membership.cluster import Cluster, member_of
-from meteora.server.membership.founding import Former, Newcomer, meet
+from meteora.server.membership.founding import Former, Newcomer, in_other_clusters, meet
 from meteora.server.membership.joining import announce, ask_until_heard, join, join_request, keep_address_recorded
 from meteora.storage.data_directory import DataDirectory, Identity
 from meteora.storage.disk_thread import DiskThread
@@ -197,6 +198,21 @@ def _opened_log(directory: DataDirectory) -> Iterator[RaftLog]:
             log.close()
     finally:
         disk.close()
+
+
+async def ensure_only_cluster(config: NodeConfig, node: Node, dialler: Dialler, cluster_id: int) -> None:
+    """Raise `DataDirectoryError` if a lone member with etcd's flags finds another cluster on its list.
+
+    etcd's runbook restores a snapshot on every member, and here each restore makes a cluster. The Raft port must be
+    open, and the KV port not yet: then of two nodes that start together, one at least finds the other.
+    """
+    if config.initial_cluster_state is None or len(node.members.by_id) != 1 or not config.peers_to_ask:
+        return
+    if others := await in_other_clusters(dialler, config.initial_cluster, cluster_id):
+        raise DataDirectoryError(
+            f"data directory {config.data_directory} is a cluster of its own, and --initial-cluster names members of "
+            f"another one: {', '.join(others)}. Restore on one member only, and start the others with empty directories"
+        )
 
 
 # 3. The other members know this one

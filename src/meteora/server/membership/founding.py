@@ -17,7 +17,7 @@ the first start. The rules, so that there are never two clusters:
 """
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import grpc
@@ -93,7 +93,7 @@ async def meet(
     request = peer_pb2.MeetReq(initial_cluster=initial_cluster)
     _log.info("asking who is in a cluster", peers=",".join(others), own_address=own_address)
     while True:
-        answers = await asyncio.gather(*(_ask(dialler, address, request, troubles[address]) for address in asked))
+        answers = await asyncio.gather(*(_ask(dialler, each, request, troubles[each].tell) for each in asked))
         replies = {address: reply for address, reply in zip(asked, answers, strict=True) if reply is not None}
         clusters = {address: reply.cluster_id for address, reply in replies.items() if reply.cluster_id}
         # Where a member was once, there may be one of another cluster by now.
@@ -105,6 +105,14 @@ async def meet(
             return ()
         all_of_them.tell(obstacle)
         await asyncio.sleep(PAUSE_SECONDS)
+
+
+async def in_other_clusters(dialler: Dialler, addresses: Sequence[str], cluster_id: int) -> list[str]:
+    """Ask once at each address, and return those where a member of another cluster answers."""
+    request = peer_pb2.MeetReq(initial_cluster=addresses)
+    replies = await asyncio.gather(*(_ask(dialler, address, request, lambda _: None) for address in addresses))
+    answered = ((address, reply) for address, reply in zip(addresses, replies, strict=True) if reply is not None)
+    return [address for address, reply in answered if reply.cluster_id not in (0, cluster_id)]
 
 
 def _is_of(former: Former | None, cluster_id: int) -> bool:
@@ -140,7 +148,7 @@ def _why_not_found(
 
 
 async def _ask(
-    dialler: Dialler, address: str, request: peer_pb2.MeetReq, troubles: Troubles
+    dialler: Dialler, address: str, request: peer_pb2.MeetReq, tell: Callable[[str], object]
 ) -> peer_pb2.MeetReply | None:
     """Return the answer of the node there; None if there is no usable one."""
     try:
@@ -150,5 +158,5 @@ async def _ask(
         if failure.code() is grpc.StatusCode.UNIMPLEMENTED:
             # A node of an older release answers only once it is a member.
             return peer_pb2.MeetReply(cluster_id=1)
-        troubles.tell(cause_of(failure, ANSWER_SECONDS))
+        tell(cause_of(failure, ANSWER_SECONDS))
         return None
