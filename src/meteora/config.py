@@ -361,6 +361,12 @@ class NodeConfig:
     log_level: LogLevel = setting(
         "info", "--log-level", kind=Choice(get_args(LogLevel)), meaning="Lowest level of log lines."
     )
+    audit_log: Path | None = setting(
+        None,
+        "--audit-log",
+        kind=File(),
+        meaning="File that gets a line of JSON for each write and administrative call, with its caller.",
+    )
 
     @property
     def advertised_host(self) -> str:

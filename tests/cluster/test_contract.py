@@ -31,6 +31,7 @@ SHARED_SERVICES = {
 KV_SERVICES = {
     "meteora.auth.AuthService",
     "meteora.copy.CopyService",
+    "meteora.inspection.InspectionService",
     "meteora.kv.KvService",
     "meteora.maintenance.MaintenanceService",
     *(f"etcdserverpb.{name}" for name in ("KV", "Watch", "Lease", "Cluster", "Maintenance", "Auth")),

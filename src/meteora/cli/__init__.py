@@ -3,7 +3,8 @@
 Each group of commands has a module: `start` and `etcd` run a node. `kv`, `watch`, `transactions`, `locks` and `leases`
 use keys. `cluster` shows and changes the members, and `users` the users and roles. `disk` checks the data of a stopped
 node, or makes a new cluster of it. `backup` takes and restores backups, `export` writes and reads keys as lines of
-JSON. `configuration` shows a node's settings, and `completion` is for shells.
+JSON. `inspection` shows what fills the store, and who uses it.
+`configuration` shows a node's settings, and `completion` is for shells.
 
 Rule: an error is one line on stderr that begins with `meteora: error:`, and an exit status that gives its kind
 (`exit_status`). A command imports slow modules only when it needs them.
@@ -28,6 +29,7 @@ from meteora.cli.etcd.command import etcd
 from meteora.cli.exit_status import FAILED, INTERRUPTED, SUCCESS, USAGE, exit_status_of
 from meteora.cli.export import export, import_
 from meteora.cli.help_text import examples, listing
+from meteora.cli.inspection import du, top
 from meteora.cli.kv import delete, get, put
 from meteora.cli.leases import lease
 from meteora.cli.locks import elect, lock
@@ -90,6 +92,8 @@ for command in (
     elect,
     lease,
     status,
+    du,
+    top,
     add_member,
     leave,
     transfer,

@@ -1,7 +1,6 @@
 """The commands that show and change the members of a cluster."""
 
 import json
-from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -9,7 +8,7 @@ import click
 from meteora.cli.connection import with_client
 from meteora.cli.exit_status import SUCCESS, UNAVAILABLE
 from meteora.cli.help_text import examples
-from meteora.cli.output import write_line
+from meteora.cli.output import table, write_line
 from meteora.cli.parameters import TEXT, node_id
 
 if TYPE_CHECKING:
@@ -96,8 +95,7 @@ def as_table(cluster: "ClusterStatus") -> str:
     if any(member.name for member in cluster.members):
         names = ("NAME", *(member.name or "-" for member in cluster.members))
         rows = [(row[0], name, *row[1:]) for row, name in zip(rows, names, strict=True)]
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    lines = [_aligned(row, widths) for row in rows]
+    lines = [table(rows)]
     if cluster.leader_id is None:
         lines.append("No leader is known: nothing can be read or written.")
     elif any(member.node_id == cluster.leader_id and member.progress is None for member in cluster.members):
@@ -122,10 +120,6 @@ def _row(member: "MemberStatus") -> tuple[str, ...]:
         return (*known, "-", "-", "-", "-")
     numbers = (progress.term, progress.applied_index, progress.commit_index)
     return (*known, *map(str, numbers), progress.version)
-
-
-def _aligned(row: Sequence[str], widths: Sequence[int]) -> str:
-    return "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip()
 
 
 def as_json(cluster: "ClusterStatus") -> dict[str, Any]:

@@ -2,7 +2,7 @@
 
 import os
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 
 import click
@@ -33,6 +33,12 @@ def progress(label: str, *, is_quiet: bool) -> Iterator[Show]:
 def readable(data: bytes) -> str:
     """Return bytes as text, with unprintable characters and bytes that are not UTF-8 escaped."""
     return printable(data.decode(errors="backslashreplace"))
+
+
+def table(rows: Sequence[Sequence[str]]) -> str:
+    """Return rows as lines with aligned columns."""
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    return "\n".join("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)
 
 
 def write_output(data: bytes) -> None:

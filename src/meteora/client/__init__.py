@@ -11,6 +11,7 @@ from meteora.client.backup import BackupPart
 from meteora.client.cluster_status import ClusterStatus, MemberRole, MemberStatus, NodeProgress, NodeRoom
 from meteora.client.entries import Change, Condition, Delete, Entry, Put, absent
 from meteora.client.errors import Conflict, HistoryGone, LeaseLost, LockBusy, LockLost, NotSupported
+from meteora.client.inspection import Activity, LaggingWatch, Load, PrefixUsage, Usage
 from meteora.client.reading import SerializableRead
 from meteora.client.recipes.announcement import AsyncAnnouncement
 from meteora.client.recipes.blocking import Announcement, Changes, Job, Lease, Lock, Mirror, Shared
@@ -35,6 +36,7 @@ from meteora.errors import (
 )
 
 __all__ = [
+    "Activity",
     "Announcement",
     "AsyncAnnouncement",
     "AsyncChanges",
@@ -57,8 +59,10 @@ __all__ = [
     "HistoryGone",
     "InvalidRequest",
     "Job",
+    "LaggingWatch",
     "Lease",
     "LeaseLost",
+    "Load",
     "Lock",
     "LockBusy",
     "LockLost",
@@ -74,12 +78,14 @@ __all__ = [
     "Overloaded",
     "Permission",
     "PermissionDenied",
+    "PrefixUsage",
     "Put",
     "RequestError",
     "SerializableRead",
     "Shared",
     "TlsConfig",
     "Unauthenticated",
+    "Usage",
     "UsersStatus",
     "absent",
     "end_of_prefix",

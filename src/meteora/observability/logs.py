@@ -13,7 +13,7 @@ Rules kept here:
 - Logging never raises. A value that can't be converted is replaced by its type's name. A line that can't
   be written is dropped.
 - A line is written before the call returns, because the last lines before a crash matter most. So no event is logged
-  per request. A node does not wait for a reader that has stopped (`meteora.observability.standard_streams`).
+  for every request. A node does not wait for a reader that has stopped (`meteora.observability.standard_streams`).
 - The standard library's `logging` is underneath. A program that uses Meteora's client gets its events with its own,
   and the events of other libraries appear in this form, from warnings upwards.
 """
@@ -187,7 +187,7 @@ class _TextFormatter(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         level = "WARN" if record.levelno == logging.WARNING else record.levelname
-        return f"{_timestamp(record)} {level:<5} {self._node}{_component(record)}: {_event_of(record)}"
+        return f"{timestamp(record.created)} {level:<5} {self._node}{_component(record)}: {_event_of(record)}"
 
 
 class _JsonFormatter(logging.Formatter):
@@ -200,7 +200,7 @@ class _JsonFormatter(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
         event = _event_of(record)
         facts = {
-            "time": _timestamp(record),
+            "time": timestamp(record.created),
             "level": record.levelname.lower(),
             **self._node,
             "component": _component(record),
@@ -223,9 +223,9 @@ def _event_of(record: logging.LogRecord) -> _Event:
     return _Event(message, fields)
 
 
-def _timestamp(record: logging.LogRecord) -> str:
-    moment = datetime.fromtimestamp(record.created, UTC)
-    return f"{moment:%Y-%m-%dT%H:%M:%S}.{moment.microsecond // 1000:03}Z"
+def timestamp(epoch_seconds: float) -> str:
+    """Return a time as all logs have it: in UTC, to the millisecond."""
+    return datetime.fromtimestamp(epoch_seconds, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 def _component(record: logging.LogRecord) -> str:

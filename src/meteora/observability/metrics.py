@@ -237,6 +237,7 @@ LOG_LINES_LOST: Final = _counter(
     "log_lines_lost_total",
     "Log lines that this node could not write to standard error.",
 )
+AUDIT_LINES_LOST: Final = _counter("audit_lines_lost_total", "Lines that this node could not write to its audit log.")
 
 METRICS: Final = tuple(_metrics)
 """All metrics of Meteora. prometheus-client adds those of the process."""

@@ -40,8 +40,15 @@ _log = get_logger("log")
 class UnblockedOutput(io.RawIOBase):
     """Writes to a descriptor from a thread of its own. Thread-safe."""
 
-    def __init__(self, descriptor: int, log_loss: Callable[[int], object]) -> None:
+    def __init__(
+        self,
+        descriptor: int,
+        log_loss: Callable[[int], object],
+        name: str = "standard error",
+        max_waiting_bytes: int = MAX_WAITING_BYTES,
+    ) -> None:
         """`log_loss` is called with the number of lost lines, as soon as lines leave again."""
+        self._max_waiting_bytes = max_waiting_bytes
         self._descriptor = descriptor
         self._log_loss = log_loss
         # The lock is reentrant: the garbage collector can log in the middle of any method.
@@ -55,8 +62,10 @@ class UnblockedOutput(io.RawIOBase):
         self._unreported_lines = 0
         self.lost_lines = 0
         """Lines that were lost since the start."""
+        self.failure = ""
+        """The system's words for the last write that failed."""
         # A daemon thread, because a reader that has stopped must not keep the process from ending.
-        self._thread = threading.Thread(target=self._work, name="standard error", daemon=True)
+        self._thread = threading.Thread(target=self._work, name=name, daemon=True)
         self._thread.start()
 
     def writable(self) -> bool:
@@ -76,7 +85,7 @@ class UnblockedOutput(io.RawIOBase):
         piece = bytes(data)
         with self._changed:
             # After a loss, drop all lines until the thread has caught up, so that the log has one gap and not many.
-            is_full = self._unreported_lines or self._waiting_bytes + len(piece) > MAX_WAITING_BYTES
+            is_full = self._unreported_lines or self._waiting_bytes + len(piece) > self._max_waiting_bytes
             if self._ends or (self._waiting and is_full):
                 self._lose(piece)
             else:
@@ -112,14 +121,14 @@ class UnblockedOutput(io.RawIOBase):
 
     def _work(self) -> None:
         while (piece := self._next()) is not None:
-            is_written = self._write_out(piece)
+            rest = self._write_out(piece)
             with self._changed:
                 self._waiting.popleft()
                 self._waiting_bytes -= len(piece)
-                if not is_written:
-                    self._lose(piece)
+                if rest:
+                    self._lose(rest)
                 self._lags = self._lags and bool(self._waiting)
-                has_caught_up = is_written and not self._waiting
+                has_caught_up = not rest and not self._waiting
                 lost_lines = self._unreported_lines if has_caught_up else 0
                 self._unreported_lines -= lost_lines
                 self._logs_loss = bool(lost_lines)
@@ -135,16 +144,18 @@ class UnblockedOutput(io.RawIOBase):
             self._changed.wait_for(lambda: self._waiting or self._ends)
             return self._waiting[0] if self._waiting else None
 
-    def _write_out(self, piece: bytes) -> bool:
+    def _write_out(self, piece: bytes) -> bytes:
+        """Return the bytes that could not be written."""
         while piece:
             try:
                 piece = piece[os.write(self._descriptor, piece) :]
             except BlockingIOError:
                 # Another program with the same pipe or terminal can make it non-blocking for all.
                 select.select((), (self._descriptor,), ())
-            except OSError:
-                return False
-        return True
+            except OSError as error:
+                self.failure = error.strerror or str(error)
+                break
+        return piece
 
 
 _stderr: UnblockedOutput | None = None

@@ -43,6 +43,7 @@ from meteora.pb.etcd.rpc_pb2_grpc import (
     add_MaintenanceServicer_to_server,
     add_WatchServicer_to_server,
 )
+from meteora.pb.inspection_pb2_grpc import add_InspectionServiceServicer_to_server
 from meteora.pb.kv_pb2_grpc import add_KvServiceServicer_to_server
 from meteora.pb.maintenance_pb2_grpc import add_MaintenanceServiceServicer_to_server
 from meteora.pb.peer_pb2_grpc import add_PeerServiceServicer_to_server
@@ -51,6 +52,7 @@ from meteora.retention import parse_retention
 from meteora.rpc.host import Bounds, RpcServer, create_rpc_server, longest_body_bytes
 from meteora.server.access.administration import Administration
 from meteora.server.access.passwords import Passwords
+from meteora.server.activity.audit import AuditLog
 from meteora.server.background_errors import monitor_background_errors
 from meteora.server.directory_notes import keep_level_noted, note_failure, note_removal
 from meteora.server.leases import LeaderLine, LeaseRequests
@@ -80,6 +82,7 @@ from meteora.server.services.etcd.watch import WatchService
 from meteora.server.services.meteora.auth_service import AuthService
 from meteora.server.services.meteora.copy_service import CopyService
 from meteora.server.services.meteora.health import HealthReporter
+from meteora.server.services.meteora.inspection_service import InspectionService
 from meteora.server.services.meteora.kv_service import KvService
 from meteora.server.services.meteora.maintenance_service import MaintenanceService
 from meteora.server.services.meteora.peer_service import PeerService
@@ -152,6 +155,7 @@ _OF_KV_PORT = (
     *_OF_MAJORITY,
     "meteora.maintenance.MaintenanceService",
     "meteora.copy.CopyService",
+    "meteora.inspection.InspectionService",
     "etcdserverpb.Cluster",
     "etcdserverpb.Maintenance",
 )
@@ -191,6 +195,7 @@ class Server:
         self._transport: GrpcTransport
         self._cluster: Cluster
         self._gate: Gate
+        self._audit_log: AuditLog | None = None
         self._lease_service: LeaseService
 
     async def start(self) -> None:
@@ -206,6 +211,9 @@ class Server:
         self._directory = DataDirectory.open(config.data_directory, config.node_id)
         self._parts.callback(self._directory.close)
         ensure_usable(config, self._directory)
+        if config.audit_log is not None:
+            self._audit_log = AuditLog(config.audit_log, config.node_id, lambda name: name in self.node.users.users)
+            self._parts.push_async_callback(self._audit_log.close)
         self.tls = await self._open_tls()
         self._dialler = Dialler(self.tls.outgoing, config.peer_routes)
         raft_server, kv_server = self._bind()
@@ -430,6 +438,7 @@ class Server:
             forwards=not config.no_forward,
             cluster_id=cluster.cluster_id,
         )
+        policy.journal.auditor = None if self._audit_log is None else self._audit_log.take
         raft_port = PolicyServer(raft_server, policy, takes_members=True, long_calls=LongCalls(RAFT_BOUNDS))
         kv_port = PolicyServer(kv_server, policy, takes_members=False, long_calls=LongCalls(self._kv_bounds))
         passwords = Passwords()
@@ -463,6 +472,7 @@ class Server:
             tls=self.tls,
             gate=gate,
             logins=administration.logins,
+            audit_log=self._audit_log,
         )
         self._serve_web(kv_server, node_metrics, probes)
 
@@ -472,7 +482,9 @@ class Server:
         port.serve(add_KVServicer_to_server, EtcdKvService(node, cluster_id, *sizes))
         self._lease_service = LeaseService(node, cluster_id, self._lease_requests(), self._config.max_buffered_bytes)
         port.serve(add_LeaseServicer_to_server, self._lease_service)
-        port.serve(add_WatchServicer_to_server, WatchService(node, cluster_id))
+        watch_service = WatchService(node, cluster_id)
+        port.serve(add_WatchServicer_to_server, watch_service)
+        port.serve(add_InspectionServiceServicer_to_server, InspectionService(node, watch_service.watchers))
         own_urls = self._config.client_urls[0], self._config.peer_url
         schemes = Schemes(*("https://" if url.is_tls else "http://" for url in own_urls))
         port.serve(add_ClusterServicer_to_server, ClusterService(node, cluster, schemes, self._transport.disconnected))

@@ -56,6 +56,7 @@ OPTIONS: list[tuple[list[str], str, str, str, Any]] = [
     (["--rpc-server"], "METEORA_RPC_SERVER", "grpcio", "rpc_server", "grpcio"),
     (["--log-format"], "METEORA_LOG_FORMAT", "json", "log_format", "json"),
     (["--log-level"], "METEORA_LOG_LEVEL", "debug", "log_level", "debug"),
+    (["--audit-log"], "METEORA_AUDIT_LOG", "/var/log/audit.jsonl", "audit_log", Path("/var/log/audit.jsonl")),
 ]
 FLAGS = [
     (["-l", "--enable-auto-leaving"], "METEORA_ENABLE_AUTO_LEAVING", "enable_auto_leaving"),

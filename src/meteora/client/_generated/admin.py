@@ -1,13 +1,20 @@
 # Generated from aio/admin.py by `make fix`: never edit it.
 """Requests of operators by the blocking client: members, users and roles, backups."""
 
+import math
 from collections.abc import Generator
 from contextlib import closing
 
 from meteora.client._generated.calls import Calls
 from meteora.client.backup import BackupCheck, BackupPart
 from meteora.client.cluster_status import ClusterStatus, cluster_status
-from meteora.client.core.arguments import as_bytes, as_text, checked_int
+from meteora.client.core.arguments import (
+    as_bytes,
+    as_text,
+    checked_int,
+    checked_limit,
+    checked_seconds,
+)
 from meteora.client.core.cluster_choice import STATUS_SECONDS
 from meteora.client.core.etcd_methods import (
     COMPACT,
@@ -30,7 +37,9 @@ from meteora.client.core.methods import (
     ROLE_GRANT_PERMISSION,
     ROLE_LIST,
     ROLE_REVOKE_PERMISSION,
+    TOP,
     TRANSFER_LEADERSHIP,
+    USAGE,
     USER_ADD,
     USER_CHANGE_PASSWORD,
     USER_DELETE,
@@ -41,8 +50,15 @@ from meteora.client.core.methods import (
 )
 from meteora.client.core.removal import Removal
 from meteora.client.entries import LeaseStatus, lease_status
+from meteora.client.inspection import (
+    Activity,
+    Usage,
+    activity_of,
+    grouping_of,
+    usage_of,
+)
 from meteora.client.users import Permission, UsersStatus, permissions_of
-from meteora.pb import auth_pb2, common_pb2, maintenance_pb2, raft_pb2
+from meteora.pb import auth_pb2, common_pb2, inspection_pb2, maintenance_pb2, raft_pb2
 from meteora.pb.etcd import rpc_pb2
 
 
@@ -88,6 +104,41 @@ class Administration:
         each_seconds = min(STATUS_SECONDS, calls.timeout_seconds / 2)
         first = calls.ask(NODE_STATUS, request, calls.timeout_seconds - each_seconds)
         return cluster_status(first, calls.survey(NODE_STATUS, calls.routes.endpoints, each_seconds))
+
+    def usage(
+        self, prefix: bytes | str = b"", *, depth: int = 1, separator: bytes | str = b"/", limit: int = 20
+    ) -> Usage:
+        """Return keys and bytes by prefix, for the `limit` largest ones that have `depth` parts more than `prefix`.
+
+        It needs read access to `prefix`. `timeout_seconds` does not limit the count.
+        """
+        request = inspection_pb2.UsageReq(prefix=as_bytes(prefix), grouping=grouping_of(separator, depth, limit))
+        last = inspection_pb2.UsageReply()
+        with closing(self._calls.stream(USAGE, request)) as replies:
+            for reply in replies:
+                last = reply
+        return usage_of(last)
+
+    def activity(
+        self,
+        seconds: float = 2.0,
+        *,
+        by_bytes: bool = False,
+        depth: int = 2,
+        separator: bytes | str = b"/",
+        limit: int = 10,
+    ) -> Activity:
+        """Count the requests of all members for up to a minute, and return the busiest clients and prefixes.
+
+        It needs the role root. `by_bytes` ranks them by bytes, not by requests.
+        """
+        calls = self._calls
+        # The busiest of the cluster need not be the busiest of a node.
+        grouping = grouping_of(separator, depth, 10 * checked_limit("limit", limit))
+        milliseconds = math.ceil(checked_seconds("seconds", seconds) * 1000)
+        request = inspection_pb2.TopReq(milliseconds=milliseconds, grouping=grouping, by_bytes=by_bytes)
+        answers = calls.ask_all(TOP, request, seconds + calls.timeout_seconds)
+        return activity_of(request, answers, calls.routes.members, limit)
 
     # Users and roles. With auth enabled, all methods but `users_status` need the role root. But each user may read its
     # own data and roles. A malformed request raises `ChangeRefused`.

@@ -167,6 +167,24 @@ class Calls:
         results = self.pool.send_each(dict(enumerate(endpoints)), method, common_pb2.Null(), seconds)
         return dict(zip(endpoints, results.values(), strict=True))
 
+    def ask_all(
+        self, method: Method[RequestT, ReplyT], request: RequestT, seconds: float
+    ) -> dict[str, ReplyT | Failure]:
+        """Ask the user's endpoints and all members at once. Raise the error of the first if none answers."""
+        answers: dict[str, ReplyT | Failure] = {}
+        for _ in range(2):
+            # This learns the members, and logs in. The token may expire right after it.
+            self.ask(replace(NODE_STATUS, name=method.name), common_pb2.Null())
+            endpoints = self.routes.endpoints
+            results = self.pool.send_each(dict(enumerate(endpoints)), method, request, seconds)
+            answers = dict(zip(endpoints, results.values(), strict=True))
+            if not any(map(self.login.is_needed, answers.values())):
+                break
+        failures = [each for each in answers.values() if isinstance(each, Failure)]
+        if len(failures) == len(answers):
+            raise failures[0].error(f"{method.name} failed: {failures[0].reason}")
+        return answers
+
     def _send(
         self,
         attempt: Attempt,

@@ -6,7 +6,7 @@ from typing import Final, Generic, TypeVar
 from google.protobuf.descriptor import FileDescriptor
 from google.protobuf.message import Message
 
-from meteora.pb import auth_pb2, common_pb2, kv_pb2, maintenance_pb2, raft_pb2
+from meteora.pb import auth_pb2, common_pb2, inspection_pb2, kv_pb2, maintenance_pb2, raft_pb2
 
 RequestT = TypeVar("RequestT", bound=Message)
 ReplyT = TypeVar("ReplyT", bound=Message)
@@ -123,6 +123,18 @@ EXPORT: Final = Method(
     maintenance_pb2.ExportReq,
     maintenance_pb2.ExportPart,
     is_read=True,
+)
+USAGE: Final = Method(
+    path_of(inspection_pb2.DESCRIPTOR, "InspectionService", "Usage"),
+    "count of keys",
+    inspection_pb2.UsageReq,
+    inspection_pb2.UsageReply,
+)
+TOP: Final = Method(
+    path_of(inspection_pb2.DESCRIPTOR, "InspectionService", "Top"),
+    "sample of requests",
+    inspection_pb2.TopReq,
+    inspection_pb2.TopReply,
 )
 
 

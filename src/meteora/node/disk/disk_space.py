@@ -21,6 +21,7 @@ from typing import Final, NamedTuple
 
 from meteora.node.lifecycle import Lifecycle
 from meteora.observability.logs import get_logger
+from meteora.observability.sizes import size_text
 from meteora.state.database import StateDatabase
 from meteora.storage.disk_space import DiskSpace
 from meteora.transport.interface import DiskUsage
@@ -262,11 +263,3 @@ def _alarms(node_id: int, usage: DiskUsage) -> list[Alarm]:
         )
         alarms.append(Alarm(node_id, Shortage.DISK_SPACE, message))
     return alarms
-
-
-def size_text(count: int) -> str:
-    """Return a size for people."""
-    for unit, name in ((1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")):
-        if count >= unit:
-            return f"{count / unit:.1f} {name}"
-    return f"{count} bytes"

@@ -7,9 +7,10 @@ has removed enough: the less space is left, the less is enough.
 import asyncio
 from typing import Final
 
-from meteora.node.disk.disk_space import CHECK_SECONDS, SpaceMonitor, size_text
+from meteora.node.disk.disk_space import CHECK_SECONDS, SpaceMonitor
 from meteora.node.lifecycle import Lifecycle
 from meteora.observability.logs import get_logger
+from meteora.observability.sizes import size_text
 from meteora.state.machine import StateMachine
 
 LEAST_REMOVED_BYTES: Final = 1 << 20

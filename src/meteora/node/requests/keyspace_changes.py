@@ -8,8 +8,9 @@ from typing import Any, Final, TypeVar
 from meteora.errors import NotApplied, OutcomeUnknown, Overloaded
 from meteora.features import LEVEL_OF_COUNTS, LEVEL_OF_REVISIONS
 from meteora.node.cluster.releases import FeatureLevel
-from meteora.node.disk.disk_space import SpaceMonitor, size_text
+from meteora.node.disk.disk_space import SpaceMonitor
 from meteora.node.requests.writes import PendingWrites
+from meteora.observability.sizes import size_text
 from meteora.state.command import Command, CommandKind, RequestId, named
 from meteora.state.kept_results import read_result
 from meteora.state.keyspace.copying import CopiedKeys, CopiedRevisions

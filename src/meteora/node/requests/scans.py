@@ -6,11 +6,20 @@ A scan keeps RocksDB from removing old data, and takes half a core. Two scans wo
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
+from typing import Final, TypeVar
 
 from meteora.errors import NotApplied, Overloaded
+from meteora.state.keyspace.reads import View
+from meteora.state.keyspace.store import Revisions
 from meteora.state.machine import StateMachine
+from meteora.state.records import viewed
 from meteora.state.scan import StateScan
+from meteora.storage.rocks import Rocks
 from meteora.storage.throttle import Abandoned
+
+_ABANDONED: Final = "the node stops, or its state is being replaced: try again, or ask another one"
+
+_T = TypeVar("_T")
 
 
 class Scans:
@@ -41,6 +50,21 @@ class Scans:
         scan = partial(self._state_machine.database.scan_values, prefix)
         return self._opened(scan, deadline, serializable=serializable)
 
+    async def page(self, read: Callable[[View, Revisions, Callable[[], None]], _T]) -> _T:
+        """Return the result of a short part of long work, from the thread of scans; it may run beside a scan.
+
+        `read` calls its last argument after each record. Raises `NotApplied` as `everything`.
+        """
+
+        def in_view(rocks: Rocks, step: Callable[[], None]) -> _T:
+            with viewed(rocks) as (view, revisions):
+                return read(view, revisions, step)
+
+        result = await self._state_machine.database.read_history(in_view)
+        if result is None:
+            raise NotApplied(_ABANDONED)
+        return result
+
     @asynccontextmanager
     async def _opened(
         self, begin: Callable[[], Awaitable[StateScan]], deadline: float, *, serializable: bool
@@ -59,6 +83,6 @@ class Scans:
             finally:
                 await scan.close()
         except Abandoned:
-            raise NotApplied("the node stops, or its state is being replaced: try again, or ask another one") from None
+            raise NotApplied(_ABANDONED) from None
         finally:
             self.is_busy = False

@@ -11,6 +11,7 @@ import asyncio
 from collections import deque
 from collections.abc import Sequence
 from enum import Enum
+from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from meteora.state.keyspace.events import Selection, Told
@@ -166,6 +167,13 @@ class WatchStream:
     def is_ended(self) -> bool:
         """Whether the reader gets nothing but the reason why the stream has ended."""
         return self._ending is not None
+
+    def first_unsent(self) -> tuple[int, Watch] | None:
+        """Return the oldest revision that a watch has yet to be told of, with that watch; None if none has."""
+        queued = (item for item in self._queue if isinstance(item, Events) and not _is_void(item))
+        firsts = [(item.first_revision, item.watches[0]) for item in islice(queued, 1)]
+        firsts += ((watch.next_revision, watch) for watch in self.behind)
+        return min(firsts, key=lambda first: first[0], default=None)
 
     # For the watches
 

@@ -21,6 +21,7 @@ from meteora.state.keyspace.effects import Effect
 from meteora.state.keyspace.query import Query
 from meteora.state.keyspace.transaction import Delete, Put, Read, Transaction, parts_of, taken
 from meteora.state.result import WriteResult
+from meteora.tls import PeerCertificate
 
 LARGE_DELETE_KEYS: Final = 100
 """Keys from which a delete is logged."""
@@ -71,16 +72,19 @@ class Record(Observer):
         self.remote = remote
         self.began_at = began_at
         """Time of arrival in the event loop's clock."""
+        self.ended_at = began_at
         self.user = ""
         """The user that the caller was admitted as, even if the request has ended its token."""
         self.is_audited = rpc.is_audited
         self.is_of_peer = False
         """Whether it came by the Raft port."""
+        self.is_forwarded = False
+        """Whether a member has forwarded it, whose own record has the caller."""
         self.subject: object = None
         """The keys: a `Transaction`, a `Query`, or one key with `verb`."""
         self.verb = "get"
         self.message: object = None
-        """The request of a handler."""
+        """The request of a handler; in a tuple with the messages that are encoded in it."""
         self.response: object = None
         self.size_bytes = 0
         """Bytes of the request and its response."""
@@ -110,6 +114,13 @@ class Record(Observer):
         self.size_bytes = 0
         return part
 
+    def count_message(self, key: bytes | None) -> None:
+        """Count a message of a stream as a request, while somebody samples."""
+        if self.journal.samplers:
+            part = self.split()
+            part.subject = key
+            self.journal.pass_on(part)
+
     def identified_user(self) -> str:
         """Return the user of a request that has ended before its admission."""
         return ""
@@ -117,17 +128,17 @@ class Record(Observer):
     def end(self, error: BaseException | None, response_bytes: int) -> None:
         """Pass the record to the journal, unless it is of no interest."""
         journal, effect = self.journal, self.effect
-        took_seconds: float = journal.now() - self.began_at
+        self.ended_at = journal.now()
         if (
             journal.samplers
             or (self.is_audited and (error is not None or journal.auditor is not None))
-            or took_seconds >= SLOW_SECONDS
+            or self.ended_at - self.began_at >= SLOW_SECONDS
             or (effect is not None and effect.changes >= LARGE_DELETE_KEYS)
         ):
             self.user = self.user or self.identified_user()
             self.size_bytes += response_bytes
             self.error = error or self.error
-            journal.take(self, took_seconds)
+            journal.take(self)
         # The traceback of an error refers to the record.
         self.error = self.parts = None
 
@@ -170,13 +181,17 @@ class Record(Observer):
 
     def caller_fields(self) -> dict[str, str]:
         """Return the user, the address and the certificate's name, as far as the caller has them."""
-        peer, certificate = self.remote.peer, self.remote.certificate
-        fields = {
-            "user": self.user,
-            "address": "" if peer is None else str(Address(peer[0], peer[1])),
-            "certificate": "" if certificate is None else next(iter(certificate.names), ""),
-        }
-        return {name: value for name, value in fields.items() if value}
+        return caller_fields(self.user, self.remote.peer, self.remote.certificate)
+
+
+def caller_fields(user: str, peer: tuple[str, int] | None, certificate: PeerCertificate | None) -> dict[str, str]:
+    """Return those of these that are not empty, as text. The port 0 is left out."""
+    fields = {
+        "user": user,
+        "address": "" if peer is None else str(Address(peer[0], peer[1])) if peer[1] else peer[0],
+        "certificate": "" if certificate is None else next(iter(certificate.names), ""),
+    }
+    return {name: value for name, value in fields.items() if value}
 
 
 def _taken(transaction: Transaction, effect: Effect) -> list[Put | Delete | Read]:
@@ -195,15 +210,17 @@ class Journal:
         """Take all records."""
         self._once = OnceLog(_log, again_after_seconds=LOGGED_AGAIN_SECONDS)
 
-    def take(self, record: Record, took_seconds: float) -> None:
+    def take(self, record: Record) -> None:
         """Pass on the record of a request that has ended, and log it if it is notable."""
         if record.parts is None:
             self.pass_on(record)
         else:
             for part in record.parts:
+                part.ended_at = record.ended_at
                 self.pass_on(part)
         if record.error is not None or (record.effect is not None and record.effect.changes >= LARGE_DELETE_KEYS):
             self._log_deletes(record)
+        took_seconds = record.ended_at - record.began_at
         if took_seconds >= SLOW_SECONDS and record.rpc.is_brief:
             fields = _fields(record, record.named())
             self._once.warning(

@@ -61,6 +61,7 @@ class Call(Request):
         super().__init__(policy, rpc, metadata, context.time_remaining(), remote_of(context))
         self.context: grpc.aio.ServicerContext[Any, Any] = context
         self.was_forwarded = FORWARDED_KEY.encode() in metadata
+        self.is_forwarded = self.was_forwarded and takes_members
         self._service = SERVICES[rpc.service]
         self._needs = self._service.methods[rpc.method]
         self._takes_members = self.is_of_peer = takes_members

@@ -94,6 +94,7 @@ SERVICES: Final[Mapping[str, Service]] = {
     "meteora.maintenance.MaintenanceService": Service(
         {"Backup": Needs.ROOT, "Export": Needs.ROOT, "RevisionTimes": Needs.LOGIN}
     ),
+    "meteora.inspection.InspectionService": Service({"Usage": Needs.KEYS, "Top": Needs.ROOT}),
     "meteora.copy.CopyService": Service({"Copy": Needs.ROOT}),
     # Users do not say which node is a member: docs/auth.md has what protects the Raft port.
     "meteora.peer.PeerService": Service(
@@ -162,6 +163,7 @@ SERVICES: Final[Mapping[str, Service]] = {
 _UNAUDITED: Final = frozenset(
     {"Get", "Range", "RangeStream", "Watch", "Leader", "Observe", "LeaseKeepAlive", "LeaseTimeToLive", "LeaseLeases"}
     | {"Status", "NodeStatus", "AuthStatus", "MemberList", "Meet", "Leases", "ServerReflectionInfo"}
+    | {"History", "PlanUndo", "RevisionTimes", "Usage"}
 )
 """Methods that only read, or renew a lease, and are no administration. The audit log has all others."""
 

@@ -14,6 +14,7 @@ from meteora.observability import metrics, standard_streams
 from meteora.observability.metrics import Exposition, Form, Sample, form_for
 from meteora.rpc.host import RpcServer
 from meteora.server.access.passwords import Logins
+from meteora.server.activity.audit import AuditLog
 from meteora.server.background_errors import COUNT_PROPERTY, DATABASE
 from meteora.server.requests.gate import Gate
 from meteora.server.tls import NodeTls
@@ -57,6 +58,7 @@ class NodeMetrics:
         tls: NodeTls,
         gate: Gate,
         logins: Logins,
+        audit_log: AuditLog | None = None,
     ) -> None:
         """`servers`: by the name of the port."""
         self._node = node
@@ -66,6 +68,7 @@ class NodeMetrics:
         self._tls = tls
         self._gate = gate
         self._logins = logins
+        self._audit_log = audit_log
         self._exposition = Exposition(self.read)
         self._reading: dict[Form, asyncio.Task[tuple[bytes, str]]] = {}
         """The next reading for each form. All requests until then share it: many separate ones would block the loop for
@@ -106,6 +109,7 @@ class NodeMetrics:
                 yield from _handshakes(port, incoming.counters)
         yield from self._users()
         yield metrics.LOG_LINES_LOST, (), standard_streams.lost_lines()
+        yield metrics.AUDIT_LINES_LOST, (), 0 if self._audit_log is None else self._audit_log.lost_lines
 
     def _place(self) -> Iterator[Sample]:
         node, status = self._node, self._node.status()

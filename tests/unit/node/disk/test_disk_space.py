@@ -12,7 +12,8 @@ import pytest
 from meteora.errors import NO_ROOM, DiskFailure, NoRoom, NotApplied, OutcomeUnknown
 from meteora.features import OWN_RELEASE
 from meteora.node.disk import disk_space as module
-from meteora.node.disk.disk_space import CHECK_SECONDS, FORGOTTEN_SECONDS, Shortage, SpaceMonitor, size_text
+from meteora.node.disk.disk_space import CHECK_SECONDS, FORGOTTEN_SECONDS, Shortage, SpaceMonitor
+from meteora.observability.sizes import size_text
 from meteora.state.command import RequestId
 from meteora.state.keyspace.reads import View
 from meteora.state.keyspace.transaction import Delete, Transaction

@@ -36,6 +36,7 @@ KEYS = {
     *(f"/etcdserverpb.KV/{name}" for name in ("Range", "RangeStream", "Put", "DeleteRange", "Txn")),
     *(f"/etcdserverpb.Lease/{name}" for name in ("LeaseRevoke", "LeaseTimeToLive")),
     "/etcdserverpb.Watch/Watch",
+    "/meteora.inspection.InspectionService/Usage",
     *(f"/v3lockpb.Lock/{name}" for name in ("Lock", "Unlock")),
     *(f"/v3electionpb.Election/{name}" for name in ("Campaign", "Proclaim", "Leader", "Observe", "Resign")),
 }

@@ -149,6 +149,7 @@ class LeaseService:
         try:
             async for request in requests:
                 await room.acquire()
+                call.count_message(None)
                 if permissions.caller().may_everything and not call.may_have_lost_rights:
                     ttl_seconds = self._leases.renew(request.ID, call.next_deadline())
                 else:

@@ -79,6 +79,7 @@ class MaintenanceService:
 
     async def Alarm(self, request: rpc_pb2.AlarmRequest, call: Call) -> rpc_pb2.AlarmResponse:  # noqa: N802
         """List alarms, raise one, or end it. One that a node has raised about its disk ends with the reason."""
+        call.is_audited = request.action != rpc_pb2.AlarmRequest.GET
         await self._node.raised_alarms.learn(call.deadline)
         alarms = list(self._alarms())
         if request.action != rpc_pb2.AlarmRequest.GET:

@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple, TypeGuard
 from meteora.errors import RequestError, Unauthenticated
 from meteora.features import LEVEL_OF_REVISIONS
 from meteora.node.node import Node
-from meteora.node.watch.stream import Compacted, Ending, Events, Progress, Watch
+from meteora.node.watch.stream import Compacted, Ending, Events, Progress, Watch, WatchStream
 from meteora.pb.etcd import kv_pb2, rpc_pb2
 from meteora.rpc.host import Messages, Parts
 from meteora.server.requests.call import Call
@@ -64,6 +64,8 @@ class WatchService:
         self._node = node
         self._headers = Headers(node, cluster_id)
         self._long_events = LongEvents()
+        self.watchers: dict[WatchStream, Call] = {}
+        """The open streams, with their calls."""
 
     async def Watch(  # noqa: N802  the name in the proto
         self, requests: AsyncIterator[rpc_pb2.WatchRequest], call: Call
@@ -74,6 +76,7 @@ class WatchService:
         with suppress(Unauthenticated):
             await call.identify()
         client = _Client(self._node, call, self._headers)
+        self.watchers[client.stream] = call
         receiving = asyncio.create_task(client.take_all(requests))
         try:
             async with aclosing(client.responses(self._long_events)) as responses:
@@ -83,6 +86,7 @@ class WatchService:
             # The requests could not be read.
             await receiving
         finally:
+            del self.watchers[client.stream]
             client.close()
             receiving.cancel()
             await asyncio.wait([receiving])
@@ -114,14 +118,14 @@ class _Client:
         self._call = call
         self._headers = headers
         self._permissions = call.permissions()
-        self._stream = node.watches.open(needs_leader=needs_leader)
+        self.stream = node.watches.open(needs_leader=needs_leader)
         self._known: dict[int, _Known] = {}
         self._known_by_watch: dict[Watch, _Known] = {}
         self._next_id = 0
 
     def close(self) -> None:
         """End all watches."""
-        self._stream.close()
+        self.stream.close()
 
     def _response(self, revision: int, **fields: Any) -> bytes:
         return self._headers.cached(revision) + _fields(**fields)
@@ -132,20 +136,21 @@ class _Client:
         """Do what the client asks for. The stream goes on when it asks for nothing more."""
         try:
             async for request in requests:
-                await self._stream.room()
+                await self.stream.room()
                 match request.WhichOneof("request_union"):
                     case "create_request":
                         self._create(request.create_request)
                     case "cancel_request":
                         self._cancel(request.cancel_request.watch_id)
                     case "progress_request":
-                        self._stream.ask_progress()
+                        self.stream.ask_progress()
         except BaseException:
-            self._stream.end(Ending.CLOSED)
+            self.stream.end(Ending.CLOSED)
             raise
 
     def _create(self, request: rpc_pb2.WatchCreateRequest) -> None:
-        revision = self._stream.revision
+        self._call.count_message(request.key)
+        revision = self.stream.revision
         try:
             watch = self._begin(request)
         except RequestError as error:
@@ -156,11 +161,11 @@ class _Client:
             watch_id = request.watch_id or self._free_id()
             known = _Known(watch, watch_id, _fields(watch_id=watch_id), request.fragment)
             self._known[watch_id] = self._known_by_watch[watch] = known
-            self._stream.answer(self._response(revision, watch_id=watch_id, created=True))
+            self.stream.answer(self._response(revision, watch_id=watch_id, created=True))
 
     def _refuse(self, reason: str) -> None:
         fields = {"watch_id": NO_WATCH, "created": True, "canceled": True, "cancel_reason": reason}
-        self._stream.answer(self._response(self._stream.revision, **fields))
+        self.stream.answer(self._response(self.stream.revision, **fields))
 
     def _begin(self, request: rpc_pb2.WatchCreateRequest) -> Watch:
         """Begin a watch. Raises `_Refused` or a `RequestError`."""
@@ -180,7 +185,7 @@ class _Client:
             has_deletes=rpc_pb2.WatchCreateRequest.NODELETE not in request.filters,
             has_previous=request.prev_kv,
         )
-        return self._stream.watch(selection, request.start_revision, notifies=request.progress_notify)
+        return self.stream.watch(selection, request.start_revision, notifies=request.progress_notify)
 
     def _free_id(self) -> int:
         while self._next_id in self._known:
@@ -191,19 +196,19 @@ class _Client:
     def _cancel(self, watch_id: int) -> None:
         if watch_id in self._known:
             self._forget(watch_id)
-            self._stream.answer(self._response(self._stream.revision, watch_id=watch_id, canceled=True))
+            self.stream.answer(self._response(self.stream.revision, watch_id=watch_id, canceled=True))
 
     def _forget(self, watch_id: int) -> None:
         watch = self._known.pop(watch_id).watch
         del self._known_by_watch[watch]
-        self._stream.cancel(watch)
+        self.stream.cancel(watch)
 
     # Responses
 
     async def responses(self, long_events: LongEvents) -> AsyncGenerator[bytes | Parts | Messages, None]:
         """Return all responses, until the requests can't be read. Raises `EtcdError` if the stream ends here."""
         while True:
-            item = await self._stream.next()
+            item = await self.stream.next()
             if isinstance(item, Ending):
                 if item is Ending.CLOSED:
                     return
@@ -225,7 +230,7 @@ class _Client:
             except RequestError as error:
                 reason = in_words(self._call.context, error)
                 self._forget(watch_id)
-                yield self._response(self._stream.revision, watch_id=watch_id, canceled=True, cancel_reason=reason)
+                yield self._response(self.stream.revision, watch_id=watch_id, canceled=True, cancel_reason=reason)
 
     def _translated(self, item: bytes | Events | Progress | Compacted) -> Iterable[bytes | Parts | Messages]:
         if isinstance(item, bytes):

@@ -6,6 +6,7 @@ from meteora.server.requests.call import Call
 from meteora.server.services.etcd.headers import Headers
 from meteora.server.services.meteora.copying import copied_of, refused
 from meteora.state.keyspace.effects import Refusal
+from meteora.state.keyspace.transaction import Delete, Put, Transaction
 
 
 class CopyService:
@@ -18,8 +19,16 @@ class CopyService:
     async def Copy(self, request: copy_pb2.CopyReq, call: Call) -> copy_pb2.CopyReply:  # noqa: N802  the name in the proto
         """Take over keys or events of another store."""
         copied = copied_of(request)
+        if call.journal.auditor is not None:
+            call.subject = _keys_in(request)
         request_id = await call.take_write()
         result = await self._node.keyspace.copy(copied, call.deadline, request_id)
         if isinstance(result.effect, Refusal):
             raise refused(result.effect, result.revision)
+        call.revision = result.revision
         return self._headed(copy_pb2.CopyReply(), result.revision)
+
+
+def _keys_in(request: copy_pb2.CopyReq) -> Transaction:
+    events = (Delete(each.kv.key) if each.type == each.DELETE else Put(each.kv.key) for each in request.events)
+    return Transaction((), (*(Put(each.key) for each in request.keys), *events), ())

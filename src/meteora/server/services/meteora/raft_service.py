@@ -1,5 +1,9 @@
 """`meteora.raft.RaftService`: the cluster, as this node sees it, and changes of its members and its leader."""
 
+from contextlib import suppress
+
+from google.protobuf.message import DecodeError
+
 import meteora
 from meteora.node.disk.disk_space import Shortage
 from meteora.node.node import Node
@@ -86,6 +90,8 @@ class RaftService:
         self, request: raft_pb2.ConfChange, call: Call
     ) -> raft_pb2.ChangeReply:
         """Add, promote or remove a member."""
+        with suppress(DecodeError):
+            call.message = request, common_pb2.NodeAddress.FromString(request.context)
         return self._replies.change(await self._cluster.change(request, call))
 
     async def TransferLeadership(  # noqa: N802  the method's name in the proto

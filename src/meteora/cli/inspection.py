@@ -1,0 +1,176 @@
+"""The commands that show what fills the store, and who uses it."""
+
+import json
+import os
+import sys
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import asdict
+from itertools import count
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from meteora.cli.connection import with_client
+from meteora.cli.exit_status import SUCCESS
+from meteora.cli.help_text import examples
+from meteora.cli.json_lines import field_of
+from meteora.cli.output import readable, table, warn, write_line
+from meteora.errors import printable
+from meteora.observability.sizes import size_text
+
+if TYPE_CHECKING:
+    from meteora.client import Activity, Client, LaggingWatch, Load, PrefixUsage
+
+_CALLER: Final = ("USER", "CERTIFICATE")
+_RATES: Final = ("READS/S", "WRITES/S", "BYTES/S")
+
+
+def _separator(_context: click.Context, _parameter: click.Parameter, text: str) -> bytes:
+    if not text:
+        raise click.BadParameter("it is empty")
+    return os.fsencode(text)
+
+
+def _with_rows(*, depth: int, limit: int) -> Callable[[Callable[..., int]], Callable[..., int]]:
+    """Return the options that say how keys form rows, with these defaults."""
+
+    def number(name: str, default: int, meaning: str) -> Any:
+        kind = click.IntRange(1, 1_000)
+        return click.option(name, metavar="COUNT", type=kind, default=default, show_default=True, help=meaning)
+
+    depths = number("--depth", depth, "Parts of a key that form its row.")
+    limits = number("--limit", limit, "Rows in a table.")
+    separator = click.option(
+        "--separator", metavar="TEXT", default="/", show_default=True, callback=_separator, help="Ends a part of a key."
+    )
+    as_json = click.option("--json", "is_json", is_flag=True, help="Print a line of JSON, for programs.")
+    return lambda command: depths(separator(limits(as_json(command))))
+
+
+@click.command(epilog=examples("meteora du", "meteora du /registry/", "meteora du --separator : --depth 2"))
+@click.argument("prefix", default="")
+@_with_rows(depth=1, limit=20)
+@with_client
+def du(client: "Client", /, prefix: str, is_json: bool, **rows: Any) -> int:
+    """Show keys and bytes by prefix, the largest first.
+
+    SIZE is that of keys and values, HISTORY that of their changes since the last compaction, both before compression.
+    """
+    usage = client.usage(os.fsencode(prefix), **rows)
+    if is_json:
+        total, *shown = (_as_json(each._asdict()) for each in (usage.total, *usage.rows))
+        write_line(json.dumps({"total": total, "rows": shown, "approximate": usage.is_approximate}))
+        return SUCCESS
+    whole = usage.total
+    all_bytes = whole.size_bytes + whole.history_bytes
+
+    def line(name: str, keys: int, size_bytes: int, history_bytes: int) -> tuple[str, ...]:
+        share = (size_bytes + history_bytes) / max(all_bytes, 1)
+        return name, f"{keys:,}", size_text(size_bytes), size_text(history_bytes), f"{share:.0%}"
+
+    lines = [line(readable(row.prefix), *row[1:]) for row in usage.rows]
+    if any(others := _others(whole, usage.rows)):
+        lines.append(line("(others)", *others))
+    write_line(table([("PREFIX", "KEYS", "SIZE", "HISTORY", "SHARE"), *lines, line("(total)", *whole[1:])]))
+    write_line(f"The history takes {whole.history_bytes / max(all_bytes, 1):.0%} of {size_text(all_bytes)}.")
+    if usage.is_approximate:
+        write_line("There are many prefixes, so the numbers of a row may be too low.")
+    return SUCCESS
+
+
+def _others(total: "PrefixUsage", rows: Sequence["PrefixUsage"]) -> list[int]:
+    """Return the numbers of the keys that are in no row."""
+    return [whole - sum(shown) for whole, *shown in zip(total[1:], *(row[1:] for row in rows), strict=True)]
+
+
+@click.command(epilog=examples("meteora top", "meteora top --by bytes --depth 3", "meteora top --json --seconds 10"))
+@click.option(
+    "--seconds",
+    metavar="SECONDS",
+    type=click.FloatRange(0.1, 60),
+    default=2.0,
+    show_default=True,
+    help="Length of a sample.",
+)
+@click.option(
+    "--samples",
+    metavar="COUNT",
+    type=click.IntRange(min=1),
+    help="End after so many. Default: one; for tables on a terminal, until Ctrl-C.",
+)
+@click.option(
+    "--by", type=click.Choice(["requests", "bytes"]), default="requests", show_default=True, help="Order of the rows."
+)
+@_with_rows(depth=2, limit=10)
+@with_client
+def top(client: "Client", /, samples: int | None, by: str, is_json: bool, **sampling: Any) -> int:
+    """Show the busiest clients, hosts and prefixes of the cluster, and watches that lag.
+
+    Nodes count only while this command runs. With auth enabled, it needs the role root.
+    """
+    is_live = sys.stdout.isatty() and not is_json and samples is None
+    with suppress(*(KeyboardInterrupt,) if is_live else ()):
+        for _ in count() if is_live else range(samples or 1):
+            activity = client.activity(by_bytes=by == "bytes", **sampling)
+            if is_live:
+                click.clear()
+            write_line(json.dumps(_activity_as_json(activity)) if is_json else _activity_as_text(activity))
+            for member, reason in activity.missing.items():
+                warn(f"node {member} is not counted: {reason}")
+    return SUCCESS
+
+
+def _activity_as_text(activity: "Activity") -> str:
+    def rates(load: "Load") -> tuple[str, str, str]:
+        seconds = activity.seconds
+        return (
+            f"{load.reads / seconds:,.1f}",
+            f"{load.writes / seconds:,.1f}",
+            size_text(int(load.size_bytes / seconds)),
+        )
+
+    tables = (
+        [("CLIENT", *_CALLER, *_RATES), *((*_caller(each), *rates(each)) for each in activity.clients)],
+        [("HOST", *_CALLER, *_RATES), *((*_caller(each), *rates(each)) for each in activity.hosts)],
+        [("PREFIX", *_RATES), *((readable(each.prefix), *rates(each)) for each in activity.prefixes)],
+        [
+            ("LAGGING WATCH", *_CALLER, "NODE", "KEY", "REVISIONS BEHIND"),
+            *(
+                (*_caller(each), str(each.node_id), readable(each.key), f"{each.revisions:,}")
+                for each in activity.watches
+            ),
+        ],
+    )
+    head = "{} reads, {} writes and {} a second".format(*rates(activity.total))
+    return "\n\n".join([head, *(table(_without_empty_columns(rows)) for rows in tables if len(rows) > 1)])
+
+
+def _caller(row: "Load | LaggingWatch") -> tuple[str, ...]:
+    return row.address, printable(row.user), printable(row.certificate)
+
+
+def _without_empty_columns(rows: Sequence[Sequence[str]]) -> list[tuple[str, ...]]:
+    return list(zip(*(column for column in zip(*rows, strict=True) if any(column[1:])), strict=True))
+
+
+def _activity_as_json(activity: "Activity") -> dict[str, Any]:
+    counts, caller = ("reads", "writes", "size_bytes"), ("user", "address", "certificate")
+
+    def load(row: "Load", *names: str) -> dict[str, Any]:
+        return _as_json({name: getattr(row, name) for name in (*names, *counts)})
+
+    return {
+        "seconds": activity.seconds,
+        "total": load(activity.total),
+        "clients": [load(each, *caller) for each in activity.clients],
+        "hosts": [load(each, *caller) for each in activity.hosts],
+        "prefixes": [load(each, "prefix") for each in activity.prefixes],
+        "watches": [_as_json(asdict(each)) for each in activity.watches],
+        "missing": [{"node_id": member, "reason": reason} for member, reason in activity.missing.items()],
+    }
+
+
+def _as_json(fields: dict[str, Any]) -> dict[str, Any]:
+    """Return fields with their bytes as text, or in base64."""
+    return dict(field_of(name, value) if isinstance(value, bytes) else (name, value) for name, value in fields.items())

@@ -1,0 +1,78 @@
+"""The file of the audit log, written by a thread of its own.
+
+Rules:
+
+- Before each write, the thread opens the path again if it names another file, or none. So logrotate needs no signal.
+- A line that a full disk has cut off counts as lost, and the next line begins on a line of its own.
+"""
+
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from meteora.errors import ConfigurationError
+from meteora.observability.logs import OnceLog, get_logger
+from meteora.observability.standard_streams import UnblockedOutput
+
+MAX_WAITING_BYTES: Final = 16 << 20
+"""Bytes of lines that wait for the disk, some 80,000 lines."""
+
+_FAILED: Final = "the audit log can't be written"
+
+_log = get_logger("audit")
+
+
+class AuditFile(UnblockedOutput):
+    """Appends whole lines to a file, and never waits for it."""
+
+    def __init__(self, path: Path, loss_line: Callable[[int], bytes]) -> None:
+        """`loss_line` returns the line that stands for a number of lost ones. Raises `ConfigurationError`."""
+        try:
+            descriptor = _open(path)
+        except OSError as error:
+            raise ConfigurationError(f"--audit-log {path} can't be opened: {error.strerror}") from error
+        self._path = path
+        self._loss_line = loss_line
+        self._is_cut = False
+        self._failures = OnceLog(_log)
+        super().__init__(descriptor, self._tell_loss, "audit log", MAX_WAITING_BYTES)
+
+    def finish(self) -> bool:
+        """Write what waits as long as the disk makes progress, and close the file. Return False if lines are left."""
+        is_finished = super().finish()
+        if is_finished:
+            os.close(self._descriptor)
+        return is_finished
+
+    def _tell_loss(self, lines: int) -> None:
+        _log.error("audit lines were lost", lines=lines)
+        self.write(self._loss_line(lines))
+
+    def _write_out(self, piece: bytes) -> bytes:
+        # If the new file can't be made, the old one is better than none.
+        with suppress(OSError):
+            self._follow_path()
+        if self._is_cut and super()._write_out(b"\n"):
+            return piece
+        rest = super()._write_out(piece)
+        self._is_cut = 0 < len(rest) < len(piece) and piece[-len(rest) - 1] != ord("\n")
+        if rest:
+            self._failures.error(_FAILED, None, file=self._path, cause=self.failure)
+        else:
+            self._failures.forget(_FAILED, None)
+        return rest
+
+    def _follow_path(self) -> None:
+        with suppress(FileNotFoundError):
+            if os.path.samestat(self._path.stat(), os.fstat(self._descriptor)):
+                return
+        descriptor, self._descriptor = self._descriptor, _open(self._path)
+        self._is_cut = False
+        os.close(descriptor)
+
+
+def _open(path: Path) -> int:
+    # Without O_NONBLOCK, opening a named pipe blocks until there is a reader.
+    return os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NONBLOCK | os.O_NOCTTY, 0o600)

@@ -1,0 +1,48 @@
+"""The requests of some seconds, counted by client, by host and by prefix."""
+
+from operator import itemgetter
+from typing import Final
+
+from google.protobuf.message import Message
+
+from meteora.observability.tally import Grouping, Tally
+from meteora.server.activity.record import Record
+from meteora.tls import PeerCertificate
+
+KEPT_ROWS: Final = 1_000
+
+Client = tuple[str, tuple[str, int] | None, PeerCertificate | None]
+"""User, host with port, and certificate. The port 0 stands for all."""
+
+
+class Sample:
+    """One count. A row has reads, writes and bytes."""
+
+    def __init__(self, grouping: Grouping, *, by_bytes: bool) -> None:
+        weight = itemgetter(2) if by_bytes else _requests
+        self._grouping = grouping
+        self.clients: Tally[Client] = Tally(KEPT_ROWS, weight)
+        self.hosts: Tally[Client] = Tally(KEPT_ROWS, weight)
+        self.prefixes: Tally[bytes] = Tally(KEPT_ROWS, weight)
+        self.reads = self.writes = self.size_bytes = 0
+
+    def take(self, record: Record) -> None:
+        """Count a client's request, and once for each prefix that it names."""
+        if record.is_of_peer:
+            return
+        reads, writes, size_bytes = (0, 1, record.size_bytes) if record.is_audited else (1, 0, record.size_bytes)
+        if isinstance(record.message, Message) and isinstance(record.response, Message):
+            size_bytes += record.message.ByteSize() + record.response.ByteSize()
+        self.reads += reads
+        self.writes += writes
+        self.size_bytes += size_bytes
+        peer, certificate = record.remote.peer, record.remote.certificate
+        self.clients.add((record.user, peer, certificate), reads, writes, size_bytes)
+        self.hosts.add((record.user, None if peer is None else (peer[0], 0), certificate), reads, writes, size_bytes)
+        prefixes = {self._grouping.prefix_of(each.key) for each in record.named()}
+        for prefix in prefixes:
+            self.prefixes.add(prefix, reads, writes, size_bytes // len(prefixes))
+
+
+def _requests(row: list[int]) -> int:
+    return row[0] + row[1]

@@ -1,0 +1,117 @@
+"""`meteora.inspection.InspectionService`: what fills the store, and who uses this node."""
+
+import asyncio
+from collections.abc import AsyncIterator, Iterator, Mapping
+from contextlib import contextmanager
+from heapq import nsmallest
+from typing import Final
+
+from meteora.errors import InvalidRequest, Overloaded
+from meteora.node.node import Node
+from meteora.node.watch.stream import WatchStream
+from meteora.observability.tally import MAX_PREFIX_BYTES, Grouping
+from meteora.pb import inspection_pb2 as pb
+from meteora.server.activity.record import caller_fields
+from meteora.server.activity.sample import Client, Sample
+from meteora.server.requests.call import Call
+from meteora.state.keyspace.usage import Usage
+from meteora.state.users import Access
+
+MAX_ROWS: Final = 1_000
+
+MAX_MILLISECONDS: Final = 60_000
+
+MAX_AT_ONCE: Final = 8
+"""Calls of each method at a time. A count of usage takes some megabytes, and a sample time from each request."""
+
+
+class InspectionService:
+    """Counts for one node."""
+
+    def __init__(self, node: Node, watchers: Mapping[WatchStream, Call]) -> None:
+        """`watchers` has the open streams of watches, with their calls."""
+        self._node = node
+        self._watchers = watchers
+        self._running = {"du": 0, "top": 0}
+
+    async def Usage(self, request: pb.UsageReq, call: Call) -> AsyncIterator[pb.UsageReply]:  # noqa: N802  the name in the proto
+        """Count keys and bytes by prefix."""
+        prefix = request.prefix
+        usage = Usage(prefix, _grouping(request.grouping))
+        keys = prefix or b"\x00", usage.end
+        await call.is_served_here()
+        call.ensure_may(Access.READ, *keys)
+        permissions = call.permissions()
+        with self._place("du"):
+            await self._node.catch_up(call.deadline)
+            has_more = True
+            while has_more:
+                has_more = await self._node.scans.page(usage.count_page)
+                permissions.ensure_may(Access.READ, *keys)
+                total = _usage(prefix, [usage.keys, usage.size_bytes, usage.history_bytes])
+                rows = () if has_more else usage.rows.heaviest(_limit(request.grouping))
+                with call.part_timeout():
+                    yield pb.UsageReply(
+                        total=total, rows=[_usage(*row) for row in rows], approximate=usage.rows.has_dropped
+                    )
+
+    async def Top(self, request: pb.TopReq, call: Call) -> pb.TopReply:  # noqa: N802
+        """Count requests for a while."""
+        if request.milliseconds > MAX_MILLISECONDS:
+            raise InvalidRequest(f"a sample takes {MAX_MILLISECONDS // 1000} seconds at most")
+        sample, limit = Sample(_grouping(request.grouping), by_bytes=request.by_bytes), _limit(request.grouping)
+        permissions, revision = call.permissions(), self._node.watches.revision
+        with self._place("top"):
+            call.journal.samplers.append(sample.take)
+            try:
+                await asyncio.sleep(request.milliseconds / 1000)
+            finally:
+                call.journal.samplers.remove(sample.take)
+        if not permissions.caller().may_everything:
+            raise permissions.refusal("has lost the role root")
+        return pb.TopReply(
+            node_id=self._node.node_id,
+            total=_load([sample.reads, sample.writes, sample.size_bytes]),
+            clients=[_load(counts, client) for client, counts in sample.clients.heaviest(limit)],
+            hosts=[_load(counts, host) for host, counts in sample.hosts.heaviest(limit)],
+            prefixes=[_load(counts, prefix=prefix) for prefix, counts in sample.prefixes.heaviest(limit)],
+            watches=self._lagging(revision, limit),
+        )
+
+    def _lagging(self, revision: int, limit: int) -> Iterator[pb.LaggingStream]:
+        """Yield the streams that have yet to send an event up to `revision`."""
+        unsent = ((stream.first_unsent(), call) for stream, call in self._watchers.items())
+        lagging = ((*first, call) for first, call in unsent if first is not None and first[0] <= revision)
+        for first_revision, watch, call in nsmallest(limit, lagging, key=lambda each: each[0]):
+            yield pb.LaggingStream(
+                caller=pb.Caller(**call.caller_fields()),
+                key=watch.selection.key[:MAX_PREFIX_BYTES],
+                revisions=self._node.watches.revision - first_revision + 1,
+            )
+
+    @contextmanager
+    def _place(self, command: str) -> Iterator[None]:
+        if self._running[command] >= MAX_AT_ONCE:
+            raise Overloaded(f"this node serves {command} to {MAX_AT_ONCE} callers already: end one, or wait")
+        self._running[command] += 1
+        try:
+            yield
+        finally:
+            self._running[command] -= 1
+
+
+def _grouping(given: pb.Grouping) -> Grouping:
+    return Grouping(given.separator or b"/", given.depth or 1)
+
+
+def _limit(given: pb.Grouping) -> int:
+    return min(given.limit or MAX_ROWS, MAX_ROWS)
+
+
+def _usage(prefix: bytes, counts: list[int]) -> pb.PrefixUsage:
+    return pb.PrefixUsage(prefix=prefix, keys=counts[0], size_bytes=counts[1], history_bytes=counts[2])
+
+
+def _load(counts: list[int], client: Client | None = None, prefix: bytes = b"") -> pb.Load:
+    caller = None if client is None else pb.Caller(**caller_fields(*client))
+    return pb.Load(caller=caller, prefix=prefix, reads=counts[0], writes=counts[1], size_bytes=counts[2])

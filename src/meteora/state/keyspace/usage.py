@@ -1,0 +1,83 @@
+"""Keys, their bytes and the bytes of their history, by prefix.
+
+Each page is read from a view of its own, so a count holds nothing back, and is not of one instant.
+"""
+
+from collections.abc import Callable
+from typing import Final
+
+from meteora.observability.tally import Grouping, Tally
+from meteora.state.keyspace.reads import View
+from meteora.state.keyspace.records import (
+    CHANGES,
+    changes_key,
+    decode_changes,
+    decode_version,
+    inline_value,
+    is_inline,
+    latest_range,
+    revision_of,
+)
+from meteora.state.keyspace.store import Revisions
+from meteora.state.keyspace.transaction import FROM_KEY
+from meteora.state.scan import after_all_with
+
+KEPT_ROWS: Final = 2_000
+
+PAGE_BYTES: Final = 256 << 10
+"""Bytes of records after which other work gets the thread."""
+
+
+class Usage:
+    """One count. A row has keys, bytes, and bytes of history."""
+
+    def __init__(self, prefix: bytes, grouping: Grouping) -> None:
+        self.end = after_all_with(prefix) or FROM_KEY
+        """The end of the range of all keys with the prefix."""
+        self._prefix = prefix
+        self._grouping = grouping
+        self._lower, self._upper = latest_range(prefix, self.end)
+        self._history: tuple[bytes, bytes] | None = None
+        """The records of changes that are left to count; None before the first page."""
+        self.rows: Tally[bytes] = Tally(KEPT_ROWS, lambda row: row[1] + row[2])
+        self.keys = self.size_bytes = self.history_bytes = 0
+
+    def count_page(self, view: View, revisions: Revisions, step: Callable[[], None]) -> bool:
+        """Count some more records, and return whether any are left. Blocks; for a thread.
+
+        The history comes first. Keys come in their order, so their rows are complete before any is dropped.
+        """
+        lower, upper = self._history or (CHANGES, changes_key(revisions.latest + 1, 0))
+        left_bytes = PAGE_BYTES
+        for place, record in view.scan(lower, upper) if lower < upper else ():
+            if left_bytes <= 0:
+                self._history = place, upper
+                return True
+            left_bytes -= len(record)
+            self._count_changes(record, revisions.compacted)
+            step()
+        self._history = upper, upper
+        for place, record in view.scan(self._lower, self._upper):
+            if left_bytes <= 0:
+                self._lower = place
+                return True
+            left_bytes -= len(place) + len(record)
+            key = place[1:]
+            self._add(key, 1, len(key) + len(inline_value(record)) + _apart_bytes(record), 0)
+            step()
+        return False
+
+    def _count_changes(self, record: bytes, compacted: int) -> None:
+        for key, new, old in decode_changes(record):
+            if key.startswith(self._prefix) and revision_of(new) > compacted:
+                self._add(key, 0, 0, len(key) + len(new) + len(old) + (_apart_bytes(old) if old else 0))
+
+    def _add(self, key: bytes, keys: int, size_bytes: int, history_bytes: int) -> None:
+        self.rows.add(self._grouping.prefix_of(key, len(self._prefix)), keys, size_bytes, history_bytes)
+        self.keys += keys
+        self.size_bytes += size_bytes
+        self.history_bytes += history_bytes
+
+
+def _apart_bytes(record: bytes) -> int:
+    return 0 if is_inline(record) else decode_version(record).apart_bytes

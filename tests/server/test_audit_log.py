@@ -1,0 +1,232 @@
+"""The audit log of a node with auth: each way that a write can take, and what a line must never have."""
+
+import json
+import re
+from base64 import b64encode
+from dataclasses import replace
+
+import grpc
+import pytest
+
+from meteora.client import Client
+from meteora.pb import kv_pb2, raft_pb2
+from meteora.pb.etcd import election_pb2, lock_pb2
+from meteora.pb.etcd import rpc_pb2 as pb
+from meteora.pb.etcd.auth_pb2 import Permission
+from meteora.pb.etcd.election_pb2_grpc import ElectionStub
+from meteora.pb.etcd.lock_pb2_grpc import LockStub
+from tests.etcd.test_auth import Caller
+from tests.etcd.test_gateway import Http, b64
+from tests.server.served import CALL_SECONDS, ServedCluster, config_of, served_cluster, served_node, wait_until
+
+SECRET = b"s3cr3t"
+PASSWORD = "pa55w0rd"
+
+
+class Audited:
+    """A node, its users, and the new lines of its audit log."""
+
+    def __init__(self, node):
+        self.node = node
+        self.anybody = anybody = Caller(node)
+        for name in ("root", "alice"):
+            anybody.ask("UserAdd", name=name, password=PASSWORD)
+        anybody.ask("UserGrantRole", user="root", role="root")
+        anybody.ask("RoleAdd", name="hers")
+        anybody.ask("RoleGrantPermission", name="hers", perm=Permission(permType="READWRITE", key=b"a", range_end=b"b"))
+        anybody.ask("UserGrantRole", user="alice", role="hers")
+        anybody.ask("AuthEnable")
+        self.root, self.alice = (Caller(node, name, PASSWORD) for name in ("root", "alice"))
+        self.token = self.alice.metadata[0][1]
+        self._seen = 0
+
+    def as_alice(self, method, request):
+        return method(request, timeout=CALL_SECONDS, metadata=(("authorization", self.token),))
+
+    def lines(self, *names):
+        """Return the lines since the last call, or only these fields of each. A marker shows that all are there."""
+        marker = f"marker{self._seen}."
+        self.root.ask("DeleteRange", key=marker.encode())
+        wait_until(lambda: marker in self.node.config.audit_log.read_text(), "the marker is written")
+        text = self.node.config.audit_log.read_text()
+        for secret in (SECRET.decode(), b64encode(SECRET).decode(), PASSWORD, self.token):
+            assert secret not in text
+        *lines, _ = map(json.loads, text.splitlines())
+        new, self._seen = lines[self._seen :], len(lines) + 1
+        return [tuple(map(line.get, names)) for line in new] if names else new
+
+
+@pytest.fixture(scope="module")
+def audited(tmp_path_factory, free_port, kind):
+    folder = tmp_path_factory.mktemp("audited")
+    with served_cluster(folder, free_port, 1, kind, audit_log=folder / "audit.jsonl") as cluster:
+        wait_until(lambda: cluster.nodes[0].node.revision, "there are revisions")
+        yield Audited(cluster.nodes[0])
+
+
+@pytest.fixture
+def log(audited):
+    audited.root.ask("DeleteRange", key=b"a", range_end=b"b")
+    audited.lines()
+    return audited
+
+
+def put(key):
+    return {"op": "put", "key": key}
+
+
+def delete(key, **end):
+    return {"op": "delete", "key": key, **end}
+
+
+def test_put_has_time_caller_key_revision_and_outcome(log):
+    revision = log.alice.ask("Put", key=b"a", value=SECRET).header.revision
+    (line,) = log.lines()
+    assert re.fullmatch(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z", line.pop("time"))
+    assert re.fullmatch(r"127\.0\.0\.1:\d+", line.pop("address"))
+    call = "etcdserverpb.KV/Put"
+    assert line == {"node": 1, "user": "alice", "call": call, "keys": [put("a")], "revision": revision, "outcome": "ok"}
+
+
+def test_reads_have_no_line(log):
+    log.alice.ask("Range", key=b"a")
+    log.alice.ask("Txn", success=[pb.RequestOp(request_range=pb.RangeRequest(key=b"a"))])
+    log.alice.ask("Alarm")
+    log.as_alice(log.node.kv.Get, kv_pb2.GetReq(key=b"a"))
+    assert log.lines() == []
+
+
+def test_range_delete_counts_its_keys(log):
+    for key in (b"a1", b"a2"):
+        log.alice.ask("Put", key=key)
+    revision = log.alice.ask("DeleteRange", key=b"a", range_end=b"b", prev_kv=True).header.revision
+    assert log.lines("keys", "deleted", "revision")[-1] == ([delete("a", end="b")], 2, revision)
+
+
+def test_delete_of_nothing_names_no_revision(log):
+    log.alice.ask("DeleteRange", key=b"a")
+    log.as_alice(log.node.kv.Delete, kv_pb2.DeleteReq(key=b"a"))
+    assert log.lines("keys", "revision", "outcome") == [([delete("a")], None, "ok")] * 2
+
+
+def test_transaction_names_the_branch_that_it_took(log):
+    first, second = (pb.RequestOp(request_put=pb.PutRequest(key=key, value=SECRET)) for key in (b"a1", b"a2"))
+    compare = pb.Compare(key=b"a", target="VALUE", value=SECRET)
+    log.alice.ask("Txn", compare=[compare], success=[first], failure=[second])
+    assert log.lines("keys") == [([put("a2")],)]
+
+
+def test_own_api_names_its_revisions(log):
+    revision = log.as_alice(log.node.kv.Put, kv_pb2.PutReq(key=b"a", value=SECRET, tell_revision=True)).revision
+    log.as_alice(log.node.kv.Delete, kv_pb2.DeleteReq(key=b"a"))
+    expected = [("alice", [put("a")], revision), ("alice", [delete("a")], revision + 1)]
+    assert log.lines("user", "keys", "revision") == expected
+
+
+def batch():
+    puts = (kv_pb2.PutReq(key=key, value=SECRET, tell_revision=True) for key in (b"a", b"z"))
+    return kv_pb2.BatchReq(operations=[*({"put": each} for each in puts), {"get": {"key": b"a"}}])
+
+
+def test_each_write_of_a_batch_has_its_own_outcome(log):
+    revision = log.as_alice(log.node.kv.Batch, batch()).results[0].revision
+    expected = [("alice", [put("a")], revision, "ok"), ("alice", [put("z")], None, "denied")]
+    assert log.lines("user", "keys", "revision", "outcome") == expected
+
+
+def test_batch_without_a_login_names_its_writes(log):
+    with pytest.raises(grpc.RpcError):
+        log.node.kv.Batch(batch(), timeout=CALL_SECONDS)
+    assert log.lines("user", "keys", "outcome") == [("", [put("a"), put("z")], "denied")]
+
+
+def test_refusals_name_caller_and_cause(log):
+    log.alice.refusal("Put", key=b"z")
+    log.anybody.refusal("Put", key=b"a")
+    log.alice.refusal("Put", key=b"a", lease=1)
+    log.alice.refusal("UserDelete", name="root")
+    assert log.lines("user", "outcome", "error") == [
+        ("alice", "denied", "PermissionDenied"),
+        ("", "denied", "Unauthenticated"),
+        ("alice", "refused", "LeaseNotFound"),
+        ("alice", "denied", "PermissionDenied"),
+    ]
+
+
+def test_key_cannot_forge_a_line(log):
+    text = 'a"}\n{"\u2028\x1bü'
+    for key in (text.encode(), b"a\xff"):
+        log.alice.ask("Put", key=key)
+    assert log.lines("keys") == [([put(text)],), ([{"op": "put", "key_base64": "Yf8="}],)]
+
+
+def test_json_requests_have_lines(log, kind):
+    if kind == "grpcio":
+        pytest.skip("grpcio serves no JSON")
+    http = Http(log.node.config.kv_address)
+    for path in ("/v3/kv/put", "/meteora.kv.KvService/Put"):
+        headers = {"authorization": log.token, "content-type": "application/json"}
+        http.post(path, {"key": b64("a"), "value": b64(SECRET.decode())}, **headers)
+    lines = log.lines("user", "keys", "outcome", "address")
+    assert [line[:3] for line in lines] == [("alice", [put("a")], "ok")] * 2
+    assert all(line[3].startswith("127.0.0.1:") for line in lines)
+
+
+def test_leases_locks_and_elections_have_lines(log):
+    lease = log.alice.ask("LeaseGrant", TTL=600).ID
+    locks, elections = LockStub(log.node.channel), ElectionStub(log.node.channel)
+    key = log.as_alice(locks.Lock, lock_pb2.LockRequest(name=b"a1", lease=lease)).key.decode()
+    log.as_alice(locks.Unlock, lock_pb2.UnlockRequest(key=key.encode()))
+    log.as_alice(elections.Campaign, election_pb2.CampaignRequest(name=b"a2", lease=lease, value=SECRET))
+    log.alice.ask("LeaseRevoke", ID=lease)
+    granted, locked, unlocked, elected, revoked = log.lines()
+    assert granted["response"] == {"TTL": 600, **revoked["request"]} == {"TTL": 600, "ID": f"{lease:x}"}
+    assert (locked["keys"], unlocked["keys"]) == ([put(key)], [delete(key)])
+    assert (revoked["deleted"], revoked["revision"]) == (1, elected["revision"] + 1)
+
+
+def test_user_that_ends_its_own_login_is_named(log):
+    log.root.ask("UserAdd", name="bob", password=PASSWORD)
+    log.root.ask("UserGrantRole", user="bob", role="root")
+    Caller(log.node, "bob", PASSWORD).ask("UserChangePassword", name="bob", password=SECRET.decode())
+    assert log.lines("user", "request") == [
+        ("root", {"name": "bob"}),
+        ("root", {"user": "bob", "role": "root"}),
+        ("", {"name": "bob"}),
+        ("bob", {"name": "bob"}),
+    ]
+
+
+def test_failed_login_names_only_a_user_that_exists(log):
+    log.anybody.refusal("Authenticate", name="root", password=SECRET.decode())
+    log.anybody.refusal("Authenticate", name=PASSWORD)
+    assert log.lines("request", "error") == [({"name": "root"}, "LoginFailed"), (None, "LoginFailed")]
+
+
+def test_streams_of_all_data_have_lines(log):
+    list(log.root.ask("Snapshot"))
+    with Client(log.node.config.kv_address, username="root", password=PASSWORD) as client:
+        list(client.export("a"))
+    lines = log.lines("user", "call", "request", "outcome")
+    assert ("root", "etcdserverpb.Maintenance/Snapshot", None, "ok") in lines
+    assert ("root", "meteora.maintenance.MaintenanceService/Export", {"prefix": "a"}, "ok") in lines
+
+
+def test_forwarded_calls_name_the_caller_where_they_arrive(tmp_path, free_port, loop_thread):
+    first, second = (
+        config_of(tmp_path, free_port, each, "http2", audit_log=tmp_path / f"{each}.jsonl") for each in (1, 2)
+    )
+    second = replace(second, peer_raft_address=first.raft_address)
+    with served_node(loop_thread, first) as one, served_node(loop_thread, second) as two:
+        cluster = ServedCluster([one, two])
+        wait_until(cluster.is_whole, "both are voters")
+        leader, (follower,) = cluster.leader, cluster.followers
+        follower.put(b"key", b"")
+        follower.change(raft_pb2.RemoveNode, 9)
+
+    def lines(node):
+        found = map(json.loads, node.config.audit_log.read_text().splitlines())
+        return [(each["call"].partition("/")[2], each.get("forwarded")) for each in found if "Join" not in each["call"]]
+
+    assert lines(follower) == [("Put", None), ("ChangeConfig", None)]
+    assert lines(leader) == [("ChangeConfig", True)]
