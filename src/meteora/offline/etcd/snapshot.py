@@ -75,12 +75,14 @@ class Snapshot:
 
     def __init__(self, bolt: Bolt) -> None:
         self._bolt = bolt
-        meta = {item.key: item for item in self._bucket(b"meta") if item.key.endswith((b"CompactRev", b"Version"))}
-        if b"storageVersion" in meta:
-            _check_version(meta.pop(b"storageVersion").value)
-        # A compaction may have removed the last change, if that was a deletion.
-        self.revision = max([1, *map(_compacted_revision, meta.values())])
+        self.revision = 1
         """The latest revision, once `changes` has ended."""
+        for key, value, offset in self._bucket(b"meta"):
+            if key == b"storageVersion":
+                _check_version(value)
+            elif key in (b"finishedCompactRev", b"scheduledCompactRev"):
+                # A compaction may have removed the last change, if that was a deletion.
+                self.revision = max(self.revision, _revision(value, offset))
 
     def changes(self) -> Iterator[KeyChange]:
         """Yield the changes that no compaction has removed, oldest first. The last one of a key is its state."""
@@ -111,11 +113,12 @@ class Snapshot:
     def is_auth_enabled(self) -> bool:
         """Return whether requests need a user."""
         is_enabled = False
-        for item in self._bucket(b"auth"):
-            # Damage here must not open the store to everybody.
-            if item.key != b"authRevision" and (item.key != b"authEnabled" or item.value not in (b"\x00", b"\x01")):
-                raise damaged(item.offset, "it does not say whether auth is enabled")
-            is_enabled |= item[:2] == (b"authEnabled", b"\x01")
+        for key, value, offset in self._bucket(b"auth"):
+            if key == b"authEnabled" and value in (b"\x00", b"\x01"):
+                is_enabled = value == b"\x01"
+            elif key != b"authRevision":
+                # Damage here must not open the store to everybody.
+                raise damaged(offset, "it does not say whether auth is enabled")
         return is_enabled
 
     def users(self) -> Iterator[tuple[str, User]]:
@@ -148,10 +151,6 @@ def _check_version(text: bytes) -> None:
             f"etcd {found[0].decode()} wrote it, and this release knows the format up to {newest}: copy that etcd with "
             "meteora import --from-etcd"
         )
-
-
-def _compacted_revision(item: Item) -> int:
-    return _revision(item.value, item.offset)
 
 
 def _revision(data: bytes, offset: int) -> int:
