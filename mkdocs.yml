@@ -46,6 +46,7 @@ nav:
   - Home: index.md
   - Concepts: concepts.md
   - Python client: python-client.md
+  - Nodes in your program: library.md
   - Operate:
       - Deployment: deployment.md
       - Move from etcd: move-from-etcd.md

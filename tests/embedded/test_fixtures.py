@@ -1,12 +1,14 @@
 """The fixtures, in runs of pytest as a program's own tests make them."""
 
 import os
+import shutil
 import subprocess
 import sys
 
 from meteora.embedded.cluster import Cluster
 from meteora.embedded.process import wait_until
 from tests.embedded.waiting import PATIENT_SECONDS
+from tests.house.source import ROOT
 
 TESTS = """
 import meteora
@@ -48,6 +50,13 @@ def test_each_test_begins_empty_and_a_failure_shows_logs(tmp_path):
     assert "FAILED test_program.py::test_fails - ZeroDivisionError" in run.stdout
     assert all(f"node {number} server: serving" in run.stdout for number in (1, 2, 3))
     assert list((tmp_path / "temporary").iterdir()) == []
+
+
+def test_example_passes_its_own_tests(tmp_path):
+    example = shutil.copytree(ROOT / "examples" / "bank", tmp_path / "bank")
+    command = [sys.executable, "-m", "pytest", "-p", "meteora.pytest_plugin", "-W", "error"]
+    run = subprocess.run(command, cwd=example, capture_output=True, text=True, check=False)
+    assert run.returncode == 0, run.stdout
 
 
 def test_plugin_loads_nothing_until_a_fixture_is_used():

@@ -3,6 +3,7 @@
 python -m meteora.embedded DATA_DIRECTORY GATE_DESCRIPTOR
 """
 
+import gc
 import os
 import shutil
 import signal
@@ -125,4 +126,5 @@ if __name__ == "__main__":
     # The thread that has started this process may block signals. SIGHUP comes if the program ends during a pause.
     signal.pthread_sigmask(signal.SIG_SETMASK, ())
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    gc.set_threshold(100_000)  # Imports make no garbage. The server sets its own threshold.
     sys.exit(Child(Directory(Path(sys.argv[1])), int(sys.argv[2])).run())

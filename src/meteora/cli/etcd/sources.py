@@ -9,9 +9,8 @@ from typing import Final, NamedTuple
 
 from meteora.cli.config_file import MAX_FILE_BYTES, nearest
 from meteora.cli.etcd.flags import CLIENT_TLS, CONFIG_FILE, FLAGS, PEER_TLS, SWITCHES, flag_of_variable
-from meteora.cli.parameters import without_traces_of_files
 from meteora.errors import ConfigurationError
-from meteora.text_files import read_text
+from meteora.text_files import read_text, without_traces_of_files
 
 HELP: Final = "help"
 VERSION: Final = "version"
