@@ -17,7 +17,9 @@ def program() -> Iterator[Program]:
 
         def start(source: str, *arguments: object) -> "subprocess.Popen[str]":
             command = [sys.executable, "-c", source, *map(str, arguments)]
-            process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+            process = subprocess.Popen(
+                command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, start_new_session=True
+            )
             programs.enter_context(process)
             programs.callback(process.kill)
             return process

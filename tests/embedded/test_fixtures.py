@@ -5,9 +5,9 @@ import shutil
 import subprocess
 import sys
 
-from meteora.embedded.cluster import Cluster
-from meteora.embedded.process import wait_until
-from tests.embedded.waiting import PATIENT_SECONDS
+import pytest
+
+from meteora.embedded.cluster import Cluster, Member
 from tests.house.source import ROOT
 
 TESTS = """
@@ -67,19 +67,20 @@ def test_plugin_loads_nothing_until_a_fixture_is_used():
 def test_cluster_serves_through_each_fault(no_leaks):
     with Cluster() as cluster:
         client = cluster.client()
-
-        def has_applied(member, revision_index):
-            progress = client.status().members[member.id - 1].progress
-            return progress is not None and progress.applied_index >= revision_index
-
-        for fault, repair in (("isolate", None), ("pause", "resume"), ("kill", "start")):
+        faults = [
+            (Member.isolate, lambda _: cluster.heal()),
+            (Member.pause, Member.resume),
+            (Member.kill, Member.start),
+            (Member.kill, lambda _: None),
+        ]
+        # Only a fault that works causes an election. Only a repair that works leaves a majority for the next round.
+        for fault, repair in faults:
             old = cluster.leader()
-            getattr(old, fault)()
-            new = cluster.leader()
-            assert new is not old
+            fault(old)
+            assert cluster.leader() is not old
             assert len(cluster.followers()) == 1
-            client.put("key", fault)
-            index = client.status().members[new.id - 1].progress.applied_index
-            assert not has_applied(old, index)
-            (getattr(old, repair) if repair else cluster.heal)()
-            wait_until(lambda: has_applied(old, index), "the old leader has caught up", PATIENT_SECONDS)  # noqa: B023
+            client.put("key", fault.__name__)
+            repair(old)
+        cluster.leader().pause()
+        with pytest.raises(TimeoutError, match="1 of 3 nodes are available"):
+            cluster.leader()

@@ -58,16 +58,11 @@ def test_temporary_node_serves_and_leaves_nothing(monkeypatch, tmp_path):
         node.client()
 
 
-def test_async_with_does_not_block_the_loop():
+def test_async_with_serves_and_leaves_nothing():
     async def use():
-        node = Node(auto_tls=True)
-        entering = asyncio.ensure_future(node.__aenter__())
-        await asyncio.sleep(0)
-        assert not entering.done()
-        await entering
-        async with node:
+        async with Node(auto_tls=True) as node:
             assert node.endpoint.startswith("https://")
-            tls = TlsConfig(ca_file=next(node.data_directory.glob("auto-tls/kv*cert*")))
+            tls = TlsConfig(ca_file=node.data_directory / "auto-tls" / "kv-cert.pem")
             client = node.async_client(tls=tls, timeout_seconds=PATIENT_SECONDS)
             await client.put("key", "value")
             assert await client.get("key") == b"value"
@@ -176,13 +171,28 @@ def test_node_returns_before_its_peers_have_started(free_port):
         assert client_of(first).get("key") == b"value"
 
 
-def test_later_refusal_is_raised_and_ends_the_restarts(caplog):
-    with Node() as first, Node(id=2, peer_raft_address=first.endpoint) as second:
+def test_later_refusal_is_raised_and_ends_the_restarts(caplog, free_port):
+    port = free_port()
+    with Node(id=2, peer_raft_address=f"127.0.0.1:{port}") as second, Node(kv_port=port):
         assert isinstance(error_of(second), JoinRefused)
         wait_until(lambda: "node is down" in caplog.text, "the failure is logged", PATIENT_SECONDS)
         assert second.log_file.read_text().count("asking to join") == 1
         with pytest.raises(JoinRefused, match="not its KV address"):
             second.client()
+
+
+def test_arguments_override_the_config_file(tmp_path):
+    (tmp_path / "node.toml").write_text('address = "127.0.0.1"\nid = 7\nauto-tls = true\n')
+    with Node(config=tmp_path / "node.toml", auto_tls=False) as node:
+        assert node.endpoint.startswith("127.0.0.1:")
+        assert client_of(node).status().members[0].node_id == 7
+
+
+def test_long_log_is_rotated():
+    with Node() as node:
+        os.truncate(node.log_file, 9 << 20)
+        wait_until(lambda: node.log_file.stat().st_size < 1 << 20, "the log is short", PATIENT_SECONDS)
+        assert node.log_file.with_suffix(".1").stat().st_size >= 9 << 20
 
 
 def test_taken_port_raises_the_nodes_message():

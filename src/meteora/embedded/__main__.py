@@ -83,7 +83,7 @@ class Child:
     def _report_start(self, config: NodeConfig) -> None:
         if self._monitor.ident is not None:
             return
-        scheme = "https://" if config.cert_file or config.auto_tls else ""
+        scheme = "https://" if config.client_urls[0].is_tls else ""
         endpoint = f"{scheme}{reachable_endpoint(config.kv_address, f'{LOOPBACK}:1')}"
         self._directory.write(self._order, pid=os.getpid(), endpoint=endpoint, raft_address=config.raft_address)
         os.close(self._gate)

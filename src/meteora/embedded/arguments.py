@@ -16,7 +16,7 @@ PORTS: Final = ("kv-port", "raft-port")
 
 KINDS: Final[Mapping[str, Kind]] = {"config": File(), **{each.key: each.kind for each in SETTINGS}}
 
-_ADDRESSES: Final = {"address", "advertise-address", "config"}
+_ADDRESSES: Final = {"address", "advertise-address", "advertise-client-urls", "advertise-peer-url", "config"}
 """Settings by which a program says where other hosts reach its node."""
 
 

@@ -99,7 +99,8 @@ class Claim:
                         self._stop_node()
         if is_last and self.child is not None:
             self.child.kill()
-        if is_last and self._order.is_temporary:
+        # A node that runs on for a fork removes its directory itself.
+        if self._order.is_temporary and not (self.child is not None and self.child.is_running):
             shutil.rmtree(self.directory.data_directory, ignore_errors=True)
 
     def close_descriptors(self) -> None:

@@ -31,14 +31,14 @@ class Node:
             node.client().put("key", "value")
 
     `settings` are the options of `meteora start`, with underscores. `METEORA_` variables have no effect. The node
-    listens on 127.0.0.1 unless `address`, `advertise_address` or `config` is given, and port 0 is any free port.
+    listens on 127.0.0.1 unless an address or `config` is given, and `kv_port=0` or `raft_port=0` is a free port.
     Without `data_directory`, the node has free ports and a temporary directory, and ends with this object.
 
     Processes that name one directory share one node, and any of them restarts it after a kill. The node stops
     `linger_seconds` after the last of them has closed its `Node`, or has ended in any way.
 
-    The constructor returns when the node serves, or waits for other nodes. It raises the `MeteoraError` with which the
-    node refuses to start. On a running event loop it returns at once, and `async with` waits instead.
+    The constructor returns when the node serves, or has waited a second for its peers. It raises the `MeteoraError`
+    with which the node refuses to start. On a running event loop it returns at once, and `async with` waits instead.
     """
 
     def __init__(
@@ -52,8 +52,9 @@ class Node:
         self._started: Future[Record] = Future()
         self._started.set_running_or_notify_cancel()
         self._closing, self._released = threading.Event(), threading.Event()
+        self._is_awaited = not _is_on_event_loop()
         threading.Thread(target=self._run, name="meteora node", daemon=True).start()
-        if not _is_on_event_loop():
+        if self._is_awaited:
             try:
                 importlib.import_module("meteora.client")  # While the child loads its own modules.
                 self._started.result()
@@ -146,6 +147,8 @@ class Node:
             if self._started.done():
                 raise
             failure = error
+            if not self._is_awaited:
+                _log.error("node did not start", cause=error)
         finally:
             try:
                 self._claim.release()

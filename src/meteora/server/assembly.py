@@ -132,6 +132,9 @@ count for them."""
 METRICS_BOUNDS = Bounds(max_connections=128, max_requests=128, max_held_bytes=16 << 20)
 """Of the port of `--metrics-address`: a few scrapers and probes, each with a connection or two."""
 
+ADMISSION_SECONDS = 1.0
+"""Seconds after which a node counts as started while it waits for its peers. A refusal usually comes sooner."""
+
 GRACE_SECONDS = 1.0
 """For requests that are being answered when the node stops. Those that are not by then are given up."""
 
@@ -176,7 +179,7 @@ class Server:
     """A whole node: disk, peers, services."""
 
     def __init__(self, config: NodeConfig, on_started: Callable[[], None] = lambda: None) -> None:
-        """`on_started` is called before the node waits for its peers to admit it, and when it serves."""
+        """`on_started` is called when the node serves, and earlier if its peers are slow to admit it."""
         self._config = config
         self._on_started = on_started
         self._parts = AsyncExitStack()
@@ -218,7 +221,7 @@ class Server:
         self._dialler = Dialler(self.tls.outgoing, config.peer_routes)
         raft_server, kv_server = self._bind()
         if needs_peers(config, self._directory):
-            self._on_started()
+            self._parts.callback(asyncio.get_running_loop().call_later(ADMISSION_SECONDS, self._on_started).cancel)
         reception = partial(self._reception, raft_server)
         self._has_just_joined = await ensure_member(config, self._directory, self._dialler, reception)
         self._config = replace(config, node_id=self._stored_identity.node_id)
