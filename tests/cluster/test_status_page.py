@@ -135,7 +135,7 @@ def test_the_page_shows_the_figures_of_the_store(three: ClusterProcesses, browse
     store = "revision: '9007199254740993', keys: 1234, leases: 5, watches: 7, watches_behind: 2"
     browser.evaluate(show(f"status.store = {{ {store}, stored_bytes: 3 * 2 ** 29, quota_bytes: 2 ** 31 }}"))
     figures = browser.evaluate("[...document.querySelectorAll('#store dd')].map(each => each.textContent)")
-    assert figures == ["9,007,199,254,740,993", "1,234", "1.5 GiB of 2 GiB", "7 2 behind", "5"]
+    assert figures == ["9007199254740993", "1,234", "1.5 GiB of 2 GiB", "7 2 behind", "5"]
     assert browser.evaluate("document.querySelector('#usage').value") == 0.75
 
 

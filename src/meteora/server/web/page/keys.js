@@ -33,9 +33,9 @@ function timeElement(store, revision) {
   return made;
 }
 
-async function leaseText(store, id) {
-  const lease = await store.lease(id);
-  return `lease ${id.toString(16)}${lease ? `, ${count(lease.left)} of ${count(lease.granted)} s left` : ""}`;
+async function leaseFacts(store, id) {
+  const lease = id && (await store.lease(id));
+  return [id && `lease ${id.toString(16)}`, lease && `${count(lease.left)} of ${count(lease.granted)} s left`].filter(Boolean);
 }
 
 function valueElement(value) {
@@ -112,7 +112,7 @@ function crumbs(prefix) {
 function childRow(prefix, child) {
   const { folder, key } = child, name = element("code", keyName((folder ?? key).slice(parentOf(prefix).length) || key));
   const tag = child.isLock ? "lock" : child.lease ? "lease" : "", tags = tag ? [element("span", tag, "tag")] : [];
-  const fact = element("small", folder ? plural(child.keys, "key") : `revision ${count(child.revision)}`);
+  const fact = element("small", folder ? plural(child.keys, "key") : `revision ${child.revision}`);
   const row = link(folder ?? prefix, key, name, ...tags, fact);
   row.className = folder ? "row folder" : "row";
   row.ariaCurrent = row.hash === location.hash ? "true" : null;
@@ -131,7 +131,7 @@ async function drawList(prefix, store, part) {
 
 function versionRow(store, version) {
   const what = version.isDeletion ? "deleted" : version.version === 1 ? "created" : "changed";
-  const title = [element("b", what, what), element("span", `revision ${count(version.revision)}`)];
+  const title = [element("b", what, what), element("span", `revision ${version.revision}`)];
   const head = box("div", "facts", ...title, timeElement(store, version.revision));
   return box("div", "version", head, ...(version.isDeletion ? [] : [valueElement(version.value)]));
 }
@@ -140,8 +140,8 @@ async function drawKey(key, store, part) {
   part.append(box("div", "head", element("code", clipped(keyText(key), VALUE_CHARACTERS), "name")));
   const versions = store.versions(key), { value: entry } = await versions.next();
   if (entry) {
-    const facts = [size(entry.value.length), `version ${count(entry.version)}`, `revision ${count(entry.revision)}`];
-    if (entry.lease) facts.push(await leaseText(store, entry.lease));
+    const facts = [size(entry.value.length), `version ${count(entry.version)}`, `revision ${entry.revision}`];
+    facts.push(...(await leaseFacts(store, entry.lease)));
     const head = box("div", "facts", ...facts.map((each) => element("span", each)), timeElement(store, entry.revision));
     part.append(box("div", "version", head, valueElement(entry.value)));
   } else part.append(note("This key does not exist."));
@@ -165,7 +165,7 @@ async function drawOverview(prefix, store, part) {
 async function claimRow(store, entry, place) {
   const role = element("b", place ? `waiter ${place}` : "holder", place ? "" : "holder");
   const value = element("code", clipped(valueText(entry.value) ?? keyText(entry.value), NAME_CHARACTERS));
-  const facts = [`fence ${count(entry.createRevision)}`, entry.lease ? await leaseText(store, entry.lease) : "no lease"];
+  const facts = [`fence ${entry.createRevision}`, ...(await leaseFacts(store, entry.lease))];
   const more = box("div", "facts", ...facts.map((each) => element("span", each)), timeElement(store, entry.createRevision));
   const row = link(parentOf(entry.key), entry.key, role, value, more);
   row.className = "row claim";

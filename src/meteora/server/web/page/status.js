@@ -77,7 +77,7 @@ function showAlarms(alarms) {
 function showStore(store) {
   const quota = store.quota_bytes;
   const figures = {
-    revision: count(BigInt(store.revision)),
+    revision: store.revision,
     keys: count(store.keys),
     stored: size(store.stored_bytes),
     quota: quota ? `of ${size(quota)}` : "no quota",
