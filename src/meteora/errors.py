@@ -25,6 +25,7 @@
         │   └── NotRead         this node's disk did not answer a read in time
         ├── OutcomeUnknown      a forwarded write got no answer: it may or may not be applied
         │   └── NotReported     the write was applied, but its response exceeds a limit
+        ├── HistoryGone         the request needs a revision that was compacted: nothing was done
         ├── Unauthenticated     no valid login: nothing was done, log in
         ├── PermissionDenied    no role of the user permits it: nothing was done
         ├── ChangeRefused       a change, such as of members or the leader, is impossible now, with the reason
@@ -149,6 +150,16 @@ class OutcomeUnknown(RequestError):
 
 class NotReported(OutcomeUnknown):
     """A write was applied, but its response exceeds a limit; the message names it."""
+
+
+HISTORY_ADVICE = (
+    "To keep more history, start the nodes with --history 24h; the quota and a client's Compact can still shorten it"
+)
+"""End of the message of `HistoryGone`."""
+
+
+class HistoryGone(RequestError):
+    """The changes since a revision were compacted, so some are lost. Read the keys again."""
 
 
 class Unauthenticated(RequestError):

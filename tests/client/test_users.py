@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from meteora.client import AsyncClient, Client, LeaseLost, Permission
+from meteora.client import AsyncClient, Client, LeaseLost, Permission, Put
 from meteora.errors import PermissionDenied, Unauthenticated
 from tests.client.conftest import PATIENT_SECONDS
 from tests.server.served import served_cluster
@@ -87,3 +87,29 @@ def test_lost_lease_names_a_denied_renewal(as_alice, endpoint):
 
     with pytest.raises(LeaseLost, match="permission denied"):
         as_alice(scenario)
+
+
+@pytest.mark.parametrize("key", ["b", "c", "d"])
+def test_undo_needs_to_read_and_write_each_key(endpoint, key):
+    with (
+        Client(endpoint, username="root", password="root's") as root,
+        Client(endpoint, username="alice", password="alice's") as her,
+    ):
+        before = root.put("a", "1")
+        plan = root.plan_undo(root.transaction(Put("a", key), Put(key, "undone")))
+        with pytest.raises(PermissionDenied, match="all these keys"):
+            her.plan_undo(plan.planned_at)
+        with pytest.raises(PermissionDenied, match="all these keys"):
+            her.undo(plan)
+        her.undo(her.plan_undo(prefix="a", to=before))
+        assert (root.get("a"), root.get(key)) == (b"1", b"undone")
+
+
+def test_past_needs_to_read_the_whole_prefix(endpoint):
+    with Client(endpoint, username="alice", password="alice's") as her:
+        revision = her.put("a", "1")
+        assert next(her.history(prefix="a")).revision == revision
+        with pytest.raises(PermissionDenied):
+            next(her.history(prefix="c"))
+        with pytest.raises(PermissionDenied):
+            her.plan_undo(prefix="c", to=revision)

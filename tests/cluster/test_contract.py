@@ -32,6 +32,7 @@ KV_SERVICES = {
     "meteora.auth.AuthService",
     "meteora.copy.CopyService",
     "meteora.inspection.InspectionService",
+    "meteora.history.HistoryService",
     "meteora.kv.KvService",
     "meteora.maintenance.MaintenanceService",
     *(f"etcdserverpb.{name}" for name in ("KV", "Watch", "Lease", "Cluster", "Maintenance", "Auth")),

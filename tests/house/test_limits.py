@@ -31,7 +31,7 @@ from meteora.server.services.etcd import answers, budget, lease, long_events, ma
 from meteora.server.services.etcd import requests as etcd_requests
 from meteora.server.services.meteora import batch
 from meteora.state import kept_results, sessions
-from meteora.state.keyspace import compares, records
+from meteora.state.keyspace import compares, records, undo
 from meteora.state.keyspace.cache import ranges as runs
 from meteora.state.keyspace.lease_commands import MAX_TTL_SECONDS
 from meteora.state.keyspace.reads import KEY_BYTES, MAX_SORTED_BYTES
@@ -96,6 +96,7 @@ ROWS: Final[dict[str, list[str]]] = {
     f"values above {size(records.INLINE_BYTES)} that a transaction compares, or keeps by `ignore_value`": [
         size(compares.MAX_VALUES_BYTES)
     ],
+    "[undo](inspect.md#undo)": [number(undo.MAX_KEYS), size(undo.MAX_BYTES)],
     "alarms": [number(maintenance.MAX_ALARMS)],
     "`Watch`, `Observe`, `RangeStream`, reflection": places(long_calls.WATCHING),
     "`Lock`, `Campaign`": places(long_calls.LOCKING),

@@ -20,6 +20,7 @@ EXCLUDED = {
 AS_ROOT = (
     "*compact",
     "client/test_mirror.py::test_mirror_that_missed_changes",
+    "client/test_undo.py::test_export",
     "etcd/test_cluster.py",
     "etcd/test_kv.py::test_r7",
     "etcd/test_lease.py::test_l6_new_leader",
@@ -35,6 +36,7 @@ WITH_WHOLE_HISTORY = (
     "*compact",
     "client/test_commands.py::test_watch_prints_each_change",
     "client/test_mirror.py::test_mirror_that_missed_changes",
+    "client/test_undo.py",
     "etcd/test_bounds.py::test_watch_ends",
     "etcd/test_copying.py",
     "etcd/test_history.py",

@@ -63,6 +63,7 @@ from tests.simulation.keyspace_mutants import KEYSPACE_MUTANTS
 from tests.simulation.patches import Mutant, instead
 from tests.simulation.request_mutants import REQUEST_MUTANTS
 from tests.simulation.telling import tell
+from tests.simulation.undo_mutants import UNDO_MUTANTS
 
 MAX_SEEDS = 200
 VIRTUAL_SECONDS = 30.0
@@ -486,6 +487,7 @@ MUTANTS: dict[str, Mutant] = {
     **KEYSPACE_MUTANTS,
     **REQUEST_MUTANTS,
     **BAD_DAY_MUTANTS,
+    **UNDO_MUTANTS,
 }
 """Each by what it does wrong."""
 

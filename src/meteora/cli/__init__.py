@@ -3,7 +3,7 @@
 Each group of commands has a module: `start` and `etcd` run a node. `kv`, `watch`, `transactions`, `locks` and `leases`
 use keys. `cluster` shows and changes the members, and `users` the users and roles. `disk` checks the data of a stopped
 node, or makes a new cluster of it. `backup` takes and restores backups, `export` writes and reads keys as lines of
-JSON. `inspection` shows what fills the store, and who uses it.
+JSON. `inspection` shows what fills the store, and who uses it. `history` lists and undoes changes.
 `configuration` shows a node's settings, and `completion` is for shells.
 
 Rule: an error is one line on stderr that begins with `meteora: error:`, and an exit status that gives its kind
@@ -29,6 +29,7 @@ from meteora.cli.etcd.command import etcd
 from meteora.cli.exit_status import FAILED, INTERRUPTED, SUCCESS, USAGE, exit_status_of
 from meteora.cli.export import export, import_
 from meteora.cli.help_text import examples, listing
+from meteora.cli.history import history, undo
 from meteora.cli.inspection import du, top
 from meteora.cli.kv import delete, get, put
 from meteora.cli.leases import lease
@@ -86,6 +87,8 @@ for command in (
     get,
     delete,
     watch,
+    history,
+    undo,
     txn,
     compact,
     lock,

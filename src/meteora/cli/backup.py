@@ -107,7 +107,7 @@ def restore(*, file: Path, bump_revision: int | None, skips_hash: bool, is_quiet
 
     raise_limit()
     config = checked(NodeConfig(**settings))
-    with _opened(file) as (source, size_bytes), progress("restoring", is_quiet=is_quiet) as show:
+    with opened_backup(file) as (source, size_bytes), progress("restoring", is_quiet=is_quiet) as show:
         options: dict[str, Any] = {
             "node_id": config.node_id,
             "kv_address": config.kv_address,
@@ -178,7 +178,7 @@ def _start_command(config: NodeConfig) -> str:
 def _verified(file: Path, is_quiet: bool) -> "Read":
     from meteora.offline.restore import verify_backup  # noqa: PLC0415  takes long to load
 
-    with _opened(file) as (source, size_bytes), progress("reading", is_quiet=is_quiet) as show:
+    with opened_backup(file) as (source, size_bytes), progress("reading", is_quiet=is_quiet) as show:
         if _is_of_etcd(source):
             raise BackupDamaged("it is none of Meteora's. To check a snapshot of etcd, restore it to a spare directory")
         return verify_backup(source, lambda position: show(position, size_bytes))
@@ -195,7 +195,7 @@ def _summary(read: "Read") -> str:
 
 
 @contextmanager
-def _opened(file: Path) -> Iterator[tuple[BufferedReader, int]]:
+def opened_backup(file: Path) -> Iterator[tuple[BufferedReader, int]]:
     """Open a backup, and return it with its size in bytes, 0 if that isn't known. Errors name the file."""
     try:
         if str(file) == "-":

@@ -3,18 +3,20 @@
 import asyncio
 import os
 from collections import deque
-from collections.abc import Mapping, Sequence, Set
-from contextlib import ExitStack
+from collections.abc import Iterable, Mapping, Sequence, Set
+from contextlib import ExitStack, closing
 from pathlib import Path
-from typing import TYPE_CHECKING, BinaryIO, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, BinaryIO, Final, NamedTuple
 
 import click
 
-from meteora.cli.connection import with_async_client, with_client
+from meteora.cli.backup import opened_backup
+from meteora.cli.connection import with_async_client, with_client, with_options_of_client
 from meteora.cli.copying import Etcd, copy_from, copy_to, with_etcd
 from meteora.cli.exit_status import SUCCESS
 from meteora.cli.files import replaced
 from meteora.cli.help_text import examples
+from meteora.cli.history import with_moment
 from meteora.cli.json_lines import MAX_LINE_BYTES, decode_pair, encode_pair
 from meteora.cli.line_stream import LineStream
 from meteora.cli.output import progress, write_line, write_output
@@ -38,27 +40,74 @@ _file = click.argument("file", default="-", type=click.Path(path_type=Path, dir_
 
 
 @click.command(
-    epilog=examples("meteora export > all.jsonl", "meteora export --prefix users/ users.jsonl", "meteora export | jq .")
+    epilog=examples(
+        "meteora export > all.jsonl",
+        "meteora export --prefix users/ users.jsonl",
+        'meteora export --prefix users/ --at "15m ago" | jq .',
+        "meteora export --prefix users/ --from-backup monday.backup | meteora import",
+    )
 )
 @_file
 @click.option("--prefix", default="", metavar="PREFIX", help="Only keys that begin with PREFIX.")
 @click.option("--serializable", is_flag=True, help="Read from one node alone, even if it can't reach the others.")
+@with_moment
+@click.option(
+    "--from-backup",
+    "backup",
+    metavar="BACKUP",
+    type=click.Path(path_type=Path, dir_okay=False, allow_dash=True),
+    help="Read a file of `meteora backup`, and no cluster; - is stdin.",
+)
 @with_etcd("--to-etcd", "Copy the cluster, with its leases, to an etcd without keys, and follow it until Ctrl-C.")
-@with_client
-def export(client: "Client", file: Path, prefix: str, serializable: bool, etcd: Etcd | None) -> int:
+@with_options_of_client
+def export(*, file: Path, prefix: str, revision: int | None, backup: Path | None, **options: Any) -> int:
     """Write keys and values to FILE, or stdout, as lines of JSON: in their order, as they are at one instant.
 
     Each line is an object with key and value, or key_base64 and value_base64 where the bytes are not UTF-8. The command
     writes FILE as `meteora backup` does.
     """
-    if etcd is not None:
-        if prefix or str(file) != "-":
-            raise click.UsageError("--to-etcd copies all keys to the etcd: leave out FILE and --prefix")
-        return asyncio.run(copy_to(etcd, client))
+    if backup is None:
+        return _export_cluster(file=file, prefix=prefix, revision=revision, **options)
+    if options["at"] is not None or options["etcd"] is not None:
+        raise click.UsageError("--from-backup reads no cluster: leave out --at and --to-etcd")
+    if str(file) != "-" and file.exists() and backup.exists() and file.samefile(backup):
+        raise click.UsageError("FILE would replace the backup: choose another one")
+    from meteora.offline.export import export_backup  # noqa: PLC0415  takes long to load
+
+    with (
+        opened_backup(backup) as (source, _),
+        closing(export_backup(source, os.fsencode(prefix), revision or 0)) as pairs,
+    ):
+        return _write_pairs(file, pairs)
+
+
+@with_client
+def _export_cluster(
+    client: "Client",
+    *,
+    file: Path,
+    prefix: str,
+    serializable: bool,
+    revision: int | None,
+    at: str | None,
+    etcd: Etcd | None,
+) -> int:
+    if etcd is None:
+        return _write_pairs(
+            file, client.export(os.fsencode(prefix), serializable=serializable, revision=revision, at=at)
+        )
+    if prefix or str(file) != "-":
+        raise click.UsageError("--to-etcd copies all keys to the etcd: leave out FILE and --prefix")
+    if revision is not None or at is not None:
+        raise click.UsageError("--to-etcd copies the present: leave out --revision and --at")
+    return asyncio.run(copy_to(etcd, client))
+
+
+def _write_pairs(file: Path, pairs: Iterable[tuple[bytes, bytes]]) -> int:
     with ExitStack() as parts:
         write = write_output if str(file) == "-" else parts.enter_context(replaced(file)).write
         output = bytearray()
-        for key, value in client.export(os.fsencode(prefix), serializable=serializable):
+        for key, value in pairs:
             output += encode_pair(key, value)
             if len(output) >= OUTPUT_BYTES:
                 write(bytes(output))

@@ -10,6 +10,7 @@ import click
 from meteora.cli.connection import with_client
 from meteora.cli.exit_status import SUCCESS
 from meteora.cli.help_text import examples
+from meteora.cli.history import with_moment
 from meteora.cli.output import readable, write_line, write_output
 from meteora.cli.standard_input import is_terminal, read_bytes
 from meteora.config import HIGHEST_MAX_REQUEST_BYTES
@@ -47,6 +48,7 @@ def put(client: "Client", key: str, value: str) -> int:
         "meteora get picture > picture.png",
         "meteora get --prefix settings/",
         "meteora get --serializable greeting",
+        'meteora get --at "15m ago" greeting',
     )
 )
 @click.argument("key")
@@ -56,8 +58,11 @@ def put(client: "Client", key: str, value: str) -> int:
     help="Read from one node alone, even if it can't reach the others. Prints the possible staleness on stderr.",
 )
 @click.option("--prefix", "is_prefix", is_flag=True, help="Print all keys that begin with KEY, one a line.")
+@with_moment
 @with_client
-def get(client: "Client", key: str, serializable: bool, is_prefix: bool) -> int:
+def get(
+    client: "Client", *, key: str, serializable: bool, is_prefix: bool, revision: int | None, at: str | None
+) -> int:
     """Print the value of KEY.
 
     The value goes to stdout byte for byte, with a newline only on a terminal. The exit status is 1 if there is no such
@@ -66,10 +71,13 @@ def get(client: "Client", key: str, serializable: bool, is_prefix: bool) -> int:
     With --prefix, a line has the revision, the key and its value, with control characters escaped. `meteora export`
     writes the exact bytes.
     """
+    is_past = revision is not None or at is not None
+    if serializable and is_past:
+        raise click.UsageError("--serializable reads only the present: leave out --revision and --at")
     if is_prefix:
         if serializable:
             raise click.UsageError("--prefix and --serializable exclude each other")
-        for entry in client.entries(os.fsencode(key)):
+        for entry in client.entries(os.fsencode(key), revision=revision, at=at):
             write_line(f"{entry.revision} {readable(os.fsencode(entry.key))} {readable(entry.value)}")
         return SUCCESS
     if serializable:
@@ -77,7 +85,9 @@ def get(client: "Client", key: str, serializable: bool, is_prefix: bool) -> int:
         click.echo(f"meteora: {_age_of(read)}", err=True)
         value = read.value
     else:
-        value = client.get(os.fsencode(key))
+        value = client.get(os.fsencode(key), revision=revision, at=at)
+    if value is None and is_past:
+        raise click.ClickException(f"there was no key {_readable(os.fsencode(key))} then")
     if value is None:
         hint = "" if serializable else _hint(client, os.fsencode(key))
         raise click.ClickException(f"there is no key {_readable(os.fsencode(key))}{hint}")

@@ -15,6 +15,16 @@ from meteora.cli.output import readable, write_line
 if TYPE_CHECKING:
     from meteora.client import Change, Client
 
+with_output_format = click.option(
+    "-o",
+    "--output",
+    "output_format",
+    type=click.Choice(["text", "json"]),
+    default="text",
+    show_default=True,
+    help="For people, or for programs.",
+)
+
 
 @click.command(
     epilog=examples(
@@ -28,15 +38,7 @@ if TYPE_CHECKING:
 @click.option(
     "--after", metavar="REVISION", type=click.IntRange(min=0), help="Begin with the changes after this revision."
 )
-@click.option(
-    "-o",
-    "--output",
-    "output_format",
-    type=click.Choice(["text", "json"]),
-    default="text",
-    show_default=True,
-    help="For people, or for programs.",
-)
+@with_output_format
 @with_client
 def watch(client: "Client", key: str, is_prefix: bool, after: int | None, output_format: str) -> int:
     """Print each change of KEY, until Ctrl-C.
@@ -61,9 +63,14 @@ def as_text(change: "Change") -> str:
 
 
 def as_json(change: "Change") -> str:
-    """Return a change as a line of JSON, with the fields of `meteora export`. A deleted key has no value."""
+    """Return a change as a line of JSON."""
+    return json.dumps(as_fields(change), ensure_ascii=False)
+
+
+def as_fields(change: "Change") -> dict[str, Any]:
+    """Return the revision of a change, and the fields of `meteora export`. A deleted key has no value."""
     fields: dict[str, Any] = {"revision": change.revision}
     fields.update([field_of("key", os.fsencode(change.key))])
     if change.entry is not None:
         fields.update([field_of("value", change.entry.value)])
-    return json.dumps(fields, ensure_ascii=False)
+    return fields

@@ -10,8 +10,9 @@ from meteora.client.async_client import AsyncClient
 from meteora.client.backup import BackupPart
 from meteora.client.cluster_status import ClusterStatus, MemberRole, MemberStatus, NodeProgress, NodeRoom
 from meteora.client.entries import Change, Condition, Delete, Entry, Put, absent
-from meteora.client.errors import Conflict, HistoryGone, LeaseLost, LockBusy, LockLost, NotSupported
+from meteora.client.errors import Conflict, HistoryGone, LeaseLost, LockBusy, LockLost, NotSupported, UndoConflict
 from meteora.client.inspection import Activity, LaggingWatch, Load, PrefixUsage, Usage
+from meteora.client.past import PastChange, UndoPlan, UndoStep
 from meteora.client.reading import SerializableRead
 from meteora.client.recipes.announcement import AsyncAnnouncement
 from meteora.client.recipes.blocking import Announcement, Changes, Job, Lease, Lock, Mirror, Shared
@@ -76,6 +77,7 @@ __all__ = [
     "NotSupported",
     "OutcomeUnknown",
     "Overloaded",
+    "PastChange",
     "Permission",
     "PermissionDenied",
     "PrefixUsage",
@@ -85,6 +87,9 @@ __all__ = [
     "Shared",
     "TlsConfig",
     "Unauthenticated",
+    "UndoConflict",
+    "UndoPlan",
+    "UndoStep",
     "Usage",
     "UsersStatus",
     "absent",

@@ -10,11 +10,13 @@ from typing import Any, Self
 
 from meteora.client.aio.admin import AsyncAdministration
 from meteora.client.aio.coordination import AsyncCoordination
+from meteora.client.aio.history import AsyncHistory
 from meteora.client.aio.reader import AsyncReader
 from meteora.client.aio.writer import AsyncWriter
 from meteora.client.core.arguments import as_bytes, checked_seconds
 from meteora.client.core.etcd_methods import DELETE_RANGE
 from meteora.client.core.login import Login
+from meteora.client.core.moments import Time
 from meteora.client.core.routing import Routes
 from meteora.client.entries import HasLeaseId
 from meteora.client.environment import with_environment
@@ -24,7 +26,7 @@ from meteora.client.users import end_of_prefix
 from meteora.pb.etcd import rpc_pb2
 
 
-class AsyncClient(AsyncReader, AsyncWriter, AsyncCoordination, AsyncAdministration):
+class AsyncClient(AsyncReader, AsyncWriter, AsyncHistory, AsyncCoordination, AsyncAdministration):
     """A client for any number of tasks on one event loop.
 
         async with AsyncClient("10.0.0.1:5000,10.0.0.2:5000") as client:
@@ -109,11 +111,19 @@ class AsyncClient(AsyncReader, AsyncWriter, AsyncCoordination, AsyncAdministrati
     ) -> None:
         await self.close()
 
-    async def get(self, key: bytes | str, *, serializable: bool = False) -> bytes | None:
+    async def get(
+        self, key: bytes | str, *, serializable: bool = False, revision: int | None = None, at: Time | None = None
+    ) -> bytes | None:
         """Return the value of `key`, at least as new as each write acknowledged before the call; None if there is none.
 
         With `serializable`, the value may be older, and a node needs no majority: see `get_serializable`.
+
+        With `revision`, or `at` a time such as "15m ago", it is the value of that moment, and needs a majority. Raises
+        `HistoryGone` if the cluster no longer has that moment.
         """
+        if revision is not None or at is not None:
+            entry = await self.entry(key, revision=revision, at=at)
+            return None if entry is None else entry.value
         if serializable:
             return (await self.get_serializable(key)).value
         return await self._calls.get(as_bytes(key))

@@ -3,19 +3,23 @@
 RequestError
 ├── NotSupported    the cluster has no revisions: nothing was done
 ├── Conflict        a condition does not hold: nothing was done
-├── HistoryGone     the changes since a revision were compacted
+├── UndoConflict    an undo would overwrite other changes: nothing was done
 ├── LeaseLost       a lease has ended, or may have: nothing more may be done under it
 │   └── LockLost    a lock is lost, or may be: another holder may have it
 └── LockBusy        a lock was not free in time
 """
 
-from collections.abc import Mapping
-from typing import TYPE_CHECKING
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Final
 
+from meteora.errors import HistoryGone as HistoryGone  # noqa: PLC0414  programs import it from here, too
 from meteora.errors import RequestError
 
 if TYPE_CHECKING:
     from meteora.client.entries import Entry
+
+NAMED_KEYS: Final = 20
+"""Keys that a message names."""
 
 
 class NotSupported(RequestError):
@@ -36,8 +40,20 @@ class Conflict(RequestError):
         return type(self), (self.found,), vars(self)
 
 
-class HistoryGone(RequestError):
-    """The changes since a revision were compacted, so some are lost. Read the keys again."""
+class UndoConflict(RequestError):
+    """An undo would overwrite changes that its plan does not take back. Nothing was done."""
+
+    def __init__(self, keys: Sequence[str], revision: int) -> None:
+        super().__init__(keys, revision)
+        self.keys = tuple(keys)
+        """The keys that were changed."""
+        self.revision = revision
+        """The revision after which they were changed."""
+
+    def __str__(self) -> str:
+        names = ", ".join(map(repr, self.keys[:NAMED_KEYS]))
+        more = f" and {len(self.keys) - NAMED_KEYS} more" if len(self.keys) > NAMED_KEYS else ""
+        return f"nothing was done, because these keys were changed after revision {self.revision}: {names}{more}"
 
 
 class LeaseLost(RequestError):

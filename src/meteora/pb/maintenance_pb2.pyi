@@ -41,12 +41,14 @@ class BackupPart(_message.Message):
     def __init__(self, data: _Optional[bytes] = ..., records: _Optional[int] = ..., estimated_records: _Optional[int] = ...) -> None: ...
 
 class ExportReq(_message.Message):
-    __slots__ = ("prefix", "serializable")
+    __slots__ = ("prefix", "serializable", "revision")
     PREFIX_FIELD_NUMBER: _ClassVar[int]
     SERIALIZABLE_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
     prefix: bytes
     serializable: bool
-    def __init__(self, prefix: _Optional[bytes] = ..., serializable: _Optional[bool] = ...) -> None: ...
+    revision: int
+    def __init__(self, prefix: _Optional[bytes] = ..., serializable: _Optional[bool] = ..., revision: _Optional[int] = ...) -> None: ...
 
 class KeyValue(_message.Message):
     __slots__ = ("key", "value")
@@ -57,7 +59,9 @@ class KeyValue(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ...) -> None: ...
 
 class ExportPart(_message.Message):
-    __slots__ = ("pairs",)
+    __slots__ = ("pairs", "revision")
     PAIRS_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
     pairs: _containers.RepeatedCompositeFieldContainer[KeyValue]
-    def __init__(self, pairs: _Optional[_Iterable[_Union[KeyValue, _Mapping]]] = ...) -> None: ...
+    revision: int
+    def __init__(self, pairs: _Optional[_Iterable[_Union[KeyValue, _Mapping]]] = ..., revision: _Optional[int] = ...) -> None: ...

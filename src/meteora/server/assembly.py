@@ -43,6 +43,7 @@ from meteora.pb.etcd.rpc_pb2_grpc import (
     add_MaintenanceServicer_to_server,
     add_WatchServicer_to_server,
 )
+from meteora.pb.history_pb2_grpc import add_HistoryServiceServicer_to_server
 from meteora.pb.inspection_pb2_grpc import add_InspectionServiceServicer_to_server
 from meteora.pb.kv_pb2_grpc import add_KvServiceServicer_to_server
 from meteora.pb.maintenance_pb2_grpc import add_MaintenanceServiceServicer_to_server
@@ -82,6 +83,7 @@ from meteora.server.services.etcd.watch import WatchService
 from meteora.server.services.meteora.auth_service import AuthService
 from meteora.server.services.meteora.copy_service import CopyService
 from meteora.server.services.meteora.health import HealthReporter
+from meteora.server.services.meteora.history_service import HistoryService
 from meteora.server.services.meteora.inspection_service import InspectionService
 from meteora.server.services.meteora.kv_service import KvService
 from meteora.server.services.meteora.maintenance_service import MaintenanceService
@@ -150,6 +152,7 @@ _OF_MAJORITY = (
     *(f"etcdserverpb.{name}" for name in ("KV", "Watch", "Lease", "Auth")),
     "v3lockpb.Lock",
     "v3electionpb.Election",
+    "meteora.history.HistoryService",
 )
 """Services that a node without a majority can't serve. Each of the others has a method that any node answers."""
 
@@ -457,6 +460,7 @@ class Server:
         self._health = HealthReporter(node, probes, of_cluster=_OF_MAJORITY, of_node=others)
         kv_port.serve(add_AuthServiceServicer_to_server, AuthService(node, administration, replies))
         kv_port.serve(add_MaintenanceServiceServicer_to_server, MaintenanceService(node, cluster.cluster_id))
+        kv_port.serve(add_HistoryServiceServicer_to_server, HistoryService(node))
         kv_port.serve(add_CopyServiceServicer_to_server, CopyService(node, cluster.cluster_id))
         raft_service = RaftService(node, cluster, replies)
         for port, own_services in ((raft_port, _OF_RAFT_PORT), (kv_port, _OF_KV_PORT)):

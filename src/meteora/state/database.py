@@ -277,9 +277,9 @@ class StateDatabase:
         """
         return await self._open_scan(Everything, self.rocks, lower, upper)
 
-    async def scan_values(self, prefix: bytes) -> StateScan:
-        """Scan the users' keys that begin with `prefix`, with their values, as `scan` does."""
-        return await self._open_scan(Values, self.rocks, prefix)
+    async def scan_values(self, prefix: bytes, revision: int = 0) -> StateScan:
+        """Scan the users' keys that begin with `prefix`, with their values at a revision (0: now), as `scan` does."""
+        return await self._open_scan(Values, self.rocks, prefix, revision)
 
     async def _open_scan(self, kind: Callable[[*Arguments], Everything | Values], *arguments: *Arguments) -> StateScan:
         with ExitStack() as work:

@@ -38,6 +38,9 @@ OTHER_WRITE: Final = "the request id has named another write before: number each
 MAX_RESULTS: Final = 500_000
 """Results of all clients, for some 80 bytes of memory each. The same goes for it."""
 
+CACHED_OPERATIONS: Final = 128
+"""Operations of a transaction whose encoded effect is cached."""
+
 _KEY: Final = struct.Struct(">cQQ")
 _HEADER: Final = struct.Struct(">QI")
 _COUNTS: Final = struct.Struct(">II")
@@ -69,7 +72,8 @@ def decode_result_key(record_key: bytes) -> tuple[int, int]:
 def encode_effect(effect: Result) -> bytes:
     """Return an effect without its revision."""
     if isinstance(effect, Effect):
-        return _encode_done(effect.branches, effect.changes, effect.changes_before)
+        encode = _encode_done if len(effect.changes_before) > CACHED_OPERATIONS else _cached_done
+        return encode(effect.branches, effect.changes, effect.changes_before)
     match effect:
         case None:
             return bytes([_DONE])
@@ -79,11 +83,14 @@ def encode_effect(effect: Result) -> bytes:
             return bytes([_GRANTED]) + _LEASE.pack(*effect)
 
 
-@lru_cache(1_000)
 def _encode_done(branches: tuple[bool, ...], changes: int, changes_before: tuple[int, ...]) -> bytes:
-    """Encode what a transaction did: most do one of few things."""
+    """Encode what a transaction did."""
     count = len(changes_before)
     return struct.pack(f">B{count + 2}I", _TRANSACTED, changes, count, *changes_before) + bytes(branches)
+
+
+_cached_done: Final = lru_cache(1_000)(_encode_done)
+"""Most transactions do one of few things."""
 
 
 def encode_result(command: Command, revision: int, effect: Result) -> bytes:

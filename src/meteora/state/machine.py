@@ -187,7 +187,9 @@ class StateMachine:
         """
         if not self._store.wants_read_ahead or self.database.has_long_write:
             return
-        data = [entry.data for entry in entries if entry.kind is EntryKind.COMMAND and entry.data]
+        data = [
+            entry.data for entry in entries if entry.kind is EntryKind.COMMAND and 0 < len(entry.data) <= BATCH_BYTES
+        ]
         # `apply` reports what can't be read, if such an entry is ever committed.
         with suppress(Corruption):
             lookup = self._store.look_ahead(chain.from_iterable(map(self.batches.read, data)))

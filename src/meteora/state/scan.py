@@ -6,9 +6,11 @@ A scan keeps RocksDB from removing what it merges meanwhile: whoever has one mus
 from collections.abc import Callable, Iterator
 from typing import Final, TypeVar
 
+from meteora.errors import InvalidRequest
+from meteora.state.keyspace.past import ensure_readable
 from meteora.state.keyspace.reads import value_of, versions
 from meteora.state.keyspace.records import encode_revision, is_ahead
-from meteora.state.keyspace.transaction import FROM_KEY
+from meteora.state.keyspace.transaction import FROM_KEY, prefix_range
 from meteora.state.legacy.conversion import UnconvertedView
 from meteora.state.records import APPLIED_KEY, END, USER_PREFIX, decode_revisions
 from meteora.storage.disk_thread import DiskThread
@@ -49,19 +51,25 @@ class Everything(Iterator[tuple[bytes, bytes]]):
 class Values(Iterator[tuple[bytes, bytes]]):
     """Keys that begin with a prefix, and their values, at one instant and whatever form the state has."""
 
-    def __init__(self, database: Rocks, prefix: bytes) -> None:
+    def __init__(self, database: Rocks, prefix: bytes, revision: int = 0) -> None:
+        """`revision` is the one to read at; 0: the latest. The iteration raises as `ensure_readable`."""
         self._view = database.view()
-        self._pairs = self._scanned(prefix)
+        self._pairs = self._scanned(prefix, revision)
 
-    def _scanned(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
-        end = after_all_with(prefix)
-        if decode_revisions(self._view.get(APPLIED_KEY)) is None:
-            upper = bytes([USER_PREFIX[0] + 1]) if end is None else USER_PREFIX + end
+    def _scanned(self, prefix: bytes, revision: int) -> Iterator[tuple[bytes, bytes]]:
+        _, end = prefix_range(prefix)
+        revisions = decode_revisions(self._view.get(APPLIED_KEY))
+        if revision:
+            if revisions is None:
+                raise InvalidRequest("these keys have no revisions: they were written by an earlier release")
+            ensure_readable(revision, revisions)
+        if revisions is None:
+            upper = bytes([USER_PREFIX[0] + 1]) if end == FROM_KEY else USER_PREFIX + end
             for key, value in self._view.scan(USER_PREFIX + prefix, upper):
                 yield key[1:], value
             return
         view = UnconvertedView(self._view)
-        for key, record in versions(view, prefix, FROM_KEY if end is None else end, 0):
+        for key, record in versions(view, prefix, end, revision):
             yield key, value_of(view, key, record)
 
     def __next__(self) -> tuple[bytes, bytes]:
@@ -70,12 +78,6 @@ class Values(Iterator[tuple[bytes, bytes]]):
     def close(self) -> None:
         """Let go of the database."""
         self._view.close()
-
-
-def after_all_with(prefix: bytes) -> bytes | None:
-    """The first key above all that begin with `prefix`; None if there is none."""
-    kept = prefix.rstrip(b"\xff")
-    return kept[:-1] + bytes([kept[-1] + 1]) if kept else None
 
 
 class StateScan:

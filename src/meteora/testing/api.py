@@ -19,6 +19,7 @@ from meteora.pb.etcd.rpc_pb2_grpc import (
     add_LeaseServicer_to_server,
     add_WatchServicer_to_server,
 )
+from meteora.pb.history_pb2_grpc import add_HistoryServiceServicer_to_server
 from meteora.pb.kv_pb2_grpc import add_KvServiceServicer_to_server
 from meteora.pb.raft_pb2_grpc import add_RaftServiceServicer_to_server
 from meteora.rpc.host import FastMethod, Parts, each_message
@@ -34,6 +35,7 @@ from meteora.server.services.etcd.kv import KvService as EtcdKvService
 from meteora.server.services.etcd.lease import LeaseService
 from meteora.server.services.etcd.watch import WatchService
 from meteora.server.services.meteora.auth_service import AuthService
+from meteora.server.services.meteora.history_service import HistoryService
 from meteora.server.services.meteora.kv_service import KvService
 from meteora.server.services.meteora.raft_service import RaftService
 from meteora.server.services.meteora.replies import Replies
@@ -125,6 +127,7 @@ class Api:
         port.serve(add_RaftServiceServicer_to_server, RaftService(node, machine.membership(), replies))
         port.serve(add_KvServiceServicer_to_server, KvService(node, replies))
         port.serve(add_KVServicer_to_server, EtcdKvService(node, cluster.cluster_id, DEFAULT_MAX_REQUEST_BYTES))
+        port.serve(add_HistoryServiceServicer_to_server, HistoryService(node))
         port.serve(add_LeaseServicer_to_server, LeaseService(node, cluster.cluster_id, self.leases))
         port.serve(add_WatchServicer_to_server, WatchService(node, cluster.cluster_id))
         administration = _administration(node, cluster)

@@ -10,12 +10,12 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from meteora.client.core.etcd_methods import COMPACT, LEASE_GRANT, LEASE_REVOKE, RANGE, TRANSACTION
+from meteora.client.core.etcd_methods import COMPACT, LEASE_GRANT, LEASE_REVOKE, PLAN_UNDO, RANGE, TRANSACTION, UNDO
 from meteora.client.core.methods import GET, PUT, Method, path_of
 from meteora.client.core.outcome import AttemptOutcome, Failure
 from meteora.client.core.request_ids import request_id_header
 from meteora.errors import RequestError
-from meteora.pb import kv_pb2
+from meteora.pb import history_pb2, kv_pb2
 from meteora.pb.etcd import rpc_pb2
 from meteora.state.command import CommandKind
 from meteora.state.users import ROOT
@@ -64,6 +64,12 @@ _METHODS: Final[dict[type, Method[Any, Any]]] = {
     rpc_pb2.LeaseGrantRequest: LEASE_GRANT,
     rpc_pb2.LeaseRevokeRequest: LEASE_REVOKE,
 }
+
+
+def _method_of(request: Any) -> Method[Any, Any]:
+    if isinstance(request, history_pb2.UndoReq):
+        return UNDO if request.planned_at else PLAN_UNDO
+    return _METHODS[type(request)]
 
 
 class EtcdClient:
@@ -165,7 +171,7 @@ class EtcdClient:
         send = partial(
             self._pool.send,
             machine.kv_address,
-            _METHODS[type(request)],
+            _method_of(request),
             lambda: request,
             self._random.uniform(*ATTEMPT_SECONDS),
             lambda: (*headers, *self._login.headers),

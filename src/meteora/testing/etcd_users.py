@@ -1,4 +1,4 @@
-"""All that use etcd's API in one run: clients that write and read, and watchers."""
+"""All that use etcd's API in one run: clients that write, read and undo, and watchers."""
 
 import asyncio
 
@@ -7,6 +7,7 @@ from meteora.testing.answers import Answers
 from meteora.testing.api import Apis
 from meteora.testing.etcd_clients import EtcdClient
 from meteora.testing.requests import ALL
+from meteora.testing.undoing import UndoClient, Undos
 from meteora.testing.watchers import Watcher
 
 
@@ -19,6 +20,9 @@ class EtcdUsers:
         choose = cluster.random.choice
         self._answers = Answers(cluster.keyspace, cluster.keyspace.revision)
         self._clients = [EtcdClient(apis, number, self._answers) for number in range(choose((2, 3, 5)))]
+        self._undos = Undos(cluster.keyspace)
+        numbers = range(len(self._clients), len(self._clients) + choose((0, 2, 3)))
+        self._clients += [UndoClient(apis, number, self._answers, self._undos) for number in numbers]
         self._watchers = [Watcher(apis, number) for number in range(choose((1, 2, 4)))]
         for client in self._clients:
             client.start()
@@ -54,3 +58,4 @@ class EtcdUsers:
         """End the watchers, and check the writes without an answer."""
         await asyncio.gather(*(watcher.stop() for watcher in self._watchers))
         self._answers.check_values()
+        self._undos.check_revisions()

@@ -28,6 +28,8 @@ class Replay:
         self.fail = fail
         self.model: Model | None = None
         """None below the feature level of revisions."""
+        self.undos = 0
+        """Undos that were acknowledged, and compared with the model."""
         self._index = 0
         """Of the entry that was applied last."""
         self._values: dict[bytes, bytes] = {}

@@ -48,9 +48,9 @@ class Requests:
     def _is_rare(self) -> bool:
         return self._random.random() < 0.1
 
-    def put(self, key: bytes = b"") -> rpc_pb2.PutRequest:
-        """Return a put of a key, or of any."""
-        keeps_value, keeps_lease = self._is_rare(), self._is_rare()
+    def put(self, key: bytes = b"", *, is_plain: bool = False) -> rpc_pb2.PutRequest:
+        """Return a put of a key, or of any. A plain one keeps neither the value nor the lease."""
+        keeps_value, keeps_lease = (False, False) if is_plain else (self._is_rare(), self._is_rare())
         has_lease = self.leases and not keeps_lease and self._random.random() < 0.4
         return rpc_pb2.PutRequest(
             key=key or self._random.choice(KEYS),

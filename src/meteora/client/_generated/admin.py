@@ -6,6 +6,7 @@ from collections.abc import Generator
 from contextlib import closing
 
 from meteora.client._generated.calls import Calls
+from meteora.client._generated.reader import past_revision
 from meteora.client.backup import BackupCheck, BackupPart
 from meteora.client.cluster_status import ClusterStatus, cluster_status
 from meteora.client.core.arguments import (
@@ -48,8 +49,10 @@ from meteora.client.core.methods import (
     USER_LIST,
     USER_REVOKE_ROLE,
 )
+from meteora.client.core.moments import Time
 from meteora.client.core.removal import Removal
 from meteora.client.entries import LeaseStatus, lease_status
+from meteora.client.errors import NotSupported
 from meteora.client.inspection import (
     Activity,
     Usage,
@@ -243,16 +246,28 @@ class Administration:
         check.end()
 
     def export(
-        self, prefix: bytes | str | None = b"", *, serializable: bool = False
+        self,
+        prefix: bytes | str | None = b"",
+        *,
+        serializable: bool = False,
+        revision: int | None = None,
+        at: Time | None = None,
     ) -> Generator[tuple[bytes, bytes], None, None]:
         """Yield all keys that begin with `prefix` and their values, in order, as they were at one instant.
 
-        None is the same as an empty prefix. Errors, time and `serializable` are as for `backup`.
+        None is the same as an empty prefix. Errors, time and `serializable` are as for `backup`; `revision` and `at` as
+        for `get`.
         """
+        revision = past_revision(self._calls, revision, at)
         request = maintenance_pb2.ExportReq(
-            prefix=as_bytes(b"" if prefix is None else prefix), serializable=serializable
+            prefix=as_bytes(b"" if prefix is None else prefix), serializable=serializable, revision=revision
         )
+        confirmed = 0
         with closing(self._calls.stream(EXPORT, request)) as parts:
             for part in parts:
+                if (confirmed := part.revision) != revision:
+                    break
                 for pair in part.pairs:
                     yield pair.key, pair.value
+        if confirmed != revision:
+            raise NotSupported("the node runs an earlier release, which exports only the present: ask another node")

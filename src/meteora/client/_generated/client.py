@@ -7,11 +7,13 @@ from types import TracebackType
 from typing import Any, Self
 
 from meteora.client._generated.admin import Administration
+from meteora.client._generated.history import History
 from meteora.client._generated.reader import Reader
 from meteora.client._generated.writer import Writer
 from meteora.client.core.arguments import as_bytes, checked_seconds
 from meteora.client.core.etcd_methods import DELETE_RANGE
 from meteora.client.core.login import Login
+from meteora.client.core.moments import Time
 from meteora.client.core.routing import Routes
 from meteora.client.entries import HasLeaseId
 from meteora.client.environment import with_environment
@@ -22,7 +24,7 @@ from meteora.client.users import end_of_prefix
 from meteora.pb.etcd import rpc_pb2
 
 
-class Client(Reader, Writer, Coordination, Administration):
+class Client(Reader, Writer, History, Coordination, Administration):
     """A client for any number of threads.
 
         with Client("10.0.0.1:5000,10.0.0.2:5000") as client:
@@ -107,11 +109,19 @@ class Client(Reader, Writer, Coordination, Administration):
     ) -> None:
         self.close()
 
-    def get(self, key: bytes | str, *, serializable: bool = False) -> bytes | None:
+    def get(
+        self, key: bytes | str, *, serializable: bool = False, revision: int | None = None, at: Time | None = None
+    ) -> bytes | None:
         """Return the value of `key`, at least as new as each write acknowledged before the call; None if there is none.
 
         With `serializable`, the value may be older, and a node needs no majority: see `get_serializable`.
+
+        With `revision`, or `at` a time such as "15m ago", it is the value of that moment, and needs a majority. Raises
+        `HistoryGone` if the cluster no longer has that moment.
         """
+        if revision is not None or at is not None:
+            entry = self.entry(key, revision=revision, at=at)
+            return None if entry is None else entry.value
         if serializable:
             return (self.get_serializable(key)).value
         return self._calls.get(as_bytes(key))

@@ -8,6 +8,7 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing
 
 from meteora.client.aio.calls import AsyncCalls
+from meteora.client.aio.reader import past_revision
 from meteora.client.backup import BackupCheck, BackupPart
 from meteora.client.cluster_status import ClusterStatus, cluster_status
 from meteora.client.core.arguments import as_bytes, as_text, checked_int, checked_limit, checked_seconds
@@ -39,8 +40,10 @@ from meteora.client.core.methods import (
     USER_LIST,
     USER_REVOKE_ROLE,
 )
+from meteora.client.core.moments import Time
 from meteora.client.core.removal import Removal
 from meteora.client.entries import LeaseStatus, lease_status
+from meteora.client.errors import NotSupported
 from meteora.client.inspection import Activity, Usage, activity_of, grouping_of, usage_of
 from meteora.client.users import Permission, UsersStatus, permissions_of
 from meteora.pb import auth_pb2, common_pb2, inspection_pb2, maintenance_pb2, raft_pb2
@@ -228,16 +231,28 @@ class AsyncAdministration:
         check.end()
 
     async def export(
-        self, prefix: bytes | str | None = b"", *, serializable: bool = False
+        self,
+        prefix: bytes | str | None = b"",
+        *,
+        serializable: bool = False,
+        revision: int | None = None,
+        at: Time | None = None,
     ) -> AsyncGenerator[tuple[bytes, bytes], None]:
         """Yield all keys that begin with `prefix` and their values, in order, as they were at one instant.
 
-        None is the same as an empty prefix. Errors, time and `serializable` are as for `backup`.
+        None is the same as an empty prefix. Errors, time and `serializable` are as for `backup`; `revision` and `at` as
+        for `get`.
         """
+        revision = await past_revision(self._calls, revision, at)
         request = maintenance_pb2.ExportReq(
-            prefix=as_bytes(b"" if prefix is None else prefix), serializable=serializable
+            prefix=as_bytes(b"" if prefix is None else prefix), serializable=serializable, revision=revision
         )
+        confirmed = 0
         async with aclosing(self._calls.stream(EXPORT, request)) as parts:
             async for part in parts:
+                if (confirmed := part.revision) != revision:
+                    break
                 for pair in part.pairs:
                     yield pair.key, pair.value
+        if confirmed != revision:
+            raise NotSupported("the node runs an earlier release, which exports only the present: ask another node")

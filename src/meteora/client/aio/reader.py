@@ -2,15 +2,19 @@
 
 import sys
 from contextlib import suppress
+from datetime import UTC, datetime
 from typing import Final
 
 from meteora.client.aio.calls import AsyncCalls
 from meteora.client.core.arguments import as_bytes, checked_limit
-from meteora.client.core.etcd_methods import RANGE
+from meteora.client.core.etcd_methods import RANGE, REVISION_TIMES
+from meteora.client.core.moments import Time, checked_revision, past_time, time_text
 from meteora.client.entries import Entry, entry_of
 from meteora.client.errors import HistoryGone
+from meteora.client.past import time_of
 from meteora.client.users import end_of_prefix
-from meteora.errors import InvalidRequest
+from meteora.errors import HISTORY_ADVICE, ConfigurationError, InvalidRequest
+from meteora.pb import maintenance_pb2
 from meteora.pb.etcd import rpc_pb2
 
 FIRST_PAGE_ENTRIES: Final = 100
@@ -27,25 +31,49 @@ class AsyncReader:
 
     _calls: AsyncCalls
 
-    async def entry(self, key: bytes | str) -> Entry | None:
+    async def entry(self, key: bytes | str, *, revision: int | None = None, at: Time | None = None) -> Entry | None:
         """Return a key with its value and revision; None if there is no such key.
 
-        The answer is at least as new as every write acknowledged before this call.
+        The answer is at least as new as every write acknowledged before this call. With `revision` or `at`, it is
+        from the past, as that of `get`.
         """
-        return await read_entry(self._calls, key)
+        return await read_entry(self._calls, key, await past_revision(self._calls, revision, at))
 
-    async def entries(self, prefix: bytes | str, *, limit: int | None = None) -> list[Entry]:
-        """Return all keys that begin with `prefix`, in their order and at one revision; or the first `limit`."""
-        return (await read_entries(self._calls, prefix, checked_limit("limit", limit)))[0]
+    async def entries(
+        self, prefix: bytes | str, *, limit: int | None = None, revision: int | None = None, at: Time | None = None
+    ) -> list[Entry]:
+        """Return all keys that begin with `prefix`, in their order and at one revision; or the first `limit`.
+
+        With `revision` or `at`, they are from the past, as the value of `get`.
+        """
+        most = checked_limit("limit", limit)
+        if revision := await past_revision(self._calls, revision, at):
+            return (await _read_pages(self._calls, as_bytes(prefix), most, revision))[0]
+        return (await read_entries(self._calls, prefix, most))[0]
 
     async def leader(self, name: str) -> Entry | None:
         """Return the entry of the client that leads, or has the lock, with its `value`; None if there is none."""
         return await read_holder(self._calls, name)
 
 
-async def read_entry(calls: AsyncCalls, key: bytes | str) -> Entry | None:
+async def past_revision(calls: AsyncCalls, revision: int | None, at: Time | None) -> int:
+    """Return the revision that a caller names by one of the two; 0 for neither. Raises `HistoryGone`."""
+    if at is None:
+        return 0 if revision is None else checked_revision("revision", revision)
+    if revision is not None:
+        raise ConfigurationError("a revision and a time exclude each other: give one of them")
+    time = past_time(at, datetime.now(UTC))
+    reply = await calls.ask(REVISION_TIMES, maintenance_pb2.RevisionTimesReq(at_unix_ms=round(time.timestamp() * 1000)))
+    if not reply.revision:
+        oldest = time_of(reply.oldest_unix_ms)
+        begin = f", which begins at {time_text(oldest)}" if oldest else ""
+        raise HistoryGone(f"{time_text(time)} is before the history{begin}. {HISTORY_ADVICE}")
+    return reply.revision
+
+
+async def read_entry(calls: AsyncCalls, key: bytes | str, revision: int = 0) -> Entry | None:
     """Return a key with its value and revision; None if there is no such key."""
-    response = await calls.ask(RANGE, rpc_pb2.RangeRequest(key=as_bytes(key)))
+    response = await calls.ask(RANGE, rpc_pb2.RangeRequest(key=as_bytes(key), revision=revision))
     return entry_of(response.kvs[0]) if response.kvs else None
 
 
@@ -66,15 +94,16 @@ async def read_holder(calls: AsyncCalls, name: str) -> Entry | None:
 async def read_entries(calls: AsyncCalls, prefix: bytes | str, most: int = sys.maxsize) -> tuple[list[Entry], int]:
     """Return the first keys that begin with `prefix`, `most` at most, and the revision that they are from."""
     for _ in range(LISTINGS - 1):
-        with suppress(HistoryGone):
+        # A cluster that replaces this one between two pages may not have their revision yet.
+        with suppress(HistoryGone, InvalidRequest):
             return await _read_pages(calls, as_bytes(prefix), most)
     return await _read_pages(calls, as_bytes(prefix), most)
 
 
-async def _read_pages(calls: AsyncCalls, prefix: bytes, most: int) -> tuple[list[Entry], int]:
+async def _read_pages(calls: AsyncCalls, prefix: bytes, most: int, revision: int = 0) -> tuple[list[Entry], int]:
     key, end = prefix or b"\x00", end_of_prefix(prefix)
     entries: list[Entry] = []
-    revision, limit = 0, FIRST_PAGE_ENTRIES
+    limit = FIRST_PAGE_ENTRIES
     while True:
         request = rpc_pb2.RangeRequest(key=key, range_end=end, revision=revision, limit=min(limit, most - len(entries)))
         try:

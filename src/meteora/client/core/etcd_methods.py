@@ -1,9 +1,10 @@
-"""The methods of etcd's API that a client calls, for revisions, watches and leases."""
+"""The methods that need revisions: most are those of etcd's API, for ranges, watches and leases."""
 
 from dataclasses import replace
 from typing import Final, TypeVar
 
 from meteora.client.core.methods import MemberReply, Method, ReplyT, RequestT, path_of
+from meteora.pb import history_pb2, maintenance_pb2
 from meteora.pb.etcd import copy_pb2, rpc_pb2
 
 EtcdResponse = (
@@ -19,7 +20,12 @@ EtcdResponse = (
 )
 """Responses to single requests. The header of each has the node's term."""
 
-Answer = MemberReply | EtcdResponse
+PlainReply = (
+    history_pb2.HistoryReply | history_pb2.PlanUndoReply | history_pb2.UndoReply | maintenance_pb2.RevisionTimesReply
+)
+"""Replies that tell nothing about the cluster."""
+
+Answer = MemberReply | EtcdResponse | PlainReply
 AnswerT = TypeVar("AnswerT", bound=Answer)
 
 
@@ -60,6 +66,25 @@ LEASE_TIME_TO_LIVE: Final = _method(
 )
 LEASES: Final = _method(
     "Lease", "LeaseLeases", "look at the leases", rpc_pb2.LeaseLeasesRequest, rpc_pb2.LeaseLeasesResponse
+)
+
+
+def _of_history(
+    method: str, name: str, request: type[RequestT], reply: type[ReplyT], *, is_write: bool = False
+) -> Method[RequestT, ReplyT]:
+    path = path_of(history_pb2.DESCRIPTOR, "HistoryService", method)
+    return Method(path, name, request, reply, is_write=is_write, needs_revisions=True)
+
+
+HISTORY: Final = _of_history("History", "read of the history", history_pb2.HistoryReq, history_pb2.HistoryReply)
+PLAN_UNDO: Final = _of_history("PlanUndo", "undo", history_pb2.UndoReq, history_pb2.PlanUndoReply)
+UNDO: Final = _of_history("Undo", "undo", history_pb2.UndoReq, history_pb2.UndoReply, is_write=True)
+REVISION_TIMES: Final = Method(
+    path_of(maintenance_pb2.DESCRIPTOR, "MaintenanceService", "RevisionTimes"),
+    "search for a time",
+    maintenance_pb2.RevisionTimesReq,
+    maintenance_pb2.RevisionTimesReply,
+    needs_revisions=True,
 )
 COPY: Final = Method(
     path_of(copy_pb2.DESCRIPTOR, "CopyService", "Copy"),

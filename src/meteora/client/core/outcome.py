@@ -11,6 +11,7 @@ from typing import Final
 from meteora.client.errors import HistoryGone, LeaseLost
 from meteora.client.net.reasons import TOO_LONG, is_tls_mistake, why_not_connected
 from meteora.errors import (
+    HISTORY_ADVICE,
     NO_ROOM,
     ChangeRefused,
     InvalidRequest,
@@ -84,6 +85,8 @@ _DENIALS: Final[Mapping[StatusCode, type[RequestError]]] = {
 _ETCD: Final = "etcdserver: "
 """The beginning of each error of etcd's API."""
 
+_COMPACTED: Final = f"{_ETCD}mvcc: required revision has been compacted"
+
 _OF_ETCD: Final[Mapping[str, type[RequestError]]] = {
     f"{_ETCD}user name is empty": Unauthenticated,
     f"{_ETCD}invalid auth token": Unauthenticated,
@@ -91,7 +94,8 @@ _OF_ETCD: Final[Mapping[str, type[RequestError]]] = {
     "auth: revision in header is old": Unauthenticated,
     f"{_ETCD}permission denied": PermissionDenied,
     f"{_ETCD}requested lease not found": LeaseLost,
-    f"{_ETCD}mvcc: required revision has been compacted": HistoryGone,
+    _COMPACTED: HistoryGone,
+    f"{_ETCD}mvcc: required revision is a future revision": InvalidRequest,
     f"{_ETCD}mvcc: database space exceeded": NoRoom,
 }
 """Errors of etcd's API that mean more than their status code."""
@@ -136,7 +140,9 @@ def failure_of_status(code: StatusCode, details: str, outcome: str | None) -> Fa
         return Failure(AttemptOutcome.UNKNOWN, details or reason)
     refusal = _refusal(code, details, outcome)
     if refusal is not None:
-        return Failure(AttemptOutcome.REFUSED, details.removeprefix(_ETCD) or reason, refusal)
+        # An etcd reports no outcome, and has no such option.
+        advice = f". {HISTORY_ADVICE}" if details == _COMPACTED and outcome else ""
+        return Failure(AttemptOutcome.REFUSED, (details.removeprefix(_ETCD) or reason) + advice, refusal)
     if code is StatusCode.RESOURCE_EXHAUSTED and _TOO_LONG in details:
         return Failure(AttemptOutcome.REFUSED, reason, InvalidRequest)
     if outcome == OUTCOME_NOT_APPLIED:
@@ -153,6 +159,8 @@ def _refusal(code: StatusCode, details: str, outcome: str | None) -> type[Reques
         return _REFUSALS[code]
     if outcome != OUTCOME_NOT_APPLIED:
         return None
+    if code is StatusCode.OUT_OF_RANGE and not details.startswith(_ETCD):
+        return HistoryGone
     return NoRoom if details.startswith(NO_ROOM) else _DENIALS.get(code)
 
 

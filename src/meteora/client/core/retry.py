@@ -21,7 +21,7 @@ from dataclasses import replace
 from typing import Final, NamedTuple, cast
 
 from meteora.client.core.cluster_choice import STATUS_SECONDS
-from meteora.client.core.etcd_methods import Answer, AnswerT, EtcdResponse
+from meteora.client.core.etcd_methods import Answer, AnswerT, EtcdResponse, PlainReply
 from meteora.client.core.methods import MemberReply, Method, RequestT
 from meteora.client.core.outcome import AttemptOutcome, Failure, failure_of_state, of_other_cluster
 from meteora.client.core.request_ids import RequestName
@@ -218,6 +218,8 @@ class Attempts:
         """Learn from a reply. Return False if it refers the client elsewhere, as WRONG_LEADER does."""
         if isinstance(reply, kv_pb2.Result):
             return True  # The batcher has learned from the reply, and returns only results that were served.
+        if isinstance(reply, PlainReply):
+            return True
         if self._needs_revisions:
             self._routes.note_term(cast("EtcdResponse", reply).header.raft_term)
             return True

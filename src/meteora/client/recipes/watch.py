@@ -25,7 +25,7 @@ from meteora.client.errors import HistoryGone
 from meteora.client.net.bidi_stream import BidiStream
 from meteora.client.recipes.blocks import async_block
 from meteora.client.users import end_of_prefix
-from meteora.errors import Unauthenticated
+from meteora.errors import HISTORY_ADVICE, Unauthenticated
 from meteora.features import LEVEL_OF_REVISIONS
 from meteora.pb.etcd import kv_pb2, rpc_pb2
 from meteora.rpc.wire.status import StatusCode
@@ -150,7 +150,7 @@ class ChangeStream(AsyncChanges):
         if response.compact_revision:
             raise HistoryGone(
                 f"changes after revision {self._revision} are missing: the cluster keeps those from"
-                f" {response.compact_revision} on"
+                f" {response.compact_revision} on. {HISTORY_ADVICE}"
             )
         words = response.cancel_reason.partition("desc = ")[2] or response.cancel_reason
         failure = failure_of_status(StatusCode.INVALID_ARGUMENT, words, None)

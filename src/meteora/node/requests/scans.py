@@ -45,9 +45,11 @@ class Scans:
         """
         return self._opened(self._state_machine.database.scan, deadline, serializable=serializable)
 
-    def keys(self, prefix: bytes, deadline: float, *, serializable: bool) -> AbstractAsyncContextManager[StateScan]:
-        """Scan the users' keys that begin with `prefix`, with their values. Else as `everything`."""
-        scan = partial(self._state_machine.database.scan_values, prefix)
+    def keys(
+        self, prefix: bytes, deadline: float, *, serializable: bool, revision: int = 0
+    ) -> AbstractAsyncContextManager[StateScan]:
+        """Scan the keys that begin with `prefix`, and their values, at a revision (0: now). Else as `everything`."""
+        scan = partial(self._state_machine.database.scan_values, prefix, revision)
         return self._opened(scan, deadline, serializable=serializable)
 
     async def page(self, read: Callable[[View, Revisions, Callable[[], None]], _T]) -> _T:

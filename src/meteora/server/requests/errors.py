@@ -11,6 +11,7 @@ import grpc
 from meteora.errors import (
     NO_ROOM,
     ChangeRefused,
+    HistoryGone,
     InvalidRequest,
     NoRoom,
     NotApplied,
@@ -37,6 +38,7 @@ OTHER_CLUSTER_METADATA = ((OUTCOME_KEY, "other-cluster"),)
 
 _STATUSES: dict[type[RequestError], tuple[grpc.StatusCode, str]] = {
     InvalidRequest: (grpc.StatusCode.INVALID_ARGUMENT, _NOT_APPLIED),
+    HistoryGone: (grpc.StatusCode.OUT_OF_RANGE, _NOT_APPLIED),
     Overloaded: (grpc.StatusCode.RESOURCE_EXHAUSTED, _NOT_APPLIED),
     NoRoom: (grpc.StatusCode.RESOURCE_EXHAUSTED, _NOT_APPLIED),
     NotApplied: (grpc.StatusCode.UNAVAILABLE, _NOT_APPLIED),

@@ -340,6 +340,7 @@ def _past_versions(
     view: View, key: bytes, upper: bytes | None, revision: int, changed_later: Container[bytes]
 ) -> Iterator[Found]:
     deletions = _Deletions(view)
+    places: dict[int, bytes] = {}
     while upper is None or key < upper:
         present = list(islice(view.scan(latest_key(key), _upper_bound(LATEST, upper)), PAGE_KEYS))
         deleted = _deleted_since(view, key, upper, revision - bool(changed_later))
@@ -352,7 +353,7 @@ def _past_versions(
             at, latest = revision - (each in changed_later), found.get(each)
             if latest is None and deleted[each][0] > at:
                 latest = deletions.replaced(each, *deleted[each])
-            record = version_at(view, each, latest, at)
+            record = version_at(view, each, latest, at, places)
             if record is not None:
                 yield each, record
         if horizon is None:
@@ -397,8 +398,13 @@ class _Deletions:
         return old
 
 
-def version_at(view: View, key: bytes, latest: bytes | None, revision: int) -> bytes | None:
-    """The record of the version that a key had at a revision, from its latest one; None if it was not there."""
+def version_at(
+    view: View, key: bytes, latest: bytes | None, revision: int, places: dict[int, bytes] | None = None
+) -> bytes | None:
+    """The record of the version that a key had at a revision, from its latest one; None if it was not there.
+
+    Calls for ascending keys share `places`: see `replaced`.
+    """
     if latest is None or decode_version(latest).create_revision > revision:
         mark = next(iter(view.scan(deleted_key(key, revision + 1), deleted_prefix(key) + b"\xff" * 9)), None)
         if mark is None:
@@ -408,16 +414,28 @@ def version_at(view: View, key: bytes, latest: bytes | None, revision: int) -> b
     while (version := decode_version(record)).mod_revision > revision:
         if version.create_revision > revision:
             return None
-        record = replaced(view, key, version.skip if version.skip > revision else version.mod_revision)
+        record = replaced(view, key, version.skip if version.skip > revision else version.mod_revision, None, places)
     return record
 
 
-def replaced(view: View, key: bytes, revision: int, number: int | None = None) -> bytes:
-    """The version of a key that a revision replaced or deleted, by the change of this number if that is known."""
+def replaced(
+    view: View, key: bytes, revision: int, number: int | None = None, places: dict[int, bytes] | None = None
+) -> bytes:
+    """The version of a key that a revision replaced or deleted, by the change of this number if that is known.
+
+    `places` keeps the record that had the last key, for each revision of several records. An undo changes its keys in
+    their order, so the search for the next key begins there.
+    """
     end = changes_key(revision + 1, 0) if number is None else changes_key(revision, number + 1)
-    for place, record in view.scan(CHANGES, end, backwards=True):
-        old = replaced_in(record, key, revision)
-        if old:
+    if places is not None and revision in places:
+        for place, record in view.scan(places[revision], end):
+            if old := replaced_in(record, key, revision):
+                places[revision] = place
+                return old
+    for searched, (place, record) in enumerate(view.scan(CHANGES, end, backwards=True)):
+        if old := replaced_in(record, key, revision):
+            if searched and places is not None:
+                places[revision] = place
             return old
         if decode_changes_key(place) <= (revision, 0):
             break

@@ -72,7 +72,7 @@ ALONE: Final = frozenset(
 """Commands that have an entry of their own."""
 
 LONG_VALUES_BYTES: Final = 1 << 20
-"""Bytes of stored values that a transaction of single keys reads on the event loop at most."""
+"""Bytes of stored values that a transaction reads on the event loop at most, and of one that is alone in its entry."""
 
 
 class Revisions(NamedTuple):
@@ -169,8 +169,12 @@ class KeyspaceStore:
     def is_long(self, command: Command) -> bool:
         """Return whether a command that is alone in its entry takes too long for the event loop."""
         match command.kind:
+            case CommandKind.RANGE_TRANSACTION if len(command.value) > LONG_VALUES_BYTES:
+                return True
             case CommandKind.RANGE_TRANSACTION:
                 reach, left = Reach(transaction_in(command)), LONG_KEYS
+                if len(reach.keys) > LONG_KEYS:
+                    return True
                 for key, end in reach.ranges:
                     for lower, upper in self._places(key, end):
                         left -= self._records.count(lower, upper, left + 1)

@@ -181,6 +181,12 @@ def is_in_range(key: bytes, start: bytes, end: bytes) -> bool:
     return key >= start and (end == FROM_KEY or key < end)
 
 
+def prefix_range(prefix: bytes) -> tuple[bytes, bytes]:
+    """Return the range of all keys that begin with a prefix."""
+    kept = prefix.rstrip(b"\xff")
+    return prefix or b"\x00", kept[:-1] + bytes([kept[-1] + 1]) if kept else FROM_KEY
+
+
 def taken(transaction: Transaction, succeeds: Callable[[Transaction], bool]) -> list[Put | Delete | Read]:
     """Return the operations that take place. `succeeds` is asked once for each transaction that does, in order."""
     operations: list[Put | Delete | Read] = []

@@ -19,8 +19,7 @@ from meteora.state.keyspace.records import (
     revision_of,
 )
 from meteora.state.keyspace.store import Revisions
-from meteora.state.keyspace.transaction import FROM_KEY
-from meteora.state.scan import after_all_with
+from meteora.state.keyspace.transaction import prefix_range
 
 KEPT_ROWS: Final = 2_000
 
@@ -32,7 +31,7 @@ class Usage:
     """One count. A row has keys, bytes, and bytes of history."""
 
     def __init__(self, prefix: bytes, grouping: Grouping) -> None:
-        self.end = after_all_with(prefix) or FROM_KEY
+        self.end = prefix_range(prefix)[1]
         """The end of the range of all keys with the prefix."""
         self._prefix = prefix
         self._grouping = grouping

@@ -68,7 +68,7 @@ def test_a_refusal_names_its_error(code: StatusCode, error: type[RequestError]) 
         (StatusCode.UNAUTHENTICATED, "invalid auth token", Unauthenticated),
         (StatusCode.PERMISSION_DENIED, "permission denied", PermissionDenied),
         (StatusCode.NOT_FOUND, "requested lease not found", LeaseLost),
-        (StatusCode.OUT_OF_RANGE, "mvcc: required revision has been compacted", HistoryGone),
+        (StatusCode.OUT_OF_RANGE, "mvcc: required revision is a future revision", InvalidRequest),
         (StatusCode.RESOURCE_EXHAUSTED, "mvcc: database space exceeded", NoRoom),
     ],
 )
@@ -162,3 +162,11 @@ def test_code_of_a_cut_stream_leaves_the_outcome_unknown() -> None:
 )
 def test_failure_in_a_batch_means_what_a_status_would(failure: kv_pb2.Failure | None, outcome: AttemptOutcome) -> None:
     assert failure_of_result(kv_pb2.Result(failure=failure)).outcome is outcome
+
+
+@pytest.mark.parametrize(("outcome", "has_advice"), [("not-applied", True), (None, False)])
+def test_compacted_revision_has_advice_only_from_meteora(outcome: str | None, has_advice: bool) -> None:
+    failure = failure_of_status(
+        StatusCode.OUT_OF_RANGE, "etcdserver: mvcc: required revision has been compacted", outcome
+    )
+    assert (failure.error, "--history 24h" in failure.reason) == (HistoryGone, has_advice)

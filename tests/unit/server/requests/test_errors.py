@@ -7,6 +7,7 @@ import pytest
 from meteora import errors
 from meteora.errors import (
     ChangeRefused,
+    HistoryGone,
     InvalidRequest,
     NoRoom,
     NotApplied,
@@ -23,6 +24,7 @@ from meteora.server.requests.errors import OUTCOME_KEY, abort, error_of
 
 CODES = {
     InvalidRequest: (grpc.StatusCode.INVALID_ARGUMENT, "not-applied"),
+    HistoryGone: (grpc.StatusCode.OUT_OF_RANGE, "not-applied"),
     Overloaded: (grpc.StatusCode.RESOURCE_EXHAUSTED, "not-applied"),
     NoRoom: (grpc.StatusCode.RESOURCE_EXHAUSTED, "not-applied"),
     NotApplied: (grpc.StatusCode.UNAVAILABLE, "not-applied"),

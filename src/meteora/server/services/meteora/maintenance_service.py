@@ -70,14 +70,18 @@ class MaintenanceService:
         """Send all keys with a prefix."""
         if len(request.prefix) > MAX_KEY_BYTES:
             raise InvalidRequest(f"a prefix has at most {MAX_KEY_BYTES} bytes, as a key has")
-        scans = self._node.scans
-        async with scans.keys(request.prefix, call.deadline, serializable=request.serializable) as scan:
+        scans, revision = self._node.scans, request.revision
+        async with scans.keys(
+            request.prefix, call.deadline, serializable=request.serializable, revision=revision
+        ) as scan:
             call.ensure_allowed()
             while pairs := await scan.page(list, EXPORT_RECORDS):
-                part = maintenance_pb2.ExportPart()
+                part = maintenance_pb2.ExportPart(revision=revision)
                 for key, value in pairs:
                     part.pairs.add(key=key, value=value)
                 await _send(call, part)
+        if revision:
+            await _send(call, maintenance_pb2.ExportPart(revision=revision))
 
 
 async def _send(call: Call, part: Any) -> None:

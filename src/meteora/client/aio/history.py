@@ -1,0 +1,87 @@
+"""Reads of the history, and undo, on asyncio. The blocking twin is generated from this file."""
+
+from collections.abc import AsyncGenerator
+from dataclasses import replace
+from typing import Final
+
+from meteora.client.aio.calls import AsyncCalls
+from meteora.client.aio.reader import past_revision
+from meteora.client.core.arguments import as_bytes, checked_limit, key_text
+from meteora.client.core.etcd_methods import HISTORY, PLAN_UNDO, UNDO
+from meteora.client.core.methods import NODE_STATUS
+from meteora.client.core.moments import Time, checked_revision
+from meteora.client.errors import UndoConflict
+from meteora.client.past import PastChange, UndoPlan, past_change, undo_request, undo_step
+from meteora.client.users import end_of_prefix
+from meteora.pb import common_pb2, history_pb2
+
+MAX_PAGE_CHANGES: Final = 1_000
+
+UNDO_TIMEOUTS: Final = 20
+"""A plan and an undo each may take so many times the client's timeout: a node reads all keys of the prefix for them."""
+
+
+class AsyncHistory:
+    """A store that can return to its past."""
+
+    _calls: AsyncCalls
+
+    async def history(
+        self, key: bytes | str | None = None, *, prefix: bytes | str | None = None, limit: int | None = None
+    ) -> AsyncGenerator[PastChange, None]:
+        """Yield the changes of a key, or of all keys that begin with `prefix`, newest first; or the latest `limit`.
+
+        The iteration ends at the oldest change that the cluster keeps.
+        """
+        if (key is None) == (prefix is None):
+            raise ValueError('name one key or a prefix: history("a key") or history(prefix="settings/")')
+        begin = as_bytes(prefix or b"") if key is None else as_bytes(key)
+        end = end_of_prefix(begin) if key is None else b""
+        request = history_pb2.HistoryReq(key=begin or (b"\x00" if key is None else b""), range_end=end)
+        left = checked_limit("limit", limit)
+        while left:
+            request.limit = min(left, MAX_PAGE_CHANGES)
+            reply = await self._calls.ask(HISTORY, request)
+            for change in reply.changes:
+                yield past_change(change)
+            left = left - len(reply.changes) if reply.HasField("next") else 0
+            request.before.CopyFrom(reply.next)
+
+    async def plan_undo(
+        self, revision: int | None = None, *, prefix: bytes | str | None = None, to: int | Time | None = None
+    ) -> UndoPlan:
+        """Return the changes that take back one revision, or that return a prefix `to` a revision or a time.
+
+            plan = await client.plan_undo(prefix="settings/", to="15m ago")
+            await client.undo(plan)
+
+        Nothing is changed. Raises `HistoryGone` if the earlier state is compacted, and `InvalidRequest` if the plan
+        exceeds the limit of an undo.
+        """
+        calls = self._calls
+        if revision is not None and prefix is None and to is None:
+            name, to_revision = None, checked_revision("revision", revision) - 1
+        elif revision is None and prefix is not None and to is not None:
+            name = key_text(as_bytes(prefix))
+            to_revision = checked_revision("to", to) if isinstance(to, int) else await past_revision(calls, None, to)
+        else:
+            raise ValueError('undo one revision or a prefix: plan_undo(7) or plan_undo(prefix="settings/", to=6)')
+        # This fails in the usual time if no node is there.
+        await calls.ask(replace(NODE_STATUS, name=PLAN_UNDO.name), common_pb2.Null())
+        reply = await calls.ask(PLAN_UNDO, undo_request(name, to_revision), UNDO_TIMEOUTS * calls.timeout_seconds)
+        return UndoPlan(tuple(map(undo_step, reply.steps)), name, to_revision, reply.planned_at)
+
+    async def undo(self, plan: UndoPlan, *, skip_changed: bool = False) -> int:
+        """Carry out a plan, all of it or nothing. Return the new revision; 0 if the plan changes no key.
+
+        Raises `UndoConflict` if others have changed its keys since the plan was made. It raises that also if the plan
+        has `changed` steps, unless `skip_changed` is set.
+        """
+        changed = [step.key for step in plan.steps if step.action == "changed"]
+        if changed and not skip_changed:
+            raise UndoConflict(changed, plan.to_revision + 1)
+        request = undo_request(plan.prefix, plan.to_revision, plan.planned_at)
+        reply = await self._calls.write(UNDO, request, UNDO_TIMEOUTS * self._calls.timeout_seconds)
+        if reply.conflicts:
+            raise UndoConflict([key_text(key) for key in reply.conflicts], plan.planned_at)
+        return reply.revision

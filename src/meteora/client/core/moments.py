@@ -1,0 +1,57 @@
+"""Revisions and times, as callers name a moment of the past."""
+
+import re
+from datetime import UTC, datetime, time, timedelta
+from typing import Final
+
+from meteora.client.core.arguments import checked_int
+from meteora.durations import parse_duration
+from meteora.errors import ConfigurationError
+
+MAX_REVISION: Final = (1 << 63) - 1
+
+CLOCK_ERROR: Final = timedelta(minutes=1)
+"""A time that is further ahead of this machine's clock is a mistake, most likely of the time zone."""
+
+Time = datetime | timedelta | str
+"""A time, an age, or either as text: `15m ago`, `2026-03-01 14:30`, `14:30`. Without a zone, a time is local."""
+
+_AGO: Final = re.compile(r"(.+?)\s*ago", re.IGNORECASE)
+_UNIT_WORD: Final = re.compile(r"(?:sec(?:ond)?|min(?:ute)?|hour|day|week)s?")
+_TIME_OF_DAY: Final = re.compile(r"\d\d?:")
+
+
+def checked_revision(name: str, revision: int) -> int:
+    """Return a revision. Raise `TypeError` unless it is an integer, and `ConfigurationError` if no store has it."""
+    if not 1 <= checked_int(name, revision) <= MAX_REVISION:
+        raise ConfigurationError(f"{name} is {revision}: expected a revision, from 1 on")
+    return revision
+
+
+def past_time(at: Time, now: datetime) -> datetime:
+    """Return a time with its zone. Raise `ConfigurationError` if it is malformed, or in the future."""
+    if not isinstance(at, Time):
+        raise TypeError(f"the time is {at!r}: expected a datetime, a timedelta, or text such as '15m ago'")
+    try:
+        given = _parsed(at.strip(), now) if isinstance(at, str) else at
+        found = (now - given if isinstance(given, timedelta) else given).astimezone(UTC)
+    except (ValueError, OverflowError):
+        examples = "'15m ago', '1h30m ago', 14:30, '2026-03-01 14:30' or 2026-03-01T14:30:00Z"
+        raise ConfigurationError(f"{at!r} is not a time: expected one such as {examples}") from None
+    if found > now + CLOCK_ERROR:
+        raise ConfigurationError(f"{time_text(found)} is in the future: it is {time_text(now)} now")
+    return found
+
+
+def _parsed(text: str, now: datetime) -> datetime | timedelta:
+    if ago := _AGO.fullmatch(text):
+        return timedelta(seconds=parse_duration(_UNIT_WORD.sub(lambda word: word[0][0], ago[1].lower())))
+    if _TIME_OF_DAY.match(text):
+        of_day = time.fromisoformat(text if text[1] != ":" else f"0{text}")
+        return datetime.combine(now.astimezone(of_day.tzinfo).date(), of_day)
+    return datetime.fromisoformat(text)
+
+
+def time_text(moment: datetime) -> str:
+    """Return a time in the local zone, as `past_time` reads it. It is rounded up, so it stays after its write."""
+    return (moment + timedelta(microseconds=-moment.microsecond % 1_000_000)).astimezone().isoformat()

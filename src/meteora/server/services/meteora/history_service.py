@@ -1,0 +1,153 @@
+"""`meteora.history.HistoryService`: lists the changes of keys, and takes changes back."""
+
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final, NamedTuple
+
+from meteora.errors import ChangeRefused, InvalidRequest, OutcomeUnknown
+from meteora.node.node import Node
+from meteora.node.requests.keyspace_changes import before_retry
+from meteora.pb import history_pb2
+from meteora.server.requests.call import Call
+from meteora.server.requests.stream_permissions import StreamPermissions
+from meteora.state.command import CommandKind, RequestId, named
+from meteora.state.kept_results import read_result
+from meteora.state.keyspace.effects import Effect
+from meteora.state.keyspace.past import Listed, Position, list_changes
+from meteora.state.keyspace.reads import View
+from meteora.state.keyspace.store import Revisions
+from meteora.state.keyspace.transaction import Transaction, encode, prefix_range
+from meteora.state.keyspace.undo import Step, Undo, conflicts, plan, transaction_of
+from meteora.state.result import WriteResult
+from meteora.state.users import Access
+
+KEY_SECONDS: Final = 0.001
+BYTE_SECONDS: Final = 1 / (1 << 20)
+"""Time that the write of an undo gets beyond that of a request. A retry would only add to the load."""
+
+_KIND: Final = CommandKind.RANGE_TRANSACTION
+"""It has an entry of its own, which a thread applies if it is long."""
+
+
+class _Prepared(NamedTuple):
+    """An undo before it is proposed."""
+
+    steps: list[Step]
+    conflicts: list[bytes]
+    transaction: Transaction
+    value: bytes
+    """The encoded transaction."""
+    result: WriteResult | None = None
+    """The result of an earlier attempt."""
+
+
+class HistoryService:
+    """Serves the history of one node. A thread reads it, and makes all that is long."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+
+    async def History(self, request: history_pb2.HistoryReq, call: Call) -> history_pb2.HistoryReply:  # noqa: N802  the name in the proto
+        """List a page of changes."""
+        key, end = request.key, request.range_end
+        await call.is_served_here()
+        call.ensure_may(Access.READ, key, end)
+        before = Position(request.before.revision, request.before.number) if request.HasField("before") else None
+        listing = await self._node.read_keyspace(partial(list_changes, key, end, before, request.limit), call.deadline)
+        call.ensure_may(Access.READ, key, end)
+        following = None if listing.next is None else history_pb2.Position(**listing.next._asdict())
+        reply = history_pb2.HistoryReply(changes=map(_change, listing.changes), next=following)
+        # Below its feature level the cluster records no times.
+        with suppress(ChangeRefused):
+            times = self._node.revision_times.times_of(each.revision for each in listing.changes)
+            for change, time in zip(reply.changes, times, strict=True):
+                change.unix_ms = round((time or 0) * 1000)
+        return reply
+
+    async def PlanUndo(self, request: history_pb2.UndoReq, call: Call) -> history_pb2.PlanUndoReply:  # noqa: N802
+        """Tell what an undo would change."""
+        await call.is_served_here()
+        undo, permissions = _undo_of(request, call), call.permissions()
+        steps, reply = await self._node.read_keyspace(partial(_plan, undo, request.planned_at), call.deadline)
+        _ensure_may(permissions, undo, steps)
+        return reply
+
+    async def Undo(self, request: history_pb2.UndoReq, call: Call) -> history_pb2.UndoReply:  # noqa: N802
+        """Make the plan again that the caller has seen, and apply it."""
+        request_id = await call.take_write()
+        undo, permissions, planned_at = _undo_of(request, call), call.permissions(), request.planned_at
+        if not planned_at:
+            raise InvalidRequest("an undo needs planned_at: call PlanUndo first")
+        retried = request_id if request_id is not None and request_id.retry else None
+        read = partial(self._node.read_keyspace, partial(_prepare, undo, planned_at, retried), call.deadline)
+        steps, changed, transaction, value, result = await (before_retry(read) if retried else read())
+        _ensure_may(permissions, undo, steps)
+        if changed or not transaction.success:
+            return history_pb2.UndoReply(conflicts=changed)
+        call.subject = transaction
+        if result is None:
+            deadline = call.next_deadline() + len(steps) * KEY_SECONDS + len(value) * BYTE_SECONDS
+            result = await self._node.keyspace.write(_KIND, value, deadline, request_id, needs_room=True)
+        if isinstance(result.effect, Effect):
+            call.note_effect(result.effect)
+            if result.effect.changes:
+                return history_pb2.UndoReply(revision=result.revision)
+        changed = await self._node.report(partial(conflicts, steps, planned_at), call.next_deadline())
+        _ensure_may(permissions, undo, steps)
+        if not changed:
+            raise ChangeRefused("some keys have changed since the plan, and their history is compacted")
+        return history_pb2.UndoReply(conflicts=changed)
+
+
+def _change(listed: Listed) -> history_pb2.Change:
+    change = history_pb2.Change(key=listed.key, revision=listed.revision, deleted=listed.pair is None)
+    if listed.pair is not None:
+        _, version, change.value = listed.pair
+        change.create_revision, change.lease = version.create_revision, version.lease
+    return change
+
+
+def _undo_of(request: history_pb2.UndoReq, call: Call) -> Undo:
+    """Return what a request asks for, if its caller may read the prefix."""
+    if bool(request.revision) == bool(request.to_revision) or (request.revision and request.prefix):
+        raise InvalidRequest("an undo has either a revision, or a prefix and to_revision")
+    if 0 < request.planned_at < (request.revision or request.to_revision):
+        raise InvalidRequest("planned_at is before the revision of the undo: take it from PlanUndo")
+    if request.revision:
+        return Undo(request.revision - 1, None)
+    keys = prefix_range(request.prefix)
+    call.ensure_may(Access.READ, *keys)
+    return Undo(request.to_revision, keys)
+
+
+def _ensure_may(permissions: StreamPermissions, undo: Undo, steps: Sequence[Step]) -> None:
+    """Reject a caller that lacks a right. The error names no key, because the caller may not know of it."""
+    caller = permissions.caller()
+    if undo.keys is not None:
+        permissions.ensure_may(Access.READ, *undo.keys)
+    if not all(caller.may(Access.READ if step.is_skipped else Access.READWRITE, step.key) for step in steps):
+        raise permissions.refusal("may not undo this: no role of it permits reading and writing all these keys")
+
+
+def _plan(
+    undo: Undo, planned_at: int, view: View, revisions: Revisions
+) -> tuple[list[Step], history_pb2.PlanUndoReply]:
+    reply = history_pb2.PlanUndoReply(planned_at=planned_at or revisions.latest)
+    steps = plan(undo, reply.planned_at, view, revisions)
+    for step in steps:
+        reply.steps.add(key=step.key, action=step.action.name, value_bytes=step.value_bytes)
+    return steps, reply
+
+
+def _prepare(undo: Undo, planned_at: int, retried: RequestId | None, view: View, revisions: Revisions) -> _Prepared:
+    steps = plan(undo, planned_at, view, revisions)
+    transaction = transaction_of(steps, view)
+    value = encode(transaction)
+    if retried is None:
+        return _Prepared(steps, conflicts(steps, planned_at, view, revisions), transaction, value)
+    # An earlier attempt may be on its way, or may have changed the keys itself. So only the log can refuse a retry.
+    result = None
+    with suppress(OutcomeUnknown):
+        result = read_result(view, revisions, named(_KIND, retried, b"", value, None))
+    return _Prepared(steps, [], transaction, value, result)

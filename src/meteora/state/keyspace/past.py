@@ -1,0 +1,98 @@
+"""Lists the changes of keys, newest first. Blocks; for a thread.
+
+A listing ends at the compacted revision, so a compaction between two pages shortens it, and leaves no gap.
+"""
+
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from meteora.errors import HISTORY_ADVICE, HistoryGone, InvalidRequest
+from meteora.state.keyspace.reads import KeyValue, View, pair_of
+from meteora.state.keyspace.records import (
+    CHANGES,
+    Change,
+    changes_key,
+    decode_changes,
+    decode_changes_key,
+    is_deletion,
+    revision_of,
+)
+from meteora.state.keyspace.store import Revisions
+from meteora.state.keyspace.transaction import is_in_range
+
+PAGE_CHANGES: Final = 1_000
+PAGE_BYTES: Final = 1 << 20
+"""Bytes of keys and values in a page, and the change that exceeds them."""
+
+SEARCHED_CHANGES: Final = 20_000
+"""Changes of any keys that a page goes through: some 50 ms."""
+
+
+class Position(NamedTuple):
+    """The place of a change in the history."""
+
+    revision: int
+    number: int
+
+
+class Listed(NamedTuple):
+    """A change of a key."""
+
+    key: bytes
+    revision: int
+    pair: KeyValue | None
+    """The key after the change; None if it was deleted."""
+
+
+class Listing(NamedTuple):
+    """A page of changes."""
+
+    changes: list[Listed]
+    next: Position | None
+    """The next page has the changes before this place; None if there are none."""
+
+
+def ensure_readable(revision: int, revisions: Revisions) -> None:
+    """Raise `HistoryGone` or `InvalidRequest` unless the keys can be read at a revision."""
+    if revision > revisions.latest:
+        raise InvalidRequest(f"there is no revision {revision} yet: the latest is {revisions.latest}")
+    if revision < revisions.compacted:
+        raise HistoryGone(
+            f"revision {revision} is compacted, and the oldest one is {revisions.compacted}. {HISTORY_ADVICE}"
+        )
+
+
+def changes_before(view: View, end: Position, first_revision: int) -> Iterator[tuple[Position, Change]]:
+    """Yield the changes before a place, backwards, down to those of `first_revision`."""
+    for place, record in view.scan(CHANGES, changes_key(*end), backwards=True):
+        revision, number = decode_changes_key(place)
+        placed = []
+        for change in decode_changes(record):
+            if (changed_at := revision_of(change.new)) != revision:
+                revision, number = changed_at, 0
+            placed.append((Position(revision, number), change))
+            number += 1
+        for position, change in reversed(placed):
+            if position.revision < first_revision:
+                return
+            if position < end:
+                yield position, change
+
+
+def list_changes(  # noqa: PLR0917  the last two are those of every query
+    key: bytes, end: bytes, before: Position | None, limit: int, view: View, revisions: Revisions
+) -> Listing:
+    """Return the latest changes of a range before a place, `limit` at most; 0: a whole page."""
+    present = Position(revisions.latest + 1, 0)
+    found = changes_before(view, min(before or present, present), revisions.compacted)
+    limit = min(limit or PAGE_CHANGES, PAGE_CHANGES)
+    changes: list[Listed] = []
+    size_bytes = 0
+    for searched, (position, (each, new, _)) in enumerate(found, 1):
+        if is_in_range(each, key, end):
+            pair = None if is_deletion(new) else pair_of(view, (each, new))
+            changes.append(Listed(each, position.revision, pair))
+            size_bytes += len(each) + (0 if pair is None else len(pair.value))
+        if len(changes) == limit or size_bytes >= PAGE_BYTES or searched == SEARCHED_CHANGES:
+            return Listing(changes, position)
+    return Listing(changes, None)

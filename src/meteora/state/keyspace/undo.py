@@ -1,0 +1,172 @@
+"""Plans the changes that return keys to an earlier state. Blocks; for a thread.
+
+An undo is an ordinary transaction, so every member can apply it. It compares each key that it changes with the version
+in the plan.
+
+Rules:
+
+- A plan depends only on two revisions. So each node makes the same transaction of it, also for a retry.
+- A plan changes no key that has a lease or had one: its owner may be gone, or may have taken a lock by it.
+"""
+
+from collections.abc import Iterable, Iterator
+from enum import IntEnum
+from heapq import merge
+from itertools import groupby, islice
+from operator import itemgetter
+from typing import Final, NamedTuple
+
+from meteora.errors import TooCostly
+from meteora.state.keyspace.past import Position, changes_before, ensure_readable
+from meteora.state.keyspace.reads import View, value_of, version_at, versions
+from meteora.state.keyspace.records import (
+    decode_version,
+    deleted_key,
+    inline_value,
+    latest_key,
+    lease_of,
+    revision_of,
+)
+from meteora.state.keyspace.store import Revisions
+from meteora.state.keyspace.transaction import Compare, Delete, Put, Relation, Target, Transaction
+
+MAX_KEYS: Final = 20_000
+"""Keys of a plan, with those that it skips."""
+
+MAX_BYTES: Final = 24 << 20
+"""Bytes of a plan's values, and twice those of its keys. Its log entry has to fit one message to a peer."""
+
+
+class Undo(NamedTuple):
+    """The keys to return, and their destination."""
+
+    to_revision: int
+    keys: tuple[bytes, bytes] | None
+    """A range. None: the keys that the revision after `to_revision` has changed."""
+
+
+class Action(IntEnum):
+    """The effects of an undo on a key. The numbers are those of history.proto."""
+
+    CREATE = 1
+    REVERT = 2
+    DELETE = 3
+    LEASED = 4
+    CHANGED = 5
+
+
+class Step(NamedTuple):
+    """The part of a plan for one key."""
+
+    key: bytes
+    action: Action
+    earlier: bytes
+    """The version at the revision to return to; empty if there was no such key."""
+    mod_revision: int
+    """The key's revision when the plan was made; 0 if there was no such key."""
+
+    @property
+    def is_skipped(self) -> bool:
+        """Whether the key stays as it is."""
+        return self.action in (Action.LEASED, Action.CHANGED)
+
+    @property
+    def value_bytes(self) -> int:
+        """Length of the value that the key gets."""
+        return _value_bytes(self.earlier) if self.earlier and not self.is_skipped else 0
+
+
+_Versions = tuple[bytes, bytes, bytes]
+"""A key, its earlier version, and its version when the plan is made. Each is empty if there is no such key."""
+
+
+def plan(undo: Undo, planned_at: int, view: View, revisions: Revisions) -> list[Step]:
+    """Return the steps from the keys at `planned_at` back to the earlier ones, in the order of their keys.
+
+    Raises `HistoryGone`, `InvalidRequest` or `TooCostly`.
+    """
+    for revision in (undo.to_revision + (undo.keys is None), undo.to_revision, planned_at):
+        ensure_readable(revision, revisions)
+    steps: list[Step] = []
+    size_bytes = 0
+    for key, earlier, later in _versions(undo, planned_at, view):
+        if _are_equal(view, key, earlier, later):
+            continue
+        mod_revision = revision_of(later) if later else 0
+        if any(record and lease_of(record) for record in (earlier, later)):
+            action = Action.LEASED
+        elif undo.keys is None and _has_changed(view, key, mod_revision, undo.to_revision + 1, planned_at):
+            action = Action.CHANGED
+        else:
+            action = Action.DELETE if not earlier else Action.REVERT if later else Action.CREATE
+        steps.append(Step(key, action, earlier, mod_revision))
+        size_bytes += 2 * len(key) + steps[-1].value_bytes
+        if len(steps) > MAX_KEYS or size_bytes > MAX_BYTES:
+            raise _too_large(undo)
+    return steps
+
+
+def _too_large(undo: Undo) -> TooCostly:
+    return TooCostly(
+        f"an undo has at most {MAX_KEYS:,} keys and {MAX_BYTES >> 20} MiB: undo one longer prefix at a time, or import "
+        f"the lines of `meteora export --revision {undo.to_revision} --prefix PREFIX`"
+    )
+
+
+def _versions(undo: Undo, planned_at: int, view: View) -> Iterator[_Versions]:
+    if undo.keys is None:
+        places: dict[int, bytes] = {}
+        undone = undo.to_revision + 1
+        changes = [change for _, change in islice(changes_before(view, Position(undone + 1, 0), undone), MAX_KEYS + 1)]
+        if len(changes) > MAX_KEYS:
+            raise _too_large(undo)
+        for key, _, old in sorted(changes):
+            yield key, old, version_at(view, key, view.get(latest_key(key)), planned_at, places) or b""
+        return
+    earlier = ((key, record, b"") for key, record in versions(view, *undo.keys, undo.to_revision))
+    later = ((key, b"", record) for key, record in versions(view, *undo.keys, planned_at))
+    for key, group in groupby(merge(earlier, later, key=itemgetter(0)), itemgetter(0)):
+        found = list(group)
+        yield key, found[0][1], found[-1][2]
+
+
+def _are_equal(view: View, key: bytes, earlier: bytes, later: bytes) -> bool:
+    """Return whether two versions of a key have the same value and lease."""
+    if earlier == later or not (earlier and later):
+        return earlier == later
+    if lease_of(earlier) != lease_of(later) or _value_bytes(earlier) != _value_bytes(later):
+        return False
+    return value_of(view, key, earlier) == value_of(view, key, later)
+
+
+def _value_bytes(record: bytes) -> int:
+    return decode_version(record).apart_bytes or len(inline_value(record))
+
+
+def _has_changed(view: View, key: bytes, mod_revision: int, after: int, until: int) -> bool:
+    """Return whether a key, which has `mod_revision` at `until`, was put or deleted after a revision."""
+    if mod_revision:
+        return mod_revision > after
+    return any(view.scan(deleted_key(key, after + 1), deleted_key(key, until + 1)))
+
+
+def conflicts(steps: Iterable[Step], planned_at: int, view: View, revisions: Revisions) -> list[bytes]:
+    """Return the keys that a plan would change, and that others have changed since it was made."""
+    found = []
+    for step in steps:
+        if not step.is_skipped:
+            latest = view.get(latest_key(step.key))
+            mod_revision = revision_of(latest) if latest else 0
+            if mod_revision != step.mod_revision or _has_changed(
+                view, step.key, mod_revision, planned_at, revisions.latest
+            ):
+                found.append(step.key)
+    return found
+
+
+def transaction_of(steps: Iterable[Step], view: View) -> Transaction:
+    """Return the transaction that carries out a plan if all its keys are as planned."""
+    taken = [step for step in steps if not step.is_skipped]
+    compares = (Compare(Target.MOD_REVISION, Relation.EQUAL, step.key, number=step.mod_revision) for step in taken)
+    changes = (Put(key, value_of(view, key, earlier)) if earlier else Delete(key) for key, _, earlier, _ in taken)
+    return Transaction(tuple(compares), tuple(changes), ())
