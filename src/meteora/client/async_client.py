@@ -94,8 +94,9 @@ class AsyncClient(AsyncReader, AsyncWriter, AsyncHistory, AsyncCoordination, Asy
     def from_env(cls, **options: Any) -> Self:
         """Make a client from the variables that the commands read. `options` of the constructor override them.
 
-        They are `METEORA_ENDPOINTS`; `METEORA_CACERT`, `METEORA_CERT`, `METEORA_KEY` and `METEORA_SERVER_NAME`; and
-        `METEORA_USER` with `METEORA_PASSWORD_FILE` or `METEORA_PASSWORD`. Raises `ConfigurationError`.
+        They are `METEORA_ENDPOINTS` and `METEORA_PREFER`; `METEORA_CACERT`, `METEORA_CERT`, `METEORA_KEY` and
+        `METEORA_SERVER_NAME`; and `METEORA_USER` with `METEORA_PASSWORD_FILE` or `METEORA_PASSWORD`. Raises
+        `ConfigurationError`.
         """
         return cls(**with_environment(options))
 

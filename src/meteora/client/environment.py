@@ -16,7 +16,7 @@ _TLS_FIELDS: Final = {
 }
 
 VARIABLES: Final = frozenset(
-    {"METEORA_ENDPOINTS", "METEORA_USER", "METEORA_PASSWORD", "METEORA_PASSWORD_FILE", *_TLS_FIELDS}
+    {"METEORA_ENDPOINTS", "METEORA_PREFER", "METEORA_USER", "METEORA_PASSWORD", "METEORA_PASSWORD_FILE", *_TLS_FIELDS}
 )
 
 _MAX_PASSWORD_FILE_BYTES: Final = 64 * 1024
@@ -27,6 +27,7 @@ def with_environment(options: dict[str, Any]) -> dict[str, Any]:
     tls = {field: value for name, field in _TLS_FIELDS.items() if (value := _variable(name))}
     found = {
         "endpoints": _variable("METEORA_ENDPOINTS"),
+        "prefer": _variable("METEORA_PREFER"),
         "username": _variable("METEORA_USER"),
         "tls": TlsConfig(**tls) if tls else None,
     }

@@ -26,6 +26,11 @@ def test_variables_give_endpoints_tls_and_login(monkeypatch):
     assert with_environment({}) == {"endpoints": "a:1,b:2", "tls": tls, "username": "ann", "password": "secret"}
 
 
+def test_a_variable_names_the_preferred_nodes(monkeypatch):
+    monkeypatch.setenv("METEORA_PREFER", "c:3")
+    assert with_environment({}) == {"prefer": "c:3"}
+
+
 def test_options_override_variables(monkeypatch):
     monkeypatch.setenv("METEORA_ENDPOINTS", "a:1")
     monkeypatch.setenv("METEORA_USER", "ann")

@@ -129,6 +129,7 @@ USAGE: Final = Method(
     "count of keys",
     inspection_pb2.UsageReq,
     inspection_pb2.UsageReply,
+    is_read=True,
 )
 TOP: Final = Method(
     path_of(inspection_pb2.DESCRIPTOR, "InspectionService", "Top"),
