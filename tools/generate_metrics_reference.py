@@ -6,6 +6,7 @@ The meaning of each metric is the help text that a node exports. The text around
 import sys
 from pathlib import Path
 
+from meteora.observability.etcd_metrics import ETCD_METRICS
 from meteora.observability.metrics import METRICS, Metric
 
 PAGE = Path(__file__).resolve().parent.parent / "docs" / "monitoring.md"
@@ -21,7 +22,7 @@ def page(present: str) -> str:
     if not end:
         raise ValueError(f"{PAGE.name} has no {BEGIN.strip()} with {END.strip()} below")
     head = "| metric | meaning |\n|---|---|\n"
-    return before + BEGIN + "\n" + head + "".join(map(_row, METRICS)) + "\n" + END + after
+    return before + BEGIN + "\n" + head + "".join(map(_row, METRICS + ETCD_METRICS)) + "\n" + END + after
 
 
 def _row(metric: Metric) -> str:

@@ -1,17 +1,21 @@
 """The client's end of a connection, and its requests."""
 
 import asyncio
+from collections.abc import Callable
+from time import perf_counter
 from typing import Final
 
 from meteora.http2.connection import Connection, opening_frames
 from meteora.http2.dialling import connect_protocol, open_socket
-from meteora.http2.frames import MAX_STREAM_ID, PREFACE, ConnectionFault, ErrorCode, Setting, StreamFault
+from meteora.http2.frames import MAX_STREAM_ID, PING, PREFACE, ConnectionFault, ErrorCode, Setting, StreamFault, frame
 from meteora.http2.headers import Headers, check_response, check_trailers, encode_headers
 from meteora.http2.stream import Stream, StreamEnded
 from meteora.tls import OutgoingTls
 
 _DEFAULT_MAX_STREAMS: Final = 100
 """Requests at a time before the server has sent its limit: the lowest one that section 6.5.2 recommends."""
+
+_TIMED_PING: Final = b"measured"
 
 
 class ClientStream(Stream):
@@ -39,6 +43,7 @@ class ClientConnection(Connection):
         self._next_id = 1
         self._max_streams = _DEFAULT_MAX_STREAMS
         self._is_refusing = False
+        self._pinged: tuple[float, Callable[[float], None]] | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Send the preface and the settings."""
@@ -64,6 +69,18 @@ class ClientConnection(Connection):
         self.streams[stream.id] = stream
         stream.send_headers(block)
         return stream
+
+    def time_ping(self, take: Callable[[float], None]) -> None:
+        """Ping the server, and pass `take` the seconds until its answer. Do nothing while such a ping is unanswered."""
+        if self._pinged is None and not self._is_closing:
+            self._pinged = perf_counter(), take
+            self._write(frame(PING, 0, 0, _TIMED_PING))
+
+    def _on_pong(self, payload: bytes) -> None:
+        pinged = self._pinged
+        if payload == _TIMED_PING and pinged is not None:
+            self._pinged = None
+            pinged[1](perf_counter() - pinged[0])
 
     def _is_known(self, stream_id: int) -> bool:
         return 0 < stream_id < self._next_id and stream_id % 2 == 1

@@ -51,6 +51,8 @@ class Load:
     first_index: int
     """Of the log."""
     unflushed_bytes: int
+    commit_seconds: Histogram
+    """Seconds of each write to the state's database."""
     history_bytes: int
     history_seconds: float
     """How far back the history reaches that this node keeps as the leader."""

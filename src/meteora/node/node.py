@@ -456,6 +456,7 @@ class Node:
             snapshots_created=self._snapshots.outgoing.created,
             first_index=self._log.first_index(),
             unflushed_bytes=self._state_machine.database.unflushed_bytes,
+            commit_seconds=self._state_machine.database.commit_seconds,
             history_bytes=self._state_machine.history_size.kept_bytes,
             history_seconds=self._upkeep.history.kept_seconds,
         )

@@ -43,7 +43,7 @@ class CallCounts:
     count as one slow call.
     """
 
-    __slots__ = ("failed", "measured", "ok", "seconds", "seen")
+    __slots__ = ("failed", "measured", "ok", "received_bytes", "seconds", "seen", "sent_bytes")
 
     def __init__(self) -> None:
         self.seen = 0
@@ -51,6 +51,9 @@ class CallCounts:
         self.ok = 0
         self.failed: dict[int, int] = {}
         """Failed calls by the number of their status."""
+        self.received_bytes = 0
+        self.sent_bytes = 0
+        """Bytes of the messages by gRPC, without framing."""
         self.seconds = Histogram(REQUEST_SECONDS)
         self.measured: dict[object, float] = {}
         """The calls that are being measured, with their start."""

@@ -11,7 +11,7 @@ Rules:
 import re
 import sys
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
@@ -297,7 +297,8 @@ class ProcessMetrics(ProcessCollector):
 class Exposition(Collector):
     """The metrics of one node. `read` returns the current samples, in groups by metric."""
 
-    def __init__(self, read: Callable[[], Iterable[Sample]]) -> None:
+    def __init__(self, read: Callable[[], Iterable[Sample]], metrics: Sequence[Metric] = METRICS) -> None:
+        self._metrics = metrics
         self._read = read
         self._registry = CollectorRegistry(auto_describe=False)
         self._registry.register(self)
@@ -310,7 +311,9 @@ class Exposition(Collector):
 
     def collect(self) -> Iterator[CounterMetricFamily | GaugeMetricFamily | HistogramMetricFamily]:
         """Return the metrics for the registry."""
-        samples: dict[Metric, list[tuple[tuple[str, ...], float | Histogram]]] = {metric: [] for metric in METRICS}
+        samples: dict[Metric, list[tuple[tuple[str, ...], float | Histogram]]] = {
+            metric: [] for metric in self._metrics
+        }
         for metric, labels, value in self._read():
             samples[metric].append((labels, value))
         for metric, values in samples.items():

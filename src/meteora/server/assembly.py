@@ -100,6 +100,7 @@ from meteora.server.startup import (
     removed_error,
 )
 from meteora.server.tls import NodeTls, open_tls
+from meteora.server.web.etcd_metrics import EtcdMetrics
 from meteora.server.web.metrics import NodeMetrics
 from meteora.server.web.peer_statuses import PeerStatuses
 from meteora.server.web.probes import Probes
@@ -454,7 +455,7 @@ class Server:
         raft_port.serve(add_PeerServiceServicer_to_server, peer_service)
         kv_port.serve(add_KvServiceServicer_to_server, KvService(node, replies))
         self._register_etcd(kv_port, administration)
-        probes = Probes(node, cluster.cluster_id)
+        probes = Probes(node, cluster.cluster_id, has_etcd_names=config.etcd_metrics)
         self._parts.push_async_callback(probes.stop)
         others = {_SHARED_SERVICE, *_OF_RAFT_PORT, *_OF_KV_PORT}.difference(_OF_MAJORITY)
         self._health = HealthReporter(node, probes, of_cluster=_OF_MAJORITY, of_node=others)
@@ -480,8 +481,16 @@ class Server:
             gate=gate,
             logins=administration.logins,
             audit_log=self._audit_log,
+            of_etcd=self._etcd_metrics(peer_service),
         )
         self._serve_web(kv_server, node_metrics, probes)
+
+    def _etcd_metrics(self, peer_service: PeerService) -> EtcdMetrics | None:
+        if not self._config.etcd_metrics:
+            return None
+        metrics = EtcdMetrics(self.node, self._transport, peer_service, self.kv_server)
+        self._run_beside(metrics.ping_peers())
+        return metrics
 
     def _register_etcd(self, port: PolicyServer, administration: Administration) -> None:
         node, cluster, cluster_id = self.node, self._cluster, self._cluster.cluster_id

@@ -16,6 +16,7 @@ from types import TracebackType
 from typing import Any, Final, Self, TypeVar, TypeVarTuple
 
 from meteora.errors import ReleaseTooOld, RequestError, StorageError
+from meteora.observability.histogram import DISK_SECONDS, Histogram
 from meteora.raft.errors import ensure
 from meteora.state.keyspace.cache.ranges import Run
 from meteora.state.keyspace.lookup import values_of
@@ -94,6 +95,8 @@ class StateDatabase:
         self._new_table = new_table
         self._new_throttle = new_throttle
         self._clock = clock
+        self.commit_seconds = Histogram(DISK_SECONDS)
+        """Seconds of each `write`."""
         self.failure = FirstFailure()
         self._has_revisions = False
         """Whether the reading thread has seen that keys have revisions."""
@@ -137,7 +140,9 @@ class StateDatabase:
 
     def write(self, batch: WriteBatch, index: int, entries_bytes: int) -> None:
         """Write a batch, which leads to the state at `index`, and came from entries of so many bytes."""
+        began_at = self._clock()
         self._write(batch, entries_bytes)
+        self.commit_seconds.observe(self._last_write_at - began_at)
         self._written_index = index
 
     def _write(self, batch: WriteBatch, entries_bytes: int) -> None:

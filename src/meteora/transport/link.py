@@ -18,6 +18,7 @@ import time
 from typing import NamedTuple
 
 from meteora.http2 import ClientConnection, StreamEnded, encode_headers
+from meteora.observability.histogram import REQUEST_SECONDS, Histogram
 from meteora.observability.logs import get_logger
 from meteora.pb import peer_pb2
 from meteora.raft.message import Message
@@ -114,6 +115,9 @@ class PeerLink:
         self._inbox = inbox
         self._queue = OutgoingQueue()
         self.sent_bytes = 0
+        self.failures = 0
+        """Dropped messages, and attempts and streams that have ended."""
+        self.ping_seconds = Histogram(REQUEST_SECONDS)
         self._report = b""
         self._disk_usage: DiskUsage | None = None
         self._call: Call | None = None
@@ -138,9 +142,15 @@ class PeerLink:
         """Return the round trip time to the peer; None if it is unknown."""
         return None if self._call is None else self._call.connection.round_trip_seconds()
 
+    def ping(self) -> None:
+        """Add the time until the peer's process answers to `ping_seconds`, if it is connected."""
+        if self._call is not None:
+            self._call.connection.time_ping(self.ping_seconds.observe)
+
     def send(self, message: Message, encoded: EncodedEntries) -> None:
         """Queue the message until `flush`, or drop it if the queue is full or the peer is unreachable."""
         if self._is_pausing or not self._queue.offer(message, encoded):
+            self.failures += 1
             self._tell_loss()
 
     def report(self, report: bytes) -> None:
@@ -160,6 +170,7 @@ class PeerLink:
             self._is_pausing = self._is_loss_told = False
             ending = await self._attempt()
             self._is_pausing = True
+            self.failures += 1
             self._queue.clear()
             self._report, self._disk_usage = b"", None
             self._tell_loss()

@@ -20,6 +20,7 @@ from meteora.rpc.host.fast_path import FastMethod, Step, Wait, finished
 from meteora.rpc.host.grpcio_host import GrpcioServer
 from meteora.rpc.host.http2_host import Http2Server
 from meteora.rpc.host.json.connect import longest_body_bytes
+from meteora.rpc.host.json.plain_call import described
 from meteora.rpc.host.places import places_of
 from meteora.rpc.host.remote import Remote, remote_of
 from meteora.rpc.host.server import Pressure, RpcServer
@@ -40,6 +41,7 @@ __all__ = [
     "Wait",
     "called_host",
     "create_rpc_server",
+    "described",
     "each_message",
     "each_request",
     "finished",

@@ -93,7 +93,9 @@ class Application:
     def _refuse(self, path: str, stream: ServerStream, reason: str) -> None:
         """Reject a call of which nothing was done."""
         if path in self._methods and not stream.is_opened:
-            self._methods[path].counts.count(_EXHAUSTED)
+            counts = self._methods[path].counts
+            counts.seen += 1
+            counts.count(_EXHAUSTED)
         send_status(stream, status_headers(_EXHAUSTED, reason, self._refusal_headers))
 
     def _serve(self, path: str, stream: ServerStream) -> None:

@@ -195,6 +195,7 @@ class Call:
     async def _send(self, message: bytes | Parts | Messages) -> None:
         if not self._has_started:
             self.start([])
+        self.method.counts.sent_bytes += len(message) if isinstance(message, bytes) else sum(map(len, message))
         if isinstance(message, Parts):
             for piece in message.framed():
                 self.stream.send(piece)
@@ -213,6 +214,7 @@ class Call:
             message = self.method.serialize(response)
             if isinstance(message, bytes):
                 self._has_ended = True
+                self.method.counts.sent_bytes += len(message)
                 self.stream.respond(START, frame(message), TRAILERS_OK)
                 return
             await self._send(message)

@@ -103,6 +103,7 @@ class FastRoute:
             return False
         counts = self.counts
         counts.seen += 1
+        counts.received_bytes += len(message)
         if not counts.measured or counts.seen % MEASURED_OF == 0:
             counts.begin(stream)
         _FastCall(self, stream).begin(message)
@@ -149,8 +150,10 @@ class _FastCall:
             stream.on_ended = future.cancel
             future.add_done_callback(self._resume)
             return
-        self._end(None, size_of(step))
-        self._route.counts.ok += 1
+        size_bytes, counts = size_of(step), self._route.counts
+        self._end(None, size_bytes)
+        counts.ok += 1
+        counts.sent_bytes += size_bytes
         if isinstance(step, bytes):
             stream.respond(START, frame(step), TRAILERS_OK)
             return

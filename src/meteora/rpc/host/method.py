@@ -32,6 +32,7 @@ class Method:
 
     def parse(self, message: bytes) -> Any:
         """Return the request in a message. Raise `CallFailed` if it can't be read."""
+        self.counts.received_bytes += len(message)
         try:
             return self.deserialize(message)
         except Exception as error:  # a deserializer can raise any error

@@ -11,6 +11,7 @@ import meteora
 from meteora.node.disk.disk_space import Shortage
 from meteora.node.node import Node
 from meteora.observability import metrics, standard_streams
+from meteora.observability.etcd_metrics import ETCD_METRICS
 from meteora.observability.metrics import Exposition, Form, Sample, form_for
 from meteora.rpc.host import RpcServer
 from meteora.server.access.passwords import Logins
@@ -18,6 +19,7 @@ from meteora.server.activity.audit import AuditLog
 from meteora.server.background_errors import COUNT_PROPERTY, DATABASE
 from meteora.server.requests.gate import Gate
 from meteora.server.tls import NodeTls
+from meteora.server.web.etcd_metrics import EtcdMetrics
 from meteora.server.web.recent import known_matches
 from meteora.tls import Refusal, TlsCounters
 from meteora.transport.incoming import PeerReceiver
@@ -59,6 +61,7 @@ class NodeMetrics:
         gate: Gate,
         logins: Logins,
         audit_log: AuditLog | None = None,
+        of_etcd: EtcdMetrics | None = None,
     ) -> None:
         """`servers`: by the name of the port."""
         self._node = node
@@ -69,7 +72,8 @@ class NodeMetrics:
         self._gate = gate
         self._logins = logins
         self._audit_log = audit_log
-        self._exposition = Exposition(self.read)
+        self._of_etcd = of_etcd
+        self._exposition = Exposition(self.read, metrics.METRICS + (ETCD_METRICS if of_etcd else ()))
         self._reading: dict[Form, asyncio.Task[tuple[bytes, str]]] = {}
         """The next reading for each form. All requests until then share it: many separate ones would block the loop for
         seconds."""
@@ -110,6 +114,8 @@ class NodeMetrics:
         yield from self._users()
         yield metrics.LOG_LINES_LOST, (), standard_streams.lost_lines()
         yield metrics.AUDIT_LINES_LOST, (), 0 if self._audit_log is None else self._audit_log.lost_lines
+        if self._of_etcd is not None:
+            yield from self._of_etcd.read()
 
     def _place(self) -> Iterator[Sample]:
         node, status = self._node, self._node.status()

@@ -9,10 +9,11 @@ import asyncio
 import json
 import platform
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final
 
 import meteora
-from meteora.errors import RequestError
+from meteora.errors import Corruption, RequestError, StateDiverged
 from meteora.node.node import Node
 from meteora.server.services.etcd.version import VERSION
 from meteora.web import Request, Response, WebApplication, text_response
@@ -31,7 +32,9 @@ Check = Callable[[], Awaitable[str]]
 class Probes:
     """Answers for one node."""
 
-    def __init__(self, node: Node, cluster_id: int) -> None:
+    def __init__(self, node: Node, cluster_id: int, *, has_etcd_names: bool = False) -> None:
+        """`has_etcd_names`: `/livez` and `/readyz` have etcd's checks."""
+        self._has_etcd_names = has_etcd_names
         self._node = node
         self._cluster_id = cluster_id
         self._loop = asyncio.get_running_loop()
@@ -41,16 +44,27 @@ class Probes:
 
     def add_to(self, application: WebApplication) -> None:
         """Serves them."""
-        alive = self._alive
-        ready: dict[str, Check] = {**alive, "leader": self._leader_check, "read-index": self._read_index_check}
-        application.add("GET", "/livez", lambda request: _probe(request, "livez", alive))
-        application.add("GET", "/readyz", lambda request: _probe(request, "readyz", ready))
+        ready: dict[str, Check] = {**self._alive, "leader": self._leader_check, "read-index": self._read_index_check}
+        probes = self._of_etcd() if self._has_etcd_names else {"livez": self._alive, "readyz": ready}
+        for probe, checks in probes.items():
+            application.add("GET", f"/{probe}", partial(_probe, probe, checks))
+            for name, check in checks.items():
+                application.add("GET", f"/{probe}/{name}", partial(_probe, probe, {name: check}))
         application.add("GET", "/health", lambda request: self._health(request, ready))
         application.add("GET", "/version", self._version)
 
+    def _of_etcd(self) -> dict[str, dict[str, Check]]:
+        alive: dict[str, Check] = {"serializable_read": self._alive_check}
+        ready: dict[str, Check] = {
+            "data_corruption": self._corruption_check,
+            "linearizable_read": self._read_index_check,
+            "non_learner": self._voter_check,
+        }
+        return {"livez": alive, "readyz": alive | ready}
+
     async def is_alive(self) -> bool:
         """Return what `/livez` says."""
-        return not any([await check() for check in self._alive.values()])
+        return not await self._alive_check()
 
     async def stop(self) -> None:
         """Leaves nothing behind."""
@@ -68,8 +82,21 @@ class Probes:
         seconds = self._node.log_write.seconds
         return f"a write to the log has taken {seconds:.0f} s so far" if seconds > STUCK_DISK_SECONDS else ""
 
+    async def _alive_check(self) -> str:
+        return await self._node_check() or await self._disk_check()
+
+    async def _corruption_check(self) -> str:
+        failed = self._node.failed
+        cause = failed.exception() if failed.done() and not failed.cancelled() else None
+        return "the node's data is damaged: see its log" if isinstance(cause, Corruption | StateDiverged) else ""
+
+    async def _voter_check(self) -> str:
+        return "the node is a learner" if self._node.node_id in self._node.members.configuration.learners else ""
+
     async def _leader_check(self) -> str:
-        return "" if self._node.leader_id else "no leader is known"
+        if self._node.leader_id:
+            return ""
+        return "RAFT NO LEADER" if self._has_etcd_names else "no leader is known"
 
     async def _read_index_check(self) -> str:
         if self._catching_up is None or self._catching_up.done():
@@ -119,7 +146,7 @@ def json_response(status: int, value: object) -> Response:
     return Response(status, headers, json.dumps(value, separators=(",", ":")).encode() + b"\n")
 
 
-async def _probe(request: Request, name: str, checks: dict[str, Check]) -> Response:
+async def _probe(name: str, checks: dict[str, Check], request: Request) -> Response:
     """As Kubernetes' own: a line for each check if `verbose` is asked for, or one fails. `exclude` names others."""
     excluded = request.query.get("exclude", ())
     results = {check: await ask() for check, ask in checks.items() if check not in excluded}
