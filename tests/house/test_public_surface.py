@@ -19,6 +19,7 @@ from google.protobuf.descriptor import Descriptor, FieldDescriptor
 
 import meteora.pb
 from meteora.cli import commands, exit_status
+from meteora.observability.etcd_metrics import ETCD_METRICS
 from meteora.observability.metrics import METRICS
 from tests.house.source import ROOT
 
@@ -136,7 +137,7 @@ def command_facts(path: str, command: click.Command) -> Iterator[str]:
 def facts() -> set[str]:
     """All that programs may rely on, and can be read from the code."""
     statuses = {f"exit status {name} = {value}" for name, value in vars(exit_status).items() if name.isupper()}
-    metrics = {f"metric {each.name}, {each.kind.value}{{{', '.join(each.labels)}}}" for each in METRICS}
+    metrics = {f"metric {each.name}, {each.kind.value}{{{', '.join(each.labels)}}}" for each in METRICS + ETCD_METRICS}
     return {*python_facts(), *proto_facts(), *command_facts("meteora", commands), *statuses, *metrics}
 
 

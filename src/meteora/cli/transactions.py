@@ -67,7 +67,7 @@ def txn(
 def compact(client: "Client", revision: int) -> int:
     """Remove the history before REVISION.
 
-    The cluster itself removes history that is older than ten minutes. This command frees disk space sooner.
+    The cluster itself removes history beyond its nodes' --history. This command frees disk space sooner.
     """
     client.compact(revision)
     write_line("OK")

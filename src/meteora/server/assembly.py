@@ -443,6 +443,7 @@ class Server:
             Limits(config.max_request_bytes),
             timeout_seconds=config.request_timeout_seconds,
             forwards=not config.no_forward,
+            has_cert_users=config.cert_users,
             cluster_id=cluster.cluster_id,
         )
         policy.journal.auditor = None if self._audit_log is None else self._audit_log.take
@@ -450,7 +451,9 @@ class Server:
         kv_port = PolicyServer(kv_server, policy, takes_members=False, long_calls=LongCalls(self._kv_bounds))
         passwords = Passwords()
         self._parts.push_async_callback(passwords.close)
-        administration = Administration(node, passwords, token_ttl_seconds=config.auth_token_ttl_seconds)
+        administration = Administration(
+            node, passwords, token_ttl_seconds=config.auth_token_ttl_seconds, has_cert_users=config.cert_users
+        )
         peer_service = PeerService(self._identity, node.inbox, cluster, node.leases)
         raft_port.serve(add_PeerServiceServicer_to_server, peer_service)
         kv_port.serve(add_KvServiceServicer_to_server, KvService(node, replies))

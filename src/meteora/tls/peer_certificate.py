@@ -16,7 +16,7 @@ class PeerCertificate(NamedTuple):
     """The names in a verified certificate."""
 
     common_name: str | None
-    """The CN of the subject; None if it has none."""
+    """The CN of the subject, the last of several as in Go; None if it has none."""
     alternative_names: tuple[str, ...]
     """The names and addresses in its subjectAltName."""
 
@@ -57,7 +57,7 @@ def peer_certificate(connection: ssl.SSLObject) -> PeerCertificate | None:
     # A directory name is not text, and can't be on a list of names.
     names = [(kind, value) for kind, value in alternative if isinstance(value, str)]
     return PeerCertificate(
-        common_names[0] if common_names else None,
+        common_names[-1] if common_names else None,
         tuple(_usual(value) if kind == "IP Address" else value for kind, value in names),
     )
 

@@ -216,7 +216,7 @@ class Administration:
     # History and leases: for clusters with revisions.
 
     def compact(self, revision: int) -> None:
-        """Remove the history before a revision. The cluster itself removes history older than ten minutes."""
+        """Remove the history before a revision. The cluster itself removes history beyond `--history`."""
         self._calls.write(COMPACT, rpc_pb2.CompactionRequest(revision=checked_int("revision", revision)))
 
     def leases(self) -> tuple[LeaseStatus, ...]:

@@ -73,7 +73,7 @@ class Client(Reader, Writer, History, Coordination, Administration):
         Raises `ConfigurationError` for a malformed endpoint or timeout, a username without a password, or certificates
         that can't be used.
         """
-        self._login = Login(username, password)
+        self._login = Login(username, password, has_certificate=tls is not None and tls.cert_file is not None)
         checked_seconds("timeout_seconds", timeout_seconds)
         target = target_of(endpoints, tls)
         routes = Routes(target.endpoints, plain_endpoints(prefer) if prefer else ())

@@ -201,7 +201,7 @@ class AsyncAdministration:
     # History and leases: for clusters with revisions.
 
     async def compact(self, revision: int) -> None:
-        """Remove the history before a revision. The cluster itself removes history older than ten minutes."""
+        """Remove the history before a revision. The cluster itself removes history beyond `--history`."""
         await self._calls.write(COMPACT, rpc_pb2.CompactionRequest(revision=checked_int("revision", revision)))
 
     async def leases(self) -> tuple[LeaseStatus, ...]:

@@ -4,23 +4,28 @@ Rule: the client logs in only when a node requires it. When a token is rejected,
 """
 
 from dataclasses import replace
+from typing import Final
 
 from meteora.client.core.outcome import AttemptOutcome, Failure
 from meteora.errors import ChangeRefused, ConfigurationError, Unauthenticated
 from meteora.pb import auth_pb2
 
+_ASKS_FOR_LOGIN: Final = "none"
+"""A token that no node accepts. Without it, a node with `--cert-users` would serve the user of the certificate."""
+
 
 class Login:
     """The credentials of a client."""
 
-    def __init__(self, username: str | None, password: str | None) -> None:
+    def __init__(self, username: str | None, password: str | None, *, has_certificate: bool = False) -> None:
         """Raise `ConfigurationError` for a username without a password, or the reverse."""
         if (username is None) != (password is None):
             raise ConfigurationError("username and password go together: give both, or neither")
         self._username = username
         self._password = password
-        self.token = ""
-        """Empty before the first login."""
+        self._no_token = _ASKS_FOR_LOGIN if has_certificate and username is not None else ""
+        self.token = self._no_token
+        """The token that requests carry; empty if they carry none."""
 
     @property
     def metadata(self) -> tuple[tuple[str, str], ...] | None:
@@ -42,7 +47,7 @@ class Login:
         if not isinstance(result, Failure):
             self.token = result.token
             return None
-        self.token = ""
+        self.token = self._no_token
         if result.error is ChangeRefused:
             return None  # Auth was disabled: the request needs no token.
         # The request itself was not sent.

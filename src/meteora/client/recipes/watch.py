@@ -31,7 +31,7 @@ from meteora.pb.etcd import kv_pb2, rpc_pb2
 from meteora.rpc.wire.status import StatusCode
 
 PROGRESS_SECONDS: Final = 10.0
-"""Seconds between requests for the node's progress. The cluster keeps changes for ten minutes."""
+"""Seconds between requests for the node's progress. The cluster keeps changes for ten minutes by default."""
 
 _NEEDS_LEADER: Final = ((b"hasleader", b"true"),)
 """Makes a node end the watch if it loses contact to the cluster."""

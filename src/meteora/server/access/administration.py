@@ -3,6 +3,7 @@
 Each change is decided anew until none came in between (see `meteora.state.users`). The rules, all of them here:
 
 - While users are enabled there is a user root with a password and the role root: what would end that is refused.
+  With `--cert-users` root needs no password.
 - The user must have the permission in the same state in which the change is checked: a permission that was revoked
   before, even while a password was hashed, does not count.
 - The role root is there without being made, and has no permissions: it needs none. etcd's clients can make it.
@@ -59,7 +60,10 @@ class Login:
 class Administration:
     """Users and roles as something that can be changed from any node."""
 
-    def __init__(self, node: Node, passwords: Passwords, *, token_ttl_seconds: float) -> None:
+    def __init__(
+        self, node: Node, passwords: Passwords, *, token_ttl_seconds: float, has_cert_users: bool = False
+    ) -> None:
+        self._has_cert_users = has_cert_users
         self._node = node
         self._passwords = passwords
         self._token_ttl_seconds = token_ttl_seconds
@@ -110,8 +114,8 @@ class Administration:
 
         def change(users: Users) -> Change:
             root = users.users.get(ROOT)
-            if root is None or not root.password_hash or ROOT not in root.roles:
-                has_user = root is not None and root.password_hash
+            has_user = root is not None and (self._has_cert_users or bool(root.password_hash))
+            if root is None or not has_user or ROOT not in root.roles:
                 raise UsersChangeRefused(
                     Obstacle.ROOT_LACKS_ROLE if has_user else Obstacle.NO_ROOT_USER,
                     f"there must be a user root with a password and the role root: {_HOW_TO_ENABLE}",

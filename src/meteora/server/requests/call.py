@@ -12,6 +12,7 @@ from meteora.addresses import Address, is_wildcard
 from meteora.rpc.host import called_host, remote_of
 from meteora.server.activity.record import Rpc
 from meteora.server.requests.caller import Caller, Kind
+from meteora.server.requests.gate import CertificateName
 from meteora.server.requests.methods import SERVICES, Needs
 from meteora.server.requests.policy import Policy
 from meteora.server.requests.request import Request
@@ -65,6 +66,9 @@ class Call(Request):
         self._service = SERVICES[rpc.service]
         self._needs = self._service.methods[rpc.method]
         self._takes_members = self.is_of_peer = takes_members
+        if takes_members and isinstance(self._credential, CertificateName):
+            # The CA of the peers names no users.
+            self._credential = None
 
     def __enter__(self) -> "Call":
         return self
@@ -88,18 +92,18 @@ class Call(Request):
             return
         is_root_needed = needs is Needs.ROOT
         caller = await policy.gate.admit(
-            self._authorization, self.deadline, is_root_needed=is_root_needed, takes_members=self._takes_members
+            self._credential, self.deadline, is_root_needed=is_root_needed, takes_members=self._takes_members
         )
         self.user = caller.user
 
     def caller(self) -> Caller:
         """Return the caller by the state of this moment: a call may outlast its token."""
-        return self._policy.gate.identify(self._authorization, takes_members=self._takes_members)
+        return self._policy.gate.identify(self._credential, takes_members=self._takes_members)
 
     def ensure_allowed(self) -> None:
         """Raise `Unauthenticated` or `PermissionDenied` unless the caller is still what the method needs."""
         if self._needs is Needs.ROOT:
-            self._policy.gate.ensure_root(self.caller(), self._authorization)
+            self._policy.gate.ensure_root(self.caller(), self._credential)
         elif self._needs is Needs.LOGIN and self.caller().kind is Kind.NOBODY:
             raise self.refusal("is not logged in")
 
@@ -113,7 +117,7 @@ class Call(Request):
         """Raise the same unless the caller may do everything, or asks about what is its own."""
         caller = self.caller()
         if not (caller.may_everything or (caller.kind is Kind.USER and is_own(caller))):
-            raise self._policy.gate.refusal(caller, self._authorization, "may look at itself and its own roles only")
+            raise self._policy.gate.refusal(caller, self._credential, "may look at itself and its own roles only")
 
     def reachable(self, address: str) -> str:
         """Return where the caller reaches a member that advertises `address`.
@@ -127,7 +131,7 @@ class Call(Request):
 
     async def ensure_root(self) -> None:
         """Raise as `admit` unless the caller has the role root: for a method of which only some requests need it."""
-        await self._policy.gate.admit(self._authorization, self.deadline, is_root_needed=True)
+        await self._policy.gate.admit(self._credential, self.deadline, is_root_needed=True)
 
     @contextmanager
     def part_timeout(self) -> Iterator[None]:
@@ -146,11 +150,11 @@ class Call(Request):
 
     def using_token(self) -> AbstractContextManager[None]:
         """Keep the caller's token alive while a block runs, if it is one of etcd's API."""
-        return self._policy.gate.using(self._authorization)
+        return self._policy.gate.using(self._credential)
 
     def permissions(self) -> StreamPermissions:
         """Return what the caller may do from now on, for a stream that outlasts its token."""
-        return StreamPermissions(self._policy.gate, self._authorization)
+        return StreamPermissions(self._policy.gate, self._credential)
 
     def ensure_count(self, operations: int) -> None:
         """Raise `InvalidRequest` for a batch of too many operations."""

@@ -7,6 +7,8 @@ Rules:
   is cached under Python's keyed hash of the token, for as long as the revision of users and roles is the same.
 - Another member may know a token, or its renewal, that this node does not know yet. So the node refuses a token only
   after it has caught up with all that was acknowledged before the call.
+- With `--cert-users`, a caller without a token is the user that its certificate names. A token that is not valid never
+  falls back to the certificate.
 - A member proves itself by a secret that only members know, because they have applied the same log. The proof counts on
   the Raft port alone: a former member knows the secret too, and may no longer have a way to that port.
 """
@@ -51,6 +53,16 @@ _NOT_VALID: Final = "the token is not valid, or not any more: log in again"
 _VERBS: Final = {Access.READ: "read", Access.WRITE: "write", Access.READWRITE: "read and write"}
 
 
+class CertificateName(NamedTuple):
+    """The common name in a client's verified certificate."""
+
+    name: str
+
+
+Credential = str | CertificateName | None
+"""What tells who calls: a token or a member's proof as the metadata have it, a certificate, or nothing."""
+
+
 class _Known(NamedTuple):
     """A token that was issued. It may have expired."""
 
@@ -69,6 +81,8 @@ class Gate:
         self._renewals = TokenRenewals(node, clock)
         self.users = node.users
         self._known: dict[str, _Known] = {}
+        self._certified: dict[str, Caller] = {}
+        """The users that certificates have named."""
         self._known_at_revision = 0
         self.unauthenticated = 0
         """Requests, and operations of batches, that were refused because their caller was not logged in."""
@@ -78,20 +92,30 @@ class Gate:
 
     # Authentication
 
-    def identify(self, authorization: str | None, *, takes_members: bool = False) -> Caller:
+    def identify(self, credential: Credential, *, takes_members: bool = False) -> Caller:
         """Return the caller, as far as this node knows. `takes_members`: whether a member's proof counts."""
         if not self.users.is_enabled:
             return ANONYMOUS
-        if not authorization:
+        if isinstance(credential, CertificateName):
+            return self._user_named(credential.name)
+        if not credential:
             return NOBODY
-        if takes_members and self._is_of_member(authorization):
+        if takes_members and self._is_of_member(credential):
             return MEMBER
-        known = self._look_up(authorization)
+        known = self._look_up(credential)
         return known.caller if known is not None and self._renewals.use(known.digest, known.ttl_ms) else NOBODY
+
+    def _user_named(self, name: str) -> Caller:
+        self._forget_outdated()
+        if name not in self._certified:
+            if name not in self.users.users:
+                return NOBODY
+            self._certified[name] = caller_of(self.users, name)
+        return self._certified[name]
 
     async def admit(
         self,
-        authorization: str | None,
+        credential: Credential,
         deadline: float,
         *,
         is_root_needed: bool = False,
@@ -101,43 +125,50 @@ class Gate:
 
         Raises `Unauthenticated` or `PermissionDenied`; as `Node.catch_up` if this node can't catch up.
         """
-        if is_root_needed or (authorization and self.users.is_enabled and self._may_be_newer(authorization)):
+        if is_root_needed or (credential and self.users.is_enabled and self._may_be_newer(credential)):
             # A new token must not be refused, and a right that has ended must not count.
             await self._node.catch_up(deadline)
-        caller = self.identify(authorization, takes_members=takes_members)
+        caller = self.identify(credential, takes_members=takes_members)
         if is_root_needed:
-            self.ensure_root(caller, authorization)
+            self.ensure_root(caller, credential)
         elif caller.kind is Kind.NOBODY:
-            raise self._unknown(authorization)
+            raise self._unknown(credential)
         return caller
 
     # Permissions
 
-    def check(self, authorization: str | None, access: Access, key: bytes, range_end: bytes = b"") -> None:
+    def check(self, credential: Credential, access: Access, key: bytes, range_end: bytes = b"") -> None:
         """Raise `Unauthenticated` or `PermissionDenied` unless the caller may do this with every key of a range.
 
         Without `range_end` that is `key` alone; see `Ranges.hold`.
         """
-        caller = self.identify(authorization)
+        caller = self.identify(credential)
         if not caller.may(access, key, range_end):
             which = "these keys" if range_end else "this key"
-            raise self.refusal(caller, authorization, f"may not {_VERBS[access]} {which}: no role of it permits that")
+            raise self.refusal(caller, credential, f"may not {_VERBS[access]} {which}: no role of it permits that")
 
-    def ensure_root(self, caller: Caller, authorization: str | None) -> None:
+    def ensure_root(self, caller: Caller, credential: Credential) -> None:
         """Raise `Unauthenticated` or `PermissionDenied` unless the caller may do everything."""
         if not caller.may_everything:
-            raise self.refusal(caller, authorization, f"may not do that: it needs the role {ROOT}")
+            raise self.refusal(caller, credential, f"may not do that: it needs the role {ROOT}")
 
-    def refusal(self, caller: Caller, authorization: str | None, why: str) -> Unauthenticated | PermissionDenied:
+    def refusal(self, caller: Caller, credential: Credential, why: str) -> Unauthenticated | PermissionDenied:
         """Count and log that a caller is refused, and return the error. `why` continues "user NAME"."""
         if caller.kind is Kind.NOBODY:
-            return self._unknown(authorization)
+            return self._unknown(credential)
         self.denied += 1
         self._refusals.warning("a request was refused", (caller.user, why), user=caller.user, cause=why)
         return PermissionDenied(f"user {caller.user!r} {why}")
 
-    def _unknown(self, authorization: str | None) -> Unauthenticated:
-        why = _NOT_VALID if authorization else _NEEDS_LOGIN
+    def _unknown(self, credential: Credential) -> Unauthenticated | PermissionDenied:
+        if isinstance(credential, CertificateName):
+            self.denied += 1
+            why = "names no user: add that user, or log in"
+            self._refusals.warning(
+                "a request was refused", (credential.name, why), certificate=credential.name, cause=why
+            )
+            return PermissionDenied(f"the certificate of {credential.name!r} {why}")
+        why = _NOT_VALID if credential else _NEEDS_LOGIN
         self.unauthenticated += 1
         # No warning: a client logs in, and again when its token has expired, only after a node asks for it.
         self._refusals.info("a request was refused", why, cause=why)
@@ -157,10 +188,10 @@ class Gate:
     # Tokens
 
     @contextmanager
-    def using(self, authorization: str | None) -> Iterator[None]:
+    def using(self, credential: Credential) -> Iterator[None]:
         """Count a renewable token as used for as long as a block runs."""
         # The token's own word is enough for the pause: this node may not know the token yet.
-        ttl_ms = ttl_ms_of(authorization or "")
+        ttl_ms = ttl_ms_of(credential) if isinstance(credential, str) else 0
         if not ttl_ms:
             yield
             return
@@ -169,7 +200,7 @@ class Gate:
 
         def use() -> None:
             nonlocal timer
-            self.identify(authorization)
+            self.identify(credential)
             timer = loop.call_later(pause_seconds, use)
 
         timer = loop.call_later(pause_seconds, use)
@@ -177,17 +208,23 @@ class Gate:
             yield
         finally:
             timer.cancel()
-            self.identify(authorization)
+            self.identify(credential)
 
-    def _may_be_newer(self, authorization: str) -> bool:
-        """Return whether a token is invalid here, and another node may have issued or renewed it."""
-        known = self._look_up(authorization)
+    def _may_be_newer(self, credential: str | CertificateName) -> bool:
+        """Return whether a credential is invalid here, and another node may know its token, renewal or user."""
+        if isinstance(credential, CertificateName):
+            return credential.name not in self.users.users
+        known = self._look_up(credential)
         return known is None or (known.ttl_ms > 0 and not self._renewals.use(known.digest, known.ttl_ms))
 
-    def _look_up(self, authorization: str) -> _Known | None:
+    def _forget_outdated(self) -> None:
         if self._known_at_revision != self.users.revision or len(self._known) > MAX_REMEMBERED:
             self._known.clear()
+            self._certified.clear()
             self._known_at_revision = self.users.revision
+
+    def _look_up(self, authorization: str) -> _Known | None:
+        self._forget_outdated()
         known = self._known.get(authorization)
         if known is None:
             known = self._find(authorization)

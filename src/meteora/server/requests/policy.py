@@ -22,7 +22,15 @@ class Policy:
     """The policy of one node; see the package for the way of a request through it."""
 
     def __init__(
-        self, node: Node, gate: Gate, limits: Limits, *, timeout_seconds: float, forwards: bool, cluster_id: int = 0
+        self,
+        node: Node,
+        gate: Gate,
+        limits: Limits,
+        *,
+        timeout_seconds: float,
+        forwards: bool,
+        cluster_id: int = 0,
+        has_cert_users: bool = False,
     ) -> None:
         """`forwards`: this node serves clients while another one leads; False with `--no-forward`."""
         self.node = node
@@ -33,6 +41,8 @@ class Policy:
         self.limits = limits
         self.timeout_seconds = timeout_seconds
         self.forwards = forwards
+        self.has_cert_users = has_cert_users
+        """Whether a client's certificate names its user."""
         self.journal = Journal()
         self._loop = asyncio.get_running_loop()
 

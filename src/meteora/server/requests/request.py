@@ -17,7 +17,7 @@ from meteora.rpc.host import Remote, Step, Wait
 from meteora.rpc.host.fast_path import size_of
 from meteora.server.activity.record import Record, Rpc
 from meteora.server.requests.caller import NOBODY, Caller
-from meteora.server.requests.gate import AUTHORIZATION_KEY, TOKEN_KEY
+from meteora.server.requests.gate import AUTHORIZATION_KEY, TOKEN_KEY, CertificateName, Credential
 from meteora.server.requests.policy import Policy, deadline_after
 from meteora.server.requests.request_ids import REQUEST_ID_KEY, parse_request_id
 from meteora.state.command import RequestId
@@ -61,7 +61,11 @@ class Request(Record):
         self.wants_leader = is_of_etcd and b"hasleader" in metadata and metadata[b"hasleader"] == b"true"
         """Whether the caller wants no answer from a node that knows no leader."""
         name = _TOKEN if is_of_etcd and _TOKEN in metadata else _AUTHORIZATION
-        self._authorization = metadata[name].decode("latin-1") if name in metadata else None
+        self._credential: Credential = None
+        if name in metadata:
+            self._credential = metadata[name].decode("latin-1")
+        elif policy.has_cert_users:
+            self._credential = _certificate_name(remote, metadata)
         self._metadata = metadata
         self._policy = policy
         self._forwards = policy.forwards or is_of_etcd
@@ -86,7 +90,7 @@ class Request(Record):
     def caller(self) -> Caller:
         """Return the caller, by the users and roles of this moment."""
         if self._caller is None or self.have_users_changed:
-            self._caller = self._policy.gate.identify(self._authorization)
+            self._caller = self._policy.gate.identify(self._credential)
             self.user = self.user or self._caller.user
         return self._caller
 
@@ -101,7 +105,7 @@ class Request(Record):
         """
         policy = self._policy
         if policy.users.is_enabled and not self.caller().may(access, key, range_end):
-            policy.gate.check(self._authorization, access, key, range_end)
+            policy.gate.check(self._credential, access, key, range_end)
         policy.limits.check_key(key)
         if range_end:
             policy.limits.check_key(range_end)
@@ -120,7 +124,7 @@ class Request(Record):
 
     def refusal(self, why: str) -> RequestError:
         """Return the error for a caller that lacks a right. `why` continues "user NAME"."""
-        return self._policy.gate.refusal(self.caller(), self._authorization, why)
+        return self._policy.gate.refusal(self.caller(), self._credential, why)
 
     def ensure_fits(self, value: bytes) -> None:
         """Raise `InvalidRequest` for a value that is too long."""
@@ -196,12 +200,21 @@ class Request(Record):
         """
         self.is_identified = True
         if self._policy.users.is_enabled:
-            self._caller = await self._policy.gate.admit(self._authorization, self.deadline)
+            self._caller = await self._policy.gate.admit(self._credential, self.deadline)
             self.user = self._caller.user
 
     def unserved(self, cause: NotApplied | Overloaded, *, may_be_applied: bool) -> RequestError:
         """Return the error of a write that this node could not admit because of `cause`."""
         return self._policy.unserved(cause, may_be_applied=may_be_applied)
+
+
+def _certificate_name(remote: Remote, metadata: dict[bytes, bytes]) -> CertificateName | None:
+    """Return the name in the caller's certificate. A browser shows it for any page, so only the node's own get it."""
+    certificate = remote.certificate
+    is_other_page = b"origin" in metadata and metadata.get(b"sec-fetch-site") != b"same-origin"
+    if certificate is None or not certificate.common_name or is_other_page:
+        return None
+    return CertificateName(certificate.common_name)
 
 
 class FastEntry:

@@ -1,21 +1,22 @@
 """The permissions of a lasting call's caller, which are checked again after each change of users or roles.
 
 Its token was valid when the stream began, and may expire while it goes on. So the user counts from then on: a user that
-is deleted, or has another password, may do nothing more by a stream from before.
+is deleted, or has another password, may do nothing more by a stream from before. The user of a certificate counts
+for as long as it exists.
 """
 
 from meteora.errors import RequestError
 from meteora.server.requests.caller import NOBODY, Caller, Kind, caller_of
-from meteora.server.requests.gate import Gate
+from meteora.server.requests.gate import Credential, Gate
 from meteora.state.users import Access
 
 
 class StreamPermissions:
     """The caller of one stream, or of a call that waits."""
 
-    def __init__(self, gate: Gate, authorization: str | None) -> None:
+    def __init__(self, gate: Gate, credential: Credential) -> None:
         self._gate = gate
-        self._authorization = authorization
+        self._credential = credential
         self._login: tuple[str, str] | None = None
         """The user's name and password hash, once this node has accepted the token."""
         self._caller = self._find()
@@ -27,8 +28,8 @@ class StreamPermissions:
             name, password_hash = self._login
             is_same = name in users.users and users.users[name].password_hash == password_hash
             return caller_of(users, name) if is_same else NOBODY
-        caller = self._gate.identify(self._authorization)
-        if caller.kind is Kind.USER:
+        caller = self._gate.identify(self._credential)
+        if caller.kind is Kind.USER and isinstance(self._credential, str):
             self._login = caller.user, users.users[caller.user].password_hash
         return caller
 
@@ -48,7 +49,7 @@ class StreamPermissions:
 
     def refusal(self, why: str) -> RequestError:
         """As `Gate.refusal`."""
-        return self._gate.refusal(self._caller, self._authorization, why)
+        return self._gate.refusal(self._caller, self._credential, why)
 
     def ensure_may(self, access: Access, key: bytes, range_end: bytes = b"") -> None:
         """Raise `Unauthenticated` or `PermissionDenied` unless the caller still has access to every key of a range."""

@@ -162,11 +162,11 @@ def add_gateway_methods(
 
 
 def _call_headers(request: Request) -> Headers:
-    """Return the headers that the same call would have by gRPC."""
+    """Return the headers that the same call would have by gRPC. A page can't forge its browser's `sec-` ones."""
     return [
         (name.removeprefix(_METADATA), value)
         for name, value in request.headers
-        if name not in _NOT_METADATA and not name.startswith((b"accept", b"content-"))
+        if name not in _NOT_METADATA and not name.startswith((b"accept", b"content-", _METADATA + b"sec-"))
     ]
 
 

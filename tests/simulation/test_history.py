@@ -1,0 +1,133 @@
+"""The age and the times of revisions survive restarts, new leaders and wrong clocks."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+
+import pytest
+
+from meteora.features import LEVEL_OF_REVISIONS, LEVEL_OF_TIMELINE, Release
+from meteora.node import Node
+from meteora.testing.cluster import Cluster, Machine
+from meteora.testing.conditions import Conditions
+from tests.simulation.telling import cut_off, grow, lead, leave_behind, put, tell
+from tests.simulation.waiting import until
+
+HISTORY_SECONDS = 30.0
+YEAR_SECONDS = 365 * 86_400
+
+
+def node_of(machine: Machine) -> Node:
+    assert machine.node is not None
+    return machine.node
+
+
+async def leader_of(cluster: Cluster) -> Machine:
+    await until(lambda: cluster.leader() is not None, "one leads")
+    leader = cluster.leader()
+    assert leader is not None
+    return leader
+
+
+async def begin(cluster: Cluster, level: int = LEVEL_OF_TIMELINE) -> None:
+    cluster.conditions = Conditions(history_seconds=HISTORY_SECONDS)
+    await grow(cluster, 3)
+    await until(lambda: all(node_of(each).feature_level.current == level for each in cluster.running()), "level")
+
+
+async def write(cluster: Cluster, sequence: int) -> tuple[int, float]:
+    """Return the revision and the time of a write, once it is marked."""
+    leader = await leader_of(cluster)
+    await put(cluster, leader, sequence)
+    written = node_of(leader).revision, cluster.loop.wall_clock()
+    await asyncio.sleep(2)
+    return written
+
+
+async def restart_all(cluster: Cluster, down_seconds: float = 0.0) -> None:
+    for machine in cluster.running():
+        machine.kill()
+    await asyncio.sleep(down_seconds)
+    for machine in cluster.machines.values():
+        machine.start()
+    await leader_of(cluster)
+
+
+async def change_leader(cluster: Cluster) -> None:
+    leader = await leader_of(cluster)
+    await lead(cluster, cluster.machines[leader.node_id % 3 + 1])
+
+
+async def step_forward(cluster: Cluster) -> None:
+    cluster.loop.epoch_seconds += YEAR_SECONDS
+    await restart_all(cluster)
+
+
+async def step_back(cluster: Cluster) -> None:
+    cluster.loop.epoch_seconds -= YEAR_SECONDS
+
+
+async def seconds_until_compacted(cluster: Cluster, disturb: Callable[[Cluster], Awaitable[None]]) -> float:
+    began_at, (revision, _) = cluster.loop.now, await write(cluster, 1)
+    while cluster.loop.now < began_at + 3 * HISTORY_SECONDS:
+        await disturb(cluster)
+        for _ in range(7):
+            await asyncio.sleep(1)
+            if any(node_of(each)._state_machine.revisions().compacted >= revision for each in cluster.running()):
+                return cluster.loop.now - began_at
+    raise AssertionError("the history is kept for ever")
+
+
+@pytest.mark.parametrize("disturb", [restart_all, change_leader, step_forward, step_back])
+def test_history_keeps_its_length(disturb: Callable[[Cluster], Awaitable[None]]) -> None:
+    async def story(cluster: Cluster) -> None:
+        await begin(cluster)
+        assert HISTORY_SECONDS * 0.9 < await seconds_until_compacted(cluster, disturb) < 2 * HISTORY_SECONDS
+
+    tell(story)
+
+
+def test_history_ages_below_the_level_of_the_timeline() -> None:
+    async def story(cluster: Cluster) -> None:
+        cluster.first_release, cluster.upgrade_rate = Release(LEVEL_OF_REVISIONS), 0.0
+        await begin(cluster, LEVEL_OF_REVISIONS)
+        assert HISTORY_SECONDS * 0.9 < await seconds_until_compacted(cluster, change_leader) < 2 * HISTORY_SECONDS
+        assert all(not node_of(each)._state_machine.timeline.marks for each in cluster.running())
+
+    tell(story)
+
+
+def test_all_nodes_date_revisions_alike_after_an_outage() -> None:
+    async def story(cluster: Cluster) -> None:
+        await begin(cluster)
+        leader = await leader_of(cluster)
+        late = cluster.machines[leader.node_id % 3 + 1]
+        cut_off(cluster, late)
+        await leave_behind(cluster, late)
+        await asyncio.sleep(2)
+        first, first_at = await write(cluster, 11)
+        cluster.network.cut.clear()
+        await restart_all(cluster, 3_600)
+        second, second_at = await write(cluster, 12)
+        await until(lambda: node_of(late).revision == second, "the late node has caught up")
+        for times in (node_of(each).revision_times for each in cluster.running()):
+            assert times.times_of([first, second, second + 1]) == pytest.approx([first_at, second_at, None], abs=1.2)
+            moments = first_at - 600, first_at - 0.5, first_at + 600, second_at + 1.5
+            assert [times.revision_at(each) for each in moments] == [None, first - 1, first, second]
+
+    tell(story)
+
+
+def test_revisions_of_an_older_release_have_no_time() -> None:
+    async def story(cluster: Cluster) -> None:
+        cluster.first_release, cluster.upgrade_rate = Release(LEVEL_OF_REVISIONS), 0.0
+        await begin(cluster, LEVEL_OF_REVISIONS)
+        old, _ = await write(cluster, 1)
+        for machine in cluster.machines.values():
+            machine.upgrade()
+        await leader_of(cluster)
+        await begin(cluster)
+        new, new_at = await write(cluster, 2)
+        times = node_of(await leader_of(cluster)).revision_times
+        assert times.times_of([old, new]) == pytest.approx([None, new_at], abs=1.2)
+
+    tell(story)
