@@ -1,12 +1,15 @@
 """Locks and leaders on a real cluster. tests/simulation/test_clients.py tests them over time."""
 
 import asyncio
+from contextlib import AsyncExitStack, ExitStack
+from contextvars import copy_context
 
 import pytest
 
-from meteora.client import AsyncClient, LockBusy, LockLost, Put
+from meteora.client import AsyncClient, Client, LockBusy, LockLost, Put
 from meteora.client.recipes.lease import grant
 from meteora.errors import InvalidRequest
+from tests.client.conftest import PATIENT_SECONDS
 
 
 async def forever():
@@ -224,3 +227,132 @@ def test_loss_of_a_lock_within_a_term_does_not_end_the_term_in_silence(run):
             await client.lead("outer", act)
 
     run(scenario)
+
+
+async def queued(client, name, length):
+    """Wait until a queue has so many keys."""
+    async with client.mirror(f"{name}/") as queue:
+        await queue.until(lambda keys: len(keys) == length)
+
+
+class Holder:
+    """A task that holds a lock until it is told to leave."""
+
+    def __init__(self, lock):
+        self.holds, self._leaves = asyncio.Event(), asyncio.Event()
+        self._task = asyncio.create_task(self._hold(lock))
+
+    async def _hold(self, lock):
+        async with lock:
+            self.holds.set()
+            await self._leaves.wait()
+
+    async def leave(self):
+        self._leaves.set()
+        await self._task
+
+
+async def in_order(client, name, *locks):
+    holders = []
+    for lock in locks:
+        holders.append(Holder(lock))
+        await queued(client, name, len(holders))
+    return holders
+
+
+@pytest.mark.parametrize("leaving", [0, 1])
+def test_any_free_place_goes_to_the_first_that_waits(run, leaving):
+    async def scenario(client):
+        holders = await in_order(client, "places", *(client.semaphore("places", 2) for _ in range(4)))
+        await asyncio.gather(holders[0].holds.wait(), holders[1].holds.wait())
+        assert not holders[2].holds.is_set()
+        await holders.pop(leaving).leave()
+        await holders[1].holds.wait()
+        assert not holders[2].holds.is_set()
+        for each in holders:
+            await each.leave()
+
+    run(scenario)
+
+
+def test_readers_share_a_lock_and_do_not_overtake_a_writer(run):
+    async def scenario(client):
+        locks = (client.read_lock, client.read_lock, client.write_lock, client.read_lock)
+        first, second, writer, late = await in_order(client, "rw", *(lock("rw") for lock in locks))
+        await asyncio.gather(first.holds.wait(), second.holds.wait())
+        await second.leave()
+        assert not writer.holds.is_set()
+        await first.leave()
+        await writer.holds.wait()
+        assert not late.holds.is_set()
+        await writer.leave()
+        await late.leave()
+
+    run(scenario)
+
+
+KINDS = {
+    "lock": lambda client, name: client.lock(name),
+    "read": lambda client, name: client.read_lock(name),
+    "one": lambda client, name: client.semaphore(name, 1),
+    "two": lambda client, name: client.semaphore(name, 2),
+}
+
+
+@pytest.mark.parametrize(("first", "second"), [("one", "two"), ("two", "lock"), ("two", "read"), ("read", "two")])
+def test_other_rule_for_one_name_is_refused(run, first, second):
+    async def scenario(client):
+        (holder,) = await in_order(client, "rules", KINDS[first](client, "rules"))
+        with pytest.raises(InvalidRequest, match="by another rule"):
+            await KINDS[second](client, "rules").__aenter__()
+        await holder.leave()
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("kind", ["read", "two"])
+def test_place_that_was_deleted_fences_its_writes(run, kind):
+    async def scenario(client):
+        async with KINDS[kind](client, "place") as place:
+            await place.put("place-value", "1")
+            await client.delete(place.key)
+            with pytest.raises(LockLost):
+                await place.put("place-value", "2")
+
+    run(scenario)
+
+
+NESTINGS = [("lock", "lock"), ("read", "lock"), ("lock", "read"), ("read", "read"), ("two", "two", "two")]
+
+
+@pytest.mark.parametrize("kinds", NESTINGS)
+def test_task_does_not_wait_for_itself(run, kinds):
+    async def scenario(client):
+        async with AsyncExitStack() as stack:
+            for kind in kinds[:-1]:
+                await stack.enter_async_context(KINDS[kind](client, "self"))
+            with pytest.raises(LockBusy, match="this task or thread"):
+                await stack.enter_async_context(KINDS[kinds[-1]](client, "self"))
+        async with client.lock("self"):
+            pass
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("kinds", NESTINGS)
+def test_thread_does_not_wait_for_itself(endpoints, kinds):
+    with Client(endpoints, timeout_seconds=PATIENT_SECONDS) as client:
+        with ExitStack() as stack:
+            for kind in kinds[:-1]:
+                stack.enter_context(KINDS[kind](client, "self")).put("self-value", "")
+            with pytest.raises(LockBusy, match="this task or thread"):
+                stack.enter_context(KINDS[kinds[-1]](client, "self"))
+        with client.lock("self"):
+            pass
+
+
+def test_thread_waits_for_the_lock_of_another_request(endpoints):
+    with Client(endpoints, timeout_seconds=PATIENT_SECONDS) as client, ExitStack() as stack:
+        copy_context().run(stack.enter_context, client.lock("request"))
+        with pytest.raises(LockBusy, match=r"held by request/\w+$"):
+            stack.enter_context(client.lock("request", wait_seconds=0))

@@ -10,6 +10,7 @@ from meteora.client.recipes.announcement import AsyncAnnouncement, announcing
 from meteora.client.recipes.jobs import AsyncJob, taking
 from meteora.client.recipes.lease import AsyncLease, leasing
 from meteora.client.recipes.lock import AsyncLock, Reminder, lead, locking
+from meteora.client.recipes.lock_kinds import READER, one_of
 from meteora.client.recipes.mirror import AsyncMirror, mirroring
 from meteora.client.recipes.shared import AsyncShared, sharing
 from meteora.client.recipes.watch import AsyncChanges, watching
@@ -124,9 +125,43 @@ class AsyncCoordination:
         and `LockLost` raised. Others can read `value` with `leader`.
 
         Waits until the lock is free; after `wait_seconds` it raises `LockBusy`, or `timeout_seconds` later if no node
-        answers. No name of a lock may contain another one, as `a/b` does `a`.
+        answers. It does so at once if this task has the lock. No name may contain another one, as `a/b` does `a`.
         """
         return locking(self._calls, name, value, ttl_seconds, wait_seconds, reminder=Reminder(name))
+
+    def semaphore(
+        self,
+        name: str,
+        limit: int,
+        *,
+        value: bytes | str = b"",
+        ttl_seconds: float = 10.0,
+        wait_seconds: float | None = None,
+    ) -> AbstractAsyncContextManager[AsyncLock]:
+        """Hold one of `limit` places while a block runs: a lock that so many clients can have at a time.
+
+            async with client.semaphore("licences", 3) as place:
+                place.check()
+                render()
+
+        Clients get their places in order. All must name the same limit. All else is as with `lock`.
+        """
+        return locking(self._calls, name, value, ttl_seconds, wait_seconds, kind=one_of(limit), reminder=Reminder(name))
+
+    def read_lock(
+        self, name: str, *, value: bytes | str = b"", ttl_seconds: float = 10.0, wait_seconds: float | None = None
+    ) -> AbstractAsyncContextManager[AsyncLock]:
+        """Hold a lock together with other readers while a block runs. No client has its `write_lock` then.
+
+        Clients get the lock in order, so a reader waits for a writer that waits. All else is as with `lock`.
+        """
+        return locking(self._calls, name, value, ttl_seconds, wait_seconds, kind=READER, reminder=Reminder(name))
+
+    def write_lock(
+        self, name: str, *, value: bytes | str = b"", ttl_seconds: float = 10.0, wait_seconds: float | None = None
+    ) -> AbstractAsyncContextManager[AsyncLock]:
+        """Hold a lock alone, without any `read_lock` of that name. This is `lock` by another name."""
+        return self.lock(name, value=value, ttl_seconds=ttl_seconds, wait_seconds=wait_seconds)
 
     async def lead(
         self,

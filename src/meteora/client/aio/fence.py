@@ -14,12 +14,12 @@ from meteora.errors import printable
 class AsyncFencedWriter(AsyncWriter):
     """A writer that holds a lock. The cluster rejects its writes if the lock is lost, even before it notices that."""
 
-    def __init__(self, calls: AsyncCalls, name: str, lease_id: int, fence: int) -> None:
+    def __init__(self, calls: AsyncCalls, name: str, lease_id: int, fence: int, key: str = "") -> None:
         self._calls = calls
         self.name = name
         self.lease_id = lease_id
         """The lease that the lock ends with: `put(key, value, lease=lock)` lets a key end with the lock, too."""
-        self.key = queue_key(name, lease_id)
+        self.key = key or queue_key(name, lease_id)
         """The holder's own key in the queue of the lock."""
         self.fence = fence
         """A number that is higher than each earlier holder's. External resources can reject a lower number than the

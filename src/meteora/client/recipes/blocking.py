@@ -22,6 +22,7 @@ from meteora.client.recipes.blocks import block
 from meteora.client.recipes.jobs import AsyncJob, taking
 from meteora.client.recipes.lease import AsyncLease, leasing
 from meteora.client.recipes.lock import AsyncLock, Reminder, locking
+from meteora.client.recipes.lock_kinds import EXCLUSIVE, READER, Hold, LockKind, one_of
 from meteora.client.recipes.mirror import AsyncMirror, LiveMapping, State, mirroring
 from meteora.client.recipes.shared import AsyncShared, sharing
 from meteora.client.recipes.shared_calls import Call
@@ -68,7 +69,7 @@ class Lock(FencedWriter, Lease):
     """
 
     def __init__(self, calls: Calls, lock: AsyncLock, lost: threading.Event | None = None) -> None:
-        FencedWriter.__init__(self, calls, lock.name, lock.lease_id, lock.fence)
+        FencedWriter.__init__(self, calls, lock.name, lock.lease_id, lock.fence, lock.key)
         Lease.__init__(self, lock.lease, lost)
         self.lease = Lease(lock.lease, self._lost)
         """The lease that the lock ends with."""
@@ -358,9 +359,43 @@ class Coordination:
         and the block raises `LockLost` at its end. Others can read `value` with `leader`.
 
         Waits until the lock is free; after `wait_seconds` it raises `LockBusy`, or `timeout_seconds` later if no node
-        answers. No name of a lock may contain another one, as `a/b` does `a`.
+        answers. It does so at once if this thread has the lock. No name may contain another one, as `a/b` does `a`.
         """
-        return self._lock(name, value, ttl_seconds, wait_seconds, is_known=False, reminder=Reminder(name))
+        return self._lock(name, value, ttl_seconds, wait_seconds, reminder=Reminder(name))
+
+    def semaphore(
+        self,
+        name: str,
+        limit: int,
+        *,
+        value: bytes | str = b"",
+        ttl_seconds: float = 10.0,
+        wait_seconds: float | None = None,
+    ) -> AbstractContextManager[Lock]:
+        """Hold one of `limit` places while a block runs: a lock that so many clients can have at a time.
+
+            with client.semaphore("licences", 3) as place:
+                place.check()
+                render()
+
+        Clients get their places in order. All must name the same limit. All else is as with `lock`.
+        """
+        return self._lock(name, value, ttl_seconds, wait_seconds, kind=one_of(limit), reminder=Reminder(name))
+
+    def read_lock(
+        self, name: str, *, value: bytes | str = b"", ttl_seconds: float = 10.0, wait_seconds: float | None = None
+    ) -> AbstractContextManager[Lock]:
+        """Hold a lock together with other readers while a block runs. No client has its `write_lock` then.
+
+        Clients get the lock in order, so a reader waits for a writer that waits. All else is as with `lock`.
+        """
+        return self._lock(name, value, ttl_seconds, wait_seconds, kind=READER, reminder=Reminder(name))
+
+    def write_lock(
+        self, name: str, *, value: bytes | str = b"", ttl_seconds: float = 10.0, wait_seconds: float | None = None
+    ) -> AbstractContextManager[Lock]:
+        """Hold a lock alone, without any `read_lock` of that name. This is `lock` by another name."""
+        return self.lock(name, value=value, ttl_seconds=ttl_seconds, wait_seconds=wait_seconds)
 
     @block("client.lock(...) as lock")
     def _lock(
@@ -370,15 +405,26 @@ class Coordination:
         ttl_seconds: float,
         wait_seconds: float | None,
         *,
-        is_known: bool,
+        kind: LockKind = EXCLUSIVE,
+        is_known: bool = False,
         reminder: Reminder | None = None,
     ) -> Generator[Lock, None, None]:
         if reminder is not None:
             reminder.is_entered = True
-        yield from self._background.stay(
-            lambda calls: locking(calls, name, value, ttl_seconds, wait_seconds, is_known=is_known),
-            partial(Lock, self._calls),
-        )
+        hold = Hold((id(self), threading.get_ident()), name, value)
+        hold.begin(kind)
+
+        def wrap(lock: AsyncLock, lost: threading.Event) -> Lock:
+            hold.lock = lock
+            return Lock(self._calls, lock, lost)
+
+        try:
+            yield from self._background.stay(
+                lambda calls: locking(calls, name, value, ttl_seconds, wait_seconds, kind=kind, is_known=is_known), wrap
+            )
+        finally:
+            # After an interruption the release goes on in the background, and the thread may wait for it.
+            hold.lock = None
 
     def lead(self, name: str, act: Callable[[Lock], T], *, value: bytes | str = b"", ttl_seconds: float = 10.0) -> T:
         """Run `act` whenever this client is elected: one client at a time leads under a name.

@@ -1,9 +1,9 @@
 """Locks and elections on asyncio, with etcd's layout of keys: programs with etcd's own clients can take part.
 
 The holder of a lock and those that wait are a queue of keys, `NAME/LEASE` with the lease's id in hexadecimal digits.
-The key that was created first has the lock. Rules:
+The key that was created first has the lock. Read locks and semaphores differ only by `lock_kinds`. Rules:
 
-- A waiting client watches the key before its own alone. So a release wakes one client.
+- A waiting client watches only the keys just before its own. So a release of a lock wakes one client.
 - A client that loses its lease while it waits goes to the end of the queue.
 - A holder watches its own key: an operator can take the lock from it.
 - A key that no client has queued would block the lock forever. So a client that finds one raises.
@@ -23,13 +23,13 @@ from meteora.client.aio.retrying import retry_forever
 from meteora.client.core.arguments import as_bytes, checked_number
 from meteora.client.core.etcd_methods import RANGE, READ_TRANSACTION, TRANSACTION
 from meteora.client.core.retry import RETRY_SECONDS, TRANSIENT
-from meteora.client.entries import Entry, Put, absent, entry_of, queue_key, revision_of, transaction_of
+from meteora.client.entries import Put, absent, entry_of, revision_of, transaction_of
 from meteora.client.errors import Conflict, HistoryGone, LeaseLost, LockBusy, LockLost
 from meteora.client.recipes.blocks import async_block
 from meteora.client.recipes.lease import AsyncLease, HeldLease, grant
+from meteora.client.recipes.lock_kinds import EXCLUSIVE, Hold, LockKind, describe
 from meteora.client.recipes.watch import watching
-from meteora.client.users import end_of_prefix
-from meteora.errors import InvalidRequest, RequestError
+from meteora.errors import RequestError
 from meteora.pb.etcd import rpc_pb2
 
 GUARD_SECONDS: Final = 1.0
@@ -42,8 +42,8 @@ class AsyncLock(AsyncFencedWriter):
     `fence` is its number, higher than that of each earlier holder: external resources can reject a lower one.
     """
 
-    def __init__(self, calls: AsyncCalls, name: str, lease: AsyncLease, fence: int) -> None:
-        super().__init__(calls, name, lease.lease_id, fence)
+    def __init__(self, calls: AsyncCalls, name: str, lease: AsyncLease, fence: int, key: str = "") -> None:
+        super().__init__(calls, name, lease.lease_id, fence, key)
         self.lease = lease
         """The lease that the lock ends with."""
 
@@ -60,9 +60,12 @@ class AsyncLock(AsyncFencedWriter):
 class _Applicant:
     """A client that wants a lock."""
 
-    def __init__(self, calls: AsyncCalls, name: str, value: bytes | str, wait_seconds: float | None) -> None:
+    def __init__(
+        self, calls: AsyncCalls, name: str, kind: LockKind, value: bytes | str, wait_seconds: float | None
+    ) -> None:
         self._calls = calls
         self._name = name
+        self._kind = kind
         self._value = value
         self._waits_until = (
             inf if wait_seconds is None else calls.clock() + checked_number("wait_seconds", wait_seconds)
@@ -97,22 +100,22 @@ class _Applicant:
         while True:
             try:
                 if lock is None:
-                    lock, before, revision = await self._queue(lease)
+                    lock, blockers, revision = await self._queue(lease)
                 else:
-                    before, revision = await self._one_before(lock)
-                if before is None:
+                    blockers, revision = await self._blockers(lock)
+                if not blockers:
                     # The process may have stood still since the cluster answered.
                     lease.check()
                     return lock
                 if self._calls.clock() >= self._waits_until:
                     raise LockBusy(await self._describe_holder())
-                await self._until_deleted(before.key, revision)
+                await self._until_deleted(blockers, revision)
             except TRANSIENT as error:
                 await self.back_off(error)
 
-    async def _queue(self, lease: AsyncLease) -> tuple[AsyncLock, Entry | None, int]:
-        """Put this client's key at the end of the queue. Return the lock to come, and what `_one_before` does."""
-        key = queue_key(self._name, lease.lease_id)
+    async def _queue(self, lease: AsyncLease) -> tuple[AsyncLock, list[str], int]:
+        """Put this client's key at the end of the queue. Return the lock to come, and what `_blockers` does."""
+        key = self._kind.key(self._name, lease.lease_id)
         when = [absent(key)]
         request = transaction_of([Put(key, self._value, lease)], when)
         request.success.insert(0, self._read_last())
@@ -123,12 +126,12 @@ class _Applicant:
             # An attempt without an answer has put the key.
             entry = conflict.found[key]
             assert entry is not None
-            lock = AsyncLock(self._calls, self._name, lease, entry.created)
-            return lock, *await self._one_before(lock)
-        return AsyncLock(self._calls, self._name, lease, fence), self._waiting_in(response), fence
+            lock = AsyncLock(self._calls, self._name, lease, entry.created, key)
+            return lock, *await self._blockers(lock)
+        return AsyncLock(self._calls, self._name, lease, fence, key), self._blockers_in(response), fence
 
-    async def _one_before(self, lock: AsyncLock) -> tuple[Entry | None, int]:
-        """Return the entry before this client in the queue, and the revision that this was true at.
+    async def _blockers(self, lock: AsyncLock) -> tuple[list[str], int]:
+        """Return the keys of which one must go before this client holds, and the revision that this was true at.
 
         Raises `LeaseLost` if this client is not in the queue.
         """
@@ -136,48 +139,42 @@ class _Applicant:
         response = await self._calls.ask(READ_TRANSACTION, request)
         if not response.succeeded:
             raise LeaseLost(f"the place in the queue of lock {self._name} is lost")
-        return self._waiting_in(response), response.header.revision
+        return self._blockers_in(response), response.header.revision
 
     def _read_last(self, max_created: int = 0) -> rpc_pb2.RequestOp:
-        """Return the read of the last entry in the queue; with `max_created`, of those created until that revision."""
-        queue = as_bytes(f"{self._name}/")
+        """Return the read of the last rivals in the queue; with `max_created`, of those created until that revision."""
+        begin, end = self._kind.rivals(self._name)
         read = rpc_pb2.RangeRequest(
-            key=queue,
-            range_end=end_of_prefix(queue),
-            limit=1,
+            key=begin,
+            range_end=end,
+            limit=self._kind.limit,
             sort_order=rpc_pb2.RangeRequest.DESCEND,
             sort_target=rpc_pb2.RangeRequest.CREATE,
             max_create_revision=max_created,
         )
         return rpc_pb2.RequestOp(request_range=read)
 
-    def _waiting_in(self, response: rpc_pb2.TxnResponse) -> Entry | None:
-        """Return the entry that the first read of a response has found. Raise if no client has queued it."""
-        pairs = response.responses[0].response_range.kvs
-        if not pairs:
-            return None
-        entry = entry_of(pairs[0])
-        if entry.key != queue_key(self._name, entry.lease_id):
-            raise InvalidRequest(
-                f"key {entry.key} would block lock {self._name} forever: keys under {self._name}/ are the queue of the"
-                " lock. Delete that key, or give the lock another name"
-            )
-        return entry
+    def _blockers_in(self, response: rpc_pb2.TxnResponse) -> list[str]:
+        """Return the keys in the first read of a response, if they keep this client waiting. Raise for foreign keys."""
+        entries = [entry_of(pair) for pair in response.responses[0].response_range.kvs]
+        for entry in entries:
+            self._kind.ensure_rival(self._name, entry)
+        return [entry.key for entry in entries] if len(entries) == self._kind.limit else []
 
-    async def _until_deleted(self, key: str, revision: int) -> None:
-        """Wait until a key is deleted after a revision, or the time is over."""
+    async def _until_deleted(self, keys: list[str], revision: int) -> None:
+        """Wait until one of some keys is deleted after a revision, or the time is over."""
         left_seconds = self._waits_until - self._calls.clock()
+        key, prefix = (keys[0], None) if len(keys) == 1 else (None, f"{self._name}/")
         with suppress(HistoryGone, TimeoutError):
             async with asyncio.timeout(None if left_seconds == inf else left_seconds):
-                async with watching(self._calls, key, after=revision) as changes:
+                async with watching(self._calls, key, prefix, after=revision) as changes:
                     async for change in changes:
-                        if change.entry is None:
+                        if change.entry is None and change.key in keys:
                             return
 
     async def _describe_holder(self) -> str:
         holder = await read_holder(self._calls, self._name)
-        value = f" ({holder.value!r})" if holder and holder.value else ""
-        return f"lock {self._name} is held" + (f" by {holder.key}{value}" if holder else "")
+        return describe(self._name, holder.key, holder.value) if holder else f"lock {self._name} is held"
 
 
 class Reminder:
@@ -201,21 +198,24 @@ async def locking(
     ttl_seconds: float,
     wait_seconds: float | None,
     *,
+    kind: LockKind = EXCLUSIVE,
     is_known: bool = False,
     reminder: Reminder | None = None,
 ) -> AsyncIterator[AsyncLock]:
     """Hold a lock while a block runs. `is_known`: the cluster has answered before, so wait until it does again."""
     if reminder is not None:
         reminder.is_entered = True
+    hold = Hold((id(calls), id(asyncio.current_task())), name, value)
+    hold.begin(kind)
     with calls.pool.lock_names.use(name):
-        applicant = _Applicant(calls, name, value, wait_seconds)
+        applicant = _Applicant(calls, name, kind, value, wait_seconds)
         applicant.is_known = is_known
         lock: AsyncLock | None = None
         while True:
             lease = await applicant.lease(ttl_seconds)
             try:
                 async with lease.hold():
-                    lock = await applicant.lock(lease)
+                    lock = hold.lock = await applicant.lock(lease)
                     lease.lock_name = name
                     async with _guarded(calls, lock, lease):
                         yield lock
@@ -224,6 +224,8 @@ async def locking(
                 if lock is not None:
                     raise
                 await applicant.back_off(lost)
+            finally:
+                hold.lock = None
 
 
 @asynccontextmanager
