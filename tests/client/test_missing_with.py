@@ -10,6 +10,7 @@ BLOCKS = [
     ("watch", ("key",), "watch(...) as changes"),
     ("lease", (), "lease(...) as lease"),
     ("mirror", ("x",), "mirror(...) as mirror"),
+    ("shared", ("x",), "shared(...) as shared"),
     ("announce", ("x",), "announce(...) as announcement"),
     ("take", ("x",), "take(...) as job"),
     ("lock", ("x",), "lock(...) as lock"),

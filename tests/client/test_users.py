@@ -113,3 +113,23 @@ def test_past_needs_to_read_the_whole_prefix(endpoint):
             next(her.history(prefix="c"))
         with pytest.raises(PermissionDenied):
             her.plan_undo(prefix="c", to=revision)
+
+
+def test_role_for_a_prefix_covers_shared_state_and_its_turns(as_alice, monkeypatch):
+    monkeypatch.setattr("meteora.client.recipes.shared.STARVING_SECONDS", 0.0)
+
+    async def scenario(her):
+        async def count():
+            calls = 0
+            async with her.shared("a/", timeout_seconds=PATIENT_SECONDS) as shared:
+                while not queued.done():
+                    await shared.run(lambda state: state.update(count=state.get("count", 0) + 1, keys=len(state)))
+                    calls += 1
+            return calls
+
+        async with her.watch(prefix="a/.meteora-turn/") as turns:
+            queued = asyncio.ensure_future(anext(turns))
+            calls = await asyncio.gather(count(), count(), count())
+        assert (await her.entry("a/count")).json() == sum(calls)
+
+    as_alice(scenario)

@@ -61,6 +61,7 @@ from tests.simulation.bad_day_mutants import BAD_DAY_MUTANTS
 from tests.simulation.directed import DIRECTED
 from tests.simulation.keyspace_mutants import KEYSPACE_MUTANTS
 from tests.simulation.patches import Mutant, instead
+from tests.simulation.recipe_mutants import RECIPE_MUTANTS, RECIPE_STORIES
 from tests.simulation.request_mutants import REQUEST_MUTANTS
 from tests.simulation.telling import tell
 from tests.simulation.undo_mutants import UNDO_MUTANTS
@@ -488,6 +489,7 @@ MUTANTS: dict[str, Mutant] = {
     **REQUEST_MUTANTS,
     **BAD_DAY_MUTANTS,
     **UNDO_MUTANTS,
+    **RECIPE_MUTANTS,
 }
 """Each by what it does wrong."""
 
@@ -511,8 +513,8 @@ def hunt(name: str, max_seeds: int = MAX_SEEDS) -> Catch | None:
         return _told(name)
     for seed in range(1, max_seeds + 1):
         with MUTANTS[name]():
-            report = Simulation(seed, VIRTUAL_SECONDS).run()
-        if report.failure is None or not is_clean(seed):
+            report = Simulation(seed, VIRTUAL_SECONDS, story=RECIPE_STORIES.get(name)).run()
+        if report.failure is None or not is_clean(seed, name if name in RECIPE_STORIES else ""):
             continue
         if not isinstance(report.failure, FAILURES):
             raise report.failure
@@ -531,8 +533,8 @@ def _told(name: str) -> Catch | None:
 
 
 @cache
-def is_clean(seed: int) -> bool:
-    return Simulation(seed, VIRTUAL_SECONDS).run().failure is None
+def is_clean(seed: int, story: str = "") -> bool:
+    return Simulation(seed, VIRTUAL_SECONDS, story=RECIPE_STORIES.get(story)).run().failure is None
 
 
 def _timed_hunt(name: str) -> tuple[Catch | None, float]:

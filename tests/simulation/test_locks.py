@@ -2,7 +2,7 @@
 
 import pytest
 
-from meteora.testing.locks import lock_story
+from meteora.testing.locks import Kind, lock_story
 from meteora.testing.simulation import Simulation
 
 SEEDS = 2
@@ -13,3 +13,10 @@ VIRTUAL_SECONDS = 20.0
 def test_locks_and_watches_keep_their_promises_under_faults(seed: int) -> None:
     report = Simulation(seed, story=lock_story(VIRTUAL_SECONDS)).run()
     assert report.summary == ""
+
+
+@pytest.mark.parametrize("kind", ["semaphore", "read-write lock"])
+def test_shared_locks_keep_their_limits_under_faults(kind: Kind) -> None:
+    report = Simulation(1, story=lock_story(10.0, kind)).run()
+    assert report.summary == ""
+    assert report.faults["holders together"]

@@ -1,4 +1,4 @@
-"""A story about locks: holders come and go while things break, and no two of them have the lock at a time.
+"""Stories about locks: holders come and go while things break, and never more of them hold than a lock allows.
 
 Each holder is a real client in a process of its own, which is paused and cut off like the nodes. It counts up a number
 by the lock's own writes. An observer watches the number, and must see each value once.
@@ -6,12 +6,14 @@ by the lock's own writes. An observer watches the number, and must see each valu
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Final
+from contextlib import AbstractAsyncContextManager
+from typing import Final, Literal
 
 from meteora.client import AsyncLock, LockLost
 from meteora.errors import RequestError
 from meteora.testing.api import Apis
 from meteora.testing.api_clients import SimulatedClient, run_client
+from meteora.testing.client_faults import POLL_SECONDS, break_clients, new_client_process
 from meteora.testing.cluster import Cluster
 from meteora.testing.faults import Nemesis
 from meteora.testing.invariants import Violation
@@ -32,18 +34,29 @@ FAULT_SECONDS: Final = 3.0
 NUMBER: Final = "number"
 """The key of the number, and of the fence of the holder that has set it."""
 END: Final = b"end"
-POLL_SECONDS: Final = 0.02
 TIMEOUT_SECONDS: Final = 60.0
 """For a cluster without faults."""
 
 
-def lock_story(seconds: float) -> Story:
+PLACES: Final = 2
+"""The limit of the semaphore."""
+
+Kind = Literal["lock", "semaphore", "read-write lock"]
+
+RULES: Final = {
+    "lock": "one holder at a time",
+    "semaphore": "a semaphore keeps its limit",
+    "read-write lock": "a writer is alone",
+}
+
+
+def lock_story(seconds: float, kind: Kind = "lock") -> Story:
     """Return a story of so many seconds of faults."""
 
     async def tell(cluster: Cluster) -> None:
         cluster.clock_skew = min(cluster.clock_skew, MAX_SKEW)
         await all_vote(cluster)
-        holders = Holders(cluster)
+        holders = Holders(cluster, kind)
         await holders.begin()
         nemesis = Nemesis(cluster, [fault for fault in FAULTS if fault != "change clock"], FAULT_SECONDS)
         await asyncio.gather(holders.run(seconds), nemesis.run_for(seconds))
@@ -56,23 +69,24 @@ def lock_story(seconds: float) -> Story:
 class Holders:
     """Clients that want the same lock, and what they have done with it."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, kind: Kind = "lock") -> None:
         self._cluster = cluster
+        self._kind = kind
         self._random = cluster.random
         self._apis = Apis(cluster)
-        self._processes = [self._process(f"holder {number}") for number in range(HOLDERS)]
+        self._processes = [new_client_process(cluster, f"holder {number}") for number in range(HOLDERS)]
         self._inside: dict[Process, AsyncLock] = {}
         """The locks of those that are in their blocks."""
+        self._readers: set[Process] = set()
+        """Those that want a read lock, or have one."""
         self._is_over = False
-        self._observer = self._process("observer")
+        self._violation = ""
+        self._observer = new_client_process(cluster, "observer")
         self._tasks = [
             asyncio.ensure_future(run_client(self._apis, each, self._hold(each))) for each in self._processes
         ]
         self._observing = asyncio.ensure_future(run_client(self._apis, self._observer, self._observe))
         self._is_watching = asyncio.Event()
-
-    def _process(self, name: str) -> Process:
-        return self._cluster.loop.new_process(name, self._random.uniform(0, 1e6), self._cluster.new_clock_rate())
 
     async def begin(self) -> None:
         """Wait until the observer watches."""
@@ -80,37 +94,17 @@ class Holders:
 
     async def run(self, seconds: float) -> None:
         """Break the clients for so long."""
-        end = self._cluster.loop.now + seconds
-        while self._cluster.loop.now < end:
-            await self._break(self._random.choice([*self._processes, self._observer]), self._random.uniform(0, 8))
-
-    async def _break(self, process: Process, seconds: float) -> None:
-        kind = self._random.choice(["left alone", "paused", "suspended", "cut off"])
-        self._cluster.trace(f"{process.name} is {kind}")
-        addresses = self._cluster.addresses()
-        ways = {(process.name, each) for each in addresses} | {(each, process.name) for each in addresses}
-        if kind in ("paused", "suspended"):
-            process.pause()
-        elif kind == "cut off":
-            self._cluster.network.cut |= ways
-        await self._look_for(seconds)
-        if kind == "paused":
-            process.resume()
-        elif kind == "suspended":
-            process.wake_up(seconds)
-        elif kind == "cut off":
-            self._cluster.network.cut -= ways
-
-    async def _look_for(self, seconds: float) -> None:
-        end = self._cluster.loop.now + seconds
-        while self._cluster.loop.now < end:
-            self._look()
-            await asyncio.sleep(POLL_SECONDS)
+        await break_clients(self._cluster, [*self._processes, self._observer], seconds, self._look)
 
     def _look(self) -> None:
-        certain = [process.name for process, lock in self._inside.items() if lock.seconds_left]
-        if len(certain) > 1:
-            raise Violation(f"one holder at a time: {' and '.join(certain)} have the lock")
+        certain = [process for process, lock in self._inside.items() if lock.seconds_left]
+        if len(certain) <= 1:
+            return
+        self._cluster.faults["holders together"] += 1
+        is_allowed = len(certain) <= PLACES if self._kind == "semaphore" else self._readers.issuperset(certain)
+        if not is_allowed and not self._violation:
+            self._violation = f"{RULES[self._kind]}: {' and '.join(each.name for each in certain)} have the lock"
+            self._cluster.trace(self._violation)
 
     async def finish(self) -> None:
         """Have each client get the lock once more, and the observer see all that was written."""
@@ -122,8 +116,10 @@ class Holders:
             self._look()
             await asyncio.sleep(POLL_SECONDS)
         await asyncio.gather(*self._tasks)
-        await run_client(self._apis, self._process("last"), lambda client: client.put(NUMBER, END))
+        await run_client(self._apis, new_client_process(self._cluster, "last"), lambda client: client.put(NUMBER, END))
         await asyncio.wait_for(self._observing, TIMEOUT_SECONDS)
+        if self._violation:
+            raise Violation(self._violation)
 
     # In the processes of the clients
 
@@ -133,7 +129,7 @@ class Holders:
             while not is_last:
                 is_last = self._is_over
                 try:
-                    async with client.lock("lock", ttl_seconds=self._random.choice(TTLS)) as lock:
+                    async with self._lock(client, process) as lock:
                         await self._work(process, lock)
                 except LockLost:
                     is_last = False
@@ -144,12 +140,23 @@ class Holders:
 
         return hold
 
+    def _lock(self, client: SimulatedClient, process: Process) -> AbstractAsyncContextManager[AsyncLock]:
+        ttl_seconds = self._random.choice(TTLS)
+        if self._kind == "semaphore":
+            return client.semaphore("lock", PLACES, ttl_seconds=ttl_seconds)
+        if self._kind == "read-write lock" and self._random.randrange(3):
+            self._readers.add(process)
+            return client.read_lock("lock", ttl_seconds=ttl_seconds)
+        self._readers.discard(process)
+        return client.lock("lock", ttl_seconds=ttl_seconds)
+
     async def _work(self, process: Process, lock: AsyncLock) -> None:
         self._cluster.trace(f"{process.name} has the lock, fence {lock.fence}")
         self._inside[process] = lock
         try:
             for _ in range(self._random.randrange(5)):
-                await lock.update(NUMBER, lambda old: f"{int((old or b'0').split()[0]) + 1} {lock.fence}")
+                if process not in self._readers:
+                    await lock.update(NUMBER, lambda old: f"{int((old or b'0').split()[0]) + 1} {lock.fence}")
                 await asyncio.sleep(self._random.uniform(0, 2))
         finally:
             del self._inside[process]
@@ -168,5 +175,5 @@ class Holders:
                 self._cluster.trace(f"{self._observer.name} sees {number}, fence {fence}")
                 if last_number and number != last_number + 1:
                     raise Violation(f"a watch tells each change once: {number} after {last_number}")
-                if fence < last_fence:
+                if fence < last_fence and self._kind != "semaphore":
                     raise Violation(f"only the holder of a lock writes: fence {fence} after {last_fence}")
