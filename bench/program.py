@@ -57,9 +57,11 @@ async def drive(request: Request, task: Task, now: Callable[[], float] = time.pe
                 latencies.append((answered - sent) * 1000)
 
     await asyncio.gather(*(ask(random.Random(number)) for number in range(task.tasks)))
-    latencies.sort()
+    requests_per_second = len(latencies) / task.seconds
+    # A program that starved has waited the whole time.
+    latencies = sorted(latencies) or [task.seconds * 1000]
     return Findings(
-        requests_per_second=len(latencies) / task.seconds,
+        requests_per_second=requests_per_second,
         p50_ms=percentile(latencies, 50),
         p99_ms=percentile(latencies, 99),
         p999_ms=percentile(latencies, 99.9),

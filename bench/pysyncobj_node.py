@@ -3,51 +3,43 @@
 It has a journal, and PySyncObj writes it without ever calling fsync, so a power cut may lose what was acknowledged:
 less than what Meteora and etcd do. The program that writes runs on the leader, which is its best place.
 
-`python -m bench.pysyncobj_node FOLDER SELF OTHER...` obeys lines on its standard input, and answers each by a line:
-`role` by leader, follower or none; `run {...}`, with the fields of a `program.Task`, by findings.
+`python -m bench.pysyncobj_node SETTINGS FOLDER SELF OTHER...` answers each line of its standard input by a line:
+`role` by leader, follower or none; `run {...}` and `count {...}`, with the fields of a `program.Task`, by findings.
 """
 
 import asyncio
 import json
 import sys
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 from pysyncobj import FAIL_REASON, SyncObj, SyncObjConf
-from pysyncobj.batteries import ReplDict
+from pysyncobj.batteries import ReplCounter, ReplDict
 
-from bench.program import Findings, Task, drive, to_line
+from bench.counting import count
+from bench.program import Task, drive, to_line
 
 
 class WriteFailed(Exception):
     """PySyncObj said that a write was not done."""
 
 
-def start(folder: Path, own: str, others: list[str]) -> tuple[SyncObj, ReplDict]:
-    """A node with a replicated dictionary, all settings as by default but for the files."""
-    store = ReplDict()
-    conf = SyncObjConf(journalFile=str(folder / "journal"), fullDumpFile=str(folder / "dump"))
-    return SyncObj(own, others, conf=conf, consumers=[store]), store
-
-
-async def run(store: ReplDict, task: Task) -> Findings:
-    """Writes by callbacks, which come on PySyncObj's own thread, and wakes the tasks that wait."""
+def replicate(method: Callable[..., object], *arguments: object) -> asyncio.Future[None]:
+    """Call a replicated method with a callback, which comes on PySyncObj's own thread and ends the future."""
     loop = asyncio.get_running_loop()
+    done: asyncio.Future[None] = loop.create_future()
 
-    def put(key: bytes, value: bytes) -> asyncio.Future[None]:
-        done: asyncio.Future[None] = loop.create_future()
+    def settle(reason: object) -> None:
+        if done.done():
+            return
+        if reason == FAIL_REASON.SUCCESS:
+            done.set_result(None)
+        else:
+            done.set_exception(WriteFailed(f"reason {reason}"))
 
-        def settle(reason: object) -> None:
-            if done.done():
-                return
-            if reason == FAIL_REASON.SUCCESS:
-                done.set_result(None)
-            else:
-                done.set_exception(WriteFailed(f"reason {reason}"))
-
-        store.set(key, value, callback=lambda _, reason: loop.call_soon_threadsafe(settle, reason))
-        return done
-
-    return await drive(put, task)
+    method(*arguments, callback=lambda _, reason: loop.call_soon_threadsafe(settle, reason))
+    return done
 
 
 def role(node: SyncObj) -> str:
@@ -59,11 +51,19 @@ def role(node: SyncObj) -> str:
 
 def main() -> None:
     """Obeys until the standard input ends."""
-    folder, own, *others = sys.argv[1:]
-    node, store = start(Path(folder), own, others)
+    settings, folder, own, *others = sys.argv[1:]
+    store, counter = ReplDict(), ReplCounter()
+    files = {"journalFile": str(Path(folder, "journal")), "fullDumpFile": str(Path(folder, "dump"))}
+    node = SyncObj(own, others, conf=SyncObjConf(**files, **json.loads(settings)), consumers=[store, counter])
     for line in sys.stdin:
         word, _, rest = line.strip().partition(" ")
-        print(role(node) if word == "role" else to_line(asyncio.run(run(store, Task(**json.loads(rest))))), flush=True)
+        if word == "role":
+            answer = role(node)
+        elif word == "count":
+            answer = asyncio.run(count(partial(replicate, counter.inc), Task(**json.loads(rest))))
+        else:
+            answer = to_line(asyncio.run(drive(partial(replicate, store.set), Task(**json.loads(rest)))))
+        print(answer, flush=True)
     node.destroy()
 
 

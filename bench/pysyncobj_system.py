@@ -3,11 +3,11 @@
 import json
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, Self
 
 from bench.processes import NotReady, free_port
 from bench.program import Task
@@ -19,25 +19,44 @@ STOP_SECONDS: Final = 10.0
 
 SETTINGS: Final = "journal on (which it never fsyncs), the program on the leader, else all as by default"
 
+TUNINGS: Final[Mapping[str, Mapping[str, object]]] = {
+    "pysyncobj, short ticks": {"autoTickPeriod": 0.001, "appendEntriesPeriod": 0.001},
+    "pysyncobj, no batches": {"autoTickPeriod": 0.005, "appendEntriesPeriod": 0.01, "appendEntriesUseBatch": False},
+}
+"""Settings that spare a call the default wait of 0.1 s for the next append."""
 
-class PySyncObjNode:
+
+class LineProcess:
     """One process, asked by lines."""
 
-    def __init__(self, folder: Path, own: str, others: list[str]) -> None:
+    def __init__(self, command: Sequence[str]) -> None:
         """Starts it."""
-        command = [sys.executable, "-m", "bench.pysyncobj_node", str(folder), own, *others]
         self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
 
-    def ask(self, line: str) -> str:
-        """Return its answer. Raise `NotReady` if it is gone."""
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()
+
+    def tell(self, line: str) -> None:
+        """Send a line."""
         assert self._process.stdin is not None
-        assert self._process.stdout is not None
         self._process.stdin.write(line + "\n")
         self._process.stdin.flush()
+
+    def answer(self) -> str:
+        """Return its next line. Raise `NotReady` if it is gone."""
+        assert self._process.stdout is not None
         answer = self._process.stdout.readline()
         if not answer:
-            raise NotReady("a node of PySyncObj has ended")
+            raise NotReady(f"{self._process.args!r} has ended")
         return answer.strip()
+
+    def ask(self, line: str) -> str:
+        """Send a line, and return the answer."""
+        self.tell(line)
+        return self.answer()
 
     def stop(self) -> None:
         """Ends its input, and kills it if it goes on."""
@@ -51,24 +70,27 @@ class PySyncObjNode:
 
 
 @contextmanager
-def running(nodes: int, folder: Path) -> Iterator[list[PySyncObjNode]]:
+def running(nodes: int, folder: Path, tuning: str = "") -> Iterator[list[LineProcess]]:
     """A fresh cluster that has a leader; afterwards it is stopped and its data are gone."""
     addresses = [f"127.0.0.1:{free_port()}" for _ in range(nodes)]
-    started: list[PySyncObjNode] = []
+    command = [sys.executable, "-m", "bench.pysyncobj_node", json.dumps(TUNINGS.get(tuning, {}))]
+    started: list[LineProcess] = []
     with new_folder(folder) as data:
         try:
             for own in addresses:
                 (data / own).mkdir()
-                started.append(PySyncObjNode(data / own, own, [each for each in addresses if each != own]))
+                started.append(
+                    LineProcess([*command, str(data / own), own, *(each for each in addresses if each != own)])
+                )
             yield started
         finally:
             for node in started:
                 node.stop()
 
 
-def measure(nodes: list[PySyncObjNode], task: Task) -> Any:
-    """Return the findings of the program that runs on the leader, as `program.Findings` has them."""
-    leaders: list[PySyncObjNode] = []
+def leader(nodes: list[LineProcess]) -> LineProcess:
+    """Return the leader, once all nodes are ready."""
+    leaders: list[LineProcess] = []
 
     def all_are_ready() -> bool:
         roles = [node.ask("role") for node in nodes]
@@ -76,4 +98,9 @@ def measure(nodes: list[PySyncObjNode], task: Task) -> Any:
         return len(leaders) == 1 and "none" not in roles
 
     wait_until(all_are_ready, "PySyncObj has a leader", START_SECONDS)
-    return json.loads(leaders[0].ask(f"run {json.dumps(asdict(task))}"))
+    return leaders[0]
+
+
+def measure(nodes: list[LineProcess], task: Task) -> Any:
+    """Return the findings of the program that runs on the leader, as `program.Findings` has them."""
+    return json.loads(leader(nodes).ask(f"run {json.dumps(asdict(task))}"))

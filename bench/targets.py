@@ -8,8 +8,9 @@ from dataclasses import dataclass
 from statistics import median
 from typing import Final
 
-from bench import growth, half_load, python_client, throughput, transactions, watches
+from bench import growth, half_load, python_client, shared_state, throughput, transactions, watches
 from bench.plan import LONE, PEAK, workload
+from bench.pysyncobj_system import TUNINGS
 from bench.results import EVENTS, MEMORY, P50, P99, THROUGHPUT, Measure, Results
 
 
@@ -83,6 +84,13 @@ def _targets() -> Iterator[Target]:
         yield _beside(
             f"Python program: {load}, against {other}", python_client.PART, load, THROUGHPUT, 5.0, other=other
         )
+    busy, single = shared_state.BUSY.name, shared_state.SINGLE.name
+    for load, other, least in (
+        (busy, "update", 20.0),
+        *((busy, each, 1.0) for each in TUNINGS),
+        (single, "update", 1.0),
+    ):
+        yield _beside(f"shared: {load}, against {other}", shared_state.PART, load, THROUGHPUT, least, other=other)
     for load in (transactions.transaction_name(3), transactions.range_name(100, 3)):
         yield _beside(load, transactions.PART, load, THROUGHPUT, 1.5)
     load = watches.name(1_000, 3)
