@@ -143,3 +143,9 @@ def test_barrier(run_example, client):
     assert [each.process.poll() for each in ready] == [None, None]
     ready.append(run_example("barrier.py"))
     assert [each.output() for each in ready] == [["All are ready."]] * 3
+
+
+def test_transfer(run_example):
+    examples = [run_example("transfer.py") for _ in range(2)]
+    lines = sorted(line for each in examples for line in each.output())
+    assert lines == ["Ann has 90, and all have 100.", "Ann has 95, and all have 100."]
