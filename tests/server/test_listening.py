@@ -150,6 +150,7 @@ def test_metrics_are_those_of_the_node(secure: ServedNode) -> None:
     [
         ("GET", "/"),
         ("GET", "/status.json"),
+        ("GET", "/keys"),
         ("POST", "/meteora.raft.RaftService/NodeStatus"),
         ("POST", "/meteora.kv.KvService/Get"),
     ],

@@ -76,7 +76,9 @@ def _of_history(
     return Method(path, name, request, reply, is_write=is_write, needs_revisions=True)
 
 
-HISTORY: Final = _of_history("History", "read of the history", history_pb2.HistoryReq, history_pb2.HistoryReply)
+HISTORY: Final = replace(
+    _of_history("History", "read of the history", history_pb2.HistoryReq, history_pb2.HistoryReply), is_read=True
+)
 PLAN_UNDO: Final = _of_history("PlanUndo", "undo", history_pb2.UndoReq, history_pb2.PlanUndoReply)
 UNDO: Final = _of_history("Undo", "undo", history_pb2.UndoReq, history_pb2.UndoReply, is_write=True)
 REVISION_TIMES: Final = Method(

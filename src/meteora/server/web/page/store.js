@@ -25,9 +25,13 @@ const login = {
 };
 
 class Refusal extends Error {
-  constructor(message) { super(message.replace(/^(rpc error: .*desc = )?etcdserver: /, "")); }
-  get needsLogin() { return /user name is empty|invalid auth token/.test(this.message); }
-  get isDenied() { return this.message === "permission denied"; }
+  constructor(message, status = 0) {
+    super(message.replace(/^etcdserver: /, ""));
+    this.status = status;
+  }
+
+  get needsLogin() { return this.status === 401 || this.message === "user name is empty"; }
+  get isDenied() { return this.status === 403; }
   get isCompacted() { return this.message.endsWith("has been compacted"); }
 }
 
@@ -77,20 +81,16 @@ class Store {
   close() { this.#aborter.abort(); }
   get isClosed() { return this.#aborter.signal.aborted; }
 
-  async #post(path, ...requests) {
+  async call(path, request) {
     const response = await fetch(path, {
       method: "POST",
       headers: { "content-type": "application/json", ...(login.token && { authorization: `Bearer ${login.token}` }) },
-      body: requests.map((each) => JSON.stringify(each, (_, v) => (typeof v === "bigint" ? `${v}` : v))).join("\n"),
+      body: JSON.stringify(request, (_, value) => (typeof value === "bigint" ? `${value}` : value)),
       signal: this.#aborter.signal,
     }).catch(() => { throw new Refusal("this node does not answer"); });
-    if (response.ok) return response;
-    const failure = await response.json().catch(() => ({ message: `HTTP status ${response.status}` }));
-    throw new Refusal(failure.message ?? failure.error.message);
-  }
-
-  async call(path, request) {
-    return (await this.#post(path, request)).json();
+    if (response.ok) return response.json();
+    const { message = `HTTP status ${response.status}` } = await response.json().catch(() => ({}));
+    throw new Refusal(message, response.status);
   }
 
   async #range([lower, upper], options) {
@@ -160,16 +160,16 @@ class Store {
   }
 
   // Yield the versions of a key, newest first, and {revision, isDeletion} for each deletion, until the history ends.
-  // The first result is null if the key does not exist.
+  // The first result is null if the key does not exist. Reads at a revision need no search of the history, and also
+  // find the version from before its oldest change.
   async *versions(key) {
-    let { entries: [entry], revision } = await this.#range([key, ""], {}), deletions = null;
+    let { entries: [entry], revision } = await this.#range([key, ""], {});
     yield entry ?? null;
     for (;;) {
       if (entry) revision = entry.revision;
       else {
-        deletions ??= await this.#deletions(key);
-        revision = deletions.findLast((each) => each <= revision);
-        if (revision === undefined) return;
+        revision = await this.#lastChange(key, revision);
+        if (revision === null) return;
         yield { revision, isDeletion: true };
       }
       // Revision 0 would mean the latest.
@@ -184,18 +184,14 @@ class Store {
     }
   }
 
-  // Return the revisions that deleted a key, ascending. Only a watch can find them.
-  async #deletions(key, from = 1n) {
-    const watch = { create_request: { key: btoa(key), start_revision: from, filters: ["NOPUT"] } }, found = [];
-    for await (const { result, error } of jsonLines(await this.#post("/v3/watch", watch, { progress_request: {} }))) {
-      if (error) throw new Refusal(error.message);
-      if (result.compact_revision) return this.#deletions(key, BigInt(result.compact_revision));
-      if (result.canceled) throw new Refusal(result.cancel_reason);
-      // The answer to the progress request follows the last event of the past.
-      if (result.watch_id === "-1") return found;
-      for (const { kv } of result.events ?? []) found.push(BigInt(kv.mod_revision));
+  // Return the revision of a key's last change up to `revision`; null if the history has none.
+  async #lastChange(key, revision) {
+    for (let before = { revision: revision + 1n }; before;) {
+      const { changes, next } = await this.call("/meteora.history.HistoryService/History", { key: btoa(key), limit: 1, before });
+      if (changes) return BigInt(changes[0].revision);
+      before = next;
     }
-    throw new Refusal("the node has ended the connection");
+    return null;
   }
 
   // Return the approximate time of a revision in seconds; 0 if the cluster does not know it.
@@ -233,18 +229,5 @@ class Store {
         if ((await this.readable(`${name}/`)).isWhole) yield name;
       }
     }
-  }
-}
-
-async function* jsonLines(response) {
-  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
-  try {
-    for (let rest = "", part; !(part = await reader.read()).done;) {
-      const lines = (rest + part.value).split("\n");
-      rest = lines.pop();
-      for (const line of lines) yield JSON.parse(line);
-    }
-  } finally {
-    await reader.cancel();
   }
 }
