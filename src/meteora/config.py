@@ -369,11 +369,6 @@ class NodeConfig:
     )
 
     @property
-    def advertised_host(self) -> str:
-        """Return the host at which others reach this node."""
-        return self.advertise_address or self.address
-
-    @property
     def host(self) -> str:
         """Return the host to listen on as the system expects it: an IPv6 address without brackets."""
         return self.address.removeprefix("[").removesuffix("]")

@@ -8,6 +8,7 @@ from meteora.raft import Change, ChangeKind, ConfChange, Configuration
 
 ONE = Member("127.0.0.1:5001", "127.0.0.1:7001", instance_id=11)
 TWO = Member("127.0.0.1:5002", "127.0.0.1:7002", instance_id=2**64 - 1, promote=True)
+NAMED = Member("a:1", "b:2", 11, name="büro", client_urls=("https://a:1",), moved_from="a:2")
 BOTH = Members(Configuration.of(voters={1}, learners={2}), {1: ONE, 2: TWO})
 
 
@@ -37,6 +38,26 @@ def test_who_was_removed_together_with_the_last_was_not_so_long_ago() -> None:
     members = Members(Configuration.of({1, 2, 3}), dict.fromkeys((1, 2, 3), ONE))
     both = members.after(ConfChange(()), Configuration.of({1}))
     assert not any(both.was_removed_long_ago(node_id, ONE.instance_id) for node_id in (2, 3))
+
+
+def test_stored_record_with_names_is_read() -> None:
+    stored = (
+        b'{"1": {"kv_address": "a:1", "raft_address": "b:2", "instance_id": 11, "promote": false, '
+        b'"name": "b\\u00fcro", "client_urls": ["https://a:1"], "moved_from": "a:2"}}'
+    )
+    assert decode_context(stored) == {1: NAMED}
+    assert encode_context({1: NAMED}) == stored
+
+
+def test_record_below_level_3_has_only_the_earlier_fields() -> None:
+    fields = json.loads(encode_context({1: NAMED.at_level(2)}))["1"]
+    assert list(fields) == ["kv_address", "raft_address", "instance_id", "promote"]
+
+
+def test_move_stands_until_the_member_states_another_address() -> None:
+    stated = NAMED._replace(moved_from="")
+    assert NAMED.restated(stated._replace(raft_address="a:2")) == NAMED
+    assert NAMED.restated(stated) == stated
 
 
 def test_an_empty_record_has_no_members() -> None:

@@ -1,0 +1,248 @@
+"""`meteora etcd`, from etcd's flags, variables and file to the settings of a node."""
+
+import re
+import shlex
+import shutil
+import signal
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from meteora.cli.etcd.command import configured
+from meteora.cli.etcd.flags import FLAGS, SWITCHES
+from meteora.cli.etcd.sources import parse_arguments
+from meteora.config import ANY_NODE_ID, NodeConfig, Timing
+from tests.unit.cli.conftest import Run
+
+CLIENTS = "--listen-client-urls=https://a:1 --cert-file=c --key-file=k --trusted-ca-file=ca"
+PEERS = "--listen-peer-urls=https://a:2 --peer-cert-file=c --peer-key-file=k --peer-trusted-ca-file=ca"
+
+FILE = """\
+name: 'büro'
+data-dir:
+quota-backend-bytes: 8.589934592e+09
+experimental-watch-progress-notify-interval: 5000000000
+proxy: off
+listen-client-urls: https://a:1
+listen-peer-urls: https://a:2
+client-transport-security: &tls
+  cert-file: C:\\c
+  key-file: k
+  trusted-ca-file: ca
+  client-cert-auth: yes
+peer-transport-security:
+  <<: *tls
+  allowed-cn: [one, two]
+"""
+
+
+def settings(line: str = "") -> NodeConfig:
+    return configured(parse_arguments(shlex.split(line)))[0]
+
+
+def warnings(line: str = "") -> list[str]:
+    return configured(parse_arguments(shlex.split(line)))[1]
+
+
+@pytest.fixture
+def file(tmp_path: Path) -> Path:
+    return tmp_path / "etcd.yml"
+
+
+def test_without_flags_a_node_has_etcds_defaults() -> None:
+    assert settings() == NodeConfig(
+        node_id=ANY_NODE_ID,
+        name="default",
+        data_directory=Path("default.etcd"),
+        listen_client_urls=("http://localhost:2379",),
+        listen_peer_urls=("http://localhost:2380",),
+        initial_cluster_state="new",
+        election_timeout_seconds=1.0,
+        request_timeout_seconds=7.0,
+        quota_bytes=2 << 30,
+        history="until-compact",
+        etcd_metrics=True,
+        log_format="json",
+    )
+    assert warnings() == []
+
+
+@pytest.mark.parametrize(
+    ("line", "attribute", "value"),
+    [
+        ("-name a", "data_directory", Path("a.etcd")),
+        ("-data-dir=/x --data-dir /y", "data_directory", Path("/y")),
+        ("--name --help", "name", "--help"),
+        ("--data-dir= --wal-dir ''", "data_directory", Path("default.etcd")),
+        ("--listen-client-urls http://a:1 --advertise-client-urls http://b:2/", "kv_address", "b:2"),
+        ("--listen-client-http-urls http://a:1", "listen_client_urls", ("http://localhost:2379", "http://a:1")),
+        ("--listen-peer-urls http://localhost:0", "raft_address", "localhost:2380"),
+        ("--name b --initial-cluster b=http://b:1,a=http://[::1]:1", "initial_cluster", ("[::1]:1", "b:1")),
+        ("--name b --initial-cluster b=http://y:1,b=http://x:1,=http://a:1", "peers_to_ask", ("a:1",)),
+        ("--name b --initial-cluster b=http://b:1", "initial_cluster", ()),
+        ("--name b --initial-cluster a=http://a:1", "initial_cluster", ("a:1",)),
+        ("--heartbeat-interval 1000 --election-timeout 5000", "timing", Timing(0.1, 10, 50)),
+        ("--heartbeat-interval 50", "timing", Timing(0.05, 1, 20)),
+        ("--quota-backend-bytes 0", "quota_bytes", 2 << 30),
+        ("--quota-backend-bytes -1", "quota_bytes", 0),
+        ("--auto-compaction-retention 0", "history", "until-compact"),
+        ("--auto-compaction-retention 8", "history", "8h"),
+        ("--auto-compaction-retention 1h30m", "history", "1h30m"),
+        ("--auto-compaction-mode revision --auto-compaction-retention 1000", "history", "1000rev"),
+        ("--experimental-watch-progress-notify-interval=5s", "watch_progress_seconds", 5.0),
+        ("--log-level warn", "log_level", "warning"),
+        ("--log-format console", "log_format", "text"),
+        (f"{CLIENTS} --client-cert-auth", "cert_users", True),
+        (f"{CLIENTS} --client-cert-auth=false", "cert_users", False),
+        (f"{CLIENTS} --auto-tls", "auto_tls", False),
+        (f"{CLIENTS} --client-cert-allowed-hostname x", "client_allowed_names", ("SAN=x",)),
+        (f"{PEERS} --peer-cert-allowed-cn x,y", "peer_allowed_names", ("CN=x", "CN=y")),
+    ],
+)
+def test_flag_is_translated(line: str, attribute: str, value: Any) -> None:
+    assert getattr(settings(line), attribute) == value
+
+
+@pytest.mark.parametrize(
+    ("line", "cause"),
+    [
+        ("--data-directory x", 'no flag --data-directory: did you mean "data-dir"?'),
+        ("--name", "--name needs a value"),
+        ("--auto-tls false", "'false' is not a flag"),
+        ("--auto-tls=maybe", "expected true or false"),
+        ("grpc-proxy start", "no gateway or grpc-proxy"),
+        ("--wal-dir /x", "--wal-dir is not supported"),
+        ("--peer-crl-file x", "checks no revocation lists"),
+        ("--auth-token jwt,priv-key=k", "tokens are no JWTs"),
+        ("--max-txn-ops 129", "at most 128 operations"),
+        ("--force-new-cluster", "meteora recover"),
+        ("--listen-client-urls unix://a:0", "--listen-client-urls 'unix://a:0' is not a node's URL"),
+        ("--listen-client-urls https://a:1", "needs --cert-file"),
+        ("--initial-cluster a=b:1", "--initial-cluster 'b:1' is not a node's URL"),
+        ("--heartbeat-interval 1s", "expected a whole number"),
+        ("--heartbeat-interval 500", "--election-timeout is 1 s, less than 5 heartbeats of 0.5 s"),
+        ("--auto-compaction-retention 1x", "--auto-compaction-retention '1x' is not a duration"),
+        ("--max-request-bytes 0", "--max-request-bytes: '0' is not a number of bytes"),
+        (f"--data-dir {__file__}", "--data-dir: "),
+    ],
+)
+def test_wrong_or_refused_flag_is_one_clear_line(run: Run, line: str, cause: str) -> None:
+    status, _, err = run("etcd", *shlex.split(line))
+    assert (status, err.count("\n")) == (2, 1)
+    assert cause in err
+
+
+def test_ignored_flags_are_named_in_one_line() -> None:
+    assert warnings("--snapshot-count=1 --experimental-initial-corrupt-check --max-txn-ops 128") == [
+        "these flags of etcd have no effect in Meteora: --snapshot-count, --initial-corrupt-check, --max-txn-ops"
+    ]
+
+
+def test_certificate_without_an_https_url_is_warned_of() -> None:
+    assert warnings("--cert-file c") == ["these flags have no effect, as in etcd: --cert-file (no URL has https)"]
+
+
+@pytest.mark.skipif(not shutil.which("etcd"), reason="needs etcd")
+def test_each_flag_in_the_help_of_etcd_is_known() -> None:
+    usage = subprocess.run(["etcd", "--help"], capture_output=True, text=True, check=False)
+    flags = re.findall(r"^  --(?:experimental-)?([a-z0-9-]+) ?('true'|'false')?", usage.stdout + usage.stderr, re.MULTILINE)
+    of_3_4_only = {"log-package-levels", "next-cluster-version-compatible"}
+    assert {flag for flag, _ in flags} - FLAGS <= of_3_4_only
+    assert {flag for flag, truth in flags if truth} - SWITCHES <= of_3_4_only
+
+
+def test_variables_from_a_file_of_windows_count(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("\ufeffETCD_NAME", "a\r")
+    monkeypatch.setenv("ETCD_EXPERIMENTAL_WATCH_PROGRESS_NOTIFY_INTERVAL", "5s\r")
+    monkeypatch.setenv("ETCD_WAL_DIR", "\r")
+    assert (settings().name, settings().watch_progress_seconds) == ("a", 5.0)
+
+
+def test_variable_and_flag_for_one_setting_are_refused(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("ETCD_NAME", "a")
+    assert "ETCD_NAME and --name are both set" in run("etcd", "--name", "b").err
+
+
+def test_unknown_variable_is_warned_of(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("ETCD_CERT_FIL", "c")
+    assert warnings() == ["etcd has no such variables: ETCD_CERT_FIL"]
+
+
+def test_meteoras_variables_rank_between_flags_and_defaults(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("METEORA_DATA_DIRECTORY", "/x")
+    assert (settings().data_directory, settings("--data-dir /y").data_directory) == (Path("/x"), Path("/y"))
+
+
+def test_start_warns_of_variables_for_etcds_server(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("ETCD_CERT_FILE", "ETCD_ENDPOINTS", "ETCDCTL_API"):
+        monkeypatch.setenv(name, "x")
+    assert run("config", "check").err.endswith("so these have no effect: ETCD_CERT_FILE\n")
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_file_equals_the_same_flags(file: Path, encoding: str) -> None:
+    file.write_text(FILE, encoding, newline="\r\n")
+    tls = f"{CLIENTS} {PEERS} --client-cert-auth --peer-client-cert-auth".replace("cert-file=c", "cert-file='C:\\c'")
+    others = "--name büro --quota-backend-bytes 8589934592 --watch-progress-notify-interval 5s"
+    assert settings(f"--config-file {file}") == settings(f"{tls} {others} --peer-cert-allowed-cn one,two")
+
+
+def test_file_replaces_flags_and_variables(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    file.write_text("nmae: a")
+    monkeypatch.setenv("ETCD_CONFIG_FILE", str(file))
+    monkeypatch.setenv("ETCD_NAME", "b")
+    assert settings("--data-dir x").data_directory == Path("default.etcd")
+    assert warnings("--data-dir x") == [
+        f"{file} has keys that etcd does not know: nmae",
+        f"ignored, because {file} replaces them: --data-dir, ETCD_NAME",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("text", "cause"),
+    [
+        ("name: a\n\tdata-dir: b", ":2: this is not YAML"),
+        ("name: 2026-13-45", "is not YAML"),
+        ("name: !!python/name:os.getcwd", "this is not YAML"),
+        ("- " * 1_000, "is not YAML"),
+        ("ETCD_NAME=a", "has no settings"),
+        ("name: {a: b}", "name has settings of its own"),
+        ('data-dir: "\\0"', "contains a NUL"),
+        ("client-cert-auth: true", "it belongs in client-transport-security"),
+        ("election-timeout: soon", "expected a whole number"),
+    ],
+    ids=lambda text: text[:20],
+)
+def test_wrong_file_is_named_with_the_cause(run: Run, file: Path, text: str, cause: str) -> None:
+    file.write_text(text)
+    status, _, err = run("etcd", "--config-file", str(file))
+    assert status == 2
+    assert str(file) in err
+    assert cause in err
+
+
+def test_version_is_etcds_and_names_meteora(run: Run) -> None:
+    assert re.fullmatch(r"etcd Version: 3\.\d+\.\d+\n.*Meteora.*\n", run("etcd", "-version").out.decode())
+
+
+def test_help_lists_each_flag(run: Run) -> None:
+    status, out, _ = run("etcd", "--help")
+    assert (status, set(re.findall(r"^  --([a-z0-9-]+)", out.decode(), re.MULTILINE))) == (0, {*FLAGS, "version"})
+
+
+def test_link_named_etcd_runs_a_node(tmp_path: Path, free_port: Callable[[], int]) -> None:
+    link = tmp_path / "etcd"
+    link.symlink_to(Path(sys.executable).with_name("meteora"))
+    urls = [f"-listen-{side}-urls=http://127.0.0.1:{free_port()}" for side in ("client", "peer")]
+    with subprocess.Popen([link, *urls], cwd=tmp_path, stderr=subprocess.PIPE, text=True) as node:
+        try:
+            assert "Meteora" in next(line for line in node.stderr or () if "ready to serve client requests" in line)
+        finally:
+            node.send_signal(signal.SIGTERM)
+            node.communicate()
+    assert node.returncode == 0
+    assert (tmp_path / "default.etcd" / "identity").exists()
