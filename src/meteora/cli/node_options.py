@@ -140,7 +140,7 @@ def metavar(kind: Kind) -> str | None:
 
 _CLIENT_VARIABLES: Final = {
     f"METEORA_{name}"
-    for name in ("ENDPOINTS", "CACERT", "CERT", "KEY", "SERVER_NAME", "USER", "PASSWORD", "PASSWORD_FILE")
+    for name in ("ENDPOINTS", "PREFER", "CACERT", "CERT", "KEY", "SERVER_NAME", "USER", "PASSWORD", "PASSWORD_FILE")
 }
 """Variables that only clients' commands read."""
 

@@ -3,6 +3,8 @@
 import pytest
 
 from meteora import AsyncClient, Client
+from meteora.cli.kv import get
+from meteora.cli.node_options import warnings_of
 from meteora.client import TlsConfig
 from meteora.client.environment import VARIABLES, with_environment
 from meteora.errors import ConfigurationError
@@ -12,6 +14,11 @@ from meteora.errors import ConfigurationError
 def no_variables(monkeypatch):
     for name in VARIABLES:
         monkeypatch.setenv(name, "")
+
+
+def test_variables_are_those_of_the_commands():
+    assert {option.envvar for option in get.params if option.envvar} | {"METEORA_PASSWORD"} == VARIABLES
+    assert list(warnings_of(dict.fromkeys(VARIABLES, "value"))) == []
 
 
 def test_empty_variables_leave_the_defaults():
