@@ -20,6 +20,8 @@ PING_SECONDS: Final = 2.0
 _CODES: Final = {code.value[0]: code.name.title().replace("_", "") for code in grpc.StatusCode} | {1: "Canceled"}
 """The names of failures as Go spells them, by their numbers."""
 
+_NO_FAILURES: Final = {number: 0 for number in _CODES if number}
+
 _TYPES: Final = {
     (False, False): "unary",
     (False, True): "server_stream",
@@ -86,7 +88,8 @@ def _calls(path: str, counts: CallCounts) -> Iterator[Sample]:
     labels = method.containing_service.full_name, method.name, _TYPES[method.client_streaming, method.server_streaming]
     yield metrics.CALLS_STARTED, labels, counts.seen
     yield metrics.CALLS_HANDLED, (*labels, "OK"), counts.ok
-    for code, count in counts.failed.items():
+    # A rate misses the first failures unless their series was there before.
+    for code, count in ((_NO_FAILURES if counts.seen else {}) | counts.failed).items():
         yield metrics.CALLS_HANDLED, (*labels, _CODES[code]), count
     if any(counts.seconds.counts) and method.name not in _WAITING:
         yield metrics.CALL_SECONDS, labels, counts.seconds
