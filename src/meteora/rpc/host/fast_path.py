@@ -103,7 +103,6 @@ class FastRoute:
             return False
         counts = self.counts
         counts.seen += 1
-        counts.received_bytes += len(message)
         if not counts.measured or counts.seen % MEASURED_OF == 0:
             counts.begin(stream)
         _FastCall(self, stream).begin(message)
@@ -125,42 +124,47 @@ class _FastCall:
         self._has_expired = False
 
     def begin(self, message: bytes) -> None:
-        running, fields = self._route.running, self._stream.known.fields
+        running, fields, size_bytes = self._route.running, self._stream.known.fields, len(message)
+        self._route.counts.received_bytes += size_bytes
         try:
             timeout_seconds = parse_timeout_seconds(fields[_TIMEOUT]) if _TIMEOUT in fields else None
             if timeout_seconds is not None and timeout_seconds <= TIMER_SECONDS:
                 if not timeout_seconds:
                     raise expiry()
                 self._timer = running.loop.call_later(timeout_seconds, self._expire)
-            self._admitted_bytes = running.admission.enter(len(message))
+            self._admitted_bytes = running.admission.enter(size_bytes)
             step = self._route.fast.begin(message, fields, timeout_seconds, self._stream.server_connection)
         except Exception as error:  # noqa: BLE001  each is answered, as if a handler had raised it
             self._fail(error)
         else:
-            if isinstance(step, Wait):
-                self._observer = step.observer
             self._take(step)
 
     def _take(self, step: Step) -> None:
         """Send the response, or wait for the future that it needs."""
         stream = self._stream
         if isinstance(step, Wait):
+            if self._wait is None:
+                self._observer = step.observer
             self._wait, future = step, step.future
             self._route.running.outcomes.add(future)
             stream.on_ended = future.cancel
             future.add_done_callback(self._resume)
             return
-        size_bytes, counts = size_of(step), self._route.counts
-        self._end(None, size_bytes)
-        counts.ok += 1
-        counts.sent_bytes += size_bytes
         if isinstance(step, bytes):
+            self._succeed(len(step))
             stream.respond(START, frame(step), TRAILERS_OK)
             return
+        self._succeed(size_of(step))
         stream.send_headers(START)
         for piece in step.framed():
             stream.send(piece)
         stream.send_headers(TRAILERS_OK, is_end=True)
+
+    def _succeed(self, response_bytes: int) -> None:
+        self._end(None, response_bytes)
+        counts = self._route.counts
+        counts.ok += 1
+        counts.sent_bytes += response_bytes
 
     def _expire(self) -> None:
         self._has_expired = True
