@@ -5,14 +5,13 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
 from bench import (
     growth,
-    half_load,
-    leases,
     machine,
     python_client,
     recovery,
@@ -20,10 +19,8 @@ from bench import (
     request_shapes,
     shapes,
     shared_state,
-    steady,
     throughput,
-    transactions,
-    watches,
+    workloads,
 )
 from bench.h2load import LoadFailed
 from bench.load import LoadGenerator
@@ -31,46 +28,46 @@ from bench.meteora_system import MeteoraCluster
 from bench.plan import DEFAULT, FULL, QUICK, Bench, Plan
 from bench.processes import NotReady
 from bench.results import Results, from_json, save
+from bench.systems import SYSTEMS
+from bench.workloads import coordination, kubernetes, settings
 
 ROOT: Final = Path(__file__).resolve().parent.parent
 
 PARTS: Final[Mapping[str, Callable[[Bench], None]]] = {
+    "kubernetes": partial(workloads.run, kubernetes.PART, kubernetes.run),
+    "coordination": partial(workloads.run, coordination.PART, coordination.run),
+    "settings": partial(workloads.run, settings.PART, settings.run),
+    "steady": partial(workloads.run, coordination.STEADY_PART, coordination.run_steadily, is_once=True),
     "throughput": throughput.run,
-    "half-load": half_load.run,
     "python": python_client.run,
     "shared": shared_state.run,
-    "transactions": transactions.run,
     "shapes": shapes.run,
-    "watches": watches.run,
-    "leases": leases.run,
     "keys": growth.run_keys,
     "connections": growth.run_connections,
     "nodes": growth.run_nodes,
     "restart": recovery.run_restart,
     "catch-up": recovery.run_catch_up,
-    "steady": steady.run,
 }
 
 MEASURED: Final[Mapping[str, str]] = {
+    "kubernetes": "100,000 objects of 2 to 10 KB: updates under a watch, lists, counts, events, deletes",
+    "coordination": "with tokens: small calls, 10,000 leases, a contended lock, queues",
+    "settings": "many readers and watchers, few writes",
+    "steady": "thirty minutes of coordination: the first and the last minute, elections, memory",
     "throughput": "puts and linearizable gets at the peak (8 connections with 32 streams each), single puts,"
     " gets through a follower, memory; 1 and 3 nodes",
-    "half-load": "latency of puts at half the peak of the slower system",
     "python": "a Python program with Meteora's client, aetcd and PySyncObj: puts, gets, transactions, watches, locks",
     "shared": "programs that count on one key by shared, by update and by a tuned PySyncObj; 3 nodes",
-    "transactions": "transactions of a compare and a put, ranges of 10 to 1,000 keys",
     "shapes": "the server's CPU for each shape of request and for their mix, with deadlines and tokens; 1 node",
-    "watches": "events to 1 to 10,000 watchers of one key, and when the last one has them",
-    "leases": "grants and keepalives of 100,000 leases",
     "keys": "throughput with 10,000 to 1,000,000 keys",
     "connections": "throughput with 1 to 1,000 connections",
     "nodes": "throughput of 1 to 5 nodes",
     "restart": "time from the start of a killed node after 1,000,000 writes to its first answer",
     "catch-up": "time until a new member has 1 GiB of values",
-    "steady": "five minutes of puts: each second's throughput, elections, p99.9, memory",
 }
 """The measurements of each part, for the help."""
 
-DEFAULT_PARTS: Final = ("throughput", "half-load", "python")
+DEFAULT_PARTS: Final = ("kubernetes", "coordination", "settings")
 
 
 def parser() -> argparse.ArgumentParser:
@@ -92,6 +89,8 @@ def parser() -> argparse.ArgumentParser:
     made.add_argument("--long-rounds", type=int, help="the same, of parts that take long, and of longer values")
     made.add_argument("--seconds", type=float, help="of each load")
     made.add_argument("--keys", type=int, help="that are written first and picked from")
+    made.add_argument("--objects", type=int, help="of the Kubernetes workload")
+    made.add_argument("--only", choices=SYSTEMS, help="runs the workloads on one system alone")
     made.add_argument("--values", type=_numbers, metavar="BYTES,...", help="the sizes of the values")
     made.add_argument("--nodes", type=_numbers, metavar="N,...", help="the sizes of the clusters")
     made.add_argument("--tasks", type=_numbers, metavar="N,...", help="of the Python program")
@@ -139,6 +138,8 @@ def chosen_plan(options: argparse.Namespace) -> Plan:
         "long_rounds": options.long_rounds,
         "seconds": options.seconds,
         "keys": options.keys,
+        "objects": options.objects,
+        "systems": options.only and (options.only,),
         "value_sizes_bytes": options.values,
         "nodes": options.nodes,
         "tasks": options.tasks,
@@ -167,11 +168,11 @@ def run(parts: Sequence[str], plan: Plan, data: Path, output: Path) -> int:
         return 1
     failed = False
     with TemporaryDirectory(dir=data) as folder:
-        settings = {**machine.settings(), **plan.described()}
+        described = {**machine.settings(), **plan.described()}
         versions = machine.versions()
         if plan.baseline is not None:
             versions["baseline"] = MeteoraCluster.version(plan.baseline)
-        results = Results(machine.machine(Path(folder)), versions, settings)
+        results = Results(machine.machine(Path(folder)), versions, described)
         bench = Bench(plan, Path(folder), LoadGenerator(Path(folder)), results)
         for part in parts:
             try:

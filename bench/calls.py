@@ -11,6 +11,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field
 from functools import lru_cache
 from selectors import EVENT_READ, DefaultSelector
+from ssl import SSLContext
 from typing import Final, NamedTuple, Self
 
 from hpack.huffman import HuffmanEncoder
@@ -19,13 +20,14 @@ from hpack.table import HeaderTable
 
 from bench.h2load import LoadFailed, Shape
 from bench.payloads import FRAME_BYTES, framed
-from bench.streams import RECEIVE_BYTES, WINDOW_BYTES
 from meteora.http2 import frames
 from meteora.http2.header_decoder import HeaderDecoder
 
 Header = tuple[bytes, bytes]
 
 SILENCE_SECONDS: Final = 30.0
+RECEIVE_BYTES: Final = 1 << 20
+WINDOW_BYTES: Final = 1 << 30
 ENTRY_OVERHEAD_BYTES: Final = 32
 """Bytes that an entry of the dynamic table takes beside its name and value (RFC 7541, section 4.1)."""
 
@@ -200,7 +202,7 @@ class _Connection:
 class Caller:
     """Connections that make a list of calls. Call number n takes connection n modulo their number."""
 
-    def __init__(self, address: str, shape: Shape, calls: Sequence[Call]) -> None:
+    def __init__(self, address: str, shape: Shape, calls: Sequence[Call], tls: SSLContext | None = None) -> None:
         """Connect, and encode the calls."""
         host, _, port = address.rpartition(":")
         self._calls = calls
@@ -209,6 +211,8 @@ class Caller:
             self._selector = opened.enter_context(DefaultSelector())
             for _ in range(shape.connections):
                 connected = opened.enter_context(socket.create_connection((host, int(port)), SILENCE_SECONDS))
+                if tls is not None:
+                    connected = opened.enter_context(tls.wrap_socket(connected, server_hostname=host))
                 self._connections.append(_Connection(connected, address, shape.streams))
                 self._selector.register(connected, EVENT_READ, self._connections[-1])
             self._stream_ids = [self._connections[n % shape.connections].queue(call) for n, call in enumerate(calls)]
@@ -252,8 +256,8 @@ class Caller:
         return replies
 
 
-def call_all(address: str, shape: Shape, calls: Sequence[Call]) -> list[bytes]:
+def call_all(address: str, shape: Shape, calls: Sequence[Call], tls: SSLContext | None = None) -> list[bytes]:
     """Make the calls, and return their replies. Raises `LoadFailed`."""
-    with Caller(address, shape, calls) as caller:
+    with Caller(address, shape, calls, tls) as caller:
         caller.make(len(calls))
         return caller.replies()

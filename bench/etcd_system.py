@@ -12,8 +12,9 @@ from base64 import b64encode
 from pathlib import Path
 from typing import Any, Final
 from urllib.error import URLError
-from urllib.request import ProxyHandler, Request, build_opener
+from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
 
+from bench.certificates import Certificates
 from bench.processes import NotReady, ServerProcess, free_port
 from meteora.embedded.process import stop_all, wait_until
 
@@ -37,9 +38,13 @@ class EtcdCluster:
     put_path = "/etcdserverpb.KV/Put"
     get_path = "/etcdserverpb.KV/Range"
 
-    def __init__(self, nodes: int, folder: Path) -> None:
+    def __init__(self, nodes: int, folder: Path, *, certificates: Certificates | None = None) -> None:
         """Starts nothing yet."""
         self._folder = folder
+        self._scheme, self._flags = ("https", certificates.flags()) if certificates else ("http", [])
+        self._opener = build_opener(
+            ProxyHandler({}), HTTPSHandler(context=certificates and certificates.context("http/1.1"))
+        )
         self._peers = [free_port() for _ in range(nodes)]
         self.nodes: list[ServerProcess] = []
         self.addresses: list[str] = []
@@ -96,20 +101,20 @@ class EtcdCluster:
         stop_all(self.nodes)
 
     def _prepare_node(self, place: int, state: str) -> None:
-        client, peer = f"http://127.0.0.1:{free_port()}", f"http://127.0.0.1:{self._peers[place]}"
-        members = ",".join(f"n{each + 1}=http://127.0.0.1:{port}" for each, port in enumerate(self._peers))
+        client, peer = f"{self._scheme}://127.0.0.1:{free_port()}", f"{self._scheme}://127.0.0.1:{self._peers[place]}"
+        members = ",".join(f"n{each + 1}={self._scheme}://127.0.0.1:{port}" for each, port in enumerate(self._peers))
         name = f"n{place + 1}"
         command = [PROGRAM, "--name", name, "--data-dir", str(self._folder / name)]
         command += ["--listen-client-urls", client, "--advertise-client-urls", client]
         command += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
         command += ["--initial-cluster", members, "--initial-cluster-state", state]
-        command += ["--quota-backend-bytes", str(QUOTA_BYTES)]
+        command += ["--quota-backend-bytes", str(QUOTA_BYTES), *self._flags]
         self.nodes.append(ServerProcess(command, self._folder / f"{name}.log"))
-        self.addresses.append(client.removeprefix("http://"))
+        self.addresses.append(client.partition("://")[2])
 
     def _adds_member(self, peer_port: int) -> bool:
         try:
-            self._ask(0, "cluster/member/add", CHANGE_SECONDS, peerURLs=[f"http://127.0.0.1:{peer_port}"])
+            self._ask(0, "cluster/member/add", CHANGE_SECONDS, peerURLs=[f"{self._scheme}://127.0.0.1:{peer_port}"])
         except NotReady:
             return False
         return True
@@ -128,9 +133,9 @@ class EtcdCluster:
 
     def _ask(self, place: int, method: str, timeout_seconds: float, **fields: object) -> Any:
         """Raises `NotReady` if it is not answered."""
-        request = Request(f"http://{self.addresses[place]}/v3/{method}", json.dumps(fields).encode())
+        request = Request(f"{self._scheme}://{self.addresses[place]}/v3/{method}", json.dumps(fields).encode())
         try:
-            with build_opener(ProxyHandler({})).open(request, timeout=timeout_seconds) as answer:
+            with self._opener.open(request, timeout=timeout_seconds) as answer:
                 return json.load(answer)
         except (URLError, OSError) as error:
             raise NotReady(f"etcd did not answer {method}: {error}; it said\n{self._last_words(place)}") from error

@@ -7,8 +7,9 @@ from typing import Final
 
 import grpc
 
+from bench.certificates import Certificates
 from bench.processes import NotReady, ServerProcess, free_port
-from meteora.client import Client, ClusterStatus
+from meteora.client import Client, ClusterStatus, TlsConfig
 from meteora.embedded.process import local_options, stop_all, wait_until
 from meteora.errors import MeteoraError
 from meteora.pb import kv_pb2, kv_pb2_grpc
@@ -30,10 +31,16 @@ class MeteoraCluster:
     put_path = "/meteora.kv.KvService/Put"
     get_path = "/meteora.kv.KvService/Get"
 
-    def __init__(self, nodes: int, folder: Path, package_folder: Path | None = None) -> None:
+    def __init__(
+        self, nodes: int, folder: Path, package_folder: Path | None = None, *, certificates: Certificates | None = None
+    ) -> None:
         """Start nothing. `package_folder` holds another `meteora` package, which the nodes then run."""
         self._command = _command(package_folder)
         self._folder = folder
+        self._flags = certificates.flags() if certificates else []
+        self._tls = certificates and TlsConfig(
+            ca_file=certificates.authority, cert_file=certificates.certificate, key_file=certificates.key
+        )
         self._raft_ports: list[int] = []
         self.nodes: list[ServerProcess] = []
         self.addresses: list[str] = []
@@ -102,13 +109,15 @@ class MeteoraCluster:
         raft_port, kv_port = free_port(), free_port()
         self._raft_ports.append(raft_port)
         options = local_options(place + 1, raft_port, kv_port, self._folder, self._raft_ports[0])
-        self.nodes.append(ServerProcess([*self._command, "start", *options], self._folder / f"{place + 1}.log"))
+        self.nodes.append(
+            ServerProcess([*self._command, "start", *options, *self._flags], self._folder / f"{place + 1}.log")
+        )
         self.addresses.append(f"127.0.0.1:{kv_port}")
         return place
 
     def _status(self) -> ClusterStatus | None:
         try:
-            with Client(self.addresses, timeout_seconds=ASK_SECONDS) as client:
+            with Client(self.addresses, timeout_seconds=ASK_SECONDS, tls=self._tls) as client:
                 return client.status()
         except MeteoraError:
             return None

@@ -32,11 +32,14 @@ class Plan:
     growing_keys: tuple[int, ...] = (10_000, 100_000, 1_000_000)
     growing_connections: tuple[int, ...] = (1, 10, 100, 1_000)
     growing_nodes: tuple[int, ...] = (1, 3, 5)
-    watchers: tuple[int, ...] = (1, 100, 1_000, 10_000)
-    leases: int = 100_000
+    objects: int = 100_000
+    """Objects of the Kubernetes workload."""
+    leases: int = 10_000
+    systems: tuple[str, ...] = ("meteora", "etcd")
+    """The systems that run the workloads."""
     restart_keys: int = 1_000_000
     catch_up_bytes: int = 1 << 30
-    steady_seconds: float = 300.0
+    steady_seconds: float = 1_800.0
     calls: int = 4_000
     """Measured calls of each shape in each turn."""
     shapes: tuple[str, ...] = ()
@@ -50,6 +53,7 @@ class Plan:
             "rounds": f"{self.rounds}; {self.long_rounds} of growth, restart, catch-up, longer values; steady 1",
             "each load": f"{self.seconds:g} s after {self.warm_up_seconds:g} s of warm-up",
             "each shape": f"{self.calls} calls in each of {self.long_rounds} rounds",
+            "workloads": f"{self.objects} objects; {self.leases} leases",
             "keys": f"{self.keys} of 16 bytes, each written before, picked at random; values are random bytes",
         }
 
@@ -68,7 +72,7 @@ QUICK: Final = Plan(
     growing_keys=(500, 2_000),
     growing_connections=(1, 10),
     growing_nodes=(1, 3),
-    watchers=(1, 20),
+    objects=2_000,
     leases=500,
     restart_keys=2_000,
     catch_up_bytes=4 << 20,

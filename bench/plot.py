@@ -21,8 +21,7 @@ WIDTH_INCHES: Final = 9.0
 
 def save(results: Results, path: Path) -> None:
     """Writes a PNG. Nothing if there is nothing to show."""
-    beside = [each for each in TARGETS if each.theirs is not None and each.theirs.system != "meteora"]
-    reached = [(each, ratio) for each in beside if (ratio := each.reached(results)) is not None]
+    reached = [(each, ratio) for each in TARGETS if (ratio := each.reached(results)) is not None]
     heights = [BASE_INCHES + BAR_INCHES * len(reached)] if reached else []
     heights += [TIMELINE_INCHES] if results.timelines else []
     if not heights:
@@ -41,7 +40,7 @@ def save(results: Results, path: Path) -> None:
 def _draw_targets(panel: Any, reached: Sequence[tuple[Target, float]]) -> None:
     for place, (target, ratio) in enumerate(reached):
         # Less is better for a latency: so a longer bar is always better.
-        advantage, wanted = (ratio, target.limit) if target.is_least else (1 / ratio, 1 / target.limit)
+        advantage, wanted = (ratio, target.limit) if target.measure.higher_is_better else (1 / ratio, 1 / target.limit)
         panel.barh(place, advantage - 1, left=1, height=0.7, color=COLOURS["meteora" if advantage >= 1 else "redis"])
         panel.plot([wanted, wanted], [place - 0.45, place + 0.45], color="black", linewidth=2)
         panel.text(max(advantage, wanted, 1), place, f"  {advantage:.2f}", va="center", fontsize=8)

@@ -27,8 +27,9 @@ THROUGHPUT: Final = Measure("throughput", "requests/s", higher_is_better=True)
 P50: Final = Measure("p50", "ms")
 P99: Final = Measure("p99", "ms")
 P999: Final = Measure("p99.9", "ms")
+LONGEST: Final = Measure("longest wait", "ms")
 MEMORY: Final = Measure("memory of the largest node", "MiB")
-EVENTS: Final = Measure("events", "events/s", higher_is_better=True)
+DISK: Final = Measure("disk of a node", "MiB")
 DURATION: Final = Measure("time", "s")
 ELECTIONS: Final = Measure("elections", "")
 CPU: Final = Measure("server CPU", "µs/request")
@@ -37,7 +38,7 @@ OF_BASELINE: Final = Measure("server CPU, relative to another Meteora", "")
 
 MEASURES: Final = {
     each.name: each
-    for each in (THROUGHPUT, EVENTS, P50, P99, P999, MEMORY, DURATION, ELECTIONS, CPU, OF_PLAIN, OF_BASELINE)
+    for each in (THROUGHPUT, P50, P99, P999, LONGEST, MEMORY, DISK, DURATION, ELECTIONS, CPU, OF_PLAIN, OF_BASELINE)
 }
 
 Sample = Mapping[tuple[str, Measure], float]

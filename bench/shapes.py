@@ -4,6 +4,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
+from ssl import SSLContext
 from typing import Any, Final, NamedTuple
 
 from bench import payloads, request_shapes
@@ -93,7 +94,7 @@ def fill(address: str, keys: int) -> None:
     call_all(address, PEAK, [_call("/etcdserverpb.Lease/LeaseGrant", grant) for grant in grants])
 
 
-def enable_auth(address: str) -> bytes:
+def enable_auth(address: str, tls: SSLContext | None = None) -> bytes:
     """Enable auth, and return the token of a user who is not root and may use the keys of the loads."""
     permission = auth_pb2.Permission(permType=auth_pb2.Permission.READWRITE, key=b"0", range_end=b"p")
     steps = [
@@ -106,7 +107,8 @@ def enable_auth(address: str) -> bytes:
         ("AuthEnable", etcd.AuthEnableRequest()),
         ("Authenticate", etcd.AuthenticateRequest(name=USER, password=PASSWORD)),
     ]
-    replies = call_all(address, LONE, [_call(f"/etcdserverpb.Auth/{method}", request) for method, request in steps])
+    calls = [_call(f"/etcdserverpb.Auth/{method}", request) for method, request in steps]
+    replies = call_all(address, LONE, calls, tls)
     return etcd.AuthenticateResponse.FromString(replies[-1]).token.encode()
 
 

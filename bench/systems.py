@@ -64,7 +64,7 @@ class Cluster(Protocol):
         ...
 
 
-SYSTEMS: Final[Mapping[str, Callable[[int, Path], Cluster]]] = {"meteora": MeteoraCluster, "etcd": EtcdCluster}
+SYSTEMS: Final[Mapping[str, Callable[..., Cluster]]] = {"meteora": MeteoraCluster, "etcd": EtcdCluster}
 """Those that take turns, in their order."""
 
 

@@ -13,7 +13,7 @@ def test_without_words_the_default_parts_are_run() -> None:
 
 
 def test_parts_are_run_in_their_own_order_each_once() -> None:
-    assert chosen_parts(["half-load", "throughput", "half-load"]) == ["throughput", "half-load"]
+    assert chosen_parts(["python", "throughput", "python"]) == ["throughput", "python"]
 
 
 def test_all_parts_can_be_asked_for() -> None:
@@ -21,7 +21,7 @@ def test_all_parts_can_be_asked_for() -> None:
 
 
 def test_an_unknown_part_is_refused_with_those_that_there_are() -> None:
-    with pytest.raises(ValueError, match="no part nonsense: choose from throughput"):
+    with pytest.raises(ValueError, match="no part nonsense: choose from kubernetes"):
         chosen_parts(["nonsense"])
 
 

@@ -1,11 +1,11 @@
 import pytest
 
-from bench import report, throughput
-from bench.plan import PEAK, workload
-from bench.results import MEMORY, THROUGHPUT, Results
+from bench import report
+from bench.results import THROUGHPUT, Results
 from bench.targets import TARGETS, Target
+from bench.workloads import coordination
 
-PUT = workload("put", 3, 64, PEAK)
+PUT = "small puts"
 
 
 def named(name: str) -> Target:
@@ -14,7 +14,7 @@ def named(name: str) -> Target:
 
 def results(ours: float, theirs: float) -> Results:
     found = Results({}, {}, {})
-    found.add(throughput.PART, {"meteora": [{(PUT, THROUGHPUT): ours}], "etcd": [{(PUT, THROUGHPUT): theirs}]})
+    found.add(coordination.PART, {"meteora": [{(PUT, THROUGHPUT): ours}], "etcd": [{(PUT, THROUGHPUT): theirs}]})
     return found
 
 
@@ -28,14 +28,13 @@ def test_a_target_that_was_not_measured_is_not_reached() -> None:
 
 @pytest.mark.parametrize(("ours", "verdict"), [(60.0, "met"), (20.0, "**missed**")])
 def test_a_report_says_which_targets_were_met_and_which_missed(ours: float, verdict: str) -> None:
-    (line,) = [line for line in report.markdown(results(ours, 20.0)).splitlines() if "at least 2.5 x" in line]
+    (line,) = [line for line in report.markdown(results(ours, 20.0)).splitlines() if line.startswith(f"| {PUT}") and "at least" in line]
     assert line.rstrip("| ").endswith(verdict)
 
 
 def test_of_what_should_be_little_the_limit_is_the_most() -> None:
-    target = named("memory of an idle node")
-    assert target.ours.measure == MEMORY
-    assert [target.is_met(119.0), target.is_met(121.0)] == [True, False]
+    target = named("a lone put: p50")
+    assert [target.is_met(1.19), target.is_met(1.21)] == [True, False]
 
 
 def test_no_two_targets_have_one_name() -> None:

@@ -1,0 +1,202 @@
+"""The requests of Kubernetes' API server: updates under a watch, lists, counts, events on leases, and deletes."""
+
+import asyncio
+import time
+from functools import partial
+from itertools import count
+from typing import Final
+
+from bench.results import DURATION, LONGEST, P50, P99
+from bench.workloads.observers import observing, prober, stamp, watcher
+from bench.workloads.store import delete_op, expect, for_each, prefixed, put_op, unchanged, watch_request
+from bench.workloads.turn import Turn, meanwhile, milliseconds_at
+from meteora.pb.etcd import rpc_pb2 as etcd
+
+PODS, NODES, EVENTS = b"/registry/pods/", b"/registry/nodes/", b"/registry/events/"
+"""In the order of keys the nodes come right before the pods."""
+
+OBJECT_BYTES: Final = (2_000, 10_000)
+EVENT_BYTES: Final = (500, 1_000)
+PAGE_KEYS: Final = 500
+KEYS_AT_ONCE: Final = 100
+CAUGHT_UP_EVENTS: Final = 5_000
+WRITES_BESIDE: Final = 300
+"""Updates a second beside lists, counts and compactions."""
+
+PART: Final = "Kubernetes"
+FILL: Final = "100 new objects"
+UPDATES: Final = {64: "updates, 64 writers", 300: "updates, 300 writers"}
+CATCH_UP: Final = "a watch catches up beside updates"
+LISTS: Final = "pages of 500"
+PAST_LISTS: Final = "pages of 500 of the past, beside updates"
+COUNTS: Final = "counts of all objects"
+COLD_GETS: Final = "gets of any object"
+LEASED: Final = "events on a lease"
+COMPACTION: Final = "updates during a compaction"
+SIZE: Final = "a node"
+BESIDE_DELETED: Final = "a range beside the deleted objects"
+OVER_DELETED: Final = "a range over the deleted objects"
+LARGE_DELETE: Final = "puts during a delete of half of the objects"
+HEAVY: Final = (UPDATES[64], LISTS, PAST_LISTS, COUNTS, COMPACTION)
+
+
+def delay_of(load: str) -> str:
+    """Return the name of the watch's delay under a load."""
+    return f"watch under {load}"
+
+
+def get_beside(load: str) -> str:
+    """Return the name of the small get's latency beside a load."""
+    return f"small get beside {load}"
+
+
+async def run(turn: Turn) -> None:
+    """Run all loads, one after another, on the same objects."""
+    objects = _Objects(turn)
+    await objects.fill()
+    async with observing(prober, turn.store.access) as gets:
+        await objects.update_under_a_watch()
+        await objects.read()
+        await objects.compact()
+    for load in HEAVY:
+        turn.note_latency(get_beside(load), P50, 0.5, gets, load)
+        turn.note_latency(get_beside(load), P99, 0.99, gets, load)
+    turn.note_size(SIZE)
+    await objects.delete()
+
+
+class _Objects:
+    """The objects, and the mod revisions that the client knows of them."""
+
+    def __init__(self, turn: Turn) -> None:
+        self._turn, self._store, self._random = turn, turn.store, turn.random
+        self._count = turn.plan.objects
+        self._revisions = [0] * self._count
+        self._busy: set[int] = set()
+        # It compresses to about a half.
+        self._material = b"".join(
+            turn.random.randbytes(32) + b'"metadata":{"labels":{"app":""}}' for _ in range(50_000)
+        )
+
+    def _value(self, sizes: tuple[int, int] = OBJECT_BYTES) -> bytes:
+        start = self._random.randrange(len(self._material) - sizes[1])
+        return stamp() + self._material[start : start + self._random.randint(*sizes)]
+
+    async def fill(self) -> None:
+        async def create(first: int) -> None:
+            numbers = range(first, min(first + KEYS_AT_ONCE, self._count))
+            response = await self._store.txn(success=[put_op(_pod(each), self._value()) for each in numbers])
+            self._revisions[numbers.start : numbers.stop] = [response.header.revision] * len(numbers)
+            requests.append(0)
+
+        await self._store.put(key=NODES + b"a")
+        async with self._turn.measured(FILL) as requests:
+            await for_each(range(0, self._count, KEYS_AT_ONCE), create, 4)
+
+    async def _update(self) -> None:
+        while (number := self._random.randrange(self._count)) in self._busy:
+            pass
+        key = _pod(number)
+        self._busy.add(number)
+        response = await self._store.txn(
+            compare=[unchanged(key, self._revisions[number])],
+            success=[put_op(key, self._value())],
+            failure=[etcd.RequestOp(request_range=etcd.RangeRequest(key=key))],
+        )
+        expect(response.succeeded, True, "an update succeeded")
+        self._revisions[number] = response.header.revision
+        self._busy.remove(number)
+
+    async def update_under_a_watch(self) -> None:
+        turn, store, first = self._turn, self._store, self._store.revision + 1
+        for writers, load in UPDATES.items():
+            async with observing(partial(watcher, PODS, 1), store.access) as delays:
+                await turn.load(load, self._update, writers, seconds=2 * turn.plan.seconds)
+                await store.put(key=PODS)
+            turn.note_latency(delay_of(load), P99, 0.99, delays, load)
+        await store.delete(key=PODS)
+        async with meanwhile(self._update, 8, per_second=WRITES_BESIDE):
+            await self._catch_up(max(first, store.revision - CAUGHT_UP_EVENTS))
+
+    async def _catch_up(self, revision: int) -> None:
+        """Watch from a revision until the watch has all updates that were answered."""
+        began, stream = time.monotonic(), self._store.watches()
+        await stream.write(watch_request(**prefixed(PODS), start_revision=revision, prev_kv=True))
+        while revision <= self._store.revision:
+            for event in (await stream.read()).events:
+                expect(event.kv.mod_revision, revision, "the revision of an event")
+                revision += 1
+        stream.cancel()
+        self._turn.sample[CATCH_UP, DURATION] = time.monotonic() - began
+
+    async def read(self) -> None:
+        turn, store = self._turn, self._store
+        await turn.load(LISTS, _Pager(turn, 0).next_page, 1)
+        past = store.revision
+        await for_each(range(2_000), lambda _: self._update(), 64)
+        async with meanwhile(self._update, 8, per_second=WRITES_BESIDE):
+            await turn.load(PAST_LISTS, _Pager(turn, past).next_page, 1)
+            await turn.load(COUNTS, partial(self._count_of, PODS, self._count, count_only=True), 1)
+        await turn.load(COLD_GETS, self._get, 64)
+        lease, numbers = await store.grant(3_600), count()
+
+        async def event() -> None:
+            key = EVENTS + b"%08x" % (next(numbers) * 2654435761 % 2**32)
+            put = put_op(key, self._value(EVENT_BYTES), lease)
+            expect((await store.txn(compare=[unchanged(key, 0)], success=[put])).succeeded, True, "an event is new")
+
+        await turn.load(LEASED, event, 64)
+
+    async def _count_of(self, prefix: bytes, wanted: int, **options: int) -> None:
+        expect((await self._store.range(**prefixed(prefix), **options)).count, wanted, "the count")
+
+    async def _get(self) -> None:
+        number = self._random.randrange(self._count)
+        expect((await self._store.range(key=_pod(number))).kvs[0].mod_revision, self._revisions[number], "a revision")
+
+    async def compact(self) -> None:
+        async with self._turn.measured(COMPACTION) as latencies:
+            async with meanwhile(self._update, 8, latencies, per_second=WRITES_BESIDE):
+                await self._store.compact(self._store.revision)
+                await asyncio.sleep(self._turn.plan.seconds)
+        self._turn.sample[COMPACTION, P99] = milliseconds_at(0.99, latencies)
+
+    async def delete(self) -> None:
+        """Delete half of the objects at once, and the others one by one."""
+        turn, store, keys = self._turn, self._store, sorted(map(_pod, range(self._count)))
+        half, latencies = self._count // 2, list[float]()
+        async with meanwhile(partial(store.put, key=b"/probe"), 1, latencies, per_second=100):
+            deleted = await store.delete(key=keys[half], range_end=prefixed(PODS)["range_end"])
+        expect(deleted.deleted, self._count - half, "deleted keys")
+        turn.sample[LARGE_DELETE, LONGEST] = milliseconds_at(1, latencies)
+        batches = (keys[first : min(first + KEYS_AT_ONCE, half)] for first in range(0, half, KEYS_AT_ONCE))
+        await for_each(batches, lambda batch: store.txn(success=map(delete_op, batch)), 4)
+        # The order keeps both ranges out of Meteora's cache.
+        by_age = {"sort_target": etcd.RangeRequest.CREATE, "sort_order": etcd.RangeRequest.ASCEND}
+        await turn.load(BESIDE_DELETED, partial(self._count_of, NODES, 1, **by_age), 1)
+        await turn.load(OVER_DELETED, partial(self._count_of, PODS, 0, **by_age), 1)
+
+
+class _Pager:
+    """Lists all objects page by page, again and again: at one revision, or each time at that of the first page."""
+
+    def __init__(self, turn: Turn, revision: int) -> None:
+        self._store, self._count = turn.store, turn.plan.objects
+        self._first = self._next = {**prefixed(PODS), "limit": PAGE_KEYS, "revision": revision}
+        self._listed = 0
+
+    async def next_page(self) -> None:
+        page = await self._store.range(**self._next)
+        expect(self._listed + page.count, self._count, "the count of a page")
+        expect(len(page.kvs), min(PAGE_KEYS, page.count), "the keys of a page")
+        revision = self._next["revision"] or page.header.revision
+        expect(max(each.mod_revision for each in page.kvs) <= revision, True, "a page is of its revision")
+        if page.more:
+            self._listed += len(page.kvs)
+            self._next = {**self._next, "key": page.kvs[-1].key + b"\0", "revision": revision}
+        else:
+            self._listed, self._next = 0, self._first
+
+
+def _pod(number: int) -> bytes:
+    return PODS + b"ns-%03d/pod-%08x" % (number % 200, number * 2654435761 % 2**32)
