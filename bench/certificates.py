@@ -8,6 +8,8 @@ from typing import Self
 import grpc
 import trustme
 
+from meteora.client import TlsConfig
+
 
 @dataclass(frozen=True, slots=True)
 class Certificates:
@@ -32,6 +34,10 @@ class Certificates:
         files = {"trusted-ca-file": self.authority, "cert-file": self.certificate, "key-file": self.key}
         flags = [*(f"{name}={path}" for name, path in files.items()), "client-cert-auth"]
         return [f"--{port}{flag}" for port in ("", "peer-") for flag in flags]
+
+    def client_config(self) -> TlsConfig:
+        """Return the settings of Meteora's client."""
+        return TlsConfig(ca_file=self.authority, cert_file=self.certificate, key_file=self.key)
 
     def credentials(self) -> grpc.ChannelCredentials:
         """Return those of a channel of grpcio."""

@@ -43,7 +43,7 @@ class EtcdCluster:
         self._folder = folder
         self._scheme, self._flags = ("https", certificates.flags()) if certificates else ("http", [])
         self._opener = build_opener(
-            ProxyHandler({}), HTTPSHandler(context=certificates and certificates.context("http/1.1"))
+            ProxyHandler({}), HTTPSHandler(context=certificates.context("http/1.1") if certificates else None)
         )
         self._peers = [free_port() for _ in range(nodes)]
         self.nodes: list[ServerProcess] = []

@@ -9,7 +9,7 @@ import grpc
 
 from bench.certificates import Certificates
 from bench.processes import NotReady, ServerProcess, free_port
-from meteora.client import Client, ClusterStatus, TlsConfig
+from meteora.client import Client, ClusterStatus
 from meteora.embedded.process import local_options, stop_all, wait_until
 from meteora.errors import MeteoraError
 from meteora.pb import kv_pb2, kv_pb2_grpc
@@ -38,9 +38,7 @@ class MeteoraCluster:
         self._command = _command(package_folder)
         self._folder = folder
         self._flags = certificates.flags() if certificates else []
-        self._tls = certificates and TlsConfig(
-            ca_file=certificates.authority, cert_file=certificates.certificate, key_file=certificates.key
-        )
+        self._tls = certificates.client_config() if certificates else None
         self._raft_ports: list[int] = []
         self.nodes: list[ServerProcess] = []
         self.addresses: list[str] = []

@@ -155,10 +155,10 @@ class _Objects:
         expect((await self._store.range(key=_pod(number))).kvs[0].mod_revision, self._revisions[number], "a revision")
 
     async def compact(self) -> None:
-        async with self._turn.measured(COMPACTION) as latencies:
-            async with meanwhile(self._update, 8, latencies, per_second=WRITES_BESIDE):
-                await self._store.compact(self._store.revision)
-                await asyncio.sleep(self._turn.plan.seconds)
+        updating = partial(meanwhile, self._update, 8, per_second=WRITES_BESIDE)
+        async with self._turn.measured(COMPACTION) as latencies, updating(latencies):
+            await self._store.compact(self._store.revision)
+            await asyncio.sleep(self._turn.plan.seconds)
         self._turn.sample[COMPACTION, P99] = milliseconds_at(0.99, latencies)
 
     async def delete(self) -> None:

@@ -28,7 +28,11 @@ def test_a_target_that_was_not_measured_is_not_reached() -> None:
 
 @pytest.mark.parametrize(("ours", "verdict"), [(60.0, "met"), (20.0, "**missed**")])
 def test_a_report_says_which_targets_were_met_and_which_missed(ours: float, verdict: str) -> None:
-    (line,) = [line for line in report.markdown(results(ours, 20.0)).splitlines() if line.startswith(f"| {PUT}") and "at least" in line]
+    (line,) = [
+        line
+        for line in report.markdown(results(ours, 20.0)).splitlines()
+        if line.startswith(f"| {PUT}") and "at least" in line
+    ]
     assert line.rstrip("| ").endswith(verdict)
 
 

@@ -229,7 +229,7 @@ async def versions_before_a_promise(call: Watching) -> list[int]:
 async def slow_watch_gets_each_change_before_a_promise(cluster: Cluster) -> None:
     await grow(cluster, 1)
     call = await watch(cluster, cluster.machines[1])
-    count = 5 * MAX_STREAM_BYTES // 200_000
+    count = (MAX_STREAM_BYTES + (4 << 20)) // 200_000
     for _ in range(count):
         await transact(cluster, Put(b"key", b"." * 200_000))
     assert await versions_before_a_promise(call) == [*range(1, count + 1)]

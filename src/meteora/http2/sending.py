@@ -2,7 +2,7 @@
 
 Invariants:
 
-- Frames are written in the order of the calls, in one write per iteration of the event loop.
+- Frames are written in the order of the calls, in one write per iteration of the event loop unless they are long.
 - No data exceeds the peer's windows, and streams take turns, a frame each.
 - The answers that a peer can cause have a limit: a peer that does not read them is disconnected.
 """
@@ -38,6 +38,9 @@ MAX_CONTROL_BYTES: Final = 4 << 20
 _WRITE_BYTES: Final = 512 << 10
 """Bytes of data in one write. The rest waits in the streams, which can still drop it."""
 
+_TURN_BYTES: Final = 2 << 20
+"""Bytes of data in one iteration of the event loop, if the socket takes them: the events of one write to the log."""
+
 _TCP_INFO: Final = 11
 _ROUND_TRIP: Final = struct.Struct("=68xI")
 """Linux: the socket option with facts about a connection, and the position of `tcpi_rtt` in it, in microseconds."""
@@ -60,7 +63,7 @@ class Sender(StreamOwner):
         self.send_window = frames.DEFAULT_WINDOW_BYTES
         self._transport: asyncio.Transport
         self._out: list[bytes | memoryview] = []
-        self._out_bytes = 0
+        self._out_bytes = self._turn_bytes = 0
         self._control_frames = self._control_bytes = 0
         """Control frames that were written while the transport was paused."""
         self._is_flush_due = self._is_paused = self._is_table_emptied = self._is_closing = False
@@ -154,14 +157,18 @@ class Sender(StreamOwner):
 
     def flush(self) -> None:
         """Write to the socket now, without waiting for the end of the iteration."""
+        self._write_out()
+        self._turn_bytes = 0
+        if self._waiting and not self._is_paused:
+            self._pump_waiting()
+
+    def _write_out(self) -> None:
         if self._out:
             data = b"".join(self._out)
             self._out.clear()
-            self._out_bytes = 0
+            self._turn_bytes, self._out_bytes = self._turn_bytes + self._out_bytes, 0
             if not self._transport.is_closing():
                 self._transport.write(data)
-        if self._waiting and not self._is_paused:
-            self._pump_waiting()
 
     def write_headers(self, stream_id: int, block: bytes, *, is_end: bool) -> None:
         """Write a block of headers, in as many frames as it needs."""
@@ -187,7 +194,10 @@ class Sender(StreamOwner):
     def _pump_waiting(self) -> None:
         """Send a frame of each stream in turn, as long as data may be sent."""
         waiting = self._waiting
-        while waiting and not self._is_paused and self._out_bytes < _WRITE_BYTES:
+        while waiting and not self._is_paused and self._turn_bytes + self._out_bytes < _TURN_BYTES:
+            if self._out_bytes >= _WRITE_BYTES:
+                self._write_out()
+                continue
             stream_id, stream = next(iter(waiting.items()))
             if self.send_window <= 0 and stream.queue and stream.queue[0]:
                 break

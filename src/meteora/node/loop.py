@@ -47,6 +47,7 @@ from meteora.node.requests.forwarded import ForwardedProposals
 from meteora.node.requests.reads import PendingRead, Place, Query, ReadRounds
 from meteora.node.requests.writes import PendingWrites
 from meteora.node.settings import NodeSettings
+from meteora.node.watch.precedence import Precedence
 from meteora.raft import Entry, EntryKind, Fetch, HardState, Message, MessageKind, Persist, RawNode, Ready
 from meteora.raft.errors import Compacted, ProposalDropped
 from meteora.state.keyspace.cache.view import NotCached
@@ -83,6 +84,7 @@ class MainLoop:
     membership: Membership
     leadership: Leadership
     leases: Leases
+    precedence: Precedence
     feature_level: FeatureLevel
     snapshot_sending: SnapshotSending
     snapshot_taking: SnapshotTaking
@@ -161,7 +163,8 @@ class MainLoop:
                 self.raw.step(message)
         if not self.log_write.is_under_way and not is_stalled:
             self.leases.propose()
-            self._propose()
+            if not self.precedence.holds_writes:
+                self._propose()
         if self.reads.wants_round and self.raw.leader_id:
             self.raw.read_index(self.reads.begin_round(self._loop.time()))
 

@@ -181,6 +181,7 @@ class Node:
             log=self._log,
             state_machine=self._state_machine,
             lifecycle=self._lifecycle,
+            precedence=self.watches.precedence,
             writes=self._writes,
             reads=self._reads,
             changes=self._pending_changes,

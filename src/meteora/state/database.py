@@ -255,11 +255,11 @@ class StateDatabase:
             throttle.hurry()
             on_gone(lambda _: throttle.abandon())
 
-            def step() -> None:
+            def take_steps(_: int) -> None:
                 self._has_read_on = True
                 throttle.step()
 
-            return await self._long_reader.run(_result, self.rocks, query, step)
+            return await self._long_reader.run(_result, self.rocks, query, take_steps)
 
     def has_read_on(self) -> bool:
         """Return whether long reads have got on since the last call."""
@@ -272,6 +272,7 @@ class StateDatabase:
         None if `abandon` was called before the end.
         """
         with self._throttled() as throttle, suppress(Abandoned):
+            throttle.hurry()
             return await self._scanner.run(query, self.rocks, throttle.step)
         return None
 
@@ -307,8 +308,8 @@ class StateDatabase:
         """About the size on disk. Deleted data counts until it is merged."""
         return self.rocks.stored_bytes()
 
-    async def reclaim(self, free_bytes: float, history_bytes: int = 0) -> int:
-        """Free the disk space of deleted and replaced records. `history_bytes` is the size of the kept history.
+    async def reclaim(self, free_bytes: float, history_bytes: int = 0, first_key: bytes = b"") -> int:
+        """Remove deleted and replaced records from `first_key` on. `history_bytes` is the size of the kept history.
 
         Return 0, or the bytes that this needs if `free_bytes` are too few. The work ends early if `abandon` is called.
         Raises `DiskFull` or `DiskFailure`.
@@ -319,7 +320,7 @@ class StateDatabase:
                 before = _table_bytes(rocks)
                 await self.flush()
                 free_bytes -= max(_table_bytes(self.rocks) - before, 0)
-            return await self._merger.run(_merge, rocks, throttle, free_bytes, history_bytes)
+            return await self._merger.run(_merge, rocks, throttle, free_bytes, history_bytes, first_key)
         return 0
 
     # Snapshots
@@ -416,8 +417,8 @@ class _Brief:
     def __init__(self) -> None:
         self._left = BRIEF_RECORDS
 
-    def step(self) -> None:
-        self._left -= 1
+    def take_steps(self, count: int) -> None:
+        self._left -= count
         if self._left < 0:
             raise _TooLong
 
@@ -425,7 +426,7 @@ class _Brief:
 def _results(rocks: Rocks, queries: Sequence[Callable[[View, Revisions], Any]]) -> tuple[list[Any], list[Run]]:
     results: list[Any] = []
     runs: list[Run] = []
-    with viewed(rocks, _Brief().step) as (view, revisions):
+    with viewed(rocks, _Brief().take_steps) as (view, revisions):
         if isinstance(view, SteppedView):
             view.runs = runs
         for query in queries:
@@ -439,8 +440,8 @@ def _results(rocks: Rocks, queries: Sequence[Callable[[View, Revisions], Any]]) 
     return results, runs
 
 
-def _result(rocks: Rocks, query: Callable[[View, Revisions], T], step: Callable[[], None]) -> T:
-    with viewed(rocks, step) as (view, revisions):
+def _result(rocks: Rocks, query: Callable[[View, Revisions], T], take_steps: Callable[[int], None]) -> T:
+    with viewed(rocks, take_steps) as (view, revisions):
         try:
             return query(view, revisions)
         except (RequestError, Abandoned) as error:
@@ -453,14 +454,14 @@ def _table_bytes(rocks: Rocks) -> int:
     return rocks.property_value("total-sst-files-size") or 0
 
 
-def _merge(rocks: Rocks, throttle: Throttle, free_bytes: float, history_bytes: int) -> int:
+def _merge(rocks: Rocks, throttle: Throttle, free_bytes: float, history_bytes: int, first_key: bytes) -> int:
     # The database is open unless this raises: `discard` abandons the work first, and then waits for the threads.
     throttle.pause()
     tables = rocks.tables()
     needed_bytes = merging_bytes(tables, rocks.property_value("base-level") or 0)
     max_table_bytes = _table_bytes(rocks) + free_bytes
     all_parts_fit = cache(lambda: live_data_fit(rocks, free_bytes - history_bytes, throttle.step))
-    for lower, upper in parts_to_merge(tables):
+    for lower, upper in parts_to_merge(tables, first_key):
         throttle.pause()
         if _table_bytes(rocks) + needed_bytes > max_table_bytes and not all_parts_fit():
             return needed_bytes

@@ -308,6 +308,11 @@ class StateMachine:
         return self._store.history_size
 
     @property
+    def deletions(self) -> int:
+        """See `Keyspace.deletions`. An installed snapshot begins anew."""
+        return self._store.keyspace.deletions if isinstance(self._store, KeyspaceStore) else 0
+
+    @property
     def leases(self) -> Mapping[int, Lease]:
         """The leases by id; none below the feature level of revisions."""
         return self._store.leases.times

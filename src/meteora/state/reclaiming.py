@@ -21,7 +21,7 @@ DELETION_BYTES: Final = 40
 """Bytes that the history needs for a deleted key, beside the old version and the copies of the key."""
 
 
-def parts_to_merge(tables: Sequence[Table]) -> Iterator[KeyRange]:
+def parts_to_merge(tables: Sequence[Table], first_key: bytes = b"") -> Iterator[KeyRange]:
     """Return the parts that may have removed records. A part is the keys of one table of the lowest level.
 
     So each merge is short, and a stop need not wait for all.
@@ -29,7 +29,7 @@ def parts_to_merge(tables: Sequence[Table]) -> Iterator[KeyRange]:
     lowest = max((table.level for table in tables), default=0)
     waiting = [table for table in tables if table.deletions or table.level < lowest or not table.level]
     starts = sorted(table.first_key for table in tables if table.level == lowest)
-    for lower, upper in pairwise([b"", *starts[1:], END]):
+    for lower, upper in pairwise([first_key, *(start for start in starts[1:] if start > first_key), END]):
         if any(table.first_key < upper and table.last_key >= lower for table in waiting):
             yield lower, upper
 

@@ -136,10 +136,10 @@ def decode_revisions(record: bytes | None) -> Revisions | None:
 
 
 @contextmanager
-def viewed(database: Rocks, step: Callable[[], None] | None = None) -> Iterator[tuple[View, Revisions]]:
+def viewed(database: Rocks, take_steps: Callable[[int], None] | None = None) -> Iterator[tuple[View, Revisions]]:
     """The keyspace of a state as it is now, and what it says of its revisions.
 
-    `step` is called for each record that is read of it. Raises `ChangeRefused` if the state has no revisions: its node
+    For `take_steps` see `SteppedView`. Raises `ChangeRefused` if the state has no revisions: its node
     has just joined, or the cluster is below their feature level.
     """
     view = database.view()
@@ -151,7 +151,7 @@ def viewed(database: Rocks, step: Callable[[], None] | None = None) -> Iterator[
                 "one must have caught up"
             )
         is_converting = view.get(UNCONVERTED_KEY) is not None
-        stepped: View = view if step is None else SteppedView(view, step)
+        stepped: View = view if take_steps is None else SteppedView(view, take_steps)
         yield UnconvertedView(stepped) if is_converting else stepped, revisions
     finally:
         view.close()

@@ -3,11 +3,11 @@
 Rule: nothing else imports rocksdict, because rocksdict has edges that give wrong answers without an error. This module
 knows them, and a test for each (tests/unit/storage/test_rocks.py) tells when a new version changes one:
 
-- the bounds of an iterator are borrowed, not copied, and the lower one sets the upper: no bounds are ever set, scans
-  compare keys;
+- the bounds of an iterator are borrowed, not copied, and the lower one sets the upper: a `_Cursor` keeps its upper
+  bound alive, and has no lower one;
 - its own iterators end at a corrupt block as if there were no more: `Scan` asks for the status before it believes in
   an end;
-- the iterators of its snapshots show later writes: a `View` has ordinary ones, made at the instant of its snapshot;
+- the iterators of its snapshots show later writes: a `View` has ordinary ones, made before any later write;
 - a database with a live iterator does not close, and says nothing: `Rocks` ends its scans first;
 - opening again takes the options of the default column family from disk, not the ones given (and an 8 MiB cache with
   them): they are given by the column family's name;
@@ -16,8 +16,8 @@ knows them, and a test for each (tests/unit/storage/test_rocks.py) tells when a 
 - every failure is a plain `Exception` with a text: `_classified` reads it, once.
 
 `Rocks.write`, `get`, `ingest`, the opening and all of `TableWriter` hold the GIL while RocksDB works; `flush`,
-`merge`, `close` and `get_many` release it. Opening and `ingest` wait for a few fsyncs of little data, some 10 ms.
-Any thread may call anything, but `close` wants to be alone, and a `Scan` belongs to one thread.
+`merge`, `close`, `get_many` and `View.get_fixed` release it. Opening and `ingest` wait for a few fsyncs of little data,
+some 10 ms. Any thread may call anything, but `close` wants to be alone, and a `Scan` belongs to one thread.
 """
 
 from __future__ import annotations
@@ -27,7 +27,8 @@ import os
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from itertools import islice
+from itertools import chain, islice, takewhile
+from operator import itemgetter
 from pathlib import Path
 from typing import Final, NamedTuple
 from weakref import WeakSet
@@ -79,8 +80,11 @@ MAX_SKIPPED: Final = 100
 MAX_SCANS_OF_VIEW: Final = 6
 """Scans of one view that may be open at a time. Reads need up to three; a view makes an iterator for each at once."""
 
-COUNTED_IN_STEP: Final = 16
-"""Pairs that `View.count` passes in the time in which a scan reads a few."""
+MAX_KEPT_CURSORS: Final = 8
+"""Iterators with a bound that a view keeps for later scans."""
+
+COUNTED_IN_STEP: Final = 256
+"""Pairs that `View.count` passes in one go: some 0.1 ms."""
 
 CORRUPTION_ADVICE: Final = (
     "The files are kept as they are. Remove this node from the cluster, and let it join anew with an empty directory; "
@@ -177,90 +181,133 @@ class WriteBatch:
         return self._raw
 
 
+class _Cursor(NamedTuple):
+    """An iterator. Without a bound, its last step in a range passes all deleted keys that follow, with the GIL held."""
+
+    iterator: RdictIter
+    bound: bytes | None
+
+
+def _cursor(database: Rdict, bound: bytes | None, *, fills_cache: bool, max_skipped: int = 0) -> _Cursor:
+    options = ReadOptions()
+    # Its stub has no argument.
+    options.fill_cache(fills_cache)  # type: ignore[call-arg]
+    options.set_max_skippable_internal_keys(max_skipped)
+    if bound is not None:
+        options.set_iterate_upper_bound(bound)
+    return _Cursor(database.iter(options), bound)
+
+
 class Scan(Iterator[tuple[bytes, bytes]]):
     """The (key, value) pairs with lower <= key < upper, ascending, or descending if `backwards`.
 
     Sees the database as it was when the scan was made. Ends only where the data ends: anything unreadable raises.
     """
 
-    __slots__ = (
-        "__weakref__",
-        "_backwards",
-        "_exhausted",
-        "_has_begun",
-        "_iterator",
-        "_lower",
-        "_path",
-        "_upper",
-        "free",
-    )
+    __slots__ = ("__weakref__", "_cursor", "_exhausted", "_keys", "_pairs", "_path", "release")
 
-    def __init__(self, path: Path, iterator: RdictIter, lower: bytes, upper: bytes, backwards: bool) -> None:
-        self.free: list[RdictIter] | None = None
-        """Gets the iterator at the end."""
+    def __init__(self, path: Path, cursor: _Cursor, lower: bytes, upper: bytes, backwards: bool) -> None:
+        self.release: Callable[[_Cursor], None] | None = None
+        """Gets the cursor at the end."""
         self._path = path
-        self._lower = lower
-        self._upper = upper
-        self._backwards = backwards
         self._exhausted = False
-        self._has_begun = False
-        self._iterator: RdictIter | None = iterator
-        if not backwards:
+        self._cursor: _Cursor | None = cursor
+        iterator = cursor.iterator
+        if backwards:
+            iterator.seek_for_prev(upper)
+            if iterator.key() == upper:
+                iterator.prev()
+        else:
             iterator.seek(lower)
-            return
-        iterator.seek_for_prev(upper)
-        if iterator.valid() and iterator.key() == upper:
-            iterator.prev()
+        # These run no Python code. Each key begins with its move, because there may be many deleted pairs behind the
+        # last one that the caller wants. An iterator without a key must not move: it would crash.
+        moves = chain([None], iter(iterator.prev if backwards else iterator.next, False))
+        keys: Iterator[bytes] = map(itemgetter(1), zip(moves, iter(iterator.key, None), strict=False))
+        self._keys = keys if cursor.bound else takewhile(lower.__le__ if backwards else upper.__gt__, keys)
+        self._pairs: Iterator[tuple[bytes, bytes]] = zip(self._keys, iter(iterator.value, None), strict=False)
 
     def __next__(self) -> tuple[bytes, bytes]:
-        if self._exhausted:
+        pair = next(self._pairs, None)
+        if pair is None:
+            self._end()
             raise StopIteration
-        iterator = self._iterator
-        if iterator is None:
-            raise InvariantViolation(f"a scan of {self._path} was closed before its end")
-        # Only now, because there may be many deleted pairs behind the last one that the caller wants.
-        if self._has_begun:
-            iterator.prev() if self._backwards else iterator.next()
-        self._has_begun = True
-        if not iterator.valid():
-            self._raise_unless_at_the_end(iterator)
-        else:
-            key: bytes = iterator.key()
-            if self._lower <= key < self._upper:
-                value: bytes = iterator.value()
-                return key, value
-        self._exhausted = True
-        self.close()
-        raise StopIteration
+        return pair
 
-    def _raise_unless_at_the_end(self, iterator: RdictIter) -> None:
+    def page(self, count: int) -> list[tuple[bytes, bytes]]:
+        """Return the next pairs, at most `count`."""
+        pairs = list(islice(self._pairs, count))
+        if len(pairs) < count:
+            self._end()
+        return pairs
+
+    def skip(self, count: int) -> int:
+        """Pass the next pairs, at most `count`, and return their number."""
+        passed = len(list(islice(self._keys, count)))
+        if passed < count:
+            self._end()
+        return passed
+
+    def _end(self) -> None:
+        """Raise unless the data ends here."""
+        if self._exhausted:
+            return
+        if self._cursor is None:
+            raise InvariantViolation(f"a scan of {self._path} was closed before its end")
         try:
-            iterator.status()
+            self._cursor.iterator.status()
         except Exception as error:
-            self.close()
             raise _classified(error, self._path) from error
+        finally:
+            self.close()
+        self._exhausted = True
 
     def close(self) -> None:
         """Let go of the database. Going on with a scan that was closed before its end raises `InvariantViolation`."""
-        if self._iterator is not None and self.free is not None:
-            self.free.append(self._iterator)
-        self._iterator = None
+        if self._cursor is not None and self.release is not None:
+            self.release(self._cursor)
+        self._cursor = self.release = None
+        self._keys, self._pairs = iter(()), iter(())
 
     def __del__(self) -> None:
         self.close()
 
 
 class View:
-    """A database as it was when the view was made, for as many reads as belong together. For one thread."""
+    """A database as it was when the view was made, for as many reads as belong together. For one thread.
 
-    __slots__ = ("__weakref__", "_free", "_path", "_scans", "_snapshot")
+    An iterator gets its bound, and its instant, when it is made. So a scan has a bound if nothing was written since the
+    view was made, or if an earlier scan had the same. Else it takes a spare iterator without one.
+    """
 
-    def __init__(self, path: Path, snapshot: Snapshot, iterators: list[RdictIter]) -> None:
-        """Use `Rocks.view`. All of this is of one instant."""
-        self._free = iterators
+    __slots__ = (
+        "__weakref__",
+        "_database",
+        "_fills_cache",
+        "_kept",
+        "_number",
+        "_path",
+        "_scans",
+        "_snapshot",
+        "_spare",
+    )
+
+    def __init__(self, path: Path, database: Rdict, *, fills_cache: bool) -> None:
+        """Use `Rocks.view`."""
         self._path = path
-        self._snapshot: Snapshot | None = snapshot
+        self._database = database
+        self._fills_cache = fills_cache
         self._scans: WeakSet[Scan] = WeakSet()
+        self._kept: dict[bytes, _Cursor] = {}
+        while True:
+            self._number = database.latest_sequence_number()
+            self._snapshot: Snapshot | None = database.snapshot()
+            self._spare = [_cursor(database, None, fills_cache=fills_cache) for _ in range(MAX_SCANS_OF_VIEW)]
+            # Another thread may have written in between.
+            if self._is_latest():
+                return
+
+    def _is_latest(self) -> bool:
+        return self._database.latest_sequence_number() == self._number
 
     def get(self, key: bytes) -> bytes | None:
         """The value of `key`, None if there is none."""
@@ -273,51 +320,60 @@ class View:
             raise _classified(error, self._path) from error
         return value
 
-    def scan(self, lower: bytes, upper: bytes, *, backwards: bool = False) -> Scan:
-        """As `Rocks.scan`. Raises `InvariantViolation` if `MAX_SCANS_OF_VIEW` are open already."""
-        iterator = self._take_iterator()
+    def get_fixed(self, keys: list[bytes]) -> list[bytes | None]:
+        """Return the values of keys that the view has, and that no write changes. Other threads run meanwhile."""
+        self._open()
         try:
-            scan = Scan(self._path, iterator, lower, upper, backwards)
+            values: list[bytes | None] = self._database.get([*keys]) or []
         except Exception as error:
             raise _classified(error, self._path) from error
-        scan.free = self._free
+        return [self.get(key) if value is None else value for key, value in zip(keys, values, strict=True)]
+
+    def scan(self, lower: bytes, upper: bytes, *, backwards: bool = False) -> Scan:
+        """As `Rocks.scan`. May raise `InvariantViolation` if `MAX_SCANS_OF_VIEW` are open already."""
+        self._open()
+        try:
+            scan = Scan(self._path, self._take(None if backwards else upper), lower, upper, backwards)
+        except Exception as error:
+            raise _classified(error, self._path) from error
+        scan.release = self._release
         self._scans.add(scan)
         return scan
 
     def page(self, lower: bytes, upper: bytes, count: int) -> list[tuple[bytes, bytes]]:
         """Return the first `count` pairs with lower <= key < upper."""
-        return list(islice(self.scan(lower, upper), count))
+        return self.scan(lower, upper).page(count)
 
     def count(self, lower: bytes, upper: bytes, step: Callable[[], None] = lambda: None) -> int:
-        """Return how many pairs there are with lower <= key < upper. Calls `step` now and then."""
-        count = 0
-        iterator = self._take_iterator()
-        try:
-            iterator.seek(lower)
-            is_valid, key, go_on = iterator.valid, iterator.key, iterator.next
-            while is_valid() and key() < upper:
-                count += 1
-                go_on()
-                if not count % COUNTED_IN_STEP:
-                    step()
-            if not is_valid():
-                iterator.status()
-        except Exception as error:
-            raise _classified(error, self._path) from error
-        finally:
-            self._free.append(iterator)
-        return count
+        """Return how many pairs there are with lower <= key < upper. Calls `step` after each `COUNTED_IN_STEP`."""
+        scan, count = self.scan(lower, upper), 0
+        while (passed := scan.skip(COUNTED_IN_STEP)) == COUNTED_IN_STEP:
+            count += passed
+            step()
+        return count + passed
 
-    def _take_iterator(self) -> RdictIter:
-        self._open()
-        ensure(bool(self._free), "more than {} scans of a view at a time", MAX_SCANS_OF_VIEW)
-        return self._free.pop()
+    def _take(self, bound: bytes | None) -> _Cursor:
+        if bound in self._kept:
+            return self._kept.pop(bound)
+        if bound is not None and self._is_latest():
+            cursor = _cursor(self._database, bound, fills_cache=self._fills_cache)
+            if self._is_latest():
+                return cursor
+        ensure(bool(self._spare), "more than {} scans of a view at a time", MAX_SCANS_OF_VIEW)
+        return self._spare.pop()
+
+    def _release(self, cursor: _Cursor) -> None:
+        if cursor.bound is None:
+            self._spare.append(cursor)
+        elif len(self._kept) < MAX_KEPT_CURSORS:
+            self._kept[cursor.bound] = cursor
 
     def close(self) -> None:
         """Let go of the database, and end the scans. Reading on raises `InvariantViolation`."""
         for scan in list(self._scans):
             scan.close()
-        self._free.clear()
+        self._spare.clear()
+        self._kept.clear()
         self._snapshot = None
 
     def _open(self) -> Snapshot:
@@ -459,11 +515,9 @@ class Rocks:
 
         A long one should not fill the cache: what others read is worth more there.
         """
-        options = ReadOptions()
-        # Its stub has no argument.
-        options.fill_cache(fills_cache)  # type: ignore[call-arg]
         try:
-            scan = Scan(self._path, self._database.iter(options), lower, upper, backwards)
+            cursor = _cursor(self._database, None if backwards else upper, fills_cache=fills_cache)
+            scan = Scan(self._path, cursor, lower, upper, backwards)
         except Exception as error:
             raise _classified(error, self._path) from error
         self._readers.add(scan)
@@ -474,40 +528,21 @@ class Rocks:
 
         Also `limit` if much was deleted there: so the call is quick.
         """
-        options = ReadOptions()
-        options.set_max_skippable_internal_keys(MAX_SKIPPED)
-        count = 0
         try:
-            iterator = self._database.iter(options)
-            iterator.seek(lower)
-            while count < limit and iterator.valid() and iterator.key() < upper:
-                count += 1
-                iterator.next()
-            if count < limit and not iterator.valid():
-                iterator.status()
-        except Exception as error:
-            if str(error).startswith("Result incomplete"):
+            cursor = _cursor(self._database, upper, fills_cache=True, max_skipped=MAX_SKIPPED)
+            return Scan(self._path, cursor, lower, upper, backwards=False).skip(limit)
+        except StorageError as error:
+            if str(error.__cause__).startswith("Result incomplete"):
                 return limit
-            raise _classified(error, self._path) from error
-        return count
+            raise
 
     def view(self, *, fills_cache: bool = True) -> View:
         """All records as they are now. It keeps RocksDB from removing what it merges: close it soon.
 
         What a long one reads should not fill the cache, as in `scan`.
         """
-        database, options = self._database, ReadOptions()
-        # Its stub has no argument.
-        options.fill_cache(fills_cache)  # type: ignore[call-arg]
         try:
-            while True:
-                number = database.latest_sequence_number()
-                snapshot = database.snapshot()
-                iterators = [database.iter(options) for _ in range(MAX_SCANS_OF_VIEW)]
-                # Another thread may have written in between.
-                if number == database.latest_sequence_number():
-                    break
-            view = View(self._path, snapshot, iterators)
+            view = View(self._path, self._database, fills_cache=fills_cache)
         except Exception as error:
             raise _classified(error, self._path) from error
         self._readers.add(view)

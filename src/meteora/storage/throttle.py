@@ -32,7 +32,7 @@ class Throttle:
 
     def __init__(self) -> None:
         self._abandoned = threading.Event()
-        self._pause_at = 0.0
+        self._pause_at: float | None = None
         self._slice_seconds, self._pause_seconds = SLICE_SECONDS, PAUSE_SECONDS
 
     def hurry(self) -> None:
@@ -42,7 +42,9 @@ class Throttle:
     def step(self) -> None:
         """To be called after each small part of the work: pauses if it is time to. Raises `Abandoned`."""
         now = time.perf_counter()
-        if now >= self._pause_at:
+        if self._pause_at is None and not self._abandoned.is_set():
+            self._pause_at = now + self._slice_seconds
+        elif now >= (self._pause_at or 0):
             self.pause()
 
     def pause(self) -> None:

@@ -27,6 +27,7 @@ _BOUNDS: Final[tuple[tuple[str, tuple[ModuleType, ...], tuple[int, ...]], ...]] 
     ("PAGE_CHANGES", (events,), (1, 10)),
     ("REST_CHANGES", (events,), (1, 10)),
     ("LIVE_BYTES", (watches,), (1_000, 10_000)),
+    ("PART_BYTES", (watches,), (200, 2_000)),
     ("MAX_STREAM_BYTES", (watches,), (500, 5_000)),
     ("MAX_QUEUED_BYTES", (watches,), (2_000, 20_000)),
 )

@@ -108,18 +108,18 @@ class SimulatedBatch(WriteBatch):
 class SimulatedScan(Scan):
     """Pairs of a `SimulatedDatabase` as they were when the scan was made."""
 
-    __slots__ = ("_pairs",)
+    __slots__ = ("_left",)
 
     def __init__(self, pairs: Sequence[tuple[bytes, bytes]]) -> None:
-        self._pairs: Iterator[tuple[bytes, bytes]] | None = iter(pairs)
+        self._left: Iterator[tuple[bytes, bytes]] | None = iter(pairs)
 
     def __next__(self) -> tuple[bytes, bytes]:
-        assert self._pairs is not None, "a scan was closed before its end"
-        return next(self._pairs)
+        assert self._left is not None, "a scan was closed before its end"
+        return next(self._left)
 
     def close(self) -> None:
         """As `Scan`."""
-        self._pairs = None
+        self._left = None
 
 
 class SimulatedView(View):
@@ -133,6 +133,10 @@ class SimulatedView(View):
     def get(self, key: bytes) -> bytes | None:
         """As `View`."""
         return self._pairs.get(key)
+
+    def get_fixed(self, keys: list[bytes]) -> list[bytes | None]:
+        """As `View`."""
+        return [self._pairs.get(key) for key in keys]
 
     def scan(self, lower: bytes, upper: bytes, *, backwards: bool = False) -> Scan:
         """As `View`."""

@@ -10,11 +10,13 @@ from meteora.errors import NotRead
 from meteora.features import OWN_RELEASE, SUPPORTED_LEVEL
 from meteora.node import loop, upkeep
 from meteora.node.requests import reads
+from meteora.node.watch import precedence, watches
 from meteora.state.keyspace.dry_run import would_do
 from meteora.state.keyspace.events import Selection
 from meteora.state.keyspace.history import Span
 from meteora.state.keyspace.query import Query
 from meteora.state.keyspace.reads import read_range
+from meteora.state.keyspace.records import latest_range
 from meteora.state.keyspace.transaction import Compare, Delete, Put, Relation, Target, Transaction
 from tests.unit.node.nodes import Network, running, soon, until
 
@@ -288,5 +290,48 @@ def test_long_read_that_stands_still_ends_by_its_deadline(tmp_path, monkeypatch)
                     await result
             finally:
                 may_go_on.set()
+
+    asyncio.run(story())
+
+
+@pytest.mark.parametrize("is_one_command", [True, False])
+def test_many_deleted_keys_are_soon_out_of_the_way(tmp_path, is_one_command):
+    async def story():
+        async with with_many_keys(tmp_path, 10_000) as one:
+            deletes = [Delete(*MANY)] if is_one_command else [Delete(b"many%d" % each) for each in range(10_000)]
+            await one.node.keyspace.transact(Transaction((), tuple(deletes), ()), soon(60))
+            # The count is 1 as long as it would have to pass many.
+            await until(lambda: one.state_machine.database.rocks.count(*latest_range(*MANY), 1) == 0)
+
+    asyncio.run(story())
+
+
+def test_watch_catches_up_beside_writers_that_never_pause(tmp_path, monkeypatch):
+    # One write to the log has more events than a page.
+    monkeypatch.setattr(watches, "PAGE_BYTES", 100_000)
+    monkeypatch.setattr(watches, "PART_BYTES", 100_000)
+    for name in ("PROMPT_SECONDS", "HOLD_SECONDS", "GAP_SECONDS"):
+        monkeypatch.setattr(precedence, name, 30)
+
+    async def story():
+        async with with_many_keys(tmp_path, 0) as one:
+
+            async def write(key):
+                while True:
+                    await one.node.put(key, bytes(2_000), soon(60))
+
+            writers = [asyncio.create_task(write(b"many%d" % number)) for number in range(300)]
+            await until(lambda: one.node.revision > 1_000)
+            stream = one.node.watches.open()
+            stream.watch(Selection(lambda event: event.pair.value, *MANY), 1)
+            taken = 0
+            while stream.behind and taken < 10_000:
+                taken += sum(len(each.events) for each in (await stream.next()).responses)
+            assert not stream.behind
+            stream.close()
+            await one.put(b"writes go on")
+            for writer in writers:
+                writer.cancel()
+            await asyncio.wait(writers)
 
     asyncio.run(story())

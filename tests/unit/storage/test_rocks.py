@@ -235,10 +235,11 @@ def test_an_exhausted_scan_stays_exhausted(rocks: Rocks) -> None:
     assert (len(list(scan)), list(scan)) == (10, [])
 
 
-def test_count_is_of_the_keys_between_its_bounds(rocks: Rocks) -> None:
+def test_count_is_of_the_keys_between_its_bounds(rocks: Rocks, monkeypatch: pytest.MonkeyPatch) -> None:
     fill(rocks, 50)
     view = rocks.view()
     steps = []
+    monkeypatch.setattr("meteora.storage.rocks.COUNTED_IN_STEP", 10)
     for lower, upper, count in ((7, 9, 2), (0, 50, 50), (40, 99, 10), (9, 7, 0)):
         bounds = numbered_key(lower), numbered_key(upper)
         assert view.count(*bounds, lambda: steps.append(1)) == rocks.count(*bounds, 100) == count
@@ -255,6 +256,33 @@ def test_count_ends_early_where_much_was_deleted(rocks: Rocks) -> None:
     rocks.write(batch)
     assert rocks.count(*EVERYTHING, 5) == 5
     assert next(rocks.scan(*EVERYTHING), None) is None
+
+
+def test_reads_pass_no_deleted_pairs_beyond_their_range(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    options = Options(raw_mode=True)
+    options.create_if_missing(True)
+    options.enable_statistics()
+    monkeypatch.setattr("meteora.storage.rocks._options", lambda _: options)
+    with closing(Rocks(tmp_path, KEY_VALUE)) as rocks:
+        batch = WriteBatch()
+        for key in list(fill(rocks, 1000))[1:]:
+            batch.delete(key)
+        rocks.write(batch)
+        bounds = b"", numbered_key(1)
+        with closing(rocks.view()) as view:
+            assert len(view.page(*bounds, 5)) == len(list(rocks.scan(*bounds))) == 1
+            fill(rocks, 1)
+            assert view.count(*bounds) == 1
+        assert int(options.get_statistics().split("rocksdb.number.iter.skip COUNT : ")[1].split()[0]) < 10
+
+
+def test_view_has_a_fixed_value_that_is_deleted_since(rocks: Rocks) -> None:
+    pairs = fill(rocks, 2)
+    with closing(rocks.view()) as view:
+        batch = WriteBatch()
+        batch.delete(numbered_key(0))
+        rocks.write(batch)
+        assert view.get_fixed(list(pairs)) == list(pairs.values())
 
 
 def test_count_over_a_corrupt_block_raises(tmp_path: Path) -> None:

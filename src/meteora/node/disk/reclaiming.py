@@ -1,16 +1,21 @@
-"""Decides when a node merges its tables to free the disk space of removed data.
+"""Decides when a node merges its tables to be rid of removed data.
 
 RocksDB merges by itself only while it gets writes. A merge can rewrite the whole state, so the node waits until a sweep
 has removed enough: the less space is left, the less is enough.
+
+A scan passes each deleted record of its range until that is merged. So many deletions also cause a merge, of all
+records but the large values.
 """
 
 import asyncio
+import math
 from typing import Final
 
 from meteora.node.disk.disk_space import CHECK_SECONDS, SpaceMonitor
 from meteora.node.lifecycle import Lifecycle
 from meteora.observability.logs import get_logger
 from meteora.observability.sizes import size_text
+from meteora.state.keyspace.records import DELETED
 from meteora.state.machine import StateMachine
 
 LEAST_REMOVED_BYTES: Final = 1 << 20
@@ -23,6 +28,13 @@ REMOVED_SHARE_NEAR_QUOTA: Final = 1 / 100
 
 PAUSE_FACTOR: Final = 9
 """Pause after a merge, as a multiple of the time that it took. A node that is short of space pauses for a second."""
+
+MANY_DELETIONS: Final = 5_000
+"""Deleted records that are worth a merge: a scan passes them in 2 ms."""
+
+DELETIONS_SHARE: Final = 1 / 20
+SAVED_SECONDS: Final = 120.0
+"""The share of the time that such merges may take, and for how long the node saves it up."""
 
 _log = get_logger("node")
 
@@ -42,12 +54,33 @@ class Reclaiming:
         """Earliest time of the next merge, with and without a shortage."""
         self._is_blocked = False
         """Whether the last merge lacked disk space."""
+        self._merged_deletions = -sum(table.deletions for table in state_machine.database.rocks.tables())
+        """Deletions before the last merge. Those that a start finds count as later ones."""
+        self._deletions_at = -math.inf
+        """Earliest time of the next merge because of deletions."""
 
     def check(self, now: float) -> None:
         """Begin a merge, if one is due."""
-        if not self._is_under_way and not self._state_machine.has_work and self._is_due(now):
+        state = self._state_machine
+        if self._is_under_way or state.has_work:
+            return
+        self._merged_deletions = min(self._merged_deletions, state.deletions)
+        if self._is_due(now):
             self._is_under_way = True
             self._lifecycle.own(self._run(now))
+        elif state.deletions - self._merged_deletions >= MANY_DELETIONS and now >= self._deletions_at:
+            self._is_under_way = not self._monitor.is_short and not state.is_applying_long
+            if self._is_under_way:
+                self._lifecycle.own(self._merge_deletions(now))
+
+    async def _merge_deletions(self, began_at: float) -> None:
+        state = self._state_machine
+        self._merged_deletions = state.deletions
+        if not self._lifecycle.is_over:
+            await state.database.reclaim(self._monitor.free_bytes, state.history_size.kept_bytes, DELETED)
+        took_seconds = asyncio.get_running_loop().time() - began_at
+        self._deletions_at = max(self._deletions_at, began_at - SAVED_SECONDS) + took_seconds / DELETIONS_SHARE
+        self._is_under_way = False
 
     def _is_due(self, now: float) -> bool:
         removed_bytes = self._state_machine.history_size.removed_bytes - self._merged_bytes

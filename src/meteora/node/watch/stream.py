@@ -14,13 +14,14 @@ from enum import Enum
 from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from meteora.node.watch.precedence import LastPage
 from meteora.state.keyspace.events import Selection, Told
 
 if TYPE_CHECKING:
     from meteora.node.watch.watches import Watches
 
-MAX_STREAM_BYTES: Final = 1 << 20
-"""Bytes of events that wait for one stream. A single response may be longer."""
+MAX_STREAM_BYTES: Final = 8 << 20
+"""Bytes of events that wait for one stream: those of a few writes to the log. A single response may be longer."""
 
 MAX_ANSWERS: Final = 1_000
 """Answers to requests that wait for one stream. With more, the stream takes no further request."""
@@ -90,6 +91,7 @@ class WatchStream:
         """Those that are not told of changes as they happen, but from the disk."""
         self.size_bytes = 0
         """Bytes of the events that wait."""
+        self.last_page: LastPage | None = None
         self.owes_progress = False
         """Whether an answer about the progress of all watches is due as soon as none is behind."""
         self._queue: deque[bytes | Events | Progress | Compacted] = deque()

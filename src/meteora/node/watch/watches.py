@@ -15,7 +15,7 @@ An installed snapshot has the history, too: all live watches are behind then.
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from heapq import heapify, heappop, heappush
 from itertools import count, islice
@@ -24,6 +24,7 @@ from typing import Final
 
 from meteora.errors import Overloaded, RequestError
 from meteora.node.lifecycle import Lifecycle
+from meteora.node.watch.precedence import LastPage, Precedence
 from meteora.node.watch.stream import (
     ITEM_BYTES,
     MAX_STREAM_BYTES,
@@ -35,6 +36,7 @@ from meteora.node.watch.stream import (
     WatchStream,
 )
 from meteora.state.keyspace.events import (
+    PAGE_BYTES,
     Page,
     Selection,
     Told,
@@ -62,10 +64,14 @@ MAX_WATCHES_BYTES: Final = 256 << 20
 
 WATCH_BYTES: Final = 1024
 
-LIVE_BYTES: Final = 1 << 20
+LIVE_BYTES: Final = 6 << 20
 """Bytes that are encoded for live watches in one step of the event loop, with `EVENT_BYTES` for each event."""
 
 EVENT_BYTES: Final = 256
+
+PART_BYTES: Final = 256 << 10
+PART_REVISIONS: Final = 1_000
+"""Bytes and revisions of the events that a reader takes at once, and the revision that exceeds them."""
 
 WATCHES_AT_ONCE: Final = 1_000
 """Watches for which one page of history is read."""
@@ -153,6 +159,7 @@ class Watches:
         self._served: dict[WatchStream, None] = {}
         """Streams that wait for more, and have watches that are behind."""
         self._is_reading = False
+        self.precedence = Precedence(lifecycle.wake)
         self._full: dict[WatchStream, None] = {}
         """Streams to which events were added beyond a bound in this turn of the event loop."""
         self._asking: dict[WatchStream, bool] = {}
@@ -303,14 +310,18 @@ class Watches:
         for selection, wanted in selected(changes, self._index).items():
             told, size_bytes = self._encoded(selection, wanted, room_bytes) if room_bytes > 0 else (None, 0)
             room_bytes -= size_bytes
-            first_revision = revision_of(wanted[0].new)
             if told is None:
                 for watch in self._members(selection):
-                    self._fall_behind(watch, first_revision)
+                    self._fall_behind(watch, revision_of(wanted[0].new))
                 continue
+            parts = _parts(told)
             for stream, watches in self._groups[selection].items():
-                stream.push_events(Events(tuple(watches), first_revision, told, size_bytes))
-                self._check_size(stream)
+                self._push(stream, tuple(watches), parts)
+
+    def _push(self, stream: WatchStream, watches: Sequence[Watch], parts: list[Events]) -> None:
+        for _, first_revision, responses, size_bytes in parts:
+            stream.push_events(Events(watches, first_revision, responses, size_bytes))
+        self._check_size(stream)
 
     def _encoded(self, selection: Selection, changes: list[Change], room_bytes: int) -> tuple[list[Told] | None, int]:
         """Return the events with their size; None if they are too long for the event loop."""
@@ -320,7 +331,7 @@ class Watches:
         size_bytes = ITEM_BYTES
         for each in told_of(self._state_machine.database.rocks, selection, changes):
             told.append(each)
-            size_bytes += sum(map(len, each.events)) + EVENT_BYTES * len(each.events)
+            size_bytes += _told_bytes(each)
             if size_bytes > room_bytes:
                 return None, size_bytes
         return told, size_bytes
@@ -381,14 +392,21 @@ class Watches:
         return starts
 
     async def _read_for(self, starts: dict[Watch, int]) -> None:
-        page = await self._state_machine.database.read_history(partial(_read_page, _by_selection(starts)))
+        streams = {watch.stream: None for watch in starts}
+        # All streams together must be able to queue the page.
+        max_bytes = max(min(PAGE_BYTES, MAX_QUEUED_BYTES // 2 // len(streams), MAX_STREAM_BYTES // 2), PART_BYTES)
+        self.precedence.begin_page([stream.last_page for stream in streams], self.revision)
+        page = await self._state_machine.database.read_history(partial(_read_page, _by_selection(starts), max_bytes))
         if page is not None:
             self._take(page, starts)
             self._read_rest([watch for watch in starts if self._is_behind(watch)])
-        for watch in starts:
+        for watch, start in starts.items():
             if self._is_behind(watch):
                 self._place(watch)
-        for stream in {watch.stream: None for watch in starts}:
+            told = LastPage(self._loop.time(), self.revision, watch.next_revision - start)
+            watch.stream.last_page = told if self._is_behind(watch) else None
+        self.precedence.end_page(is_behind=any(stream.behind for stream in streams))
+        for stream in streams:
             self._answer_progress(stream)
             if stream.behind and stream.is_read:
                 self.serve_behind(stream)
@@ -418,27 +436,23 @@ class Watches:
                 self.remove(watch)
                 continue
             told.setdefault((watch.selection, start, watch.stream), []).append(watch)
-        shared: dict[tuple[Selection, int], Events | None] = {}
+        shared: dict[tuple[Selection, int], list[Events]] = {}
         for (selection, start, stream), watches in told.items():
             if stream.size_bytes > MAX_STREAM_BYTES:
                 continue
             if (selection, start) not in shared:
                 shared[selection, start] = self._events_of(page, selection, start)
-            events = shared[selection, start]
             for watch in watches:
                 watch.next_revision = max(start, page.next_revisions[selection])
-            if events is not None:
-                stream.push_events(events._replace(watches=watches))
-                self._check_size(stream)
+            self._push(stream, watches, shared[selection, start])
 
-    def _events_of(self, page: Page, selection: Selection, start: int) -> Events | None:
-        """Return one response with all events, which has the current revision in its header."""
-        told = [each for each in page.told[selection] if each.revision >= start]
-        if not told:
-            return None
-        events = [event for each in told for event in each.events]
-        response = Told(max(self.revision, told[-1].revision), events)
-        return Events((), told[0].revision, [response], ITEM_BYTES + sum(map(len, events)))
+    def _events_of(self, page: Page, selection: Selection, start: int) -> list[Events]:
+        """Return events as one response for each part, which has the current revision in its header."""
+        joined = []
+        for part in _parts([each for each in page.told[selection] if each.revision >= start]):
+            events = [event for each in part.responses for event in each.events]
+            joined.append(part._replace(responses=[Told(max(self.revision, part.responses[-1].revision), events)]))
+        return joined
 
     def _restart(self) -> None:
         """Go on after a snapshot was installed: its changes are in its history."""
@@ -505,6 +519,22 @@ def _size_bytes(selection: Selection) -> int:
     return WATCH_BYTES + len(selection.key) + len(selection.end)
 
 
+def _told_bytes(told: Told) -> int:
+    return sum(map(len, told.events)) + EVENT_BYTES * len(told.events)
+
+
+def _parts(told: list[Told]) -> list[Events]:
+    """Split events between revisions. The parts have no watches yet."""
+    parts = []
+    first = size_bytes = 0
+    for end, each in enumerate(told, start=1):
+        size_bytes += _told_bytes(each)
+        if size_bytes >= PART_BYTES or end - first == PART_REVISIONS or end == len(told):
+            parts.append(Events((), told[first].revision, told[first:end], ITEM_BYTES + size_bytes))
+            first, size_bytes = end, 0
+    return parts
+
+
 def _by_selection(starts: dict[Watch, int]) -> dict[Selection, int]:
     """Return the lowest revision for each selection."""
     lowest: dict[Selection, int] = {}
@@ -513,6 +543,6 @@ def _by_selection(starts: dict[Watch, int]) -> dict[Selection, int]:
     return lowest
 
 
-def _read_page(starts: dict[Selection, int], rocks: Rocks, step: Callable[[], None]) -> Page:
+def _read_page(starts: dict[Selection, int], max_bytes: int, rocks: Rocks, step: Callable[[], None]) -> Page:
     with viewed(rocks) as (view, revisions):
-        return read_page(view, revisions, starts, step)
+        return read_page(view, revisions, starts, step, max_bytes)

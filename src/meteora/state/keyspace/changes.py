@@ -71,6 +71,8 @@ class Keyspace:
         self.revision = revision
         self.compacted_revision = compacted_revision
         self.versions = LatestVersions(records)
+        self.deletions = 0
+        """About how many records were deleted since the node started: scans pass them until they are merged."""
         self.history = History()
         self.leases = Leases(leases or {}, attached)
         self.is_bounded = True
@@ -271,6 +273,7 @@ class Keyspace:
 
     def _record_deletion(self, key: bytes, record: bytes) -> None:
         """Add the deletion of a key to the history."""
+        self.deletions += 1
         self._batch.put(deleted_key(key, self.revision), encode_number(self._number))
         self.versions.replace(key, None)
         self._record(key, record, deletion(self.revision))

@@ -27,11 +27,9 @@ from meteora.state.records import is_fully_compacted
 PAGE_CHANGES: Final = 10_000
 """Changes that a page of history goes through, or one revision: some 10 ms."""
 
-PAGE_REVISIONS: Final = 1_000
-"""Revisions with events in a page."""
-
-PAGE_BYTES: Final = 256 * 1024
-"""Bytes of encoded events in a page, and the revision that exceeds them."""
+PAGE_BYTES: Final = 4 << 20
+"""Bytes of encoded events in a page, and the revision that exceeds them. It is more than the writes that a node takes
+while it reads and sends the page."""
 
 REVISION_BYTES: Final = 16 << 20
 """Bytes of encoded events of one long revision. Beyond, only the first selection gets the rest of its events."""
@@ -42,7 +40,8 @@ MAX_REVISION_BYTES: Final = 256 << 20
 JOINED_EVENTS: Final = 1_000
 
 REST_CHANGES: Final = 1_000
-"""Changes that are read on the event loop at most: some 1 ms."""
+REST_BYTES: Final = 2 << 20
+"""Changes that are read on the event loop at most, and bytes of their events: a few milliseconds."""
 
 
 class Event(NamedTuple):
@@ -143,13 +142,24 @@ def _pair(values: Values, key: bytes, record: bytes) -> KeyValue:
 
 
 def read_page(
-    view: View, revisions: Revisions, starts: Mapping[Selection, int], step: Callable[[], None] = lambda: None
+    view: View,
+    revisions: Revisions,
+    starts: Mapping[Selection, int],
+    step: Callable[[], None] = lambda: None,
+    max_bytes: int = PAGE_BYTES,
 ) -> Page:
     """Read a part of the history, each selection from its own revision on. Blocks; for a thread.
 
     Calls `step` after each change.
     """
-    return _page(view, revisions, starts, _changes_since(view, _first(revisions, starts), revisions), step)
+    return _page(
+        view,
+        revisions,
+        starts,
+        _changes_since(view, _first(revisions, starts), revisions),
+        step=step,
+        max_bytes=max_bytes,
+    )
 
 
 def read_rest(view: View, revisions: Revisions, starts: Mapping[Selection, int]) -> Page | None:
@@ -157,9 +167,9 @@ def read_rest(view: View, revisions: Revisions, starts: Mapping[Selection, int])
     rest = _changes_since(view, _first(revisions, starts), revisions)
     changes = list(islice(rest, REST_CHANGES + 1))
     has_previous = any(each.has_previous for each in starts)
-    if len(changes) > REST_CHANGES or long_values_bytes(changes, has_previous=has_previous) > REVISION_BYTES:
+    if len(changes) > REST_CHANGES or long_values_bytes(changes, has_previous=has_previous) > REST_BYTES:
         return None
-    return _page(view, revisions, starts, changes)
+    return _page(view, revisions, starts, changes, step=lambda: None, max_bytes=REST_BYTES)
 
 
 def _first(revisions: Revisions, starts: Mapping[Selection, int]) -> int:
@@ -171,14 +181,16 @@ def _page(
     revisions: Revisions,
     starts: Mapping[Selection, int],
     changes: Iterable[Change],
-    step: Callable[[], None] = lambda: None,
+    *,
+    step: Callable[[], None],
+    max_bytes: int,
 ) -> Page:
     index: RangeIndex[_Reader] = RangeIndex(0)
     readers = {selection: _Reader(selection, start) for selection, start in starts.items()}
     for selection, reader in readers.items():
         index.add(selection.key, selection.end, reader)
     next_revision = revisions.latest + 1
-    read = revisions_told = size_bytes = 0
+    read = size_bytes = 0
     for revision, of_revision in groupby(changes, _revision_of):
         told: list[_Reader] = []
         for change in of_revision:
@@ -191,8 +203,7 @@ def _page(
                 return Page(revisions, dict.fromkeys(readers, revision), earlier, told[0].selection)
         for reader in told:
             reader.end(revision)
-        revisions_told += bool(told)
-        if read >= PAGE_CHANGES or revisions_told >= PAGE_REVISIONS or size_bytes >= PAGE_BYTES:
+        if read >= PAGE_CHANGES or size_bytes >= max_bytes:
             next_revision = revision + 1
             break
     return Page(

@@ -5,7 +5,7 @@ Written by hand, because a message of protobuf for each key takes most of the ti
 
 from typing import Final
 
-from meteora.state.keyspace.records import decode_version, inline_value, is_inline
+from meteora.state.keyspace.records import Version, decode_version, inline_value, is_inline
 
 _SHORT: Final = 1 << 14
 
@@ -39,21 +39,23 @@ def encode_inline(found: list[tuple[bytes, bytes]]) -> list[bytes] | None:
 
 def encode_pair(key: bytes, record: bytes, value: bytes) -> bytes:
     """Return a key with the version in `record`, and this value. Raises `Corruption`."""
-    mod_revision, create_revision, version, _, lease, _ = decode_version(record)
-    # Nearly all numbers are short: a call for each would take as long as all the rest.
-    last, key_bytes, value_bytes = _LAST, len(key), len(value)
-    encoded = b"\x0a%b%b\x10%b\x18%b\x20%b" % (
-        last[key_bytes] if key_bytes < _SHORT else varint(key_bytes),
-        key,
-        last[create_revision] if create_revision < _SHORT else varint(create_revision),
-        last[mod_revision] if mod_revision < _SHORT else varint(mod_revision),
-        last[version] if version < _SHORT else varint(version),
-    )
+    return encode_field(b"\x12", key, decode_version(record), value)
+
+
+def encode_field(tag: bytes, key: bytes, version: Version, value: bytes) -> bytes:
+    """Return a key with its version and value, as the field with this tag. It copies the value once."""
+    mod_revision, create_revision, number, _, lease, _ = version
+    parts = [tag, b"", b"\x0a", varint(len(key)), key, b"\x10", varint(create_revision), b"\x18", varint(mod_revision)]
+    parts += [b"\x20", varint(number)]
     if value:
-        encoded += b"\x2a%b%b" % (last[value_bytes] if value_bytes < _SHORT else varint(value_bytes), value)
+        parts += [b"\x2a", varint(len(value)), value]
     if lease:
-        encoded += b"\x30" + varint(lease & 0xFFFF_FFFF_FFFF_FFFF)
-    return b"\x12%b%b" % (varint(len(encoded)), encoded)
+        parts += [b"\x30", varint(lease & 0xFFFF_FFFF_FFFF_FFFF)]
+    size_bytes = -1
+    for part in parts:
+        size_bytes += len(part)
+    parts[1] = varint(size_bytes)
+    return b"".join(parts)
 
 
 def without_value(pair: bytes) -> bytes:

@@ -10,8 +10,8 @@ first mark of a deletion after that revision.
 """
 
 import sys
+from bisect import bisect_left
 from collections.abc import Callable, Container, Iterator
-from heapq import merge
 from itertools import islice
 from operator import itemgetter
 from typing import Final, NamedTuple, Protocol
@@ -22,7 +22,6 @@ from meteora.state.keyspace.query import Order, Query
 from meteora.state.keyspace.records import (
     CHANGES,
     DELETED,
-    LATEST,
     Version,
     changes_key,
     decode_changes,
@@ -41,16 +40,22 @@ from meteora.state.keyspace.records import (
     revision_of,
     value_key,
 )
-from meteora.state.keyspace.transaction import FROM_KEY
+from meteora.state.keyspace.transaction import FROM_KEY, is_in_range
 
 # As in `meteora.state.command`: half the time of a class's own constructor.
 _new = tuple.__new__
 
-PAGE_KEYS: Final = 1_000
-"""Keys of the present and marks of deletions that are compared at a time."""
+PAGE_KEYS: Final = 256
+"""Keys, and marks of deletions, that are read in one go: no other thread runs meanwhile."""
 
 UNDONE_CHANGES: Final = 1_000
 """Changes that a read of a range undoes. A transaction is followed by a few before its response is made."""
+
+UNDONE_REVISIONS: Final = 200
+"""Revisions after which a read does not begin to undo changes."""
+
+COUNT_STEPS: Final = 100
+"""Steps that each step of `View.count` counts for."""
 
 READ_IN_STEP: Final = 2
 """Records of a page that count for one step, because they are read in one go."""
@@ -58,11 +63,17 @@ READ_IN_STEP: Final = 2
 BYTES_IN_STEP: Final = 768
 """Bytes that are read and encoded in the same time."""
 
+VALUES_BYTES: Final = 256 << 10
+"""Bytes of long values that are looked up together, and the value that exceeds them."""
+
 MAX_SORTED_BYTES: Final = 256 << 20
 """Memory for the keys of a range that is sorted or filtered."""
 
 KEY_BYTES: Final = 256
 """Memory that a decoded key takes beside its own bytes."""
+
+
+_CHANGES_END: Final = bytes([CHANGES[0] + 1])
 
 
 class Values(Protocol):
@@ -75,6 +86,9 @@ class Values(Protocol):
 class View(Values, Protocol):
     """The records of one instant."""
 
+    def get_fixed(self, keys: list[bytes]) -> list[bytes | None]:
+        """The records under keys that the view has, and that no write changes: long values."""
+
     def scan(self, lower: bytes, upper: bytes, *, backwards: bool = False) -> Iterator[tuple[bytes, bytes]]:
         """The records with lower <= key < upper, ascending or descending."""
 
@@ -86,33 +100,33 @@ class View(Values, Protocol):
 
 
 class SteppedView:
-    """A view that calls a function for each record that is read, and more often for long ones.
+    """A view that reports its work in steps: one for each record that is read, and more for long ones.
 
     So long reads can pause, and brief ones have an end.
     """
 
-    def __init__(self, view: View, step: Callable[[], None]) -> None:
+    def __init__(self, view: View, take_steps: Callable[[int], None]) -> None:
         self._view = view
-        self._step = step
+        self.take_steps = take_steps
         self.runs: list[Run] | None = None
         """Takes the ranges that are read, if they are to be cached."""
 
     def get(self, key: bytes) -> bytes | None:
         """As `View`."""
-        self._step()
         value = self._view.get(key)
-        for _ in range(0 if value is None else len(value) // BYTES_IN_STEP):
-            self._step()
+        self.take_steps(1 if value is None else 1 + len(value) // BYTES_IN_STEP)
         return value
+
+    def get_fixed(self, keys: list[bytes]) -> list[bytes | None]:
+        """As `View`. The caller knows the lengths of the values, and has counted them before."""
+        self.take_steps(len(keys))
+        return self._view.get_fixed(keys)
 
     def scan(self, lower: bytes, upper: bytes, *, backwards: bool = False) -> Iterator[tuple[bytes, bytes]]:
         """As `View`."""
-        step = self._step
         for pair in self._view.scan(lower, upper, backwards=backwards):
-            for _ in range(len(pair[1]) // BYTES_IN_STEP):
-                step()
+            self.take_steps(1 + len(pair[1]) // BYTES_IN_STEP)
             yield pair
-            step()
 
     def page(self, lower: bytes, upper: bytes, count: int) -> list[tuple[bytes, bytes]]:
         """As `View`."""
@@ -121,14 +135,9 @@ class SteppedView:
         self.take_steps(max(1, len(found) // READ_IN_STEP, size_bytes // BYTES_IN_STEP))
         return found
 
-    def take_steps(self, count: int) -> None:
-        """Count work as so many records."""
-        for _ in range(count):
-            self._step()
-
     def count(self, lower: bytes, upper: bytes, _: Callable[[], None] = lambda: None) -> int:
         """As `View`."""
-        return self._view.count(lower, upper, self._step)
+        return self._view.count(lower, upper, lambda: self.take_steps(COUNT_STEPS))
 
 
 class KeyValue(NamedTuple):
@@ -194,12 +203,9 @@ class Reading:
 
     def _first(self) -> Iterator[list[Found]]:
         """The first keys. The others are only counted."""
-        limit, last = self._query.limit, b""
-        if self._query.end and not self._query.revision:
-            pages = self._present(self._query.key)
-        else:
-            pages = _pages(islice(self._versions(self._query.key), limit or None))
-        for page in pages:
+        query, last = self._query, b""
+        limit = query.limit
+        for page in pages_of(self._view, query.key, query.end, query.revision, self._changed_later, limit=limit):
             self.count += len(page)
             last = page[-1][0]
             yield page
@@ -208,23 +214,12 @@ class Reading:
             self.count = limit + self._count_from(self.next_key) if self._known_count is None else self._known_count
             self.has_more = self.count > limit
 
-    def _present(self, key: bytes) -> Iterator[list[Found]]:
-        """The first keys as they are now, page by page."""
-        lower, upper = latest_range(key, self._query.end)
-        left = self._query.limit or sys.maxsize
-        while records := self._view.page(lower, upper, min(left, PAGE_KEYS)):
-            yield [(key[1:], record) for key, record in records]
-            left -= len(records)
-            if len(records) < PAGE_KEYS:
-                return
-            lower = records[-1][0] + b"\x00"
-
     def _selected(self) -> Iterator[Found]:
         """Return the keys that pass the filters, sorted; equal ones in the order of their keys. Raises `TooCostly`."""
         query = self._query
         kept: list[_Ranked] = []
         size_bytes = 0
-        for found in self._versions(query.key):
+        for found in versions(self._view, query.key, query.end, query.revision, self._changed_later):
             self.count += 1
             if not _passes(found[1], query):
                 continue
@@ -248,15 +243,12 @@ class Reading:
             self.has_more = True
         return freed_bytes
 
-    def _versions(self, key: bytes) -> Iterator[Found]:
-        return versions(self._view, key, self._query.end, self._query.revision, self._changed_later)
-
     def _count_from(self, key: bytes) -> int:
         """The number of keys of the range from this one on."""
-        end = self._query.end
-        if end and not self._query.revision:
-            return self._view.count(*latest_range(key, end))
-        return sum(1 for _ in self._versions(key)) if end or key == self._query.key else 0
+        query = self._query
+        if not query.end and key != query.key:
+            return 0
+        return count_keys(self._view, key, query.end, query.revision, self._changed_later)
 
 
 def _pages(found: Iterator[Found]) -> Iterator[list[Found]]:
@@ -295,37 +287,99 @@ def versions(
 
     `changed_later` as they were one revision before.
     """
+    for page in pages_of(view, key, end, revision, changed_later):
+        yield from page
+
+
+def pages_of(
+    view: View, key: bytes, end: bytes, revision: int, changed_later: Container[bytes], *, limit: int = 0
+) -> Iterator[list[Found]]:
+    """Return the first `limit` keys that `versions` does, many at a time. No page is empty."""
     if not end:
         latest = view.get(latest_key(key))
         record = version_at(view, key, latest, revision - (key in changed_later)) if revision else latest
         if record is not None:
-            yield key, record
+            yield [(key, record)]
         return
-    upper = None if end == FROM_KEY else end
-    if not revision:
-        for record_key, record in view.scan(latest_key(key), _upper_bound(LATEST, upper)):
-            yield record_key[1:], record
-        return
-    undone = _versions_before_changes(view, revision, changed_later)
-    if undone is None:
-        yield from _past_versions(view, key, upper, revision, changed_later)
-        return
-    unchanged = (
-        (record_key[1:], record)
-        for record_key, record in view.scan(latest_key(key), _upper_bound(LATEST, upper))
-        if record_key[1:] not in undone
-    )
-    changed = [each for each in undone.items() if each[1] and each[0] >= key and (upper is None or each[0] < upper)]
-    yield from merge(unchanged, sorted(changed))
+    past = _Past(view, key, end, revision, changed_later) if revision else None
+    upper, left = latest_range(key, end)[1], limit or sys.maxsize
+    following: bytes | None = key
+    while following is not None and left > 0:
+        count = min(left, PAGE_KEYS)
+        page = [(place[1:], record) for place, record in view.page(latest_key(following), upper, count)]
+        following = page[-1][0] + b"\x00" if len(page) == count else None
+        if past is not None:
+            page, following = past.page(page, following)
+        if page:
+            yield page[:left]
+            left -= len(page)
+
+
+def count_keys(view: View, key: bytes, end: bytes, revision: int, changed_later: Container[bytes] = frozenset()) -> int:
+    """Return how many keys `versions` does."""
+    if end and not revision:
+        return view.count(*latest_range(key, end))
+    return sum([len(page) for page in pages_of(view, key, end, revision, changed_later)])
+
+
+class _Past:
+    """Turns the pages of a range into those of a revision. They come in their order."""
+
+    def __init__(self, view: View, key: bytes, end: bytes, revision: int, changed_later: Container[bytes]) -> None:
+        self._view = view
+        self._revision = revision
+        self._changed_later = changed_later
+        self._places: dict[int, bytes] = {}
+        self._undone = _versions_before_changes(view, revision, changed_later)
+        self._deletions = None if self._undone is not None else _Deletions(view, key, end)
+        self._changed = sorted(
+            [each for each in (self._undone or {}).items() if each[1] and is_in_range(each[0], key, end)]
+        )
+
+    def page(self, present: list[Found], following: bytes | None) -> tuple[list[Found], bytes | None]:
+        """Return what was there before `following`, or a part of it, with the key to go on from."""
+        if self._deletions is not None:
+            return self._looked_up(self._deletions, present, following)
+        undone = self._undone or {}
+        count = len(self._changed) if following is None else bisect_left(self._changed, (following, b""))
+        page = sorted([each for each in present if each[0] not in undone] + self._changed[:count])
+        del self._changed[:count]
+        return page, following
+
+    def _looked_up(
+        self, deletions: "_Deletions", present: list[Found], following: bytes | None
+    ) -> tuple[list[Found], bytes | None]:
+        earliest = self._revision - bool(self._changed_later)
+        deleted = deletions.take(following, earliest)
+        if len(deleted) == PAGE_KEYS:
+            following = max(deleted) + b"\x00"
+            present = present[: bisect_left(present, (following, b""))]
+        page: list[Found] = []
+        for key, record in present:
+            deleted.pop(key, None)
+            then = record if revision_of(record) <= earliest else self._version(key, record)
+            if then is not None:
+                page.append((key, then))
+        for key, (deleted_at, number) in deleted.items():
+            is_later = deleted_at > self._revision - (key in self._changed_later)
+            then = self._version(key, deletions.replaced(key, deleted_at, number) if is_later else None)
+            if then is not None:
+                page.append((key, then))
+        return sorted(page) if deleted else page, following
+
+    def _version(self, key: bytes, latest: bytes | None) -> bytes | None:
+        return version_at(self._view, key, latest, self._revision - (key in self._changed_later), self._places)
 
 
 def _versions_before_changes(view: View, revision: int, changed_later: Container[bytes]) -> dict[bytes, bytes] | None:
     """The versions at a revision of all keys that were changed later, empty for new ones; None for many changes."""
+    if view.page(changes_key(revision + UNDONE_REVISIONS, 0), _CHANGES_END, 1):
+        return None
     # The last record that begins before the changes to undo, or with them.
     first = next(view.scan(CHANGES, changes_key(revision, 1), backwards=True), (CHANGES, b""))
     found: dict[bytes, bytes] = {}
     count = 0
-    for _, record in view.scan(first[0], bytes([CHANGES[0] + 1])):
+    for _, record in view.scan(first[0], _CHANGES_END):
         for key, new, old in decode_changes(record):
             changed_at = revision_of(new)
             if changed_at > revision or (changed_at == revision and key in changed_later):
@@ -336,55 +390,28 @@ def _versions_before_changes(view: View, revision: int, changed_later: Container
     return found
 
 
-def _past_versions(
-    view: View, key: bytes, upper: bytes | None, revision: int, changed_later: Container[bytes]
-) -> Iterator[Found]:
-    deletions = _Deletions(view)
-    places: dict[int, bytes] = {}
-    while upper is None or key < upper:
-        present = list(islice(view.scan(latest_key(key), _upper_bound(LATEST, upper)), PAGE_KEYS))
-        deleted = _deleted_since(view, key, upper, revision - bool(changed_later))
-        ends = [present[-1][0][1:]] if len(present) == PAGE_KEYS else []
-        horizon = min(ends + list(deleted)[PAGE_KEYS - 1 :], default=None)
-        found = {each[1:]: record for each, record in present}
-        for each in sorted(found.keys() | deleted.keys()):
-            if horizon is not None and each > horizon:
-                break
-            at, latest = revision - (each in changed_later), found.get(each)
-            if latest is None and deleted[each][0] > at:
-                latest = deletions.replaced(each, *deleted[each])
-            record = version_at(view, each, latest, at, places)
-            if record is not None:
-                yield each, record
-        if horizon is None:
-            return
-        key = horizon + b"\x00"
-
-
-def _upper_bound(prefix: bytes, upper: bytes | None) -> bytes:
-    return bytes([prefix[0] + 1]) if upper is None else prefix + upper
-
-
-def _deleted_since(view: View, key: bytes, upper: bytes | None, revision: int) -> dict[bytes, tuple[int, int]]:
-    """The first `PAGE_KEYS` keys from `key` on that were deleted after a revision: when first, and by which change."""
-    deleted: dict[bytes, tuple[int, int]] = {}
-    marks = view.scan(escaped(key), bytes([DELETED[0] + 1]) if upper is None else escaped(upper))
-    for mark, number in marks:
-        each, deleted_at = decode_deleted(mark)
-        if deleted_at > revision and each not in deleted:
-            deleted[each] = deleted_at, decode_number(number)
-            if len(deleted) == PAGE_KEYS:
-                break
-    return deleted
-
-
 class _Deletions:
-    """Finds the versions that deletions replaced. One record of changes has those of many neighbours."""
+    """The deletions in a range, and the versions that they replaced."""
 
-    def __init__(self, view: View) -> None:
+    def __init__(self, view: View, key: bytes, end: bytes) -> None:
         self._view = view
+        self._marks = view.scan(escaped(key), bytes([DELETED[0] + 1]) if end == FROM_KEY else escaped(end))
+        self._mark = next(self._marks, None)
         self._replaced: dict[tuple[bytes, int], bytes] = {}
-        """By key and revision, all of the record that was read last."""
+        """By key and revision, all of the record that was read last: it has the changes of many neighbours."""
+
+    def take(self, end: bytes | None, revision: int) -> dict[bytes, tuple[int, int]]:
+        """Return the next `PAGE_KEYS` keys that were deleted after a revision: when first, and by which change."""
+        deleted: dict[bytes, tuple[int, int]] = {}
+        while self._mark is not None:
+            key, deleted_at = decode_deleted(self._mark[0])
+            if key not in deleted:
+                if (end is not None and key >= end) or len(deleted) == PAGE_KEYS:
+                    break
+                if deleted_at > revision:
+                    deleted[key] = deleted_at, decode_number(self._mark[1])
+            self._mark = next(self._marks, None)
+        return deleted
 
     def replaced(self, key: bytes, revision: int, number: int) -> bytes:
         """The version of a key that this change of a revision deleted."""
@@ -464,9 +491,30 @@ def pair_of(view: View, found: Found, keys_only: bool = False) -> KeyValue:
 
 def value_of(view: Values, key: bytes, record: bytes) -> bytes:
     """Return the value of a version, wherever it is."""
-    if is_inline(record):
-        return inline_value(record)
-    value = view.get(value_key(key, record))
+    return inline_value(record) if is_inline(record) else _long_value(view.get(value_key(key, record)), record)
+
+
+def values_of_page(view: View, page: list[Found]) -> Iterator[list[bytes]]:
+    """Yield the values of keys in their order, in parts of some `VALUES_BYTES`."""
+    sizes = [0 if is_inline(record) else decode_version(record).apart_bytes for _, record in page]
+    if isinstance(view, SteppedView):
+        # First, so that a brief read ends before it has done the work.
+        view.take_steps(sum(sizes) // BYTES_IN_STEP)
+    first = size_bytes = 0
+    for end, apart_bytes in enumerate(sizes, start=1):
+        size_bytes += apart_bytes
+        if size_bytes >= VALUES_BYTES or end == len(page):
+            yield _values(view, page[first:end])
+            first, size_bytes = end, 0
+
+
+def _values(view: View, page: list[Found]) -> list[bytes]:
+    places = [value_key(key, record) for key, record in page if not is_inline(record)]
+    long_values = view.get_fixed(places)[::-1] if places else []
+    return [inline_value(record) if is_inline(record) else _long_value(long_values.pop(), record) for _, record in page]
+
+
+def _long_value(value: bytes | None, record: bytes) -> bytes:
     if value is None:
         raise Corruption(f"the value that revision {revision_of(record)} gave to a key is not there")
     return value

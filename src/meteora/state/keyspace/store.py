@@ -20,6 +20,7 @@ from meteora.state.keyspace.cache.versions import Lookup
 from meteora.state.keyspace.cache.view import CachedView
 from meteora.state.keyspace.changes import LONG_KEYS, Keyspace
 from meteora.state.keyspace.compaction import (
+    PAGE_RECORDS,
     Sweep,
     decode_sweep,
     history_bytes_before,
@@ -340,6 +341,7 @@ class KeyspaceStore:
             found, compacted = self._found_revision, self.keyspace.compacted_revision
             sweep = sweep_page(self._records, last, self._sweep, found, compacted, is_full=self._compacts_fully)
             self._sweep = sweep
+            self.keyspace.deletions += PAGE_RECORDS
             if sweep is None:
                 batch.delete(SWEEP_KEY)
             else:

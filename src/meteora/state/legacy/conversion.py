@@ -156,6 +156,10 @@ class UnconvertedView:
         value = self._view.get(UNCONVERTED + _key_of(key))
         return converted(value) if value is not None and key.startswith(LATEST) else value
 
+    def get_fixed(self, keys: list[bytes]) -> list[bytes | None]:
+        """As `View`."""
+        return [self.get(key) for key in keys]
+
     def scan(self, lower: bytes, upper: bytes, *, backwards: bool = False) -> Iterator[tuple[bytes, bytes]]:
         """As `View`; versions ascending only."""
         if lower.startswith(LATEST):

@@ -213,7 +213,7 @@ def small(monkeypatch):
     monkeypatch.setattr(watches, "MAX_STREAM_BYTES", 6_000)
     monkeypatch.setattr(watches, "WATCHES_AT_ONCE", 5)
     monkeypatch.setattr(events, "PAGE_CHANGES", 20)
-    monkeypatch.setattr(events, "PAGE_REVISIONS", 5)
+    monkeypatch.setattr(watches, "PART_REVISIONS", 5)
     monkeypatch.setattr(events, "REST_CHANGES", 6)
     monkeypatch.setattr(events, "REVISION_BYTES", 100)
 
@@ -313,6 +313,37 @@ def test_live_events_of_a_revision_are_a_response_with_its_number(run):
         node.apply(put(b"a", b"1"), put(b"b", b""), put(b"a", b"2"))
         item = await stream.next()
         assert [(each.revision, len(each.events)) for each in item.responses] == [(2, 1), (4, 1)]
+
+    run(test)
+
+
+def test_a_full_entry_of_large_objects_is_told_live(run):
+    async def test(node):
+        stream = node.watches.open()
+        stream.watch(A._replace(has_previous=True))
+        node.apply(*[put(b"a", bytes(6_000))] * 175)
+        await asyncio.sleep(0)
+        assert not stream.behind
+
+    run(test)
+
+
+@pytest.mark.parametrize(("prompt_seconds", "is_held"), [(600, True), (0, False)])
+def test_writes_wait_for_a_prompt_client_only(run, monkeypatch, prompt_seconds, is_held):
+    monkeypatch.setattr("meteora.node.watch.precedence.PROMPT_SECONDS", prompt_seconds)
+    monkeypatch.setattr("meteora.node.watch.precedence.HOLD_SECONDS", 600)
+    monkeypatch.setattr("meteora.node.watch.precedence.GAP_SECONDS", 600)
+    monkeypatch.setattr(events, "PAGE_CHANGES", 10)
+    monkeypatch.setattr(events, "REST_CHANGES", 1)
+
+    async def test(node):
+        node.apply(*[put(b"a", b"")] * 100)
+        stream = node.watches.open()
+        stream.watch(A, 1)
+        await stream.next()
+        node.apply(*[put(b"a", b"")] * 100)
+        await stream.next()
+        assert node.watches.precedence.holds_writes == is_held
 
     run(test)
 

@@ -247,11 +247,11 @@ def test_read_of_the_recent_past_skips_earlier_deletions(store):
     view = store.database.view()
     try:
         query = Query(b"queue/", b"queue0", revision=store.keyspace.revision - 1)
-        result = read_range(reads.SteppedView(view, lambda: steps.append(1)), query)
+        result = read_range(reads.SteppedView(view, steps.append), query)
     finally:
         view.close()
     assert [each.key for each in result.pairs] == [b"queue/next"]
-    assert len(steps) < 10
+    assert sum(steps) < 10
 
 
 def test_long_records_count_for_several_steps_of_a_scan(store):
@@ -259,9 +259,9 @@ def test_long_records_count_for_several_steps_of_a_scan(store):
     batch.put(b"a", bytes(100 * reads.BYTES_IN_STEP))
     store.database.write(batch)
     steps, view = [], store.database.view()
-    assert len(list(reads.SteppedView(view, lambda: steps.append(1)).scan(b"a", b"b"))) == 1
+    assert len(list(reads.SteppedView(view, steps.append).scan(b"a", b"b"))) == 1
     view.close()
-    assert len(steps) > 100
+    assert sum(steps) > 100
 
 
 @pytest.mark.usefixtures("small")

@@ -23,10 +23,11 @@ from meteora.state.keyspace.cache.view import CachedView, NotCached
 from meteora.state.keyspace.covered import Covered
 from meteora.state.keyspace.dry_run import would_do
 from meteora.state.keyspace.effects import Effect, Refusal
-from meteora.state.keyspace.pairs import encode_pair, varint
+from meteora.state.keyspace.events import Event
+from meteora.state.keyspace.pairs import encode_field, varint
 from meteora.state.keyspace.query import Query
 from meteora.state.keyspace.reads import Found, KeyValue, View, read_replaced, value_of
-from meteora.state.keyspace.records import is_inline, latest_key
+from meteora.state.keyspace.records import decode_version, is_inline, latest_key
 from meteora.state.keyspace.store import Revisions
 from meteora.state.keyspace.transaction import Delete, Operation, Put, Read, Transaction, is_in_range, taken
 from meteora.state.result import WriteResult
@@ -216,7 +217,7 @@ class _Answering:
         pairs: list[bytes] = []
         size_bytes = 0
         for key, record in versions:
-            pairs.append(tag + encode_pair(key, record, value_of(self._view, key, record))[1:])
+            pairs.append(encode_field(tag, key, decode_version(record), value_of(self._view, key, record)))
             self._budget.spend(len(pairs[-1]))
             size_bytes += len(pairs[-1])
             if len(pairs) == PART_PAIRS or size_bytes >= PART_BYTES:
@@ -259,6 +260,18 @@ class _Answering:
         if revision < self._revisions.compacted:
             gone = "the write was applied, and the history that its response needs is gone: read the keys"
             raise OutcomeUnknown(gone)
+
+
+def encode_event(event: Event) -> bytes:
+    """Return an event as a part of a `WatchResponse`."""
+    key, revision, pair, previous = event
+    if pair is None:
+        deleted = b"".join([b"\x0a", varint(len(key)), key, b"\x18", varint(revision)])
+        new = b"\x08\x01\x12" + varint(len(deleted)) + deleted
+    else:
+        new = encode_field(b"\x12", key, pair.version, pair.value)
+    old = b"" if previous is None else encode_field(b"\x1a", key, previous.version, previous.value)
+    return b"".join([b"\x5a", varint(len(new) + len(old)), new, old])
 
 
 def fill(target: kv_pb2.KeyValue, pair: KeyValue) -> None:

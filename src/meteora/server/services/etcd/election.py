@@ -8,10 +8,9 @@ from meteora.node.watch.stream import Events, WatchStream
 from meteora.pb.etcd import election_pb2, kv_pb2, rpc_pb2
 from meteora.server.requests.call import Call
 from meteora.server.requests.etcd_errors import EtcdError, Reason
-from meteora.server.services.etcd.answers import fill
+from meteora.server.services.etcd.answers import encode_event, fill
 from meteora.server.services.etcd.claims import Claim, Claims, if_made_in, next_item, range_of
 from meteora.server.services.etcd.headers import Headers
-from meteora.server.services.etcd.watch import encode_event
 from meteora.state.keyspace.events import Selection
 from meteora.state.keyspace.reads import KeyValue
 from meteora.state.keyspace.transaction import Delete, Operation, Put

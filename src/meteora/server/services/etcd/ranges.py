@@ -10,21 +10,27 @@ from meteora.server.requests.etcd_errors import EtcdError, Reason
 from meteora.server.services.etcd.budget import Budget
 from meteora.server.services.etcd.page_counts import PageCounts, Place
 from meteora.state.keyspace.cache.ranges import Run
-from meteora.state.keyspace.cache.view import CachedView, NotCached
+from meteora.state.keyspace.cache.view import BRIEF_PAIRS, SMALL_KEYS, CachedView, NotCached
 from meteora.state.keyspace.pairs import encode_inline, encode_pair, varint, without_value
 from meteora.state.keyspace.query import Order, Query
-from meteora.state.keyspace.reads import Found, Reading, SteppedView, View, value_of, version_at
+from meteora.state.keyspace.reads import (
+    Found,
+    Reading,
+    SteppedView,
+    View,
+    count_keys,
+    value_of,
+    values_of_page,
+    version_at,
+)
 from meteora.state.keyspace.records import latest_key, latest_range
 from meteora.state.keyspace.store import Revisions
 
 PART_BYTES: Final = 1 << 20
-"""Bytes of the pairs in one part of a response, and the pair that exceeds them."""
+"""Bytes of the pairs in one message of a stream, and the part that exceeds them."""
 
 JOINED_PAIRS: Final = 1_000
 """Pairs from memory that are joined at once."""
-
-SMALL_KEYS: Final = 32
-"""Keys of a range that is read and cached as a whole, even if the request wants only some keys, or no values."""
 
 MAX_CACHED_BYTES: Final = 1 << 20
 """Bytes of a range that is cached, or answered from memory. Longer answers come from a thread, one by one: made
@@ -78,11 +84,12 @@ def range_answer(  # noqa: PLR0917  the last is for transactions
         query = query._replace(revision=0)
     if not query.end and not query.has_filters:
         return _single(query, view, budget, revisions.latest)
-    pairs = _whole(query, view) if _is_present(query) else None
-    if pairs is not None:
-        return _selected(query, pairs, budget, revisions.latest)
-    place = Place(query.key, query.end, query.revision or revisions.latest)
-    reading = Reading(view, query, known_count=counts.get(place))
+    pairs = _cache_if_small(query, view)
+    if _is_present(query):
+        pairs = _cached(query, view) if isinstance(view, CachedView) else pairs
+        if pairs is not None:
+            return _selected(query, pairs, budget, revisions.latest)
+    reading = Reading(view, query, known_count=_known_count(query, counts, view, revisions))
     parts = list(_read(query, reading, view, budget))
     _count_next_page(query, reading, counts, revisions)
     return Answer(parts, _rest(reading.has_more, reading.count), revisions.latest)
@@ -114,8 +121,8 @@ def range_chunk(query: Query, counts: PageCounts, sent: int, view: View, revisio
     """Return some `PART_BYTES` of a range in the order of its keys, after `sent` others. Raises `EtcdError`."""
     ensure_kept(query.revision, revisions)
     revision = query.revision or revisions.latest
-    known_count = counts.get(Place(query.key, query.end, revision))
     now = query._replace(revision=0) if revision == revisions.latest else query
+    known_count = _known_count(now, counts, view, revisions)
     reading = Reading(view, now, known_count=known_count)
     parts: list[bytes] = []
     keys = size_bytes = 0
@@ -142,6 +149,15 @@ def _rest(has_more: bool, count: int) -> bytes:
     return b"\x18\x01" + counted if has_more else counted
 
 
+def _known_count(query: Query, counts: PageCounts, view: View, revisions: Revisions) -> int | None:
+    """Return the count of a range from that of an earlier page: the pages between have gone to other nodes."""
+    known = counts.before(Place(query.key, query.end, query.revision or revisions.latest)) if query.limit else None
+    if known is None:
+        return None
+    key, count = known
+    return count if key == query.key else max(count - count_keys(view, key, query.key, query.revision), 0)
+
+
 def _count_next_page(query: Query, reading: Reading, counts: PageCounts, revisions: Revisions) -> None:
     """Cache the count for the page after a finished reading."""
     # While another store is copied, keys come without a new revision.
@@ -154,21 +170,26 @@ def _is_present(query: Query) -> bool:
     return bool(query.end) and not (query.revision or query.order is not Order.KEY or query.has_filters)
 
 
-def _whole(query: Query, view: View) -> list[bytes] | None:
-    """Return all pairs of a range if they are cached, or if they are few and the query alone would not cache them."""
-    lower, upper = latest_range(query.key, query.end)
-    if isinstance(view, CachedView):
-        pairs = view.pairs(lower, upper)
-        if query.keys_only and not query.count_only and min(query.limit or len(pairs), len(pairs)) > JOINED_PAIRS:
-            raise NotCached
-        return pairs
-    is_partial = query.limit or query.keys_only or query.count_only or query.is_descending
-    if not is_partial or query.limit > SMALL_KEYS or not isinstance(view, SteppedView) or view.runs is None:
+def _cached(query: Query, view: CachedView) -> list[bytes]:
+    """Return all pairs of a range. Raises `NotCached`."""
+    pairs = view.pairs(*latest_range(query.key, query.end))
+    if query.keys_only and not query.count_only and min(query.limit or len(pairs), len(pairs)) > JOINED_PAIRS:
+        raise NotCached
+    return pairs
+
+
+def _cache_if_small(query: Query, view: View) -> list[bytes] | None:
+    """Cache a small range that the query alone would not cache, and return all its pairs."""
+    if not isinstance(view, SteppedView) or view.runs is None or query.revision or not query.end:
         return None
+    is_partial = query.limit or query.keys_only or query.count_only or query.is_descending or not _is_present(query)
+    if not is_partial or query.limit > SMALL_KEYS:
+        return None
+    lower, upper = latest_range(query.key, query.end)
     found = view.page(lower, upper, SMALL_KEYS + 1)
     small = encode_inline([(key[1:], record) for key, record in found]) if len(found) <= SMALL_KEYS else None
     if small is not None:
-        view.runs.append(Run(lower, upper, [key for key, _ in found], list(small)))
+        view.runs.append(Run(lower, upper, [key for key, _ in found], [record for _, record in found], list(small)))
     return small
 
 
@@ -188,7 +209,7 @@ def _selected(query: Query, pairs: list[bytes], budget: Budget, latest: int) -> 
     for first in range(0, len(pairs), JOINED_PAIRS):
         parts.append(b"".join(pairs[first : first + JOINED_PAIRS]))
         size_bytes += len(parts[-1])
-        if size_bytes > MAX_CACHED_BYTES and count > SMALL_KEYS:
+        if size_bytes > MAX_CACHED_BYTES and count > BRIEF_PAIRS:
             raise NotCached
     budget.spend(size_bytes)
     return Answer(parts, _rest(len(pairs) < count, count), latest)
@@ -199,11 +220,13 @@ def _read(query: Query, reading: Reading, view: View, budget: Budget) -> Iterato
     is_cached = _is_present(query) and not (query.keys_only or query.is_descending or query.count_only)
     runs = view.runs if is_cached and isinstance(view, SteppedView) else None
     keys: list[bytes] = []
+    records: list[bytes] = []
     pairs: list[bytes] = []
     size_bytes = 0
     for page in reading.pages():
         if runs is not None:
             keys += [latest_key(key) for key, _ in page]
+            records += [record for _, record in page]
         for some in _encoded(view, page, query.keys_only):
             part = b"".join(some)
             budget.spend(len(part))
@@ -215,22 +238,13 @@ def _read(query: Query, reading: Reading, view: View, budget: Budget) -> Iterato
             yield part
     if runs is not None:
         lower, upper = latest_range(query.key, query.end)
-        runs.append(Run(lower, upper if reading.next_key is None else latest_key(reading.next_key), keys, pairs))
+        upper = upper if reading.next_key is None else latest_key(reading.next_key)
+        runs.append(Run(lower, upper, keys, records, pairs))
 
 
 def _encoded(view: View, page: list[Found], keys_only: bool) -> Iterator[list[bytes]]:
     """Encode keys: long values in several parts."""
-    inline = None if keys_only else encode_inline(page)
-    if inline is not None:
-        yield inline
-        return
-    pairs: list[bytes] = []
-    size_bytes = 0
-    for key, record in page:
-        value = b"" if keys_only else value_of(view, key, record)
-        size_bytes += len(value)
-        pairs.append(encode_pair(key, record, value))
-        if size_bytes >= PART_BYTES:
-            yield pairs
-            pairs, size_bytes = [], 0
-    yield pairs
+    first = 0
+    for values in [[b""] * len(page)] if keys_only else values_of_page(view, page):
+        yield [encode_pair(*page[first + place], value) for place, value in enumerate(values)]
+        first += len(values)

@@ -15,14 +15,14 @@ from meteora.errors import RequestError, Unauthenticated
 from meteora.features import LEVEL_OF_REVISIONS
 from meteora.node.node import Node
 from meteora.node.watch.stream import Compacted, Ending, Events, Progress, Watch, WatchStream
-from meteora.pb.etcd import kv_pb2, rpc_pb2
+from meteora.pb.etcd import rpc_pb2
 from meteora.rpc.host import Messages, Parts
 from meteora.server.requests.call import Call
 from meteora.server.requests.etcd_errors import EtcdError, Reason, in_words
-from meteora.server.services.etcd.answers import fill
+from meteora.server.services.etcd.answers import encode_event
 from meteora.server.services.etcd.headers import Headers
 from meteora.server.services.etcd.long_events import LongEvents
-from meteora.state.keyspace.events import Event, Selection
+from meteora.state.keyspace.events import Selection
 from meteora.state.keyspace.transaction import FROM_KEY
 from meteora.state.users import Access
 
@@ -40,21 +40,6 @@ NO_WATCH: Final = -1
 
 _DUPLICATE_ID: Final = "mvcc: duplicate watch ID provided on the WatchStream"
 _EMPTY_RANGE: Final = "mvcc: watcher range is empty"
-
-
-def encode_event(event: Event) -> bytes:
-    """Return an event as a part of a `WatchResponse`."""
-    key, revision, pair, previous = event
-    response = rpc_pb2.WatchResponse()
-    encoded = response.events.add()
-    if pair is None:
-        encoded.type = kv_pb2.Event.DELETE
-        encoded.kv.key, encoded.kv.mod_revision = key, revision
-    else:
-        fill(encoded.kv, pair)
-    if previous is not None:
-        fill(encoded.prev_kv, previous)
-    return response.SerializeToString()
 
 
 class WatchService:
@@ -252,16 +237,23 @@ class _Client:
     def _of_events(self, item: Events) -> Iterator[bytes | Parts | Messages]:
         by_watch = self._known_by_watch
         known = [by_watch[watch] for watch in item.watches if watch in by_watch]
+        messages: list[bytes] = []
+        size_bytes = 0
         for revision, events in item.responses:
             header = self._headers.cached(revision)
             if _is_long(item):
                 for each in known:
                     yield from _long(header + each.encoded_id, events, takes_fragments=each.takes_fragments)
                 continue
-            shared = header + b"".join(events)
-            count = AT_ONCE_BYTES // len(shared) + 1
-            for start in range(0, len(known), count):
-                yield Messages(each.encoded_id + shared for each in known[start : start + count])
+            shared = b"".join([header, *events])
+            for each in known:
+                messages.append(each.encoded_id + shared)
+                size_bytes += len(shared)
+                if size_bytes >= AT_ONCE_BYTES:
+                    yield Messages(messages)
+                    messages, size_bytes = [], 0
+        if messages:
+            yield Messages(messages)
 
 
 def _is_long(item: object) -> TypeGuard[Events]:

@@ -20,7 +20,7 @@ from meteora.state.keyspace.records import LATEST, inline_value, is_deletion, is
 MAX_BYTES: Final = 32 << 20
 """Bytes of all runs."""
 
-PAIR_BYTES: Final = 160
+PAIR_BYTES: Final = 200
 """Bytes that a pair takes beside its encoding and its key."""
 
 MAX_RANGES: Final = 16_384
@@ -41,18 +41,24 @@ MAX_KEYS: Final = 10_000
 class Run:
     """All keys from `lower` up to, not including, `upper`."""
 
-    __slots__ = ("keys", "lower", "pairs", "upper")
+    __slots__ = ("keys", "lower", "pairs", "records", "upper")
 
-    def __init__(self, lower: bytes, upper: bytes, keys: list[bytes], pairs: list[bytes]) -> None:
+    def __init__(self, lower: bytes, upper: bytes, keys: list[bytes], records: list[bytes], pairs: list[bytes]) -> None:
         self.lower = lower
         self.upper = upper
         self.keys = keys
+        self.records = records
         self.pairs = pairs
         """Each key as `encode_pair` returns it."""
 
     def size_bytes(self) -> int:
         """Return about the memory that the run takes."""
-        return PAIR_BYTES * len(self.pairs) + sum(map(len, self.keys)) + sum(map(len, self.pairs))
+        return sum([_size_bytes(key, pair) for key, pair in zip(self.keys, self.pairs, strict=True)])
+
+
+def _size_bytes(key: bytes, pair: bytes) -> int:
+    """Return the memory of a key. Its record is about as long as its pair."""
+    return PAIR_BYTES + len(key) + 2 * len(pair)
 
 
 class RangeCache:
@@ -140,6 +146,17 @@ class RangeCache:
             run = self._runs[place]
         return None
 
+    def records(self, lower: bytes, upper: bytes, max_count: int) -> list[tuple[bytes, bytes]] | None:
+        """Return the places and records of a range; None if it has too many, or is not within one run."""
+        if self._changes:
+            self._catch_up()
+        place = bisect_right(self._lowers, lower) - 1
+        if place < 0 or upper > self._runs[place].upper:
+            return None
+        run = self._runs[place]
+        begin, end = bisect_left(run.keys, lower), bisect_left(run.keys, upper)
+        return list(zip(run.keys[begin:end], run.records[begin:end], strict=True)) if end - begin <= max_count else None
+
     def _catch_up(self) -> None:
         changes, self._changes = self._changes, []
         self._change(changes)
@@ -156,19 +173,20 @@ class RangeCache:
             is_there = at < len(run.keys) and run.keys[at] == key
             if is_deletion(new):
                 if is_there:
-                    self._size_bytes -= len(key) + len(run.pairs[at]) + PAIR_BYTES
-                    del run.keys[at], run.pairs[at]
+                    self._size_bytes -= _size_bytes(key, run.pairs[at])
+                    del run.keys[at], run.records[at], run.pairs[at]
             elif not is_inline(new):
                 self._remove(place, place + 1)
             else:
                 pair = encode_pair(parts[part], new, inline_value(new))
                 if is_there:
-                    self._size_bytes += len(pair) - len(run.pairs[at])
-                    run.pairs[at] = pair
+                    self._size_bytes += _size_bytes(key, pair) - _size_bytes(key, run.pairs[at])
+                    run.records[at], run.pairs[at] = new, pair
                 else:
                     run.keys.insert(at, key)
+                    run.records.insert(at, new)
                     run.pairs.insert(at, pair)
-                    self._size_bytes += len(key) + len(pair) + PAIR_BYTES
+                    self._size_bytes += _size_bytes(key, pair)
                     if len(run.keys) >= 2 * JOINED_KEYS:
                         self._split(run.keys[JOINED_KEYS])
         while self._size_bytes > MAX_BYTES or len(self._runs) > MAX_RANGES:
@@ -183,9 +201,9 @@ class RangeCache:
         if run.lower < at < run.upper:
             begin = bisect_left(run.keys, at)
             self._lowers.insert(place + 1, at)
-            self._runs.insert(place + 1, Run(at, run.upper, run.keys[begin:], run.pairs[begin:]))
+            self._runs.insert(place + 1, Run(at, run.upper, run.keys[begin:], run.records[begin:], run.pairs[begin:]))
             run.upper = at
-            del run.keys[begin:], run.pairs[begin:]
+            del run.keys[begin:], run.records[begin:], run.pairs[begin:]
 
     def _remove(self, first: int, end: int) -> None:
         for run in self._runs[first:end]:
@@ -212,6 +230,7 @@ class RangeCache:
         run, following = self._runs[place], self._runs[place + 1]
         if run.upper == following.lower and len(run.keys) + len(following.keys) <= JOINED_KEYS:
             run.keys += following.keys
+            run.records += following.records
             run.pairs += following.pairs
             run.upper = following.upper
             del self._lowers[place + 1], self._runs[place + 1]

@@ -8,6 +8,9 @@ from meteora.state.keyspace.cache.versions import LatestVersions
 from meteora.state.keyspace.leases import Leases
 from meteora.state.keyspace.records import LATEST, inline_value, is_inline
 
+SMALL_KEYS: Final = 256
+"""Keys of a small range. It is cached as a whole, whatever a request wants of it, and the event loop may sort it."""
+
 BRIEF_PAIRS: Final = 32
 """Keys of a range in a view for brief reads."""
 
@@ -54,13 +57,20 @@ class CachedView:
         except KeyError:
             raise NotCached from None
 
+    def get_fixed(self, keys: list[bytes]) -> list[bytes | None]:  # noqa: ARG002
+        """As `View`."""
+        raise NotCached
+
     def scan(self, *_: Any, **__: Any) -> Iterator[tuple[bytes, bytes]]:
         """As `View`."""
         raise NotCached
 
-    def page(self, *_: Any, **__: Any) -> list[tuple[bytes, bytes]]:
-        """As `View`."""
-        raise NotCached
+    def page(self, lower: bytes, upper: bytes, count: int) -> list[tuple[bytes, bytes]]:
+        """As `View`, for small ranges."""
+        records = self._runs.records(lower, upper, BRIEF_PAIRS if self._is_brief else SMALL_KEYS)
+        if records is None:
+            raise NotCached
+        return records[:count]
 
     def count(self, *_: Any, **__: Any) -> int:
         """As `View`."""

@@ -22,7 +22,7 @@ class Store:
         self.random = Random(seed)
         self.revision = 1
         self.keys = {}
-        """Each key as it is encoded."""
+        """The record of each key, and the key as it is encoded."""
         self.runs = RangeCache()
         self.begun = []
         """Readings under way, with what they have found."""
@@ -40,7 +40,7 @@ class Store:
                 continue
             version = Version(self.revision, self.revision, 1, 0, 0)
             record = version.encode(value)
-            self.keys[key] = encode_pair(key, record, value)
+            self.keys[key] = record, encode_pair(key, record, value)
             apart = version._replace(apart_bytes=len(value)).encode()
             parts += key, apart if len(value) > 1024 else record, old
         self.runs.note([parts[:3], parts[3:]])
@@ -51,7 +51,7 @@ class Store:
 
     def pairs(self, lower, upper):
         keys = sorted(key for key in self.keys if lower <= latest_key(key) < upper)
-        return [latest_key(key) for key in keys], [self.keys[key] for key in keys]
+        return [latest_key(key) for key in keys], *([self.keys[key][part] for key in keys] for part in (0, 1))
 
     def begin(self):
         """Begin to read a range. The thread sees the keys as they are a little later."""
@@ -70,7 +70,9 @@ class Store:
         """Compare a range, if it is in memory, and return whether it is."""
         lower, upper = self.some_range()
         found = self.runs.read(lower, upper)
-        assert found is None or found == self.pairs(lower, upper)[1]
+        keys, records, pairs = self.pairs(lower, upper)
+        assert found in (None, pairs)
+        assert self.runs.records(lower, upper, 100) in (None, list(zip(keys, records, strict=True)))
         assert self.runs._size_bytes == sum(run.size_bytes() for run in self.runs._runs)
         return found is not None
 
@@ -93,24 +95,24 @@ def test_ranges_in_memory_follow_every_change(monkeypatch, seed):
 def test_a_range_is_forgotten_with_changes_that_are_unknown():
     store = Store(0)
     reading = store.runs.begin()
-    store.runs.end(reading, [Run(b"va", b"vb", [], [])])
+    store.runs.end(reading, [Run(b"va", b"vb", [], [], [])])
     late = store.runs.begin()
     assert store.runs.read(b"va", b"vb") == []
     store.runs.forget()
-    store.runs.end(late, [Run(b"va", b"vb", [], [])])
+    store.runs.end(late, [Run(b"va", b"vb", [], [], [])])
     assert store.runs.read(b"va", b"vb") is None
 
 
 def test_number_of_ranges_in_memory_is_bounded():
     ranges = RangeCache()
     places = [(b"v%06d" % number, b"v%06d" % (number + 1)) for number in range(0, 2 * runs.MAX_RANGES + 100, 2)]
-    ranges.end(ranges.begin(), [Run(*place, [], []) for place in places])
+    ranges.end(ranges.begin(), [Run(*place, [], [], []) for place in places])
     assert sum(ranges.read(*place) is not None for place in places) == runs.MAX_RANGES
 
 
 def test_ranges_in_memory_stay_bounded_as_keys_are_added():
     ranges = RangeCache()
-    ranges.end(ranges.begin(), [Run(b"va", b"vb", [], [])])
+    ranges.end(ranges.begin(), [Run(b"va", b"vb", [], [], [])])
     record = Version(2, 2, 1, 0, 0).encode(b"x" * 1_000)
     for write in range(50):
         ranges.note([[b"a%02d%03d" % (write, number), record, b""] for number in range(900)])
