@@ -32,8 +32,10 @@ class Target:
         return name if self.other == "etcd" else f"{self.part}: {name}, against {self.other}"
 
     def reached(self, results: Results) -> float | None:
-        """Return the ratio; None if either system was not measured."""
-        ours, theirs = (results.values(self.part, self.load, system, self.measure) for system in ("meteora", self.other))
+        """Return the ratio; None if either was not measured."""
+        ours, theirs = (
+            results.values(self.part, self.load, system, self.measure) for system in ("meteora", self.other)
+        )
         return median(ours) / median(theirs) if ours and theirs else None
 
     def is_met(self, reached: float) -> bool:
