@@ -17,7 +17,7 @@ from meteora.client.past import undo_request
 from meteora.pb import kv_pb2
 from meteora.state.keyspace import past, undo
 from tests.client.conftest import PATIENT_SECONDS
-from tests.server.served import wait_until
+from tests.server.served import served_cluster, wait_until
 
 LONG = b"x" * 3_000
 CLOCK_NOISE = timedelta(seconds=0.1)
@@ -37,7 +37,7 @@ def run(endpoints, monkeypatch, capfd):
     monkeypatch.setenv("METEORA_ENDPOINTS", endpoints)
 
     def run(*words, typed=""):
-        monkeypatch.setattr("sys.stdin", io.StringIO(typed))
+        monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(typed.encode())))
         status = cli.run([*map(str, words), "--timeout", str(PATIENT_SECONDS)])
         return status, *capfd.readouterr()
 
@@ -221,16 +221,17 @@ def test_undo_beyond_its_limit_names_export(client, monkeypatch, limit, value):
             client.plan_undo(**asked)
 
 
-def test_undo_takes_10000_keys_and_16_mib(endpoints):
+def test_undo_takes_10000_keys_and_16_mib(tmp_path, free_port):
     keys = [f"many/{number:05}" for number in range(10_000)]
     before = {key: key.encode().ljust(1_700) for key in keys}
 
-    async def scenario():
-        async with AsyncClient(endpoints, timeout_seconds=PATIENT_SECONDS) as client:
+    async def scenario(endpoint):
+        async with AsyncClient(endpoint, timeout_seconds=PATIENT_SECONDS) as client:
             for first in range(0, len(keys), 100):
                 revision = await client.transaction(*(Put(key, before[key]) for key in keys[first : first + 100]))
             await client.delete_prefix("many/")
             assert await client.undo(await client.plan_undo(revision + 1)) == revision + 2
             assert {entry.key: entry.value for entry in await client.entries("many/")} == before
 
-    asyncio.run(scenario())
+    with served_cluster(tmp_path, free_port, 1, "http2") as cluster:
+        asyncio.run(scenario(cluster.nodes[0].config.kv_address))

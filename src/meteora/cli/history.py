@@ -12,7 +12,7 @@ from meteora.cli.connection import with_client
 from meteora.cli.exit_status import SUCCESS
 from meteora.cli.help_text import examples
 from meteora.cli.output import readable, write_line
-from meteora.cli.standard_input import is_terminal
+from meteora.cli.standard_input import is_terminal, standard_input
 from meteora.cli.watch import as_fields, as_text, with_output_format
 from meteora.errors import HISTORY_ADVICE
 
@@ -130,6 +130,7 @@ def _why_refused(plan: "UndoPlan") -> str:
 
 
 def _agrees() -> bool:
+    standard_input()  # Rejects a closed one.
     try:
         return click.confirm("Make these changes?", err=True)
     except click.Abort:

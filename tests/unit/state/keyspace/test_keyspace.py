@@ -1,5 +1,6 @@
 """Random commands on the keyspace, on a real database, against a model that keeps every revision."""
 
+from contextlib import closing
 from random import Random
 
 import pytest
@@ -300,3 +301,16 @@ def test_compaction_leaves_the_latest_versions_and_one_record_of_changes(store):
     store.compact(store.keyspace.revision)
     assert [len(store.records(prefix)) for prefix in (records.LATEST, records.LARGE, records.DELETED)] == [1, 1, 0]
     assert len(store.records(records.CHANGES)) == 1
+
+
+def test_past_of_a_long_revision_is_read_in_linear_time(tmp_path, monkeypatch):
+    monkeypatch.setattr(history, "MAX_CHANGES_BYTES", 200)
+    monkeypatch.setattr(reads, "UNDONE_CHANGES", 0)
+    keys, store, steps = [b"%03d" % number for number in range(300)], Store(tmp_path), []
+    with closing(store.database):
+        for value in (b"old", b"new"):
+            store.do([Transaction((), tuple(Put(key, value) for key in keys), ())])
+        view = reads.SteppedView(store.database.view(), lambda: steps.append(1))
+        found = read_range(view, Query(b"0", FROM_KEY, revision=store.model.revision - 1))
+    assert [pair.value for pair in found.pairs] == [b"old"] * len(keys)
+    assert len(steps) < 5 * len(keys)
