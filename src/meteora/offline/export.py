@@ -4,11 +4,11 @@ A backup has a long value before its key, and can be believed only at its end. S
 into a temporary database first.
 """
 
-from collections.abc import Generator, Iterable
+from collections.abc import Generator
 from contextlib import closing
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import BinaryIO, Final
+from typing import BinaryIO
 
 from meteora.errors import BackupDamaged, DiskFailure, DiskFull
 from meteora.features import SUPPORTED_LEVEL
@@ -16,10 +16,8 @@ from meteora.state.backup import BackupReader
 from meteora.state.keyspace.records import CHANGES, DELETED, LARGE, LATEST, decode_garbage_key
 from meteora.state.records import APPLIED_KEY, LEVEL_KEY, USER_PREFIX, encode_level, new_database
 from meteora.state.scan import Values
+from meteora.storage.bulk_writes import write_all
 from meteora.storage.disk_errors import is_full
-from meteora.storage.rocks import Rocks, WriteBatch
-
-BATCH_BYTES: Final = 1 << 20
 
 
 def export_backup(file: BinaryIO, prefix: bytes, revision: int = 0) -> Generator[tuple[bytes, bytes], None, None]:
@@ -30,7 +28,7 @@ def export_backup(file: BinaryIO, prefix: bytes, revision: int = 0) -> Generator
     reader = BackupReader(file)
     try:
         with TemporaryDirectory(prefix="meteora-export-") as folder, closing(new_database(Path(folder))) as database:
-            _fill(
+            write_all(
                 database, (pair for pair in reader.records() if _is_needed(pair[0], prefix, has_history=revision > 0))
             )
             if (database.get(LEVEL_KEY) or b"") > encode_level(SUPPORTED_LEVEL):
@@ -40,16 +38,6 @@ def export_backup(file: BinaryIO, prefix: bytes, revision: int = 0) -> Generator
     except (OSError, DiskFull, DiskFailure) as error:
         why = "it is full" if is_full(error) else error
         raise DiskFailure(f"the temporary directory can't take the keys: {why}. Name another one by TMPDIR") from error
-
-
-def _fill(database: Rocks, records: Iterable[tuple[bytes, bytes]]) -> None:
-    batch = WriteBatch()
-    for record_key, record in records:
-        batch.put(record_key, record)
-        if batch.size_bytes() >= BATCH_BYTES:
-            database.write(batch)
-            batch = WriteBatch()
-    database.write(batch)
 
 
 def _is_needed(record_key: bytes, prefix: bytes, *, has_history: bool) -> bool:

@@ -9,7 +9,7 @@ grows only with leases, users and roles, as a node's does:
 """
 
 import struct
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
@@ -37,7 +37,8 @@ from meteora.state.keyspace.records import (
 from meteora.state.keyspace.store import Revisions
 from meteora.state.records import APPLIED_KEY, END, LEVEL_KEY, ROLLING_HASH_KEY, encode_level, encode_position
 from meteora.state.users import FROM_KEY, ROOT, Change, Users
-from meteora.storage.rocks import MEBIBYTE, Profile, Rocks, WriteBatch
+from meteora.storage.bulk_writes import Write, write_all
+from meteora.storage.rocks import MEBIBYTE, Profile, Rocks
 from meteora.storage.snapshot_files import remove
 
 INDEX: Final = 1
@@ -63,9 +64,6 @@ _TOLD_RECORDS: Final = 100
 """Records between two reports of the progress."""
 
 _PLACE: Final = struct.Struct(">QI")
-
-_Write = tuple[bytes, bytes | None]
-"""A record to store; None deletes it."""
 
 
 @dataclass(slots=True)
@@ -102,16 +100,16 @@ class Conversion:
     def records(self, scratch: Path) -> Generator[tuple[bytes, bytes], None, None]:
         """Yield all records, ascending. `scratch` is a new directory. Raises `BackupDamaged` or `StorageError`."""
         with closing(Rocks(scratch, _SCRATCH)) as database:
-            _write(database, self._versions())
-            _write(database, self._links(database))
-            _write(database, self._others())
+            write_all(database, self._versions())
+            write_all(database, self._links(database))
+            write_all(database, self._others())
             for count, (key, record) in enumerate(database.scan(b"", END, fills_cache=False)):
                 yield key, self._snapshot.value_at(*_PLACE.unpack(record)) if key[:1] == LARGE else record
                 if not count % _TOLD_RECORDS:
                     self._report(_WRITING, count, self._written)
         remove(scratch)
 
-    def _versions(self) -> Iterator[_Write]:
+    def _versions(self) -> Iterator[Write]:
         for pair, is_deletion, item in self._snapshot.changes():
             if is_deletion:
                 yield latest_key(pair.key), None
@@ -126,7 +124,7 @@ class Conversion:
             if not self._changes % _TOLD_RECORDS:
                 self._report(_READING, self._bolt.walked_bytes, self._bolt.size_bytes)
 
-    def _links(self, database: Rocks) -> Iterator[_Write]:
+    def _links(self, database: Rocks) -> Iterator[Write]:
         contents = self.contents
         for record_key, record in database.scan(*latest_range(b"", FROM_KEY), fills_cache=False):
             key, version = record_key[1:], decode_version(record)
@@ -150,7 +148,7 @@ class Conversion:
             if not contents.keys % _TOLD_RECORDS:
                 self._report(_LINKING, contents.keys, self._changes)
 
-    def _others(self) -> Iterator[_Write]:
+    def _others(self) -> Iterator[Write]:
         snapshot, contents = self._snapshot, self.contents
         for lease, ttl_seconds in self._leases.items():
             yield lease_key(lease), Lease(ttl_seconds, granted_at=INDEX).encode()
@@ -168,16 +166,3 @@ class Conversion:
         begin, end = step
         share = begin + (end - begin) * min(done / max(whole, 1), 1.0)
         self._tell(int(share * self._bolt.size_bytes))
-
-
-def _write(database: Rocks, writes: Iterable[_Write]) -> None:
-    batch = WriteBatch()
-    for key, record in writes:
-        if record is None:
-            batch.delete(key)
-        else:
-            batch.put(key, record)
-        if batch.size_bytes() >= MEBIBYTE:
-            database.write(batch)
-            batch = WriteBatch()
-    database.write(batch)

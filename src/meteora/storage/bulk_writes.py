@@ -1,0 +1,22 @@
+"""Fills a scratch database from a stream of records, in bounded memory."""
+
+from collections.abc import Iterable
+
+from meteora.storage.rocks import MEBIBYTE, Rocks, WriteBatch
+
+Write = tuple[bytes, bytes | None]
+"""A key with its record; None deletes the key."""
+
+
+def write_all(database: Rocks, writes: Iterable[Write]) -> None:
+    """Apply the writes in their order, in batches of a mebibyte; blocks. Raises `DiskFull` or `DiskFailure`."""
+    batch = WriteBatch()
+    for key, record in writes:
+        if record is None:
+            batch.delete(key)
+        else:
+            batch.put(key, record)
+        if batch.size_bytes() >= MEBIBYTE:
+            database.write(batch)
+            batch = WriteBatch()
+    database.write(batch)
