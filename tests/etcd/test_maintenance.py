@@ -46,7 +46,7 @@ def test_m2_status_tells_where_the_node_stands(cluster, nodes, store):
 def test_x7_version_is_numbers_and_dots(nodes):
     status = nodes[0].ask("Status")
     assert (3, 5, 13) <= tuple(map(int, status.version.split("."))) < (3, 7)
-    assert status.storageVersion == status.version
+    assert status.storageVersion == f"{status.version.rpartition('.')[0]}.0"
 
 
 def test_m3_alarm_of_a_full_node_is_listed_and_refuses_puts(tmp_path, free_port):

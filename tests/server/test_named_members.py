@@ -1,5 +1,6 @@
 """Nodes with names and URLs, which get their ids from the cluster, and etcd's runbooks for their changes."""
 
+import json
 import ssl
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -13,6 +14,8 @@ from typing import Any
 import grpc
 import pytest
 
+from meteora.cli.cluster import as_table
+from meteora.client import Client
 from meteora.config import ANY_NODE_ID, NodeConfig, RpcServerKind
 from meteora.errors import ConfigurationError, DataDirectoryError, JoinRefused
 from meteora.offline.restore import restore_etcd_snapshot
@@ -81,7 +84,20 @@ def test_nodes_that_start_together_get_different_ids(named: Named) -> None:
     assert {name: member.ID for name, member in listed(nodes[0]).items()} == {
         each.config.name: each.node.node_id for each in nodes
     }
-    assert {member.id: member.name for member in nodes[1].status().members}.keys() == {1, 2, 3}
+    assert sorted(each.node.node_id for each in nodes) == [1, 2, 3]
+
+
+def test_status_shows_the_names(named: Named) -> None:
+    with Client(named.start(named.config("a")).config.kv_address) as client:
+        head, row = as_table(client.status()).splitlines()
+    assert (head.split()[:2], row.split()[:2]) == (["ID", "NAME"], ["1", "a"])
+
+
+def test_audit_log_has_the_id_that_the_node_got(named: Named, tmp_path: Path) -> None:
+    node = named.start(named.config("a", audit_log=tmp_path / "audit"))
+    node.put(b"key", b"value")
+    node.stop()
+    assert {json.loads(line)["node"] for line in (tmp_path / "audit").read_text().splitlines()} == {1}
 
 
 def test_directory_keeps_its_id_and_adopts_the_name(named: Named) -> None:

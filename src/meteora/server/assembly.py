@@ -229,6 +229,8 @@ class Server:
         reception = partial(self._reception, raft_server)
         self._has_just_joined = await ensure_member(config, self._directory, self._dialler, reception)
         self._config = replace(config, node_id=self._stored_identity.node_id)
+        if self._audit_log is not None:
+            self._audit_log.node_id = self._config.node_id
         log, state_machine, snapshots = await self._open_disk()
         await self._start_node(log, state_machine, snapshots)
         self._register(raft_server, kv_server)

@@ -15,7 +15,7 @@ from meteora.cli.configuration import _as_json, _as_text, _as_toml, show
 from meteora.cli.node_options import node_config
 from meteora.cli.node_settings import problems_of
 from meteora.config import SETTINGS, NodeConfig
-from meteora.settings import Choice, Count, Directory, Flag, Kind, Names, Seconds, Setting, Text, WholeNumber
+from meteora.settings import Choice, Count, Directory, File, Flag, Kind, Names, Seconds, Setting, Text, WholeNumber
 from tests.unit.cli.conftest import Run
 
 
@@ -200,7 +200,7 @@ def values(kind: Kind) -> st.SearchStrategy[Any]:
 
 def words_of(kind: Kind) -> st.SearchStrategy[Any]:
     match kind:
-        case Directory():
+        case Directory() | File():
             return WORDS.map(lambda text: Path("/not-there", text))
         case Text("LENGTH"):
             return st.sampled_from(["24h", "1000rev", "until-compact"])
@@ -213,6 +213,13 @@ def words_of(kind: Kind) -> st.SearchStrategy[Any]:
         case Names("ORIGIN[,...]"):
             return st.lists(st.sampled_from(["*", "https://a.example:8443"]), unique=True).map(tuple)
     raise AssertionError(kind)
+
+
+def test_named_node_has_no_id_unless_it_is_given(run: Run) -> None:
+    def id_with(*options: str) -> object:
+        return json.loads(run("config", "show", "--format", "json", *options).out)["id"]["value"]
+
+    assert [id_with(), id_with("--name", "a"), id_with("--name", "a", "-i", "1")] == [1, None, 1]
 
 
 def variables(command: click.Command) -> set[str]:

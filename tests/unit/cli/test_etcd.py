@@ -149,7 +149,9 @@ def test_certificate_without_an_https_url_is_warned_of() -> None:
 @pytest.mark.skipif(not shutil.which("etcd"), reason="needs etcd")
 def test_each_flag_in_the_help_of_etcd_is_known() -> None:
     usage = subprocess.run(["etcd", "--help"], capture_output=True, text=True, check=False)
-    flags = re.findall(r"^  --(?:experimental-)?([a-z0-9-]+) ?('true'|'false')?", usage.stdout + usage.stderr, re.MULTILINE)
+    flags = re.findall(
+        r"^  --(?:experimental-)?([a-z0-9-]+) ?('true'|'false')?", usage.stdout + usage.stderr, re.MULTILINE
+    )
     of_3_4_only = {"log-package-levels", "next-cluster-version-compatible"}
     assert {flag for flag, _ in flags} - FLAGS <= of_3_4_only
     assert {flag for flag, truth in flags if truth} - SWITCHES <= of_3_4_only

@@ -42,7 +42,8 @@ class AuditLog:
 
     def __init__(self, path: Path, node_id: int, is_user: Callable[[str], bool]) -> None:
         """Raises `ConfigurationError` if the file can't be opened."""
-        self._node_id = node_id
+        self.node_id = node_id
+        """A node that joins a cluster may learn it later."""
         self._is_user = is_user
         self._loop = asyncio.get_running_loop()
         self._file = AuditFile(path, self._loss_line)
@@ -83,7 +84,7 @@ class AuditLog:
         self._lines, self._characters, self._timer = [], 0, None
 
     def _now(self) -> str:
-        return f'{{"time":"{timestamp(time.time())}","node":{self._node_id}'
+        return f'{{"time":"{timestamp(time.time())}","node":{self.node_id}'
 
     def _loss_line(self, lines: int) -> bytes:
         return f'{self._now()},"lost":{lines}}}\n'.encode()

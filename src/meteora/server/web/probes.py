@@ -15,7 +15,7 @@ from typing import Final
 import meteora
 from meteora.errors import Corruption, RequestError, StateDiverged
 from meteora.node.node import Node
-from meteora.server.services.etcd.version import VERSION
+from meteora.server.services.etcd.version import MINOR_VERSION, VERSION
 from meteora.web import Request, Response, WebApplication, text_response
 
 READY_SECONDS: Final = 1.0
@@ -132,7 +132,7 @@ class Probes:
             {
                 "version": meteora.__version__,
                 "etcdserver": VERSION,
-                "etcdcluster": VERSION,
+                "etcdcluster": MINOR_VERSION,
                 "python": platform.python_version(),
                 "node_id": str(self._node.node_id),
                 "cluster_id": f"{self._cluster_id:016x}",

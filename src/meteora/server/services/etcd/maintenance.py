@@ -18,7 +18,7 @@ from meteora.server.requests.call import Call
 from meteora.server.requests.etcd_errors import EtcdError, Reason
 from meteora.server.services.etcd.headers import Headers
 from meteora.server.services.etcd.ranges import ensure_kept
-from meteora.server.services.etcd.version import VERSION
+from meteora.server.services.etcd.version import MINOR_VERSION, VERSION
 from meteora.state.alarms import AlarmChange
 from meteora.state.keyspace.checksum import checksum_at
 from meteora.state.keyspace.reads import View
@@ -65,7 +65,7 @@ class MaintenanceService:
             raftTerm=status.term,
             raftAppliedIndex=status.applied_index,
             isLearner=node.node_id in status.configuration.learners,
-            storageVersion=VERSION,
+            storageVersion=MINOR_VERSION,
             downgradeInfo=rpc_pb2.DowngradeInfo(),
             errors=self._errors(),
         )
@@ -154,7 +154,9 @@ class MaintenanceService:
                         # An estimate: tables on disk are compressed. Only the digest at the end leaves nothing.
                         is_last = len(data) == DIGEST_BYTES
                         remaining_bytes = 0 if is_last else max(remaining_bytes - len(blob), DIGEST_BYTES)
-                        response = rpc_pb2.SnapshotResponse(blob=blob, remaining_bytes=remaining_bytes, version=VERSION)
+                        response = rpc_pb2.SnapshotResponse(
+                            blob=blob, remaining_bytes=remaining_bytes, version=MINOR_VERSION
+                        )
                         with call.part_timeout():
                             yield self._headed(response, self._node.revision)
         self._node.counts.backup_sent_at = time.time()
