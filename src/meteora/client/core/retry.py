@@ -76,7 +76,7 @@ def first_attempt(
     routes: Routes, is_read: bool, timeout_seconds: float, now_seconds: float
 ) -> tuple[str | None, float]:
     """Return the endpoint and the timeout that `Attempts` would begin with; no endpoint unless that one answers."""
-    endpoint = routes.answering_reader(now_seconds) if is_read else routes.answering_leader
+    endpoint = routes.answering_reader(now_seconds) if is_read and routes.preferred else routes.answering_leader
     return endpoint, _share_seconds(timeout_seconds, len(routes.endpoints))
 
 
