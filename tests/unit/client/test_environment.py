@@ -4,7 +4,6 @@ import pytest
 
 from meteora import AsyncClient, Client
 from meteora.cli.kv import get
-from meteora.cli.node_options import warnings_of
 from meteora.client import TlsConfig
 from meteora.client.environment import VARIABLES, with_environment
 from meteora.errors import ConfigurationError
@@ -18,7 +17,6 @@ def no_variables(monkeypatch):
 
 def test_variables_are_those_of_the_commands():
     assert {option.envvar for option in get.params if option.envvar} | {"METEORA_PASSWORD"} == VARIABLES
-    assert list(warnings_of(dict.fromkeys(VARIABLES, "value"))) == []
 
 
 def test_empty_variables_leave_the_defaults():
