@@ -71,6 +71,7 @@ class BidiStream(Generic[RequestT, ReplyT]):
         return CLIENT_CLOSING if self._is_closing() else failure_of(failure)
 
     def close(self) -> None:
-        """Cancel the call, unless it is over."""
+        """Cancel the call, unless it is over. A wait for the next reply ends."""
         self._call.cancel()
+        self._progress.set()
         self._connection.end_if_retired()

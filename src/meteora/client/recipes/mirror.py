@@ -248,7 +248,7 @@ class Follower(AsyncMirror):
         self._wake()
 
     def _ask_progress(self) -> None:
-        self._changes.ask_progress()
+        self._changes.hurry()
 
     def _name(self, key: str) -> str:
         return key_text(as_bytes(key)[len(self._prefix) :])

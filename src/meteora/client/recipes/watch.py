@@ -33,6 +33,9 @@ from meteora.rpc.wire.status import StatusCode
 PROGRESS_SECONDS: Final = 10.0
 """Seconds between requests for the node's progress. The cluster keeps changes for ten minutes by default."""
 
+SILENCE_SECONDS: Final = 0.15
+"""Seconds without an answer about progress after which a watch that is waited for may go to another node."""
+
 _NEEDS_LEADER: Final = ((b"hasleader", b"true"),)
 """Makes a node end the watch if it loses contact to the cluster."""
 
@@ -127,7 +130,7 @@ class ChangeStream(AsyncChanges):
             elif response is not None or stream.is_over:
                 self._failed(response or Failure(AttemptOutcome.NOT_APPLIED, "the node has ended the watch"))
             if is_due:
-                self.ask_progress()
+                self._ask_progress()
 
     def _take(self, response: rpc_pb2.WatchResponse) -> None:
         cluster_id = response.header.cluster_id
@@ -158,9 +161,20 @@ class ChangeStream(AsyncChanges):
             raise failure.error(f"the watch was rejected: {failure.reason}")
         self._failures += 1
 
-    def ask_progress(self) -> None:
-        """Ask the node, if there is a connection, for the revision up to which it has sent all changes."""
-        if self._stream is None:
+    def hurry(self) -> None:
+        """Ask the node for its progress now. Leave a node that does not answer, if the client prefers another one."""
+        is_silent = self._asked_at is not None and self._calls.lease_clock() - self._asked_at > SILENCE_SECONDS
+        if (
+            self._stream is not None
+            and is_silent
+            and self._calls.routes.order(self._calls.clock())[0] != self._endpoint
+        ):
+            self._stream.close()
+        else:
+            self._ask_progress()
+
+    def _ask_progress(self) -> None:
+        if self._stream is None or self._stream.is_over:
             return
         now = self._calls.clock()
         self._next_question = now + PROGRESS_SECONDS
