@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from meteora import __version__
 from meteora.errors import BackupDamaged, DataDirectoryError, DiskFailure, DiskFull
 from meteora.features import SUPPORTED_LEVEL
-from meteora.node.cluster.members import Members
+from meteora.node.cluster.members import Member, Members
 from meteora.offline import restore as restoration
 from meteora.offline.restore import Read, restore_backup, verify_backup
 from meteora.offline.verify import verify
@@ -101,7 +101,7 @@ def test_the_node_is_the_only_member_of_a_cluster_with_another_id(content: bytes
     with state_in(tmp_path / "new") as machine:
         members = Members.decode(machine.membership)
     assert members.configuration.voters == members.configuration.members == {9}
-    assert members.by_id[9] == ("new:1", "new:2", identity.instance_id, False)
+    assert members.by_id[9] == Member("new:1", "new:2", identity.instance_id)
 
 
 def test_an_id_of_an_old_member_becomes_another_node(content: bytes, tmp_path: Path) -> None:
