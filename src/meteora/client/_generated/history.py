@@ -2,14 +2,12 @@
 """Reads of the history, and undo,."""
 
 from collections.abc import Generator
-from dataclasses import replace
 from typing import Final
 
 from meteora.client._generated.calls import Calls
-from meteora.client._generated.reader import past_revision
+from meteora.client._generated.reader import long_timeout, past_revision
 from meteora.client.core.arguments import as_bytes, checked_limit, key_text
 from meteora.client.core.etcd_methods import HISTORY, PLAN_UNDO, UNDO
-from meteora.client.core.methods import NODE_STATUS
 from meteora.client.core.moments import Time, checked_revision
 from meteora.client.errors import UndoConflict
 from meteora.client.past import (
@@ -20,12 +18,9 @@ from meteora.client.past import (
     undo_step,
 )
 from meteora.client.users import end_of_prefix
-from meteora.pb import common_pb2, history_pb2
+from meteora.pb import history_pb2
 
 MAX_PAGE_CHANGES: Final = 1_000
-
-UNDO_TIMEOUTS: Final = 20
-"""A plan and an undo each may take so many times the client's timeout: a node reads all keys of the prefix for them."""
 
 
 class History:
@@ -73,9 +68,7 @@ class History:
             to_revision = checked_revision("to", to) if isinstance(to, int) else past_revision(calls, None, to)
         else:
             raise ValueError('undo one revision or a prefix: plan_undo(7) or plan_undo(prefix="settings/", to=6)')
-        # This fails in the usual time if no node is there.
-        calls.ask(replace(NODE_STATUS, name=PLAN_UNDO.name), common_pb2.Null())
-        reply = calls.ask(PLAN_UNDO, undo_request(name, to_revision), UNDO_TIMEOUTS * calls.timeout_seconds)
+        reply = calls.ask(PLAN_UNDO, undo_request(name, to_revision), long_timeout(calls, PLAN_UNDO.name))
         return UndoPlan(tuple(map(undo_step, reply.steps)), name, to_revision, reply.planned_at)
 
     def undo(self, plan: UndoPlan, *, skip_changed: bool = False) -> int:
@@ -88,7 +81,7 @@ class History:
         if changed and not skip_changed:
             raise UndoConflict(changed, plan.to_revision + 1)
         request = undo_request(plan.prefix, plan.to_revision, plan.planned_at)
-        reply = self._calls.write(UNDO, request, UNDO_TIMEOUTS * self._calls.timeout_seconds)
+        reply = self._calls.write(UNDO, request, long_timeout(self._calls, UNDO.name))
         if reply.conflicts:
             raise UndoConflict([key_text(key) for key in reply.conflicts], plan.planned_at)
         return reply.revision

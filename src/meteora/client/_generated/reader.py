@@ -3,25 +3,30 @@
 
 import sys
 from contextlib import suppress
+from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Final
 
 from meteora.client._generated.calls import Calls
 from meteora.client.core.arguments import as_bytes, checked_limit
 from meteora.client.core.etcd_methods import RANGE, REVISION_TIMES
+from meteora.client.core.methods import NODE_STATUS
 from meteora.client.core.moments import Time, checked_revision, past_time, time_text
 from meteora.client.entries import Entry, entry_of
 from meteora.client.errors import HistoryGone
 from meteora.client.past import time_of
 from meteora.client.users import end_of_prefix
 from meteora.errors import HISTORY_ADVICE, ConfigurationError, InvalidRequest
-from meteora.pb import maintenance_pb2
+from meteora.pb import common_pb2, maintenance_pb2
 from meteora.pb.etcd import rpc_pb2
 
 FIRST_PAGE_ENTRIES: Final = 100
 MAX_PAGE_ENTRIES: Final = 10_000
 PAGE_BYTES: Final = 1 << 20
 """Approximate size of a response. So the amount of data affects neither a node nor a request's time-out."""
+
+LONG_TIMEOUTS: Final = 20
+"""Times the client's timeout for a request that goes through the past of a whole prefix, however short its reply is."""
 
 LISTINGS: Final = 10
 """Attempts to read all pages before the cluster compacts the revision of the first one."""
@@ -72,6 +77,12 @@ def past_revision(calls: Calls, revision: int | None, at: Time | None) -> int:
     return reply.revision
 
 
+def long_timeout(calls: Calls, name: str) -> float:
+    """Return the seconds for such a request, once a node answers. Without any, raise in the usual time."""
+    calls.ask(replace(NODE_STATUS, name=name), common_pb2.Null())
+    return LONG_TIMEOUTS * calls.timeout_seconds
+
+
 def read_entry(calls: Calls, key: bytes | str, revision: int = 0) -> Entry | None:
     """Return a key with its value and revision; None if there is no such key."""
     response = calls.ask(RANGE, rpc_pb2.RangeRequest(key=as_bytes(key), revision=revision))
@@ -104,11 +115,11 @@ def read_entries(calls: Calls, prefix: bytes | str, most: int = sys.maxsize) -> 
 def _read_pages(calls: Calls, prefix: bytes, most: int, revision: int = 0) -> tuple[list[Entry], int]:
     key, end = prefix or b"\x00", end_of_prefix(prefix)
     entries: list[Entry] = []
-    limit = FIRST_PAGE_ENTRIES
+    limit, timeout_seconds = FIRST_PAGE_ENTRIES, long_timeout(calls, RANGE.name) if revision else None
     while True:
         request = rpc_pb2.RangeRequest(key=key, range_end=end, revision=revision, limit=min(limit, most - len(entries)))
         try:
-            response = calls.ask(RANGE, request)
+            response = calls.ask(RANGE, request, timeout_seconds)
         except InvalidRequest:
             # Long values after short ones can make a page exceed the node's limit for a response.
             if request.limit == 1:

@@ -1,24 +1,19 @@
 """Reads of the history, and undo, on asyncio. The blocking twin is generated from this file."""
 
 from collections.abc import AsyncGenerator
-from dataclasses import replace
 from typing import Final
 
 from meteora.client.aio.calls import AsyncCalls
-from meteora.client.aio.reader import past_revision
+from meteora.client.aio.reader import long_timeout, past_revision
 from meteora.client.core.arguments import as_bytes, checked_limit, key_text
 from meteora.client.core.etcd_methods import HISTORY, PLAN_UNDO, UNDO
-from meteora.client.core.methods import NODE_STATUS
 from meteora.client.core.moments import Time, checked_revision
 from meteora.client.errors import UndoConflict
 from meteora.client.past import PastChange, UndoPlan, past_change, undo_request, undo_step
 from meteora.client.users import end_of_prefix
-from meteora.pb import common_pb2, history_pb2
+from meteora.pb import history_pb2
 
 MAX_PAGE_CHANGES: Final = 1_000
-
-UNDO_TIMEOUTS: Final = 20
-"""A plan and an undo each may take so many times the client's timeout: a node reads all keys of the prefix for them."""
 
 
 class AsyncHistory:
@@ -66,9 +61,7 @@ class AsyncHistory:
             to_revision = checked_revision("to", to) if isinstance(to, int) else await past_revision(calls, None, to)
         else:
             raise ValueError('undo one revision or a prefix: plan_undo(7) or plan_undo(prefix="settings/", to=6)')
-        # This fails in the usual time if no node is there.
-        await calls.ask(replace(NODE_STATUS, name=PLAN_UNDO.name), common_pb2.Null())
-        reply = await calls.ask(PLAN_UNDO, undo_request(name, to_revision), UNDO_TIMEOUTS * calls.timeout_seconds)
+        reply = await calls.ask(PLAN_UNDO, undo_request(name, to_revision), await long_timeout(calls, PLAN_UNDO.name))
         return UndoPlan(tuple(map(undo_step, reply.steps)), name, to_revision, reply.planned_at)
 
     async def undo(self, plan: UndoPlan, *, skip_changed: bool = False) -> int:
@@ -81,7 +74,7 @@ class AsyncHistory:
         if changed and not skip_changed:
             raise UndoConflict(changed, plan.to_revision + 1)
         request = undo_request(plan.prefix, plan.to_revision, plan.planned_at)
-        reply = await self._calls.write(UNDO, request, UNDO_TIMEOUTS * self._calls.timeout_seconds)
+        reply = await self._calls.write(UNDO, request, await long_timeout(self._calls, UNDO.name))
         if reply.conflicts:
             raise UndoConflict([key_text(key) for key in reply.conflicts], plan.planned_at)
         return reply.revision
