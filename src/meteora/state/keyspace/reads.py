@@ -54,6 +54,9 @@ UNDONE_CHANGES: Final = 1_000
 UNDONE_REVISIONS: Final = 200
 """Revisions after which a read does not begin to undo changes."""
 
+KEPT_RECORDS: Final = 64
+"""Records of changes that a read of the past keeps for the next keys."""
+
 COUNT_STEPS: Final = 100
 """Steps that each step of `View.count` counts for."""
 
@@ -329,7 +332,7 @@ class _Past:
         self._view = view
         self._revision = revision
         self._changed_later = changed_later
-        self._places: dict[int, bytes] = {}
+        self._replacements = Replacements(view)
         self._undone = _versions_before_changes(view, revision, changed_later)
         self._deletions = None if self._undone is not None else _Deletions(view, key, end)
         self._changed = sorted(
@@ -368,7 +371,7 @@ class _Past:
         return sorted(page) if deleted else page, following
 
     def _version(self, key: bytes, latest: bytes | None) -> bytes | None:
-        return version_at(self._view, key, latest, self._revision - (key in self._changed_later), self._places)
+        return version_at(self._view, key, latest, self._revision - (key in self._changed_later), self._replacements)
 
 
 def _versions_before_changes(view: View, revision: int, changed_later: Container[bytes]) -> dict[bytes, bytes] | None:
@@ -425,48 +428,66 @@ class _Deletions:
         return old
 
 
+class Replacements:
+    """Finds the versions that changes replaced or deleted.
+
+    A revision of many keys, such as an undo, mostly changes them in their order. So this keeps the record that had the
+    last key of a revision, and searches on from there.
+    """
+
+    def __init__(self, view: View) -> None:
+        self._view = view
+        self._last: dict[int, tuple[bytes, dict[bytes, bytes]]] = {}
+        """By revision: the place of that record, and from the second key on its old versions by key."""
+
+    def find(self, key: bytes, revision: int, number: int | None = None) -> bytes:
+        """Return the version of a key before a revision that changed it, by the change of this number if known."""
+        last = self._last.get(revision)
+        if last is not None and key in last[1]:
+            return last[1][key]
+        end = changes_key(revision + 1, 0) if number is None else changes_key(revision, number + 1)
+        if last is not None and number is None:
+            for place, record in self._view.scan(last[0], end):
+                if old := replaced_in(record, key, revision):
+                    self._keep(revision, place, record)
+                    return old
+        for place, record in self._view.scan(CHANGES, end, backwards=True):
+            if old := replaced_in(record, key, revision):
+                self._keep(revision, place, record)
+                return old
+            if decode_changes_key(place) <= (revision, 0):
+                break
+        raise _missing(revision)
+
+    def _keep(self, revision: int, place: bytes, record: bytes) -> None:
+        olds: dict[bytes, bytes] = {}
+        # A record that begins with another revision has mostly changes of others.
+        if self._last.pop(revision, None) is not None and decode_changes_key(place)[0] == revision:
+            olds = {key: old for key, new, old in decode_changes(record) if old and revision_of(new) == revision}
+        self._last[revision] = place, olds
+        if len(self._last) > KEPT_RECORDS:
+            del self._last[next(iter(self._last))]
+
+
 def version_at(
-    view: View, key: bytes, latest: bytes | None, revision: int, places: dict[int, bytes] | None = None
+    view: View, key: bytes, latest: bytes | None, revision: int, replacements: Replacements | None = None
 ) -> bytes | None:
     """The record of the version that a key had at a revision, from its latest one; None if it was not there.
 
-    Calls for ascending keys share `places`: see `replaced`.
+    Calls for ascending keys share `replacements`.
     """
+    replacements = replacements or Replacements(view)
     if latest is None or decode_version(latest).create_revision > revision:
         mark = next(iter(view.scan(deleted_key(key, revision + 1), deleted_prefix(key) + b"\xff" * 9)), None)
         if mark is None:
             return None
-        latest = replaced(view, key, decode_deleted(mark[0])[1], decode_number(mark[1]))
+        latest = replacements.find(key, decode_deleted(mark[0])[1], decode_number(mark[1]))
     record = latest
     while (version := decode_version(record)).mod_revision > revision:
         if version.create_revision > revision:
             return None
-        record = replaced(view, key, version.skip if version.skip > revision else version.mod_revision, None, places)
+        record = replacements.find(key, version.skip if version.skip > revision else version.mod_revision)
     return record
-
-
-def replaced(
-    view: View, key: bytes, revision: int, number: int | None = None, places: dict[int, bytes] | None = None
-) -> bytes:
-    """The version of a key that a revision replaced or deleted, by the change of this number if that is known.
-
-    `places` keeps the record that had the last key, for each revision of several records. An undo changes its keys in
-    their order, so the search for the next key begins there.
-    """
-    end = changes_key(revision + 1, 0) if number is None else changes_key(revision, number + 1)
-    if places is not None and revision in places:
-        for place, record in view.scan(places[revision], end):
-            if old := replaced_in(record, key, revision):
-                places[revision] = place
-                return old
-    for searched, (place, record) in enumerate(view.scan(CHANGES, end, backwards=True)):
-        if old := replaced_in(record, key, revision):
-            if searched and places is not None:
-                places[revision] = place
-            return old
-        if decode_changes_key(place) <= (revision, 0):
-            break
-    raise _missing(revision)
 
 
 def _missing(revision: int) -> Corruption:

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 
 from meteora.errors import TooCostly
 from meteora.state.keyspace.past import Position, changes_before, ensure_readable
-from meteora.state.keyspace.reads import View, value_of, version_at, versions
+from meteora.state.keyspace.reads import Replacements, View, value_of, version_at, versions
 from meteora.state.keyspace.records import (
     decode_version,
     deleted_key,
@@ -115,13 +115,13 @@ def _too_large(undo: Undo) -> TooCostly:
 
 def _versions(undo: Undo, planned_at: int, view: View) -> Iterator[_Versions]:
     if undo.keys is None:
-        places: dict[int, bytes] = {}
+        replacements = Replacements(view)
         undone = undo.to_revision + 1
         changes = [change for _, change in islice(changes_before(view, Position(undone + 1, 0), undone), MAX_KEYS + 1)]
         if len(changes) > MAX_KEYS:
             raise _too_large(undo)
         for key, _, old in sorted(changes):
-            yield key, old, version_at(view, key, view.get(latest_key(key)), planned_at, places) or b""
+            yield key, old, version_at(view, key, view.get(latest_key(key)), planned_at, replacements) or b""
         return
     earlier = ((key, record, b"") for key, record in versions(view, *undo.keys, undo.to_revision))
     later = ((key, b"", record) for key, record in versions(view, *undo.keys, planned_at))

@@ -310,7 +310,7 @@ def test_past_of_a_long_revision_is_read_in_linear_time(tmp_path, monkeypatch):
     with closing(store.database):
         for value in (b"old", b"new"):
             store.do([Transaction((), tuple(Put(key, value) for key in keys), ())])
-        view = reads.SteppedView(store.database.view(), lambda: steps.append(1))
+        view = reads.SteppedView(store.database.view(), steps.append)
         found = read_range(view, Query(b"0", FROM_KEY, revision=store.model.revision - 1))
     assert [pair.value for pair in found.pairs] == [b"old"] * len(keys)
-    assert len(steps) < 5 * len(keys)
+    assert sum(steps) < 5 * len(keys)
