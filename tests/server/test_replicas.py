@@ -86,7 +86,7 @@ def test_a_replica_founds_no_cluster(tmp_path: Path, free_port: Callable[[], int
 
 
 def test_reads_go_to_the_replica_and_writes_to_the_leader(leader: ServedNode, replica: ServedNode) -> None:
-    with Client(leader.config.kv_address, prefer=replica.config.kv_address) as client:
+    with Client(leader.config.kv_address, prefer=replica.config.kv_address, timeout_seconds=60) as client:
         with client.watch("key") as changes:
             client.put("key", "value")
             assert next(changes).key == "key"
@@ -103,7 +103,9 @@ def test_reads_go_to_the_replica_and_writes_to_the_leader(leader: ServedNode, re
 
 def test_batches_of_reads_go_to_the_replica(leader: ServedNode, replica: ServedNode) -> None:
     async def read_own_writes() -> None:
-        async with AsyncClient(leader.config.kv_address, prefer=replica.config.kv_address) as client:
+        async with AsyncClient(
+            leader.config.kv_address, prefer=replica.config.kv_address, timeout_seconds=60
+        ) as client:
             for value in (b"1", b"2", b"3"):
                 await client.put("key", value)
                 assert await asyncio.gather(client.get("key"), client.get("key")) == [value, value]
@@ -113,7 +115,10 @@ def test_batches_of_reads_go_to_the_replica(leader: ServedNode, replica: ServedN
 
 
 def test_reads_and_watches_outlast_the_replica(leader: ServedNode, replica: ServedNode) -> None:
-    with Client(leader.config.kv_address, prefer=replica.config.kv_address) as client, client.watch("key") as changes:
+    with (
+        Client(leader.config.kv_address, prefer=replica.config.kv_address, timeout_seconds=60) as client,
+        client.watch("key") as changes,
+    ):
         client.put("key", "1")
         next(changes)
         replica.end()

@@ -190,7 +190,10 @@ def test_samples_are_taken_while_nobody_looks(nodes: ServedCluster) -> None:
     wait_until(lambda: len(status_of(page)["samples"]) > before, "another sample")
 
 
-def test_the_keys_and_leases_are_counted(tmp_path: Path, free_port: Callable[[], int]) -> None:
+def test_the_keys_and_leases_are_counted(
+    tmp_path: Path, free_port: Callable[[], int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(census, "REST_FACTOR", 0)  # A slow count would be followed by a long pause.
     with served_cluster(tmp_path, free_port, 1, "http2") as cluster, Client(cluster.leader.config.kv_address) as client:
         puts = [kv_pb2.Operation(put=kv_pb2.PutReq(key=b"%d" % each)) for each in range(census.PAGE_RECORDS)]
         cluster.leader.kv.Batch(kv_pb2.BatchReq(operations=puts))
