@@ -14,7 +14,7 @@ from google.protobuf.message import DecodeError
 
 from meteora.addresses import Address
 from meteora.errors import OutcomeUnknown, PermissionDenied, RequestError, Unauthenticated
-from meteora.observability.logs import OnceLog, get_logger
+from meteora.observability.logs import get_logger
 from meteora.rpc.host import Remote
 from meteora.rpc.host.fast_path import Observer
 from meteora.state.keyspace.effects import Effect
@@ -31,6 +31,9 @@ SLOW_SECONDS: Final = 0.5
 
 LOGGED_AGAIN_SECONDS: Final = 10.0
 """Seconds between two lines about the slow requests of one host, user and method."""
+
+MAX_LOGGED: Final = 1_000
+"""Such lines within that time."""
 
 SHOWN_KEY_BYTES: Final = 256
 """Bytes of a key in the ordinary log."""
@@ -208,7 +211,8 @@ class Journal:
         """Takes writes and administrative calls."""
         self.samplers: list[Callable[[Record], None]] = []
         """Take all records."""
-        self._once = OnceLog(_log, again_after_seconds=LOGGED_AGAIN_SECONDS)
+        self._logged: set[object] = set()
+        self._logged_until = 0.0
 
     def take(self, record: Record) -> None:
         """Pass on the record of a request that has ended, and log it if it is notable."""
@@ -221,11 +225,9 @@ class Journal:
         if record.error is not None or (record.effect is not None and record.effect.changes >= LARGE_DELETE_KEYS):
             self._log_deletes(record)
         took_seconds = record.ended_at - record.began_at
-        if took_seconds >= SLOW_SECONDS and record.rpc.is_brief:
+        if took_seconds >= SLOW_SECONDS and record.rpc.is_brief and self._is_first(record, b""):
             fields = _fields(record, record.named())
-            self._once.warning(
-                "slow request", _source(record), took_seconds=round(took_seconds, 3), **fields, outcome=record.outcome()
-            )
+            _log.warning("slow request", took_seconds=round(took_seconds, 3), **fields, outcome=record.outcome())
 
     def pass_on(self, record: Record) -> None:
         """Pass a record to its readers."""
@@ -241,15 +243,18 @@ class Journal:
         if count >= LARGE_DELETE_KEYS:
             fields = _fields(record, ranges or deletes)
             _log.warning("many keys were deleted", deleted=count, revision=record.revision, **fields)
-        elif ranges and record.outcome() == "unknown":
+        elif ranges and record.outcome() == "unknown" and self._is_first(record, ranges[0].key[:SHOWN_KEY_BYTES]):
             # The longest deletes outlast their clients.
-            key = _source(record), ranges[0].key[:SHOWN_KEY_BYTES]
-            self._once.warning("a range may have been deleted", key, **_fields(record, ranges))
+            _log.warning("a range may have been deleted", **_fields(record, ranges))
 
-
-def _source(record: Record) -> tuple[str, str, str]:
-    peer = record.remote.peer
-    return "" if peer is None else peer[0], record.user, record.rpc.name
+    def _is_first(self, record: Record, key: bytes) -> bool:
+        """Return whether a line is due. `OnceLog` costs too much: under overload, every request is slow."""
+        if record.ended_at >= self._logged_until:
+            self._logged, self._logged_until = set(), record.ended_at + LOGGED_AGAIN_SECONDS
+        peer, count = record.remote.peer, len(self._logged)
+        if count < MAX_LOGGED:
+            self._logged.add(("" if peer is None else peer[0], record.user, record.rpc, key))
+        return len(self._logged) > count
 
 
 def _fields(record: Record, named: list[Named]) -> dict[str, str]:
