@@ -154,10 +154,10 @@ def test_refusals_name_caller_and_cause(log):
 
 
 def test_key_cannot_forge_a_line(log):
-    text = 'a"}\n{"\u2028\x1bü'
-    for key in (text.encode(), b"a\xff"):
+    texts = 'a"', "a\\", "a\n", "aü", "a\u2028\x1b"
+    for key in (*map(str.encode, texts), b"a\xff"):
         log.alice.ask("Put", key=key)
-    assert log.lines("keys") == [([put(text)],), ([{"op": "put", "key_base64": "Yf8="}],)]
+    assert log.lines("keys") == [*(([put(text)],) for text in texts), ([{"op": "put", "key_base64": "Yf8="}],)]
 
 
 def test_json_requests_have_lines(log, kind):

@@ -116,10 +116,10 @@ class AuditLog:
 
 def _keys(record: Record) -> str:
     """Return the keys that a record writes, and what became of them."""
-    subject = record.subject
-    if isinstance(subject, bytes):
-        return f',"keys":[{{"op":"{record.verb}",{_bytes("key", subject)}}}]'
-    named = record.named()
+    subject, named = record.subject, record.named()
+    if len(named) == 1 and record.effect is None and not named[0].end and _is_plain(named[0].key):
+        # Most writes, at a third of the cost.
+        return f',"keys":[{{"op":"{named[0].verb}","key":"{named[0].key.decode()}"}}]'
     keys = ",".join([_key(each) for each in named if each.verb != "get"])
     deleted = record.deleted(named)
     text = f',"keys":[{keys}]' if subject is not None else ""
@@ -149,7 +149,18 @@ def _text(text: str) -> str:
     return encode_basestring(text) if text.isprintable() else encode_basestring_ascii(text)
 
 
+def _is_plain(data: bytes) -> bool:
+    """Return whether bytes are a string of JSON as they are."""
+    for at in range(len(data)):
+        byte = data[at]
+        if byte < 0x20 or byte > 0x7E or byte == 0x22 or byte == 0x5C:  # noqa: PLR1714  a set is slower
+            return False
+    return True
+
+
 def _bytes(name: str, data: bytes) -> str:
+    if _is_plain(data):
+        return f'"{name}":"{data.decode()}"'
     try:
         return f'"{name}":{_text(data.decode())}'
     except UnicodeDecodeError:
