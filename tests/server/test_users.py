@@ -18,7 +18,7 @@ from meteora.client import Client, Permission
 from meteora.config import RpcServerKind
 from meteora.descriptors import POOL
 from meteora.errors import ChangeRefused, JoinRefused, PermissionDenied, Unauthenticated
-from meteora.pb import auth_pb2, common_pb2, kv_pb2
+from meteora.pb import auth_pb2, common_pb2, history_pb2, kv_pb2
 from meteora.pb.auth_pb2_grpc import AuthServiceStub
 from meteora.pb.etcd import election_pb2, lock_pb2, rpc_pb2
 from meteora.pb.etcd.rpc_pb2_grpc import KVStub, LeaseStub
@@ -99,6 +99,7 @@ TO_WHOEVER_IS_LOGGED_IN = {
     "meteora.auth.AuthService.RoleGet",
     "meteora.raft.RaftService.Status",
     "meteora.raft.RaftService.NodeStatus",
+    "meteora.maintenance.MaintenanceService.RevisionTimes",
     # Each of its operations is looked at.
     "meteora.kv.KvService.Batch",
     "etcdserverpb.Auth.UserGet",
@@ -120,6 +121,8 @@ REFLECTION = "grpc.reflection.v1alpha.ServerReflection."
 LEADER = election_pb2.LeaderKey(name=b"theirs", key=b"theirs", rev=1, lease=LEASE)
 
 REQUESTS: dict[str, Message] = {
+    "meteora.history.HistoryService.PlanUndo": history_pb2.UndoReq(prefix=b"theirs", to_revision=1),
+    "meteora.history.HistoryService.Undo": history_pb2.UndoReq(prefix=b"theirs", to_revision=1, planned_at=1),
     "meteora.kv.KvService.Get": kv_pb2.GetReq(key=b"theirs"),
     "meteora.kv.KvService.Put": kv_pb2.PutReq(key=b"theirs"),
     "meteora.kv.KvService.Delete": kv_pb2.DeleteReq(key=b"theirs"),

@@ -140,6 +140,19 @@ async def transact(cluster: Cluster, *operations: Put | Transaction) -> Effect:
     return result.effect
 
 
+async def undo_overwrites_no_put_that_races_it(cluster: Cluster) -> None:
+    await begin(cluster)
+
+    async def race(client: AsyncClient) -> None:
+        for _ in range(10):
+            plan = await client.plan_undo(await client.put("key", "mistake"))
+            await asyncio.gather(client.undo(plan), client.put("key", "later"), return_exceptions=True)
+            assert await client.get("key") == b"later"
+            await client.delete("key")
+
+    await run_client(Apis(cluster), cluster.loop.outside, race)
+
+
 async def long_value_makes_one_revision(cluster: Cluster) -> None:
     await grow(cluster, 1)
     machine = cluster.machines[1]
@@ -254,6 +267,7 @@ KEYSPACE_DIRECTED: dict[str, Story] = {
     "does not take back the recorded time of a lease": renewed_lease_survives_its_leader,
     "writes without the condition that the lock is held": holder_that_lost_its_lock_writes_nothing,
     "brings back a key that was deleted before it was converted": key_that_is_deleted_before_its_conversion_is_gone,
+    "looks for the conflicts of an undo only before it proposes": undo_overwrites_no_put_that_races_it,
     "skips a revision for some puts": long_value_makes_one_revision,
     "reads a range at two revisions": range_is_read_at_one_revision,
     "misses changes of ranges in memory": range_in_memory_has_later_writes,
