@@ -21,7 +21,7 @@ from meteora.client.core.routing import Routes
 from meteora.client.entries import HasLeaseId
 from meteora.client.environment import with_environment
 from meteora.client.reading import SerializableRead
-from meteora.client.tls import TlsConfig, plain_endpoints, target_of
+from meteora.client.tls import TlsConfig, preferred_of, target_of
 from meteora.client.users import end_of_prefix
 from meteora.pb.etcd import rpc_pb2
 
@@ -78,7 +78,7 @@ class AsyncClient(AsyncReader, AsyncWriter, AsyncHistory, AsyncCoordination, Asy
         self._login = Login(username, password, has_certificate=tls is not None and tls.cert_file is not None)
         checked_seconds("timeout_seconds", timeout_seconds)
         target = target_of(endpoints, tls)
-        routes = Routes(target.endpoints, plain_endpoints(prefer) if prefer else ())
+        routes = Routes(target.endpoints, preferred_of(prefer, target))
         self._calls = self._make_calls(target, self._login, timeout_seconds, routes)
         self._as_made = partial(
             type(self),

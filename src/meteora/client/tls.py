@@ -61,7 +61,7 @@ def target_of(endpoints: str | Sequence[str], tls: TlsConfig | None) -> Target:
         raise ConfigurationError(
             "an endpoint begins with http://, which excludes TLS: write https://, or omit the TLS settings"
         )
-    plain = plain_endpoints(endpoints)
+    plain = _plain_endpoints(endpoints)
     if tls is None and _HTTPS in schemes:
         tls = TlsConfig()
     if tls is None:
@@ -69,7 +69,17 @@ def target_of(endpoints: str | Sequence[str], tls: TlsConfig | None) -> Target:
     return Target(plain, _context(tls), tls.server_name or None)
 
 
-def plain_endpoints(endpoints: str | Sequence[str]) -> tuple[str, ...]:
+def preferred_of(prefer: str | Sequence[str], target: Target) -> tuple[str, ...]:
+    """Return the preferred endpoints. Raise `ConfigurationError` for a malformed one, or one with another scheme."""
+    if not prefer:
+        return ()
+    other = _HTTPS if target.tls is None else _HTTP
+    if other in map(_scheme_of, _texts_of(prefer)):
+        raise ConfigurationError(f"a preferred endpoint begins with {other}, unlike the others: all use TLS, or none")
+    return _plain_endpoints(prefer)
+
+
+def _plain_endpoints(endpoints: str | Sequence[str]) -> tuple[str, ...]:
     """Return each endpoint as host:port, without a scheme. Raise `ConfigurationError` for a malformed one."""
     return parse_endpoints([text[len(_scheme_of(text)) :].rstrip("/") for text in _texts_of(endpoints)])
 

@@ -42,6 +42,12 @@ def test_endpoints_that_contradict_each_other_are_refused(endpoints: str) -> Non
         target_of(endpoints, None)
 
 
+@pytest.mark.parametrize(("endpoints", "prefer"), [("a:1", "https://b:2"), ("https://a:1", "c:3,http://b:2")])
+def test_preferred_endpoint_has_the_scheme_of_the_others(endpoints: str, prefer: str) -> None:
+    with pytest.raises(ConfigurationError, match="all use TLS, or none"):
+        Client(endpoints, prefer=prefer)
+
+
 def test_an_endpoint_in_the_clear_contradicts_a_configuration() -> None:
     with pytest.raises(ConfigurationError, match="begins with http://, which excludes TLS"):
         target_of("http://a:1", TlsConfig())
