@@ -195,7 +195,7 @@ class Cluster:
         return ChangeKind.ADD_VOTER if is_voter else ChangeKind.ADD_LEARNER
 
     async def change(self, request: raft_pb2.ConfChange, asked: Asked) -> common_pb2.State:
-        """Make the change that a user asked for: OK, or NOT_FOUND for the removal of a node that is no member.
+        """Make the change that a user asked for: OK, or NOT_FOUND for the removal or move of no member.
 
         Raises `InvalidRequest`, `ChangeRefused` if it makes no sense now, `Unauthenticated` or
         `PermissionDenied` if the caller may not make it, `NotApplied`, or `OutcomeUnknown`.
@@ -214,13 +214,12 @@ class Cluster:
             return await self._pass_on(
                 lambda channel: _change_there(channel, request, remaining, self._metadata), asked
             )
-        if request.change_type == raft_pb2.RemoveNode:
-            if request.node_id == self._node.node_id:
-                return await self._remove_by_successor(request, asked)
-            is_member = await self._change(lambda: self._removal(request), asked, is_forced=request.force)
-            return common_pb2.OK if is_member else common_pb2.NOT_FOUND
-        await self._change(lambda: self._addition(request), asked, is_forced=request.force)
-        return common_pb2.OK
+        is_removal = request.change_type == raft_pb2.RemoveNode
+        if is_removal and request.node_id == self._node.node_id:
+            return await self._remove_by_successor(request, asked)
+        decide = self._removal if is_removal else self._move if request.is_move else self._addition
+        is_made = await self._change(lambda: decide(request), asked, is_forced=request.force)
+        return common_pb2.OK if is_made else common_pb2.NOT_FOUND
 
     async def _remove_by_successor(self, request: raft_pb2.ConfChange, asked: Asked) -> common_pb2.State:
         """Remove this node, which leads: hand over, unless the removal will be refused anyway, and ask who leads then.
@@ -249,16 +248,26 @@ class Cluster:
         if known is None:
             self._ensure_vacant(address.raft_address)
         member = known or Member("", "")
-        if request.is_move and member.instance_id:
-            stated = member.moved_from or member.raft_address
-            member = member._replace(moved_from="" if stated == address.raft_address else stated)
-            member = member.at_level(self._node.feature_level.current)
         if address.raft_address:
             member = member._replace(kv_address=address.kv_address, raft_address=address.raft_address)
         is_voter = request.change_type == raft_pb2.AddNode
         member = member._replace(promote=is_voter and request.node_id not in self._node.members.configuration.voters)
         kind = self._kind_of(request.node_id) if is_voter else ChangeKind.ADD_LEARNER
         return _change_of(kind, request.node_id, member)
+
+    def _move(self, request: raft_pb2.ConfChange) -> ConfChange | None:
+        """Return the change of a member's Raft address, which leaves its role as it is now; None for no member."""
+        known, address = self._node.members.by_id.get(request.node_id), _address_in(request.context).raft_address
+        if not address:
+            raise InvalidRequest(_NEEDS_ADDRESS)
+        if known is None:
+            return None
+        if address != known.raft_address:
+            self._ensure_vacant(address)
+        stated = (known.moved_from or known.raft_address) if known.instance_id else ""
+        member = known._replace(raft_address=address, moved_from="" if stated == address else stated)
+        member = member.at_level(self._node.feature_level.current)
+        return _change_of(self._kind_of(request.node_id), request.node_id, member)
 
     def _own_removal(self, *, force: bool = False) -> raft_pb2.ConfChange:
         me = self._node.node_id

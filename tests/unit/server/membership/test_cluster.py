@@ -65,6 +65,35 @@ def test_a_directory_that_is_removed_while_it_asks_again_is_not_let_in(tmp_path:
     asyncio.run(run())
 
 
+def moving(node_id: int, change_type: "raft_pb2.ConfChangeType") -> raft_pb2.ConfChange:
+    context = common_pb2.NodeAddress(raft_address="moved:1").SerializeToString()
+    return raft_pb2.ConfChange(change_type=change_type, node_id=node_id, context=context, is_move=True)
+
+
+def test_move_does_not_bring_a_removed_member_back(tmp_path: Path) -> None:
+    async def run() -> None:
+        async with running(tmp_path, Network()) as one:
+            await one.until_leading()
+            members = Cluster(one.node, 1, Dialler())
+            await members.join(joining(2, 20), own())
+            changes = [members.change(each, own()) for each in (removing(2), moving(2, raft_pb2.AddNode))]
+            assert await asyncio.gather(*changes) == [common_pb2.OK, common_pb2.NOT_FOUND]
+
+    asyncio.run(run())
+
+
+def test_move_keeps_a_role_that_is_newer_than_the_request(tmp_path: Path) -> None:
+    async def run() -> None:
+        async with running(tmp_path, Network()) as one:
+            await one.until_leading()
+            members = Cluster(one.node, 1, Dialler())
+            await members.join(joining(2, 20), own())
+            await members.change(moving(2, raft_pb2.AddLearnerNode), own())
+            assert one.node.members.by_id[2].promote
+
+    asyncio.run(run())
+
+
 def test_who_is_removed_twice_at_once_is_no_member_the_second_time(tmp_path: Path) -> None:
     async def run() -> None:
         async with running(tmp_path, Network()) as one:
