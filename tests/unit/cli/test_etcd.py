@@ -146,6 +146,12 @@ def test_certificate_without_an_https_url_is_warned_of() -> None:
     assert warnings("--cert-file c") == ["these flags have no effect, as in etcd: --cert-file (no URL has https)"]
 
 
+def test_members_with_another_scheme_are_warned_of() -> None:
+    assert warnings("--name a --initial-cluster a=http://a:1,b=https://b:1") == [
+        "the peer URLs mix http and https: this node reaches only members with its own scheme"
+    ]
+
+
 @pytest.mark.skipif(not shutil.which("etcd"), reason="needs etcd")
 def test_each_flag_in_the_help_of_etcd_is_known() -> None:
     usage = subprocess.run(["etcd", "--help"], capture_output=True, text=True, check=False)

@@ -39,6 +39,8 @@ def translate(flags: Flags) -> Translation:
     peer_urls = _own_peer_urls(flags)
     if len(peer_urls) > 1:
         warnings.append(f"a member has one peer URL: this node advertises {peer_urls[0]}")
+    if len({urls[0].is_tls for urls in (peer_urls, *_members(flags).values()) if urls}) > 1:
+        warnings.append("the peer URLs mix http and https: this node reaches only members with its own scheme")
     if unused := _unused_tls(flags, peer_urls):
         warnings.append(
             f"these flags have no effect, as in etcd: {', '.join(f'--{flag} {why}' for flag, why in unused.items())}"
