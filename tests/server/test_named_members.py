@@ -1,6 +1,7 @@
 """Nodes with names and URLs, which get their ids from the cluster, and etcd's runbooks for their changes."""
 
 import json
+import shutil
 import ssl
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -17,7 +18,7 @@ import pytest
 from meteora.cli.cluster import as_table
 from meteora.client import Client
 from meteora.config import ANY_NODE_ID, NodeConfig, RpcServerKind
-from meteora.errors import ConfigurationError, DataDirectoryError, JoinRefused
+from meteora.errors import ClaimedByOtherCluster, ConfigurationError, DataDirectoryError, JoinRefused
 from meteora.offline.restore import restore_etcd_snapshot
 from meteora.pb import common_pb2
 from meteora.pb.etcd import rpc_pb2 as pb
@@ -117,6 +118,16 @@ def test_added_learner_gets_its_id_and_can_be_promoted(named: Named) -> None:
     assert listed(first)["b"].isLearner
     ClusterStub(first.channel).MemberPromote(pb.MemberPromoteRequest(ID=node_id), timeout=CALL_SECONDS)
     assert not listed(first)["b"].isLearner
+
+
+def test_founder_stops_if_a_cluster_calls_it_by_any_id(named: Named) -> None:
+    first = named.start(named.config("a"))
+    config = named.config("b")
+    alone = named.start(config)
+    assert add(first, config) != alone.node.node_id
+    wait_until(alone.node.failed.done, "the other cluster has called it")
+    with pytest.raises(ClaimedByOtherCluster, match="meteora leave -i 2"):
+        alone.stop()
 
 
 def test_existing_cluster_refuses_a_node_that_was_not_added(named: Named) -> None:
@@ -234,3 +245,32 @@ def test_second_restored_member_does_not_start(named: Named) -> None:
     named.start(a)
     with pytest.raises(DataDirectoryError, match=f"another one: {a.raft_address}. Restore on one member only"):
         named.start(b)
+
+
+@pytest.mark.parametrize("is_original_up", [True, False])
+def test_copy_of_a_restored_directory_does_not_start(named: Named, is_original_up: bool) -> None:
+    a, b, c = restored(named, "abc", "a")
+    shutil.copytree(a.data_directory, b.data_directory)
+    original = named.start(a)
+    if not is_original_up:
+        named.start(c)
+        original.end()
+    with pytest.raises(DataDirectoryError, match="Restore on one member only"):
+        named.start(b)
+
+
+def test_lone_member_may_be_listed_by_another_address(named: Named) -> None:
+    urls = named.url(), named.url()
+    config = named.config("a", listen_peer_urls=urls)
+    named.start(config).end()
+    node = named.start(replace(config, initial_cluster=(urls[1].removeprefix("http://"),)))
+    assert list(listed(node)) == ["a"]
+
+
+def test_copy_of_a_running_member_does_not_start(named: Named) -> None:
+    original, copy = named.config("a"), named.config("b")
+    named.start(original).stop()
+    shutil.copytree(original.data_directory, copy.data_directory)
+    named.start(original)
+    with pytest.raises(DataDirectoryError, match=f"is a copy of that of node 1, which runs at {original.raft_address}"):
+        named.start(copy)

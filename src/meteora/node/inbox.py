@@ -34,8 +34,10 @@ class PeerInbox:
         divergence: DivergenceAlarm,
         space: SpaceMonitor,
         is_founder: bool,
+        is_id_given: bool,
     ) -> None:
         self._is_founder = is_founder
+        self._is_id_given = is_id_given
         self._raw = raw
         self._lifecycle = lifecycle
         self._main_loop = main_loop
@@ -63,11 +65,11 @@ class PeerInbox:
         return self._is_founder and len(members.by_id) == 1 and not members.removed
 
     def called_by_other_cluster(self, cluster_id: int, receiver: int) -> None:
-        """Stop a founder that has always been alone, if another cluster calls it by its id.
+        """Stop a founder that has always been alone, if another cluster calls it by an id that it may have had.
 
         The node is a member that has lost its data. Clients of that cluster must not find a second history here.
         """
-        if self.is_lone_founder and receiver in self._membership.members.by_id:
+        if self.is_lone_founder and (receiver in self._membership.members.by_id or not self._is_id_given):
             self._lifecycle.fail(
                 ClaimedByOtherCluster(
                     f"node {receiver} founded a cluster from an empty directory, but cluster {cluster_id:016x} calls "

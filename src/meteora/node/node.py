@@ -238,6 +238,7 @@ class Node:
             divergence=self.divergence,
             space=self._space,
             is_founder=settings.is_founder,
+            is_id_given=settings.is_id_given,
         )
         """Takes what the peers send."""
 

@@ -26,6 +26,8 @@ class NodeSettings:
     """Applied entries that the log keeps for slow followers. A follower that lacks more gets a snapshot."""
     is_founder: bool = False
     """Whether this data directory was empty when it founded its cluster: not joined, restored or recovered."""
+    is_id_given: bool = True
+    """Whether the node was started with its id. Otherwise it may have had any other one before it lost its data."""
     lease_reads: bool
     """See `meteora.raft.core.Settings`: it needs good clocks, and the same setting on all members."""
     clock: Callable[[], float]

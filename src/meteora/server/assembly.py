@@ -25,9 +25,9 @@ from grpc_reflection.v1alpha.reflection_pb2_grpc import add_ServerReflectionServ
 
 from meteora.addresses import Url
 from meteora.clocks import seconds_awake_or_not
-from meteora.config import MAX_KEY_BYTES, NodeConfig, RpcServerKind
+from meteora.config import ANY_NODE_ID, MAX_KEY_BYTES, NodeConfig, RpcServerKind
 from meteora.features import OWN_RELEASE
-from meteora.node import Node, NodeSettings, Removal
+from meteora.node import Members, Node, NodeSettings, Removal
 from meteora.node.disk.recovery import replay
 from meteora.node.disk.snapshots import Snapshots
 from meteora.observability.logs import get_logger
@@ -94,6 +94,7 @@ from meteora.server.services.meteora.replies import Replies
 from meteora.server.startup import (
     confirm_membership,
     ensure_member,
+    ensure_no_copy,
     ensure_only_cluster,
     ensure_usable,
     needs_peers,
@@ -185,6 +186,7 @@ class Server:
     def __init__(self, config: NodeConfig, on_started: Callable[[], None] = lambda: None) -> None:
         """`on_started` is called when the node serves, and earlier if its peers are slow to admit it."""
         self._config = config
+        self._is_id_given = config.node_id != ANY_NODE_ID
         self._on_started = on_started
         self._parts = AsyncExitStack()
         self._health: HealthReporter
@@ -232,12 +234,13 @@ class Server:
         if self._audit_log is not None:
             self._audit_log.node_id = self._config.node_id
         log, state_machine, snapshots = await self._open_disk()
+        await ensure_no_copy(config, self._stored_identity, Members.decode(state_machine.membership), self._dialler)
         await self._start_node(log, state_machine, snapshots)
         self._register(raft_server, kv_server)
         self._run_beside(self._health.run())
         await raft_server.start()
         self._parts.push_async_callback(raft_server.stop, STREAM_GRACE_SECONDS)
-        await ensure_only_cluster(config, self.node, self._dialler, self._stored_identity.cluster_id)
+        await ensure_only_cluster(config, self._stored_identity, self.node, self._dialler)
         await kv_server.start()
         self._parts.push_async_callback(self._stop_answering, kv_server)
         if self._metrics_server is not None:
@@ -291,6 +294,7 @@ class Server:
             heartbeat_ticks=config.timing.heartbeat_ticks,
             snapshot_catchup_entries=config.snapshot_catchup_entries,
             is_founder=self._stored_identity.founder,
+            is_id_given=self._is_id_given,
             lease_reads=config.lease_reads,
             release=OWN_RELEASE,
             clock=seconds_awake_or_not,

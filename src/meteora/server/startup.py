@@ -4,7 +4,7 @@ The steps, in the order of this file:
 
 1. `ensure_usable` refuses a data directory whose state must not take part, before anything else is touched.
 2. `ensure_member`: a member goes on. Any other node joins the cluster that it is told of, or founds one.
-   `ensure_only_cluster` then stops a node that was restored on several hosts.
+   `ensure_no_copy` and `ensure_only_cluster` then stop a node that was copied or restored to several hosts.
 3. `confirm_membership`, once the node runs: the other members learn its address, and it learns that they know it.
 
 Each step notes its result in the data directory only when it is final, so a crash between two steps repeats the first.
@@ -16,14 +16,15 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, contextmanager
 from datetime import UTC, datetime
 
+from meteora.addresses import is_wildcard, parse_address
 from meteora.config import ANY_NODE_ID, NodeConfig
 from meteora.errors import ConfigurationError, DataDirectoryError
 from meteora.features import SUPPORTED_LEVEL
-from meteora.node import Node, Removal
+from meteora.node import Members, Node, Removal
 from meteora.node.disk.recovery import create_cluster
 from meteora.observability.logs import get_logger
 from meteora.server.membership.cluster import Cluster, member_of
-from meteora.server.membership.founding import Former, Newcomer, in_other_clusters, meet
+from meteora.server.membership.founding import Former, Newcomer, meet, members_at
 from meteora.server.membership.joining import announce, ask_until_heard, join, join_request, keep_address_recorded
 from meteora.storage.data_directory import DataDirectory, Identity
 from meteora.storage.disk_thread import DiskThread
@@ -200,15 +201,43 @@ def _opened_log(directory: DataDirectory) -> Iterator[RaftLog]:
         disk.close()
 
 
-async def ensure_only_cluster(config: NodeConfig, node: Node, dialler: Dialler, cluster_id: int) -> None:
+async def ensure_no_copy(config: NodeConfig, identity: Identity, members: Members, dialler: Dialler) -> None:
+    """Raise `DataDirectoryError` if the member of this directory runs at its recorded address, which is another one.
+
+    Without `-i`, a copy would take the member's id, as if that had moved. The Raft port must not be open yet: the two
+    addresses may lead to one host.
+    """
+    known = members.by_id.get(identity.node_id)
+    if config.node_id != ANY_NODE_ID or known is None or known.raft_address == config.raft_address:
+        return
+    if is_wildcard(parse_address(known.raft_address).host):
+        return
+    replies = await members_at(dialler, [known.raft_address])
+    if any(reply.instance_id == identity.instance_id for reply in replies.values()):
+        raise DataDirectoryError(
+            f"data directory {config.data_directory} is a copy of that of node {identity.node_id}, which runs at "
+            f"{known.raft_address}: start this node with an empty directory"
+        )
+
+
+async def ensure_only_cluster(config: NodeConfig, identity: Identity, node: Node, dialler: Dialler) -> None:
     """Raise `DataDirectoryError` if a lone member with etcd's flags finds another cluster on its list.
 
-    etcd's runbook restores a snapshot on every member, and here each restore makes a cluster. The Raft port must be
-    open, and the KV port not yet: then of two nodes that start together, one at least finds the other.
+    etcd's runbook restores a snapshot on every member, and here each restore makes a cluster. So does each copy of a
+    restored directory, under one cluster id. The Raft port must be open, and the KV port not yet: then of two nodes
+    that start together, one at least finds the other.
     """
-    if config.initial_cluster_state is None or len(node.members.by_id) != 1 or not config.peers_to_ask:
+    is_alone = [member.instance_id for member in node.members.by_id.values()] == [identity.instance_id]
+    if config.initial_cluster_state is None or not is_alone or not config.peers_to_ask:
         return
-    if others := await in_other_clusters(dialler, config.initial_cluster, cluster_id):
+    replies = await members_at(dialler, config.initial_cluster)
+    replies.pop(config.raft_address, None)
+    # A node may have joined meanwhile, and a removed one may not know it yet.
+    members = node.members
+    known = {member.instance_id for member in members.by_id.values()} | {instance for _, instance in members.removed}
+    if config.raft_address in config.initial_cluster:
+        known.discard(identity.instance_id)  # Otherwise the list may have this node under another address.
+    if others := [address for address, reply in replies.items() if reply.instance_id not in known]:
         raise DataDirectoryError(
             f"data directory {config.data_directory} is a cluster of its own, and --initial-cluster names members of "
             f"another one: {', '.join(others)}. Restore on one member only, and start the others with empty directories"

@@ -107,12 +107,12 @@ async def meet(
         await asyncio.sleep(PAUSE_SECONDS)
 
 
-async def in_other_clusters(dialler: Dialler, addresses: Sequence[str], cluster_id: int) -> list[str]:
-    """Ask once at each address, and return those where a member of another cluster answers."""
+async def members_at(dialler: Dialler, addresses: Sequence[str]) -> dict[str, peer_pb2.MeetReply]:
+    """Ask once at each address, and return the answers of the nodes that are in a cluster."""
     request = peer_pb2.MeetReq(initial_cluster=addresses)
     replies = await asyncio.gather(*(_ask(dialler, address, request, lambda _: None) for address in addresses))
-    answered = ((address, reply) for address, reply in zip(addresses, replies, strict=True) if reply is not None)
-    return [address for address, reply in answered if reply.cluster_id not in (0, cluster_id)]
+    answered = zip(addresses, replies, strict=True)
+    return {address: reply for address, reply in answered if reply is not None and reply.cluster_id}
 
 
 def _is_of(former: Former | None, cluster_id: int) -> bool:
