@@ -77,8 +77,8 @@ def generate(protos: Path, target: Path) -> None:
 def _for_the_floors(text: str) -> str:
     needs = " ".join(tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"])
     floors = dict(re.findall(r"(\S+)>=(\d+\.\d+)", needs))
-    major, minor = floors["protobuf"].split(".")
-    text = re.sub(r"(?<=Domain\.PUBLIC,\n)( +)\d+,\s+\d+,\s+\d+,", rf"\g<1>{major},\n\g<1>{minor},\n\g<1>0,", text)
+    # No version passes protobuf's check in all releases: 6.30 and 6.31 warn of 5.29 at each import.
+    text = re.sub(r"from google\.protobuf import runtime_version .*\n|_runtime_version\.Validate[^)]+\)\n", "", text)
     return re.sub(r"(?<=GRPC_GENERATED_VERSION = ')[\d.]+", f"{floors['grpcio']}.0", text)
 
 
