@@ -7,6 +7,7 @@ import sys
 
 import pytest
 
+from meteora.client import TlsConfig
 from meteora.embedded.cluster import Cluster, Member
 from tests.house.source import ROOT
 
@@ -62,6 +63,16 @@ def test_example_passes_its_own_tests(tmp_path):
 def test_plugin_loads_nothing_until_a_fixture_is_used():
     source = "import sys, meteora.pytest_plugin; print([name for name in sys.modules if name.startswith('meteora.')])"
     assert subprocess.check_output([sys.executable, "-c", source], text=True) == "['meteora.pytest_plugin']\n"
+
+
+def test_cluster_finds_its_leader_with_tls_and_auth(no_leaks):
+    with Cluster(1, auto_tls=True) as cluster:
+        certificate = cluster.members[0].log_file.parents[1] / "auto-tls" / "kv-cert.pem"
+        client = cluster.client(tls=TlsConfig(ca_file=certificate))
+        client.add_user("root", "password")
+        client.grant_role("root", "root")
+        client.enable_users()
+        assert cluster.leader().id == 1
 
 
 def test_cluster_serves_through_each_fault(no_leaks):

@@ -158,16 +158,62 @@ def test_node_ends_when_its_directory_is_removed(tmp_path):
     wait_for_end(pid)
 
 
-def test_node_returns_before_its_peers_have_started(free_port):
+def test_node_of_a_moved_directory_gives_way_to_a_new_one(tmp_path):
+    with Node(tmp_path / "data", **ANY_PORTS) as old:
+        client_of(old).put("key", "value")
+        pid = old.pid
+        (tmp_path / "data").rename(tmp_path / "aside")
+        with Node(tmp_path / "data", linger_seconds=0, **ANY_PORTS) as new:
+            with pytest.raises(DataDirectoryError, match="removed or moved"):
+                old.client()
+            wait_for_end(pid)
+            assert client_of(new).get("key") is None
+    with Node(tmp_path / "aside", linger_seconds=0, **ANY_PORTS) as moved:
+        assert client_of(moved).get("key") == b"value"
+
+
+def test_node_outlives_the_link_to_its_directory(tmp_path):
+    (tmp_path / "current").symlink_to(tmp_path)
+    with Node(tmp_path / "current" / "data", linger_seconds=0, **ANY_PORTS) as node:
+        (tmp_path / "current").unlink()
+        os.kill(node.pid, signal.SIGKILL)
+        client_of(node).get("key")
+
+
+def test_lingering_node_gives_way_to_an_edited_config(tmp_path):
+    config = tmp_path / "node.toml"
+    config.write_text('address = "127.0.0.1"\n')
+    Node(tmp_path / "data", config=config, linger_seconds=PATIENT_SECONDS, **ANY_PORTS).close()
+    config.write_text('address = "127.0.0.1"\nauto-tls = true\n')
+    with Node(tmp_path / "data", config=config, linger_seconds=0, **ANY_PORTS) as node:
+        assert node.endpoint.startswith("https://")
+
+
+def test_directory_in_the_config_is_not_made_temporary(tmp_path):
+    (tmp_path / "node.toml").write_text(f'address = "127.0.0.1"\ndata-directory = "{tmp_path}/data"\n')
+    with pytest.raises(ConfigurationError, match="first argument"), Node(config=tmp_path / "node.toml"):
+        pass
+
+
+def test_frozen_program_does_not_start_itself(monkeypatch):
+    monkeypatch.setattr("sys.frozen", True, raising=False)
+    with pytest.raises(MeteoraError, match="frozen"), Node():
+        pass
+
+
+def test_node_returns_before_its_peers_have_started(free_port, tmp_path):
     ports = [free_port(), free_port()]
     peers = [f"127.0.0.1:{port}" for port in ports]
     with Node(id=1, raft_port=ports[0], initial_cluster=peers) as first:
-        with Node(id=2, raft_port=ports[1], initial_cluster=peers) as second:
+        settings = {"id": 2, "kv_port": 0, "raft_port": ports[1], "initial_cluster": peers, "linger_seconds": 0}
+        with Node(tmp_path, **settings) as second:
             client_of(second).put("key", "value")
             pid = second.pid
             client_of(first).leave(2)
             assert "node 2 was removed" in str(error_of(second))
             wait_for_end(pid)
+            with pytest.raises(DataDirectoryError, match="node 2 was removed"), Node(tmp_path, **settings):
+                pass
         assert client_of(first).get("key") == b"value"
 
 

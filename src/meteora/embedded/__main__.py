@@ -20,6 +20,7 @@ import click
 from meteora.addresses import reachable_endpoint
 from meteora.cli.error_messages import words_of
 from meteora.cli.node_options import node_config
+from meteora.cli.origins import config_file
 from meteora.cli.start import serve, start
 from meteora.config import SETTINGS, NodeConfig
 from meteora.embedded.directory import Directory
@@ -49,18 +50,21 @@ class Child:
 
     def run(self) -> int:
         """Run the node. Return the exit status."""
-        directory = self._directory
+        directory, is_removed = self._directory, False
         try:
             config = self._config()
             serve(config, on_started=lambda: self._report_start(config))
             identity = read_identity(directory.data_directory)
             if identity is not None and identity.removed:
                 # A restart would let the node join again, against the will of the operator.
+                is_removed = True
                 raise DataDirectoryError(f"node {identity.node_id} was removed from its cluster")
         except MeteoraError as error:
             sys.stderr.write(f"meteora: error: {error}\n")
             with suppress(OSError):
-                directory.write(directory.read(), error=str(error), error_class=type(error).__name__)
+                if directory.has_file("running", self._running):
+                    kind = type(error).__name__
+                    directory.write(directory.read(), error=str(error), error_class=kind, is_removed=is_removed)
             return 1
         finally:
             if self._is_unused and self._order.is_temporary:
@@ -75,9 +79,16 @@ class Child:
                 os.environ[each.variable] = settings.pop(each.key)
         settings["data-directory"] = str(self._directory.data_directory)
         try:
-            config = node_config(start.make_context("start", [f"--{key}={text}" for key, text in settings.items()]))
+            context = start.make_context("start", [f"--{key}={text}" for key, text in settings.items()])
+            config = node_config(context)
         except click.UsageError as error:
             raise ConfigurationError(words_of(error)) from None
+        file = config_file(context)
+        if self._order.is_temporary and file is not None and "data_directory" in file.values:
+            raise ConfigurationError(
+                f"{file.path} names a data directory, but this node is temporary and would lose its data: give the "
+                "directory as the first argument of Node"
+            )
         return replace(config, peer_routes=tuple(self._order.peer_routes.items()))
 
     def _report_start(self, config: NodeConfig) -> None:
@@ -103,8 +114,10 @@ class Child:
 
     def _check(self) -> None:
         directory = self._directory
-        was_removed = not os.fstat(self._running).st_nlink
-        if was_removed or directory.read().is_stopping:
+        if not directory.has_file("running", self._running):
+            # An orderly stop would write files by their paths, where another node's data may be by now.
+            os._exit(1)
+        if directory.read().is_stopping:
             self._is_unused = True
             return
         # A process that waits for this node to stop holds the gate, so the check must not wait for the gate.

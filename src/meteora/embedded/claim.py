@@ -35,6 +35,9 @@ class Claim:
         """Start nothing. Without `data_directory`, the node is temporary."""
         if data_directory == "":
             raise ConfigurationError("data_directory is empty: name a directory, or none for a temporary node")
+        if getattr(sys, "frozen", False):
+            # Its executable would run the program again, which would start another, without end.
+            raise StartupError("a frozen program has no Python to run a node: run `meteora start`, and use a Client")
         is_temporary = data_directory is None
         self._order = Record(
             release=__version__,
@@ -44,7 +47,8 @@ class Claim:
             is_temporary=is_temporary,
         )
         path = tempfile.mkdtemp(prefix="meteora-") if data_directory is None else data_directory
-        self.directory = Directory(Path(path).absolute())
+        # A deployment may change or remove a symbolic link in the path while the node runs.
+        self.directory = Directory(Path(os.path.realpath(path)))
         self.child: Process | None = None
         """The latest node that this process has started."""
         self._ports = ReservedPorts()
@@ -63,9 +67,12 @@ class Claim:
                         f"other processes use the node in {directory.data_directory} with other settings "
                         f"({'; '.join(different)}): give all the same, or stop those processes first"
                     )
+                if is_shared and found.is_removed:
+                    found.check()  # A new worker must not make the node join again.
                 self._lock = directory.hold_as_user()
                 # A node that lingers without users gives way to other settings, and to another release.
-                is_outdated = not is_shared and (different or found.release != __version__)
+                is_edited = found.config_changed_at != self._config_changed_at()
+                is_outdated = not is_shared and (different or is_edited or found.release != __version__)
                 if is_outdated or found.is_stopping or found.error:
                     self._stop_node()
                 if not directory.is_running():
@@ -76,6 +83,7 @@ class Claim:
         """Start the node if it is gone, and return whether it was. Raise the error with which it has ended."""
         directory = self.directory
         with self._translated_errors():
+            self._check_directory()
             if directory.is_running():
                 return False
             with directory.gate() as gate:
@@ -85,6 +93,12 @@ class Claim:
                 found.check()
                 self._start_node(gate, found.free_ports)
                 return True
+
+    def check(self) -> None:
+        """Raise the error with which the node has ended. Any thread may call this."""
+        with self._translated_errors():
+            self._check_directory()
+            self.directory.read().check()
 
     def release(self) -> None:
         """Give up the claim. If it was the last one, and the node does not linger, wait until the node has ended."""
@@ -110,6 +124,17 @@ class Claim:
             os.close(lock)
         self._ports.close()
 
+    def _check_directory(self) -> None:
+        lock = self._lock
+        if lock is not None and not self.directory.has_file("users", lock):
+            path = self.directory.data_directory
+            raise DataDirectoryError(f"data directory {path} was removed or moved, so its node has ended")
+
+    def _config_changed_at(self) -> int:
+        with suppress(KeyError, OSError):  # The node itself reports a file that can't be read.
+            return Path(self._order.settings["config"]).stat().st_mtime_ns
+        return 0
+
     def _free_ports(self) -> dict[str, str]:
         return {key: str(self._ports.reserve()) for key in PORTS if self._order.settings.get(key) == "0"}
 
@@ -124,7 +149,7 @@ class Claim:
         directory = self.directory
         if self.child is not None:
             self.child.kill()  # It has released its lock, and is ending.
-        order = replace(self._order, free_ports=free_ports)
+        order = replace(self._order, free_ports=free_ports, config_changed_at=self._config_changed_at())
         directory.write(order)
         # -P: a file in the working directory must not replace a module. In a process group of its own, the node misses
         # the program's Ctrl-C, and the system resumes it if it is paused when the program ends.

@@ -3,22 +3,31 @@
 import os
 import signal
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
+from http.client import HTTPConnection, HTTPException
 from pathlib import Path
-from typing import Any, Final, Self
+from typing import Any, Final, NamedTuple, Self
 
-from meteora.client import AsyncClient, Client, MemberStatus
+from meteora.client import AsyncClient, Client
 from meteora.embedded.claim import Claim
 from meteora.embedded.clients import Clients
 from meteora.embedded.links import Links
 from meteora.embedded.process import LOOPBACK, Process, ReservedPorts, wait_until
-from meteora.errors import ConfigurationError, RequestError
+from meteora.errors import ConfigurationError
 
 TIMEOUT_SECONDS: Final = 30.0
 """Default timeout of a test's clients, and of waits for a leader: enough for elections on a busy machine."""
 
-_STATUS_SECONDS: Final = 1.0
-"""Timeout of one status request. A paused node delays the answer by half of it."""
+_METRICS_SECONDS: Final = 2.0
+"""Timeout of one request for a node's metrics."""
+
+
+class _View(NamedTuple):
+    """What one node believes."""
+
+    is_leader: bool
+    term: int
+    voters: int
 
 
 class Member:
@@ -91,6 +100,7 @@ class Cluster:
             ports = ReservedPorts()
             parts.callback(ports.close)
             raft_ports = {node_id: ports.reserve() for node_id in range(1, size + 1)}
+            self._metrics_ports = {node_id: ports.reserve() for node_id in raft_ports}
             self._links = Links(raft_ports, ports)
             parts.callback(self._links.close)
             self._links.open()
@@ -98,6 +108,7 @@ class Cluster:
             for node_id, raft_port in raft_ports.items():
                 kv_port, peer = ports.reserve(), f"{LOOPBACK}:{raft_ports[1]}" if node_id > 1 else None
                 own = {"id": node_id, "raft_port": raft_port, "kv_port": kv_port, "peer_raft_address": peer}
+                own["listen_metrics_urls"] = f"http://{LOOPBACK}:{self._metrics_ports[node_id]}"
                 claim = Claim(None, settings | own, peer_routes=self._links.routes_of(node_id))
                 parts.callback(_end, claim)
                 claims.append(claim)
@@ -129,15 +140,15 @@ class Cluster:
 
     def leader(self) -> Member:
         """Wait until an available node leads, and return it. Raise `TimeoutError`, at once without a majority."""
-        available = {member.id: member for member in self.members if member.is_available}
+        available = [member for member in self.members if member.is_available]
         if len(available) <= len(self.members) // 2:
             raise TimeoutError(f"no leader is possible: {len(available)} of {len(self.members)} nodes are available")
         found: list[Member] = []
 
         def one_leads() -> bool:
-            statuses = [each for each in self._statuses() if each.node_id in available]
-            terms = {each.progress.term if each.progress else None for each in statuses}
-            found[:] = [available[each.node_id] for each in statuses if each.role == "leader"]
+            views = {each: _view_of(self._metrics_ports[each.id]) for each in available if each.is_available}
+            terms = {view.term if view else None for view in views.values()}
+            found[:] = [member for member, view in views.items() if view and view.is_leader]
             return bool(found) and len(terms) == 1
 
         wait_until(one_leads, "an available node leads", TIMEOUT_SECONDS)
@@ -159,19 +170,24 @@ class Cluster:
 
     def _all_vote(self, claims: list[Claim]) -> bool:
         for claim in claims:
-            claim.directory.read().check()
-        statuses = self._statuses()
-        applied = {each.progress.applied_index if each.progress else None for each in statuses}
-        # A node knows that all vote only when it has applied the last promotion.
-        return sum(each.is_voter for each in statuses) == len(claims) and len(applied) == 1
+            claim.check()
+        views = [_view_of(port) for port in self._metrics_ports.values()]
+        # A node counts all voters only when it has applied the last promotion.
+        return all(view is not None and view.voters == len(views) for view in views)
 
-    def _statuses(self) -> tuple[MemberStatus, ...]:
-        endpoints = [member.endpoint for member in self.members if member.is_available] or self.endpoints
-        try:
-            with Client(endpoints, timeout_seconds=_STATUS_SECONDS) as client:
-                return client.status().members
-        except RequestError:
-            return ()
+
+def _view_of(metrics_port: int) -> _View | None:
+    """Read a node's metrics, which need no certificate and no login. Return None if it does not answer."""
+    try:
+        with closing(HTTPConnection(LOOPBACK, metrics_port, timeout=_METRICS_SECONDS)) as connection:
+            connection.request("GET", "/metrics")
+            lines = connection.getresponse().read().decode().splitlines()
+        values = {name: value for name, _, value in (line.rpartition(" ") for line in lines)}
+        names = "meteora_server_is_leader", "meteora_raft_term", 'meteora_cluster_members{role="voter"}'
+        is_leader, term, voters = (int(float(values[name])) for name in names)
+    except (OSError, HTTPException, KeyError):
+        return None
+    return _View(bool(is_leader), term, voters)
 
 
 def _end(claim: Claim) -> None:

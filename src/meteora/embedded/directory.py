@@ -36,6 +36,8 @@ class Record:
     release: str = ""
     settings: dict[str, str] = field(default_factory=dict)
     """Values by the long names of the options of `meteora start`."""
+    config_changed_at: int = 0
+    """The modification time of the file of `config`, in nanoseconds."""
     free_ports: dict[str, str] = field(default_factory=dict)
     """The ports that replace those settings whose value is 0."""
     peer_routes: dict[str, str] = field(default_factory=dict)
@@ -51,6 +53,8 @@ class Record:
     error: str = ""
     """The message with which the node has ended."""
     error_class: str = ""
+    is_removed: bool = False
+    """Whether the node has ended because it was removed from its cluster."""
 
     def check(self) -> None:
         """Raise the error with which the node has ended, if there is one."""
@@ -111,6 +115,13 @@ class Directory:
         """Return whether the node's process exists."""
         with self._opened("running") as running:
             return not _try_lock(running, fcntl.LOCK_SH)
+
+    def has_file(self, name: str, descriptor: int) -> bool:
+        """Return whether `descriptor` is still the file `name`: not after the directory was removed or moved."""
+        try:
+            return os.path.samestat(os.fstat(descriptor), (self._path / name).stat())
+        except (FileNotFoundError, NotADirectoryError):
+            return False
 
     def _open(self, name: str) -> int:
         return os.open(self._path / name, os.O_RDWR | os.O_CREAT, 0o600)

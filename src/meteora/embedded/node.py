@@ -32,7 +32,7 @@ class Node:
 
     `settings` are the options of `meteora start`, with underscores. `METEORA_` variables have no effect. The node
     listens on 127.0.0.1 unless an address or `config` is given, and `kv_port=0` or `raft_port=0` is a free port.
-    Without `data_directory`, the node has free ports and a temporary directory, and ends with this object.
+    Without `data_directory`, it has free ports and a temporary directory, and ends at `close` or with the program.
 
     Processes that name one directory share one node, and any of them restarts it after a kill. The node stops
     `linger_seconds` after the last of them has closed its `Node`, or has ended in any way.
@@ -125,7 +125,7 @@ class Node:
         self._started.result()
         if self._closing.is_set():
             raise RuntimeError("this Node is closed: make a new one")
-        self._claim.directory.read().check()
+        self._claim.check()
 
     def close(self) -> None:
         """Stop using the node. If it has no other user and does not linger, wait until it has ended."""
