@@ -204,7 +204,9 @@ def calls_of_each(config: NodeConfig, shapes: Sequence[Shape]) -> list[float]:
         finally:
             await server.stop()
 
-    return uvloop.run(story())
+    # On a slow machine, the requests would be logged.
+    with patch("meteora.server.activity.record.SLOW_SECONDS", float("inf")):
+        return uvloop.run(story())
 
 
 @pytest.fixture
