@@ -12,6 +12,7 @@ from meteora.cli.connection import with_client
 from meteora.cli.exit_status import SUCCESS
 from meteora.cli.help_text import examples
 from meteora.cli.output import readable, write_line
+from meteora.cli.parameters import TEXT
 from meteora.cli.standard_input import is_terminal, standard_input
 from meteora.cli.watch import as_fields, as_text, with_output_format
 from meteora.errors import HISTORY_ADVICE
@@ -30,7 +31,9 @@ _WHY_SKIPPED: Final = {"leased": "has a lease, or had one", "changed": "changed 
 def with_moment(command: Callable[..., Any]) -> Callable[..., Any]:
     """Give a command the options `revision` and `at`, to read the past."""
     revision = click.option("--revision", metavar="REVISION", type=REVISION, help="Read as of this revision.")
-    at = click.option("--at", metavar="TIME", help='Read as of this time: "15m ago", 14:30, or 2026-03-01T14:30:00Z.')
+    at = click.option(
+        "--at", metavar="TIME", type=TEXT, help='Read as of this time: "15m ago", 14:30, or 2026-03-01T14:30:00Z.'
+    )
     return revision(at(command))
 
 
@@ -70,7 +73,9 @@ def history(client: "Client", key: str, is_prefix: bool, limit: int | None, outp
 )
 @click.argument("revision", type=REVISION, required=False)
 @click.option("--prefix", metavar="PREFIX", help="Return all keys that begin with PREFIX to an earlier state.")
-@click.option("--to", metavar="REVISION_OR_TIME", help='That state: a revision, "15m ago", 14:30, or a date and time.')
+@click.option(
+    "--to", metavar="REVISION_OR_TIME", type=TEXT, help='That state: a revision, "15m ago", 14:30, or a date and time.'
+)
 @click.option("--skip-changed", is_flag=True, help="Leave out the keys that were changed again after REVISION.")
 @click.option("--dry-run", "is_dry", is_flag=True, help="Print the changes, and make none.")
 @click.option("-y", "--yes", "is_agreed", is_flag=True, help="Don't ask.")

@@ -118,6 +118,7 @@ def test_status_of_auth_asks_for_no_password(run: Run, node: Remote) -> None:
         ["add-member", "-i", "9", "h\udce9:1"],
         ["status", "-a", "h\udce9:1"],
         ["get", "key", "--user", "\udce9"],
+        ["get", "key", "--at", "\udce9"],
         ["get", "key", "--server-name", "\udce9"],
         ["config", "show", "--address", "\udce9"],
         ["config", "show", "--initial-cluster", "a:1,\udce9:1"],
@@ -132,7 +133,7 @@ def test_only_keys_and_values_may_be_any_bytes() -> None:
     texts = {
         parameter.name for command in all_commands(commands) for parameter in command.params if is_any_text(parameter)
     }
-    assert texts == {"key", "value", "range_end", "prefix", "puts", "deletes", "absents"}
+    assert texts == {"key", "value", "range_end", "prefix", "puts", "deletes", "absents", "separator"}
 
 
 def is_any_text(parameter: click.Parameter) -> bool:
