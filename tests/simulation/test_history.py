@@ -86,6 +86,26 @@ def test_history_keeps_its_length(disturb: Callable[[Cluster], Awaitable[None]])
     tell(story)
 
 
+def test_a_leader_that_ran_longer_keeps_history_and_times() -> None:
+    async def story(cluster: Cluster) -> None:
+        await begin(cluster)
+        await asyncio.sleep(4 * HISTORY_SECONDS)
+        steady = await leader_of(cluster)
+        restarted = cluster.machines[steady.node_id % 3 + 1]
+        restarted.kill()
+        restarted.start()
+        await asyncio.sleep(2)
+        await lead(cluster, restarted)
+        first, first_at = await write(cluster, 1)
+        await write(cluster, 2)
+        await lead(cluster, steady)
+        await write(cluster, 3)
+        await asyncio.sleep(HISTORY_SECONDS / 3)
+        assert node_of(steady).revision_times.times_of([first]) == pytest.approx([first_at], abs=1.2)
+
+    tell(story)
+
+
 def test_history_ages_below_the_level_of_the_timeline() -> None:
     async def story(cluster: Cluster) -> None:
         cluster.first_release, cluster.upgrade_rate = Release(LEVEL_OF_REVISIONS), 0.0

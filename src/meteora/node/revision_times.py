@@ -42,6 +42,9 @@ class RevisionTimes:
         self._started_at: float | None = None
         """The loop's time at which the running time was 0."""
         self._marked_at: float | None = None
+        self._marked_term = 0
+        self._reading = self.timeline.clocks
+        """The last reading that `check` has seen."""
 
     def check(self, now: float, revisions: Revisions) -> float:
         """Mark the latest revision if that is due, and return the cluster's running time in seconds."""
@@ -49,12 +52,18 @@ class RevisionTimes:
         is_replicated = state.level >= LEVEL_OF_TIMELINE and self._settings.wall_clock is not None
         if is_replicated and self.timeline is not state.timeline:
             self.timeline, self._started_at, self._marked_at = state.timeline, None, None
-        # A reading is late by the time that it took to get here, so the earliest start is the truest.
-        started_at = now - self.timeline.clocks.running_ms / 1000
+        before, self._reading = self._reading, self.timeline.clocks
+        if is_replicated and self._reading != before and self._marked_term != self._raw.term:
+            # Another leader's count replaces this node's. It is lower if that one has restarted while nobody wrote.
+            self._started_at = None
+        # This node's own reading is late by the time that it took to get here, so the earliest start is the truest.
+        started_at = now - self._reading.running_ms / 1000
         self._started_at = started_at if self._started_at is None else min(self._started_at, started_at)
         running_seconds = now - self._started_at
-        if (self._raw.leads or not is_replicated) and self._is_due(now, running_seconds, revisions):
-            self._marked_at = now
+        # A new leader has seen all readings of the others once it has applied an entry of its own.
+        may_mark = not is_replicated or (self._raw.leads and state.applied_term == self._raw.term)
+        if may_mark and self._is_due(now, running_seconds, revisions):
+            self._marked_at, self._marked_term = now, self._raw.term
             clocks = Clocks(int(running_seconds * 1000), max(int(self._wall_clock() * 1000), 0))
             if is_replicated:
                 with suppress(ProposalDropped):
