@@ -19,9 +19,17 @@ STOP_SECONDS: Final = 10.0
 
 SETTINGS: Final = "journal on (which it never fsyncs), the program on the leader, else all as by default"
 
+_UNCOMPACTED: Final = {"logCompactionMinEntries": 10**9}
+"""With short ticks, a compaction of the log can lose the callbacks of calls."""
+
 TUNINGS: Final[Mapping[str, Mapping[str, object]]] = {
-    "pysyncobj, short ticks": {"autoTickPeriod": 0.001, "appendEntriesPeriod": 0.001},
-    "pysyncobj, no batches": {"autoTickPeriod": 0.005, "appendEntriesPeriod": 0.01, "appendEntriesUseBatch": False},
+    "pysyncobj, short ticks": {"autoTickPeriod": 0.001, "appendEntriesPeriod": 0.001, **_UNCOMPACTED},
+    "pysyncobj, no batches": {
+        "autoTickPeriod": 0.005,
+        "appendEntriesPeriod": 0.01,
+        "appendEntriesUseBatch": False,
+        **_UNCOMPACTED,
+    },
 }
 """Settings that spare a call the default wait of 0.1 s for the next append."""
 
