@@ -62,3 +62,25 @@ def test_compiled_coroutines_wait_for_nothing_in_finally() -> None:
 def test_coroutine_that_waits_in_finally_is_found() -> None:
     text = "async def end():\n    try:\n        return 1\n    finally:\n        await closed\n"
     assert list(awaiting_in_finally("module", text)) == ["module.end"]
+
+
+CONSUMERS = {"all", "any", "bytes", "deque", "extend", "join", "max", "min", "next", "set", "sorted", "sum", "tuple"}
+"""Functions that take all of a generator expression at once, or that mypyc turns into a loop."""
+
+
+def lazy_expressions(module: str, text: str) -> Iterator[str]:
+    """The generator expressions that are read later: once compiled, each is a list of all its items."""
+    for parent in ast.walk(ast.parse(text)):
+        is_consumed = isinstance(parent, ast.Call) and ast.unparse(parent.func).rpartition(".")[2] in CONSUMERS
+        if not is_consumed and not isinstance(parent, ast.Starred):
+            children = ast.iter_child_nodes(parent)
+            yield from (f"{module}:{each.lineno}" for each in children if isinstance(each, ast.GeneratorExp))
+
+
+def test_compiled_modules_have_no_lazy_expressions() -> None:
+    assert [each for name in compiled_modules() for each in lazy_expressions(name, path_of(name).read_text())] == []
+
+
+def test_lazy_expression_is_found() -> None:
+    text = "size = sum(len(each) for each in scan)\nfirst = islice((decode(each) for each in scan), 10)\n"
+    assert list(lazy_expressions("module", text)) == ["module:2"]

@@ -281,10 +281,10 @@ def _encode_role(role: Role) -> list[Any]:
 
 
 def _decode_role(fields: list[Any]) -> Role:
-    permissions = (
+    permissions = [
         Permission(_ACCESSES[number(access)], bytes.fromhex(key), bytes.fromhex(end))
         for access, key, end in _items(fields)
-    )
+    ]
     return Role(tuple(permissions))
 
 

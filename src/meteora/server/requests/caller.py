@@ -119,6 +119,6 @@ def caller_of(users: Users, name: str) -> Caller:
         may_everything=ROOT in roles,
         user=name,
         roles=frozenset(roles),
-        readable=Ranges(each for each in permissions if each.access & Access.READ),
-        writable=Ranges(each for each in permissions if each.access & Access.WRITE),
+        readable=Ranges([each for each in permissions if each.access & Access.READ]),
+        writable=Ranges([each for each in permissions if each.access & Access.WRITE]),
     )

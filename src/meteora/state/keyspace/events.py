@@ -5,7 +5,7 @@ of history is read for all watchers that are behind.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from itertools import chain, groupby, islice
+from itertools import groupby, islice
 from typing import Final, NamedTuple
 
 from meteora.state.keyspace.range_index import RangeIndex
@@ -122,7 +122,7 @@ def long_values_bytes(changes: Iterable[Change], *, has_previous: bool) -> int:
 def told_of(values: Values, selection: Selection, changes: Iterable[Change]) -> Iterator[Told]:
     """Encode the changes that a selection wants, revision by revision."""
     for revision, of_revision in groupby(changes, _revision_of):
-        events = (_event(values, revision, each, selection.has_previous) for each in of_revision)
+        events = [_event(values, revision, each, selection.has_previous) for each in of_revision]
         yield Told(revision, [selection.encode(event) for event in events])
 
 
@@ -282,7 +282,8 @@ def _changes_since(view: View, revision: int, revisions: Revisions) -> Iterator[
     # The record that has the first change of the revision may begin with earlier ones.
     start = next((place for place, _ in before), changes_key(revision, 0))
     records = view.scan(start, changes_key(latest + 1, 0))
-    for change in chain.from_iterable(decode_changes(record) for _, record in records):
-        changed_at = revision_of(change.new)
-        if revision <= changed_at <= latest:
-            yield change._replace(old=b"") if changed_at == stripped else change
+    for _, record in records:
+        for change in decode_changes(record):
+            changed_at = revision_of(change.new)
+            if revision <= changed_at <= latest:
+                yield change._replace(old=b"") if changed_at == stripped else change

@@ -192,7 +192,9 @@ class Reading:
         """The first key that may come after the limit; None if no page of keys in their order ends there."""
 
     def __iter__(self) -> Iterator[KeyValue]:
-        return (pair_of(self._view, found, self._query.keys_only) for page in self.pages() for found in page)
+        for page in self.pages():
+            for found in page:
+                yield pair_of(self._view, found, self._query.keys_only)
 
     def pages(self) -> Iterator[list[Found]]:
         """Return the keys with the records of their versions, many at a time."""
@@ -235,7 +237,7 @@ class Reading:
             if size_bytes > MAX_SORTED_BYTES:
                 raise TooCostly(f"a range sorts or filters at most {MAX_SORTED_BYTES} bytes: set a lower limit")
         self._cut(kept)
-        return (found for _, found, _ in kept)
+        return iter([found for _, found, _ in kept])
 
     def _cut(self, kept: list[_Ranked]) -> int:
         """Sort keys, drop those beyond the limit, and return the bytes that this frees."""

@@ -297,7 +297,7 @@ class KeyspaceStore:
         keyspace = self.keyspace
         if copied.first_revision != keyspace.revision + 1:
             return Refusal.OTHER_REVISION
-        puts = (each for _, changes, _ in copied.transactions for each in changes if isinstance(each, Put))
+        puts = [each for _, changes, _ in copied.transactions for each in changes if isinstance(each, Put)]
         if any(each.lease and each.lease not in keyspace.leases.times for each in puts):
             return Refusal.NO_LEASE
         for revision, transaction in enumerate(copied.transactions, copied.first_revision):

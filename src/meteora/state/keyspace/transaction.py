@@ -239,7 +239,7 @@ def _ensure_apart(puts: dict[bytes, int], deletes: list[tuple[Delete, int]]) -> 
     """Raise `_ChangedTwiceError` if a delete has a key that the operation at another place puts."""
     keys = sorted(puts)
     # Neighbouring keys of one operation are a run, so the ends of a range show whether it has keys of several.
-    runs = list(accumulate((puts[one] != puts[other] for one, other in pairwise(keys)), initial=0))
+    runs = list(accumulate([puts[one] != puts[other] for one, other in pairwise(keys)], initial=0))
     for (key, end, _), place in deletes:
         first = bisect_left(keys, key)
         last = (len(keys) if end == FROM_KEY else bisect_left(keys, end or key + b"\x00")) - 1
