@@ -94,6 +94,15 @@ def test_long_answer_comes_from_a_thread(replica):
     assert asyncio.run(replica.machine.read_keyspace([counted])) == [replica.machine.read_cached(counted)]
 
 
+def test_small_range_of_long_keys_is_answered(replica):
+    replica.apply(entry_of(1, raise_level(LEVEL)))
+    replica.apply(entry_of(2, *(put(b"a%03d" % number + bytes(6_000), b"") for number in range(200))))
+    answer = partial(answered, Query(b"a", b"b", keys_only=True))
+    with viewed(replica.machine.database.rocks) as (view, revisions):
+        expected = answer(view, revisions)
+    assert asyncio.run(replica.machine.read_keyspace([answer])) == [expected]
+
+
 def test_query_of_many_bytes_is_not_brief(replica):
     replica.apply(entry_of(1, raise_level(LEVEL)))
     replica.apply(entry_of(2, *(put(b"%d" % number, bytes(100_000)) for number in range(30))))

@@ -188,8 +188,9 @@ def _cache_if_small(query: Query, view: View) -> list[bytes] | None:
     lower, upper = latest_range(query.key, query.end)
     found = view.page(lower, upper, SMALL_KEYS + 1)
     small = encode_inline([(key[1:], record) for key, record in found]) if len(found) <= SMALL_KEYS else None
-    if small is not None:
-        view.runs.append(Run(lower, upper, [key for key, _ in found], [record for _, record in found], list(small)))
+    if small is None or sum(map(len, small)) > MAX_CACHED_BYTES:
+        return None
+    view.runs.append(Run(lower, upper, [key for key, _ in found], [record for _, record in found], list(small)))
     return small
 
 
