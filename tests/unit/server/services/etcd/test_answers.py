@@ -105,6 +105,15 @@ def test_chunks_of_a_range_add_up_to_its_response(rocks, monkeypatch, seed):
             query = query._replace(key=whole.kvs[-1].key + b"\x00") if whole.more else None
 
 
+def test_lists_at_one_revision_keep_their_own_counts() -> None:
+    counts = PageCounts()
+    counts.add(Place(b"c", b"z", 7), 30)
+    counts.add(Place(b"m", b"z", 7), 10)
+    found = [counts.before(Place(key, b"z", 7)) for key in (b"a", b"c", b"d", b"n")]
+    assert found == [None, (b"c", 30), (b"c", 30), (b"m", 10)]
+    assert counts.before(Place(b"n", b"z", 8)) is counts.before(Place(b"n", b"zz", 7)) is None
+
+
 def test_several_threads_remember_counts() -> None:
     counts = PageCounts()
 
