@@ -4,7 +4,7 @@ RocksDB merges by itself only while it gets writes. A merge can rewrite the whol
 has removed enough: the less space is left, the less is enough.
 
 A scan passes each deleted record of its range until that is merged. So many deletions also cause a merge, of all
-records but the large values.
+records but the large values and the keys of leases.
 """
 
 import asyncio

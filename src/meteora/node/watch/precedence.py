@@ -1,7 +1,7 @@
 """Lets watches that are behind catch up under heavy writes: the writes of clients wait for them, for a bounded share.
 
 Writes wait only for a stream whose client takes its pages promptly, and which hardly gains on them. They wait for at
-most half of the time. Raft's messages, leases and reads never wait.
+most half of the time. Raft's messages, keepalives, the expiry of leases and reads never wait.
 """
 
 import asyncio

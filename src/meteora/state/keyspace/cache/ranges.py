@@ -7,7 +7,7 @@ Invariants:
 
 - Changes that are noted, and not made yet, are made before a run is read.
 - The changes since a reading began are made in what it has read, because the database may have had them or not.
-- Keys with long values are in no run: changes do not have these values.
+- A put of a long value removes the run of its key: changes do not have these values.
 """
 
 from bisect import bisect_left, bisect_right
