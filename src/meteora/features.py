@@ -15,6 +15,7 @@ heard from every member, so that all replicas are at the new level from the same
 | 3     | 0.4.0 | a change of users never shortens a token |
 | 3     | 0.4.0 | the command that marks the time of a revision, and the records of the timeline |
 | 3     | 0.4.0 | a compare of the number of keys in a range |
+| 3     | 0.4.0 | a compare of the last change of a key, which may be its deletion |
 | 3     | 0.4.0 | a password hash may be bcrypt, from a snapshot of etcd |
 | 3     | 0.4.0 | `name`, `client_urls` and `moved_from` in the record of a member |
 
@@ -62,6 +63,9 @@ LEVEL_OF_TIMELINE: Final = 3
 
 LEVEL_OF_COUNTS: Final = 3
 """A compare of the number of keys in a range."""
+
+LEVEL_OF_UNDO: Final = 3
+"""A compare of the last change of a key, which may be its deletion."""
 
 LEVEL_OF_BCRYPT: Final = 3
 """A password hash may be bcrypt, from a snapshot of etcd."""

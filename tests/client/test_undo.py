@@ -211,6 +211,15 @@ def test_log_finds_the_conflict_of_a_retry(client, endpoints):
     assert values(client) == {"a": b"2", "b": b"1"}
 
 
+def test_log_finds_a_key_that_came_and_went(client, endpoints):
+    client.put("a", "1")
+    plan = client.plan_undo(client.delete("a"))
+    client.put("a", "2")
+    client.delete("a")
+    assert send_undo(endpoints, plan, 73).conflicts == [b"a"]
+    assert values(client) == {}
+
+
 @pytest.mark.parametrize(("limit", "value"), [("MAX_KEYS", 1), ("MAX_BYTES", 5_000)])
 def test_undo_beyond_its_limit_names_export(client, monkeypatch, limit, value):
     revision = client.transaction(Put("a", LONG), Put("b", LONG))

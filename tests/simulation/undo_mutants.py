@@ -13,8 +13,8 @@ from meteora.state.result import WriteResult
 from tests.simulation.patches import Mutant, instead
 
 
-def _without_compares(steps: Iterable[undo.Step], view: View) -> Transaction:
-    return undo.transaction_of(steps, view)._replace(compares=())
+def _without_compares(steps: Iterable[undo.Step], planned_at: int, view: View) -> Transaction:
+    return undo.transaction_of(steps, planned_at, view)._replace(compares=())
 
 
 async def _in_two_writes(

@@ -11,7 +11,7 @@ from typing import Final
 
 from meteora.config import HIGHEST_MAX_REQUEST_BYTES, MAX_KEY_BYTES
 from meteora.errors import Corruption
-from meteora.features import LEVEL_OF_COUNTS, LEVEL_OF_REVISIONS, LEVEL_OF_USERS
+from meteora.features import LEVEL_OF_COUNTS, LEVEL_OF_REVISIONS, LEVEL_OF_UNDO, LEVEL_OF_USERS
 from meteora.state.alarms import decode_alarm_change
 from meteora.state.command import COMMAND_OVERHEAD_BYTES, Command, CommandKind, decode_batch
 from meteora.state.keyspace.copying import decode_copied_keys, decode_copied_revisions
@@ -80,5 +80,7 @@ def _ensure_transaction(transaction: Transaction, kind: CommandKind, level: int)
         raise Corruption("a transaction over ranges that does not say so")
     if level < LEVEL_OF_COUNTS and Reach(transaction).has_counts:
         raise Corruption(f"a compare of a count at feature level {level}")
+    if level < LEVEL_OF_UNDO and Reach(transaction).has_last_changes:
+        raise Corruption(f"a compare of a last change at feature level {level}")
     if may_change_twice(transaction):
         raise Corruption("a transaction that changes a key twice")

@@ -110,15 +110,19 @@ class Model:
     def transact(self, transaction: Transaction) -> Done | Refusal:
         """Do a transaction, all of it or nothing."""
         pairs = self.history[self.revision]
-        operations = taken(transaction, pairs, [])
+        operations = taken(transaction, pairs, [], self._deleted_at)
         refusals = [self._refusal_of_put(each, pairs) for each in operations if isinstance(each, Put)]
         refusals += [self._refusal_of_read(each) for each in operations if isinstance(each, Read)]
         for refusal in filter(None, refusals):
             return refusal
-        done = attempt(transaction, pairs, self.revision)
+        done = attempt(transaction, pairs, self.revision, self._deleted_at)
         if done.changed_keys:
             self._add(done.states[-1], done.changed_keys)
         return done
+
+    def _deleted_at(self, key: bytes) -> int:
+        """Return the revision that last changed an absent key, or the compacted one if that is later."""
+        return max([self.compacted, *(revision for revision, keys in self.changed_keys.items() if key in keys)])
 
     def _refusal_of_put(self, put: Put, pairs: Pairs) -> Refusal | None:
         has_no_key = put.key not in pairs and (put.keeps_value or put.keeps_lease)
@@ -208,13 +212,19 @@ def _rank(found: tuple[bytes, Pair], order: Order) -> Any:
             return pair.value
 
 
-def attempt(transaction: Transaction, pairs: Pairs, revision: int) -> Done:
+def _never_deleted(_key: bytes) -> int:
+    return 0
+
+
+def attempt(
+    transaction: Transaction, pairs: Pairs, revision: int, deleted_at: Callable[[bytes], int] = _never_deleted
+) -> Done:
     """Return what a transaction does to all keys as they are at a revision, if nothing refuses it."""
     branches: list[bool] = []
     states = [pairs]
     changed_keys: list[bytes] = []
     changes_before = []
-    for operation in taken(transaction, pairs, branches):
+    for operation in taken(transaction, pairs, branches, deleted_at):
         changes_before.append(len(changed_keys))
         after = dict(states[-1])
         match operation:
@@ -237,20 +247,25 @@ def attempt(transaction: Transaction, pairs: Pairs, revision: int) -> Done:
     return Done(effect, changed_keys, states)
 
 
-def taken(transaction: Transaction, pairs: Pairs, branches: list[bool]) -> list[Put | Delete | Read]:
+def taken(
+    transaction: Transaction, pairs: Pairs, branches: list[bool], deleted_at: Callable[[bytes], int] = _never_deleted
+) -> list[Put | Delete | Read]:
     """Return the operations that take place. All compares are of the keys before any of them."""
-    is_true = all(_is_true(compare, pairs) for compare in transaction.compares)
+    is_true = all(_is_true(compare, pairs, deleted_at) for compare in transaction.compares)
     branches.append(is_true)
     operations: list[Put | Delete | Read] = []
     for each in transaction.success if is_true else transaction.failure:
-        operations += taken(each, pairs, branches) if isinstance(each, Transaction) else [each]
+        operations += taken(each, pairs, branches, deleted_at) if isinstance(each, Transaction) else [each]
     return operations
 
 
-def _is_true(compare: Compare, pairs: Pairs) -> bool:
+def _is_true(compare: Compare, pairs: Pairs, deleted_at: Callable[[bytes], int]) -> bool:
     """Return whether all keys of the range are so; a range without keys is as a key that is not there."""
     if compare.target is Target.COUNT:
         return _HOLDS[compare.relation](len(keys_in(pairs, compare.key, compare.end)), compare.number)
+    if compare.target is Target.LAST_CHANGE:
+        revision = pairs[compare.key].mod_revision if compare.key in pairs else deleted_at(compare.key)
+        return _HOLDS[compare.relation](revision, compare.number)
     holds, compared = _HOLDS[compare.relation], _COMPARED[compare.target]
     is_of_value = compare.target is Target.VALUE
     given = compare.value if is_of_value else compare.number

@@ -107,9 +107,12 @@ class Undos:
         return {key: then[key].value if key in then else None for key in keys}
 
     def _made(self, request: history_pb2.UndoReq, revision: int) -> bool:
-        """Return whether a revision is all of an undo, and has overwritten only the versions of its plan."""
-        planned, changes = self._model.history[request.planned_at], list(self._model.changes(revision))
-        is_as_planned = all(old == planned.get(key) and not (new and new.lease) for key, new, old in changes)
+        """Return whether a revision is all of an undo, and nobody has changed its keys since the plan."""
+        changes = list(self._model.changes(revision))
+        is_as_planned = revision > request.planned_at and not any(
+            _is_changed(self._model, key, request.planned_at, revision - 1) or (new and new.lease)
+            for key, new, _ in changes
+        )
         return is_as_planned and {key: new and new.value for key, new, _ in changes} == self._values(request)
 
     def _fail(self, what: str) -> NoReturn:

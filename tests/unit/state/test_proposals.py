@@ -105,6 +105,18 @@ def test_compare_of_a_count_needs_its_feature_level() -> None:
     assert refusal(command, level=LEVEL_OF_REVISIONS) == "a compare of a count at feature level 2"
 
 
+LAST_CHANGE = bytes.fromhex("000000010000000000000000 0602 000000010000000000000000 0000000000000002 61")
+"""A transaction as the log has it, which compares whether the last change of the key a is before revision 2."""
+
+
+def test_compare_of_a_last_change_needs_level_and_entry() -> None:
+    assert decode(LAST_CHANGE).compares == (Compare(Target.LAST_CHANGE, Relation.LESS, b"a", number=2),)
+    command = Command(CommandKind.RANGE_TRANSACTION, 1, 1, 1, False, b"", LAST_CHANGE)
+    assert refusal(command) == ""
+    assert refusal(command, level=LEVEL_OF_REVISIONS) == "a compare of a last change at feature level 2"
+    assert "does not say so" in refusal(command._replace(kind=CommandKind.TRANSACTION))
+
+
 def test_a_batch_without_commands_is_refused() -> None:
     assert refusal() == "a batch without commands"
 

@@ -121,7 +121,7 @@ class Keyspace:
 
     def transact(self, transaction: Transaction) -> Effect | Refusal:
         """Do what a transaction asks for, all of it or nothing."""
-        compares = Compares(self.versions, is_bounded=self.is_bounded)
+        compares = Compares(self.versions, self.revision, self.compacted_revision, is_bounded=self.is_bounded)
         operations = taken(transaction, compares.succeeds)
         refusal = self._refusal(operations, compares)
         if refusal is not None:

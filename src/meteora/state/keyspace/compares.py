@@ -3,10 +3,11 @@
 All replicas must agree, so other limits need another feature level.
 """
 
+from itertools import islice
 from typing import Final, assert_never
 
 from meteora.state.keyspace.cache.versions import LatestVersions
-from meteora.state.keyspace.records import decode_version, is_inline, latest_range
+from meteora.state.keyspace.records import decode_deleted, decode_version, deleted_key, is_inline, latest_range
 from meteora.state.keyspace.transaction import Compare, Relation, Target, Transaction
 
 MAX_KEYS: Final = 1_000_000
@@ -19,8 +20,10 @@ MAX_VALUES_BYTES: Final = 64 << 20
 class Compares:
     """The compares of one transaction. Their results mean nothing once `is_exceeded`."""
 
-    def __init__(self, versions: LatestVersions, *, is_bounded: bool) -> None:
+    def __init__(self, versions: LatestVersions, revision: int, compacted_revision: int, *, is_bounded: bool) -> None:
         self._versions = versions
+        self._revision = revision
+        self._compacted_revision = compacted_revision
         self._is_bounded = is_bounded
         self._keys = self._values_bytes = 0
         self.is_exceeded = False
@@ -58,7 +61,20 @@ class Compares:
     def _holds(self, compare: Compare, key: bytes, record: bytes | None) -> bool:
         if compare.target is Target.VALUE:
             self.count_value(record)
+        elif compare.target is Target.LAST_CHANGE and record is None:
+            return _stands(compare.relation, self._last_deletion(key, compare.number), compare.number)
         return not self.is_exceeded and _holds(compare, key, record, self._versions)
+
+    def _last_deletion(self, key: bytes, given: int) -> int:
+        """Return a revision that stands to `given` as the key's last deletion does, or a later compaction."""
+        self._versions.step()
+        first, found = max(given, self._compacted_revision + 1), self._compacted_revision
+        if first <= self._revision:
+            marks = self._versions.records.scan(deleted_key(key, first), deleted_key(key, self._revision + 1))
+            # A second mark is above `given`, as all later ones are.
+            for mark, _ in islice(marks, 2):
+                found = decode_deleted(mark)[1]
+        return found
 
 
 def _holds(compare: Compare, key: bytes, record: bytes | None, versions: LatestVersions) -> bool:
@@ -72,7 +88,7 @@ def _holds(compare: Compare, key: bytes, record: bytes | None, versions: LatestV
             number = version.version
         case Target.CREATE_REVISION:
             number = version.create_revision
-        case Target.MOD_REVISION:
+        case Target.MOD_REVISION | Target.LAST_CHANGE:
             number = version.mod_revision
         case Target.LEASE:
             number = version.lease

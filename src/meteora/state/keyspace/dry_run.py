@@ -43,7 +43,7 @@ def would_do(
     """Return the result of a read-only transaction on the state in a view. Calls `begin_range` before each scan."""
     versions = LatestVersions(_Seen(view, begin_range))
     versions.begin(Reach(transaction).keys, None)
-    compares = Compares(versions, is_bounded=True)
+    compares = Compares(versions, revision, compacted_revision, is_bounded=True)
     operations = taken(transaction, compares.succeeds)
     refusal = Refusal.TOO_COSTLY if compares.is_exceeded else refusal_of_reads(operations, revision, compacted_revision)
     return refusal or Effect(revision, tuple(compares.branches), 0, (0,) * len(operations))

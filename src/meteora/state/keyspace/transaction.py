@@ -34,6 +34,8 @@ class Target(IntEnum):
     LEASE = 4
     COUNT = 5
     """The number of keys in the range, which always has an end."""
+    LAST_CHANGE = 6
+    """The revision that last put or deleted one key. For an absent key it is at least the compacted revision."""
 
 
 class Relation(IntEnum):
@@ -131,7 +133,7 @@ def parts_of(transaction: Transaction) -> list[Part]:
 class Reach:
     """The keys that transactions name, on any branch."""
 
-    __slots__ = ("deleted_ranges", "has_counts", "has_puts", "keys", "ranges", "read_values")
+    __slots__ = ("deleted_ranges", "has_counts", "has_last_changes", "has_puts", "keys", "ranges", "read_values")
 
     def __init__(self, transaction: Transaction | None = None) -> None:
         self.keys: list[bytes] = []
@@ -143,17 +145,14 @@ class Reach:
         """The keys whose stored values they may copy or order, however long those are."""
         self.has_puts = False
         self.has_counts = False
+        self.has_last_changes = False
         if transaction is not None:
             self.add(transaction)
 
     def add(self, transaction: Transaction) -> None:
         """Add the keys of a transaction."""
         for compare in transaction.compares:
-            self._add_range(compare.key, compare.end)
-            if compare.target is Target.COUNT:
-                self.has_counts = True
-            if compare.target is Target.VALUE and compare.relation in (Relation.GREATER, Relation.LESS):
-                self.read_values.append(compare.key)
+            self._add_compare(compare)
         for operation in transaction.success + transaction.failure:
             if isinstance(operation, Put):
                 self.has_puts = True
@@ -166,6 +165,17 @@ class Reach:
                     self.deleted_ranges.append((operation.key, operation.end))
             elif isinstance(operation, Transaction):
                 self.add(operation)
+
+    def _add_compare(self, compare: Compare) -> None:
+        self._add_range(compare.key, compare.end)
+        if compare.target is Target.COUNT:
+            self.has_counts = True
+        elif compare.target is Target.LAST_CHANGE:
+            self.has_last_changes = True
+            # It scans the key's deletions, and a scan needs an entry of its own.
+            self.ranges.append((compare.key, compare.key + b"\x00"))
+        if compare.target is Target.VALUE and compare.relation in (Relation.GREATER, Relation.LESS):
+            self.read_values.append(compare.key)
 
     def _add_range(self, key: bytes, end: bytes) -> None:
         if end:
@@ -309,6 +319,8 @@ class _Reader:
         key, end, value = self._bytes(key_bytes), self._bytes(end_bytes), self._bytes(value_bytes)
         if _TARGETS[target] is Target.COUNT and not end:
             raise ValueError("a count has no range")
+        if _TARGETS[target] is Target.LAST_CHANGE and end:
+            raise ValueError("a compare of the last change has a range")
         return _new(Compare, (_TARGETS[target], _RELATIONS[relation], key, end, number, value))
 
     def _operation(self, depth: int) -> Operation:

@@ -1,7 +1,6 @@
 """Plans the changes that return keys to an earlier state. Blocks; for a thread.
 
-An undo is an ordinary transaction, so every member can apply it. It compares each key that it changes with the version
-in the plan.
+An undo is one transaction. Its compares say that nobody has put or deleted any of its keys since the plan.
 
 Rules:
 
@@ -164,9 +163,16 @@ def conflicts(steps: Iterable[Step], planned_at: int, view: View, revisions: Rev
     return found
 
 
-def transaction_of(steps: Iterable[Step], view: View) -> Transaction:
+def transaction_of(steps: Iterable[Step], planned_at: int, view: View) -> Transaction:
     """Return the transaction that carries out a plan if all its keys are as planned."""
     taken = [step for step in steps if not step.is_skipped]
-    compares = (Compare(Target.MOD_REVISION, Relation.EQUAL, step.key, number=step.mod_revision) for step in taken)
+    compares = (_is_unchanged(step, planned_at) for step in taken)
     changes = (Put(key, value_of(view, key, earlier)) if earlier else Delete(key) for key, _, earlier, _ in taken)
     return Transaction(tuple(compares), tuple(changes), ())
+
+
+def _is_unchanged(step: Step, planned_at: int) -> Compare:
+    if step.mod_revision:
+        return Compare(Target.MOD_REVISION, Relation.EQUAL, step.key, number=step.mod_revision)
+    # A key that is still absent may have been created and deleted again.
+    return Compare(Target.LAST_CHANGE, Relation.LESS, step.key, number=planned_at + 1)

@@ -17,4 +17,4 @@ def test_value_of_another_length_is_not_read(tmp_path, relation, is_true):
         versions = LatestVersions(without_the_value)
         versions.recent[b"key"] = Version(2, 2, 1, 0, 0, apart_bytes=5_000).encode()
         compare = Compare(Target.VALUE, relation, b"key", value=b"short")
-        assert Compares(versions, is_bounded=True).succeeds(Transaction((compare,), (), ())) == is_true
+        assert Compares(versions, 1, 0, is_bounded=True).succeeds(Transaction((compare,), (), ())) == is_true

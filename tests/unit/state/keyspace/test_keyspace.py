@@ -42,6 +42,7 @@ class Store:
         self.database = Rocks(path, KEY_VALUE)
         self.keyspace = Keyspace(self.database, 1, 1)
         self.model = Model(LEASES)
+        self.model.compact(1)
         self.write(lambda: [self.keyspace.leases.grant(lease, times.ttl_seconds) for lease, times in LEASES.items()])
 
     def do(self, transactions):
@@ -135,11 +136,12 @@ def some_value(random):
 
 def some_compare(random):
     target = random.choice(list(Target))
+    ends = {Target.COUNT: [*filter(None, ENDS)], Target.LAST_CHANGE: [b""]}.get(target, [b"", b"", *ENDS])
     return Compare(
         target,
         random.choice(list(Relation)),
         random.choice(KEYS),
-        random.choice([*filter(None, ENDS)] if target is Target.COUNT else [b"", b"", *ENDS]),
+        random.choice(ends),
         random.choice([0, 1, 2, 5, random.randrange(60)]),
         some_value(random),
     )

@@ -42,7 +42,7 @@ MAX_RANGES: Final = 3 * MAX_OPERATIONS
 
 # etcd's enums have the numbers of ours.
 _ORDERS: Final = list(Order)
-_TARGETS: Final = [each for each in Target if each is not Target.COUNT]
+_TARGETS: Final = [each for each in Target if each <= Target.LEASE]
 _RELATIONS: Final = list(Relation)
 _DESCEND: Final = 2
 _VALUE: Final = 3

@@ -6,6 +6,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from meteora.errors import ChangeRefused, InvalidRequest, OutcomeUnknown
+from meteora.features import LEVEL_OF_UNDO
 from meteora.node.node import Node
 from meteora.node.requests.keyspace_changes import before_retry
 from meteora.pb import history_pb2
@@ -87,6 +88,7 @@ class HistoryService:
             return history_pb2.UndoReply(conflicts=changed)
         call.subject = transaction
         if result is None:
+            self._node.feature_level.ensure(LEVEL_OF_UNDO)
             deadline = call.next_deadline() + len(steps) * KEY_SECONDS + len(value) * BYTE_SECONDS
             result = await self._node.keyspace.write(_KIND, value, deadline, request_id, needs_room=True)
         if isinstance(result.effect, Effect):
@@ -96,7 +98,7 @@ class HistoryService:
         changed = await self._node.report(partial(conflicts, steps, planned_at), call.next_deadline())
         _ensure_may(permissions, undo, steps)
         if not changed:
-            raise ChangeRefused("some keys have changed since the plan, and their history is compacted")
+            raise ChangeRefused("the keys may have changed since the plan, and their history is compacted")
         return history_pb2.UndoReply(conflicts=changed)
 
 
@@ -142,7 +144,7 @@ def _plan(
 
 def _prepare(undo: Undo, planned_at: int, retried: RequestId | None, view: View, revisions: Revisions) -> _Prepared:
     steps = plan(undo, planned_at, view, revisions)
-    transaction = transaction_of(steps, view)
+    transaction = transaction_of(steps, planned_at, view)
     value = encode(transaction)
     if retried is None:
         return _Prepared(steps, conflicts(steps, planned_at, view, revisions), transaction, value)
