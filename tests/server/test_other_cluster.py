@@ -1,16 +1,17 @@
 """Clients and nodes where two clusters meet."""
 
 import asyncio
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from io import BytesIO
 
 import grpc
 import pytest
 
-from meteora.client import AsyncClient, Client, Conflict, HistoryGone
+from meteora.client import AsyncClient, Client, Conflict, HistoryGone, NotApplied
 from meteora.offline.restore import restore_backup, verify_backup
 from meteora.pb import kv_pb2, raft_pb2
+from tests.client.test_shared import add, before_first_commit
 from tests.cluster.processes import meteora
 from tests.server.served import CALL_SECONDS, refusal_of, served_cluster, served_node, wait_until
 
@@ -104,6 +105,43 @@ def test_client_follows_a_restore_and_its_revisions_end(cluster, tmp_path):
                 client.put("key", "stale", if_revision=lost)
             with pytest.raises(HistoryGone), client.watch("key", after=lost) as changes:
                 next(changes)
+
+
+def test_shared_state_commits_nothing_that_a_restore_lost(cluster, tmp_path, monkeypatch):
+    config = replace(cluster.nodes[0].config, data_directory=tmp_path / "restored")
+    place = {"node_id": 1, "kv_address": config.kv_address, "raft_address": config.raft_address}
+
+    def restore(backup, stack):
+        for node in cluster.nodes:
+            node.end()
+        restore_backup(backup, config.data_directory, tell=lambda _: None, **place)
+        stack.enter_context(served_node(cluster.nodes[0].thread, config))
+
+    async def scenario(stack):
+        async with AsyncClient(endpoints_of(cluster), timeout_seconds=60) as client:
+            await client.put("state/count", "1")
+            backup = BytesIO(b"".join([part.data async for part in client.backup()]))
+            await client.put("state/count", "100")
+            async with client.shared("state/") as shared:
+                before_first_commit(client, monkeypatch, lambda: asyncio.to_thread(restore, backup, stack))
+                assert await shared.run(lambda state: add(state, amount=len(state))) == 2
+
+    with ExitStack() as stack:
+        asyncio.run(scenario(stack))
+
+
+def test_shared_state_returns_nothing_of_a_replaced_cluster(tmp_path, free_port):
+    ports = free_port(), free_port()
+    with Client(f"127.0.0.1:{ports[1]}", timeout_seconds=60) as client, ExitStack() as stack:
+        with served_cluster(tmp_path / "old", iter(ports).__next__, 1, "http2"):
+            client.put("state/count", "1")
+            shared = stack.enter_context(client.shared("state/", timeout_seconds=0.5))
+            # The mirror is slow to read the new cluster, whose revisions are lower.
+            shared._shared._committer.mirror._load = asyncio.Event().wait
+        with served_cluster(tmp_path / "new", iter(ports).__next__, 1, "http2"):
+            assert client.entry("state/count") is None
+            with pytest.raises(NotApplied):
+                shared.run(dict)
 
 
 def test_founder_that_has_had_a_peer_ignores_other_clusters(cluster):

@@ -96,12 +96,19 @@ class AsyncCalls:
         return await self.call(method, lambda _: request, timeout_seconds)
 
     async def write(
-        self, method: Method[RequestT, AnswerT], request: RequestT, timeout_seconds: float | None = None
+        self,
+        method: Method[RequestT, AnswerT],
+        request: RequestT,
+        timeout_seconds: float | None = None,
+        adapt: Callable[[RequestT], RequestT] = lambda request: request,
     ) -> AnswerT:
-        """Return the reply to a write by etcd's API. It is applied once, however often it is sent."""
+        """Return the reply to a write by etcd's API. It is applied once, however often it is sent.
+
+        Each attempt sends what `adapt` makes of the request at that instant.
+        """
         with self.request_ids.issue() as name:
             return await self.call(
-                method, lambda _: request, timeout_seconds, lambda retry: (request_id_header(name(retry)),)
+                method, lambda _: adapt(request), timeout_seconds, lambda retry: (request_id_header(name(retry)),)
             )
 
     async def call(
