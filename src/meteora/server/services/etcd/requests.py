@@ -1,20 +1,14 @@
 """etcd's requests as queries and transactions on the keyspace, with all checks that need no state.
 
-Protobuf needs more CPU to hand out the fields of a transaction than the node needs to apply it. So this module reads
-the encoding itself. It knows only the form that encoders write: known fields, each once, numbers in the fewest bytes.
-Protobuf rewrites any other message in that form first.
-
 Pure. Raises `EtcdError`, `TooCostly`, or protobuf's `DecodeError`.
 """
 
-from collections.abc import Callable
-from typing import Any, Final, TypeVar
-
-from google.protobuf.message import Message
+from typing import Final
 
 from meteora.errors import TooCostly
 from meteora.pb.etcd import rpc_pb2
 from meteora.server.requests.etcd_errors import EtcdError, Reason
+from meteora.server.services.fields import Fields, Unusual, parsed
 from meteora.state.keyspace.query import Order, Query
 from meteora.state.keyspace.transaction import (
     Compare,
@@ -47,11 +41,6 @@ _RELATIONS: Final = list(Relation)
 _DESCEND: Final = 2
 _VALUE: Final = 3
 
-_LENGTH_DELIMITED: Final = 2
-"""The wire type of bytes and messages. That of numbers is 0."""
-
-_MAX_INT64: Final = (1 << 63) - 1
-
 _FIRST_TARGET_FIELD: Final = 4
 """The field of a compare with the number for target 0. Those of the other targets follow."""
 
@@ -61,118 +50,28 @@ _COUNT: Final = 100
 # As in `meteora.state.command`: half the time of a class's own constructor.
 _new = tuple.__new__
 
-_T = TypeVar("_T")
-
 
 def query_of(message: bytes) -> Query:
     """Return the query of an encoded `RangeRequest`."""
-    return _parsed(message, _query, rpc_pb2.RangeRequest)
+    return parsed(message, _query, rpc_pb2.RangeRequest)
 
 
 def put_of(message: bytes) -> Put:
     """Return the operation of an encoded `PutRequest`."""
-    return _parsed(message, _put, rpc_pb2.PutRequest)
+    return parsed(message, _put, rpc_pb2.PutRequest)
 
 
 def delete_of(message: bytes) -> Delete:
     """Return the operation of an encoded `DeleteRangeRequest`."""
-    return _parsed(message, _delete, rpc_pb2.DeleteRangeRequest)
+    return parsed(message, _delete, rpc_pb2.DeleteRangeRequest)
 
 
 def transaction_of(message: bytes) -> Transaction:
     """Return the transaction of an encoded `TxnRequest`."""
-    return _parsed(message, _whole_transaction, rpc_pb2.TxnRequest)
+    return parsed(message, _whole_transaction, rpc_pb2.TxnRequest)
 
 
-class _Unusual(Exception):
-    """A message is malformed, or not in the form that encoders write."""
-
-
-def _parsed(message: bytes, parse: "Callable[[_Fields], _T]", kind: type[Message]) -> _T:
-    try:
-        return parse(_Fields(message, 0, len(message)))
-    except _Unusual:
-        request: Any = kind.FromString(message)
-    request.DiscardUnknownFields()
-    rewritten = request.SerializeToString()
-    return parse(_Fields(rewritten, 0, len(rewritten)))
-
-
-class _Fields:
-    """The fields of one message, one after another. Raises `_Unusual`."""
-
-    __slots__ = ("_at", "_data", "_end", "_is_delimited", "_number", "_seen")
-
-    def __init__(self, data: bytes, at: int, end: int) -> None:
-        self._data = data
-        self._at = at
-        self._end = end
-        self._number = 0
-        """The value of the current field, or its length."""
-        self._is_delimited = False
-        self._seen = 0
-        """A bit for each field that has come."""
-
-    def next(self) -> int:
-        """Go to the next field, and return its number; 0 at the end."""
-        if self._at == self._end:
-            return 0
-        tag = self._varint()
-        self._is_delimited = tag & 7 == _LENGTH_DELIMITED
-        self._number = self._varint()
-        if self._is_delimited:
-            self._at += self._number
-        if tag < 8 or self._at > self._end or (tag & 7 and not self._is_delimited):
-            raise _Unusual
-        return tag >> 3
-
-    def once(self, field: int) -> None:
-        """Note a field, or a member of a oneof, that may come once: protobuf would merge or replace it."""
-        bit = 1 << min(field, 30)
-        if self._seen & bit:
-            raise _Unusual
-        self._seen |= bit
-
-    def _varint(self) -> int:
-        if self._at < self._end and self._data[self._at] < 0x80:
-            self._at += 1
-            return self._data[self._at - 1]
-        number = shift = 0
-        while self._at < self._end and shift < 64:
-            byte = self._data[self._at]
-            self._at += 1
-            number |= (byte & 0x7F) << shift
-            if byte < 0x80:
-                if shift and (not byte or (shift == 63 and byte > 1)):
-                    break
-                return number
-            shift += 7
-        raise _Unusual
-
-    def number(self) -> int:
-        """Return the current field as an int64."""
-        if self._is_delimited:
-            raise _Unusual
-        return self._number - (1 << 64) if self._number > _MAX_INT64 else self._number
-
-    def enum(self) -> int:
-        """Return the current field as an enum, without its sign."""
-        return self.number() & 0xFFFF_FFFF
-
-    def text(self) -> bytes:
-        """Return the current field as bytes."""
-        if not self._is_delimited:
-            raise _Unusual
-        return self._data[self._at - self._number : self._at]
-
-    def message(self) -> "_Fields":
-        """Return the current field as a message."""
-        if not self._is_delimited:
-            raise _Unusual
-        return _Fields(self._data, self._at - self._number, self._at)
-
-
-def _query(fields: _Fields) -> Query:
+def _query(fields: Fields) -> Query:
     key = end = b""
     numbers = [0] * 14
     while field := fields.next():
@@ -184,7 +83,7 @@ def _query(fields: _Fields) -> Query:
         elif field < len(numbers):
             numbers[field] = fields.enum() if field in (5, 6) else fields.number()
         else:
-            raise _Unusual
+            raise Unusual
     _ensure_key(key)
     limit, revision, direction, order = numbers[3], numbers[4], numbers[5], numbers[6]
     if direction > _DESCEND or order >= len(_ORDERS):
@@ -210,7 +109,7 @@ def _query(fields: _Fields) -> Query:
     )
 
 
-def _put(fields: _Fields) -> Put:
+def _put(fields: Fields) -> Put:
     key = value = b""
     lease = 0
     shows_previous = keeps_value = keeps_lease = False
@@ -229,14 +128,14 @@ def _put(fields: _Fields) -> Put:
         elif field == 6:
             keeps_lease = fields.number() != 0
         else:
-            raise _Unusual
+            raise Unusual
     _ensure_key(key)
     if (keeps_value and value) or (keeps_lease and lease):
         raise EtcdError(Reason.VALUE_PROVIDED if keeps_value and value else Reason.LEASE_PROVIDED)
     return _new(Put, (key, value, lease, keeps_value, keeps_lease, shows_previous))
 
 
-def _delete(fields: _Fields) -> Delete:
+def _delete(fields: Fields) -> Delete:
     key = end = b""
     shows_previous = False
     while field := fields.next():
@@ -248,12 +147,12 @@ def _delete(fields: _Fields) -> Delete:
         elif field == 3:
             shows_previous = fields.number() != 0
         else:
-            raise _Unusual
+            raise Unusual
     _ensure_key(key)
     return _new(Delete, (key, end, shows_previous))
 
 
-def _compare(fields: _Fields) -> Compare:
+def _compare(fields: Fields) -> Compare:
     key = end = value = b""
     relation = target = number = given = 0
     while field := fields.next():
@@ -271,7 +170,7 @@ def _compare(fields: _Fields) -> Compare:
         elif field == 64:
             end = fields.text()
         else:
-            raise _Unusual
+            raise Unusual
     _ensure_key(key)
     # As in etcd, an unknown enum counts as 0, and a value for another target is ignored.
     relation = relation if relation < len(_RELATIONS) else 0
@@ -284,7 +183,7 @@ def _compare(fields: _Fields) -> Compare:
     return _new(Compare, (_TARGETS[target], _RELATIONS[relation], key, end, number, value))
 
 
-def _whole_transaction(fields: _Fields) -> Transaction:
+def _whole_transaction(fields: Fields) -> Transaction:
     parser = _TransactionParser()
     transaction = parser.transaction(fields, MAX_OPERATIONS)
     if parser.parts > MAX_RANGES and len(Reach(transaction).ranges) > MAX_RANGES:
@@ -300,14 +199,14 @@ class _TransactionParser:
     def __init__(self) -> None:
         self.parts = 0
 
-    def transaction(self, fields: _Fields, max_operations: int) -> Transaction:
-        compares: list[_Fields] = []
-        success: list[_Fields] = []
-        failure: list[_Fields] = []
+    def transaction(self, fields: Fields, max_operations: int) -> Transaction:
+        compares: list[Fields] = []
+        success: list[Fields] = []
+        failure: list[Fields] = []
         longest = 0
         while field := fields.next():
             if field > 3:
-                raise _Unusual
+                raise Unusual
             parts = compares if field == 1 else success if field == 2 else failure
             parts.append(fields.message())
             longest = max(longest, len(parts))
@@ -326,13 +225,13 @@ class _TransactionParser:
             ),
         )
 
-    def _operation(self, fields: _Fields, max_operations: int) -> Operation:
+    def _operation(self, fields: Fields, max_operations: int) -> Operation:
         field = fields.next()
         if not field:
             raise EtcdError(Reason.KEY_NOT_FOUND)
         inner = fields.message()
         if fields.next():
-            raise _Unusual
+            raise Unusual
         if field == 1:
             query = _query(inner)
             return _new(Read, (query.revision, query))
@@ -342,7 +241,7 @@ class _TransactionParser:
             return _delete(inner)
         if field == 4:
             return self.transaction(inner, max_operations)
-        raise _Unusual
+        raise Unusual
 
 
 def _ensure_key(key: bytes) -> None:

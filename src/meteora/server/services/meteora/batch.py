@@ -18,7 +18,7 @@ from meteora.pb import common_pb2, kv_pb2
 from meteora.server.activity.record import Record
 from meteora.server.requests.call import Call
 from meteora.server.requests.errors import failure_of
-from meteora.server.services.meteora.operations import ensure_may_read, queue_get, queue_write
+from meteora.server.services.meteora.operations import Write, delete_of, ensure_may_read, put_of, queue_get, queue_write
 from meteora.server.services.meteora.replies import revision_of
 from meteora.state.keyspace.transaction import Delete, Put, Transaction
 from meteora.state.result import WriteResult
@@ -104,17 +104,17 @@ class _Batch:
     def _queue(self, operation: kv_pb2.Operation) -> _Queued | kv_pb2.Result:
         match operation.WhichOneof("operation"):
             case "put":
-                return self._queue_write(operation.put)
+                return self._queue_write(put_of(operation.put.SerializeToString()))
             case "get":
                 return self._queue_read(operation.get)
             case "delete":
-                return self._queue_write(operation.delete)
+                return self._queue_write(delete_of(operation.delete.SerializeToString()))
         self._call.verb, self._call.subject = "get", None
         raise InvalidRequest("an operation is a get, a put or a delete; this one is empty, or of a later release")
 
-    def _queue_write(self, write: kv_pb2.PutReq | kv_pb2.DeleteReq) -> _Queued | kv_pb2.Result:
+    def _queue_write(self, write: Write) -> _Queued | kv_pb2.Result:
         result = queue_write(self._node, self._call, write)
-        return _ELSEWHERE if result is None else _Queued(result, _written_at if write.tell_revision else _written)
+        return _ELSEWHERE if result is None else _Queued(result, _written_at if write.tells_revision else _written)
 
     def _queue_read(self, get: kv_pb2.GetReq) -> _Queued | kv_pb2.Result:
         key, serializable = get.key, get.serializable

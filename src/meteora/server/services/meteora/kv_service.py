@@ -10,7 +10,7 @@ from meteora.rpc.host import Step, Wait
 from meteora.server.requests.call import Call
 from meteora.server.requests.request import Request
 from meteora.server.services.meteora.batch import serve_operations
-from meteora.server.services.meteora.operations import ensure_may_read, queue_get, queue_write
+from meteora.server.services.meteora.operations import Write, delete_of, ensure_may_read, put_of, queue_get, queue_write
 from meteora.server.services.meteora.replies import Replies
 from meteora.state.result import WriteResult
 
@@ -37,17 +37,17 @@ class KvService:
 
     def Put(self, message: bytes, request: Request) -> Step:  # noqa: N802
         """Set a key."""
-        return self._write(kv_pb2.PutReq.FromString(message), request)
+        return self._write(put_of(message), request)
 
     def Delete(self, message: bytes, request: Request) -> Step:  # noqa: N802
         """Remove a key."""
-        return self._write(kv_pb2.DeleteReq.FromString(message), request)
+        return self._write(delete_of(message), request)
 
-    def _write(self, write: kv_pb2.PutReq | kv_pb2.DeleteReq, request: Request) -> Step:
+    def _write(self, write: Write, request: Request) -> Step:
         result, replies = queue_write(self._node, request, write), self._replies
         if result is None:
             return replies.elsewhere(kv_pb2.PutReply())
-        respond = replies.written_at if write.tell_revision else replies.written
+        respond = replies.written_at if write.tells_revision else replies.written
         return Wait(result, respond if request.journal.auditor is None else partial(_noted, request, respond))
 
     async def Batch(self, request: kv_pb2.BatchReq, call: Call) -> kv_pb2.BatchReply:  # noqa: N802

@@ -11,6 +11,7 @@ from meteora.node.node import Node
 from meteora.node.requests.keyspace_changes import Written
 from meteora.pb import kv_pb2
 from meteora.server.requests.request import Request
+from meteora.server.services.fields import Fields, Unusual, parsed
 from meteora.state.command import CommandKind, named
 from meteora.state.users import Access
 
@@ -35,13 +36,63 @@ def ensure_may_read(request: Request, key: bytes) -> None:
         request.ensure_may(Access.READ, key)
 
 
-def queue_write(node: Node, request: Request, write: kv_pb2.PutReq | kv_pb2.DeleteReq) -> Written | None:
+class Write:
+    """A `PutReq` or a `DeleteReq`."""
+
+    __slots__ = ("is_put", "key", "request_id", "tells_revision", "value")
+
+    def __init__(self, fields: Fields, is_put: bool) -> None:
+        self.is_put = is_put
+        self.key = self.value = b""
+        self.request_id: tuple[int, int, int, bool] | None = None
+        self.tells_revision = False
+        while field := fields.next():
+            fields.once(field)
+            if field == 1:
+                self.key = fields.text()
+            elif field == 2 and is_put:
+                self.value = fields.text()
+            elif field == (3 if is_put else 2):
+                self.request_id = _request_id(fields.message())
+            elif field == (4 if is_put else 3):
+                self.tells_revision = fields.unsigned() != 0
+            else:
+                raise Unusual
+
+
+def _request_id(fields: Fields) -> tuple[int, int, int, bool]:
+    numbers = [0] * 5
+    while field := fields.next():
+        if field >= len(numbers):
+            raise Unusual
+        numbers[field] = fields.unsigned()
+    return numbers[1], numbers[2], numbers[3], numbers[4] != 0
+
+
+def put_of(message: bytes) -> Write:
+    """Return an encoded `PutReq`. Raises protobuf's `DecodeError`."""
+    return parsed(message, _put, kv_pb2.PutReq)
+
+
+def delete_of(message: bytes) -> Write:
+    """Return an encoded `DeleteReq`. Raises protobuf's `DecodeError`."""
+    return parsed(message, _delete, kv_pb2.DeleteReq)
+
+
+def _put(fields: Fields) -> Write:
+    return Write(fields, True)
+
+
+def _delete(fields: Fields) -> Write:
+    return Write(fields, False)
+
+
+def queue_write(node: Node, request: Request, write: Write) -> Written | None:
     """Set or remove a key, under the client's request id if it gives one."""
-    key, value, kind = write.key, b"", CommandKind.DELETE
-    request.verb, request.subject = "delete", key
-    if isinstance(write, kv_pb2.PutReq):
-        value, kind, request.verb = write.value, CommandKind.PUT, "put"
-    request_id = _request_id(write.request_id) if write.HasField("request_id") else None
+    key, value, request_id = write.key, write.value, write.request_id
+    request.verb, request.subject = "put" if write.is_put else "delete", key
+    if request_id is not None and not (request_id[0] and request_id[1]):
+        raise InvalidRequest("a request_id has a client_id and a sequence that are not 0")
     is_here = request.admit_write(request_id is not None and request_id[3])
     request.ensure_may(Access.WRITE, key)
     request.ensure_fits(value)
@@ -50,12 +101,6 @@ def queue_write(node: Node, request: Request, write: kv_pb2.PutReq | kv_pb2.Dele
         request.error = WrongLeader()
         return None
     if request_id is not None:
+        kind = CommandKind.PUT if write.is_put else CommandKind.DELETE
         return node.write(named(kind, request_id, key, value, None), request.deadline)
-    return node.put(key, value, request.deadline) if kind is CommandKind.PUT else node.delete(key, request.deadline)
-
-
-def _request_id(given: kv_pb2.RequestId) -> tuple[int, int, int, bool]:
-    client_id, sequence = given.client_id, given.sequence
-    if not client_id or not sequence:
-        raise InvalidRequest("a request_id has a client_id and a sequence that are not 0")
-    return client_id, sequence, given.first_outstanding, given.retry
+    return node.put(key, value, request.deadline) if write.is_put else node.delete(key, request.deadline)
