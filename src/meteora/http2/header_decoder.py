@@ -152,21 +152,21 @@ def _from_huffman(block: bytes, start: int, end: int) -> bytes:
     count: i64 = 0
     length: i64 = 0
     at: i64 = start
-    one: i64 = 1  # Compiled, a literal has 32 bits.
     while True:
         while count < _LONGEST_CODE_BITS and at < end:
             bits, count, at = bits << 8 | block[at], count + 8, at + 1
-        if count < 8 and bits + 1 == one << count:
+        if count < 8 and bits + 1 == 1 << count:
             return b"".join(symbols)  # Only padding is left.
         symbol, length = _SHORT_CODES[bits << 8 >> count]
-        while not symbol and length < count:
+        while not symbol and length < count and length < _LONGEST_CODE_BITS:
             length += 1
-            symbol = _SYMBOLS.get((one << count | bits) >> (count - length), b"")
+            symbol = _SYMBOLS.get(1 << length | bits >> (count - length), b"")
         if not symbol or length > count:
             raise _malformed()
         symbols.append(symbol)
         count -= length
-        bits &= (one << count) - 1
+        # Compiled, `1 << count` has only 32 bits.
+        bits -= bits >> count << count
 
 
 def _malformed() -> ConnectionFault:

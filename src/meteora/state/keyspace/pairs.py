@@ -45,17 +45,18 @@ def encode_pair(key: bytes, record: bytes, value: bytes) -> bytes:
 def encode_field(tag: bytes, key: bytes, version: Version, value: bytes) -> bytes:
     """Return a key with its version and value, as the field with this tag. It copies the value once."""
     mod_revision, create_revision, number, _, lease, _ = version
-    parts = [tag, b"", b"\x0a", varint(len(key)), key, b"\x10", varint(create_revision), b"\x18", varint(mod_revision)]
-    parts += [b"\x20", varint(number)]
-    if value:
-        parts += [b"\x2a", varint(len(value)), value]
-    if lease:
-        parts += [b"\x30", varint(lease & 0xFFFF_FFFF_FFFF_FFFF)]
-    size_bytes = -1
-    for part in parts:
-        size_bytes += len(part)
-    parts[1] = varint(size_bytes)
-    return b"".join(parts)
+    # Nearly all numbers are short: a call for each would take as long as all the rest.
+    last, key_bytes, value_bytes = _LAST, len(key), len(value)
+    head = b"".join([
+        b"\x0a", last[key_bytes] if key_bytes < _SHORT else varint(key_bytes), key,
+        b"\x10", last[create_revision] if create_revision < _SHORT else varint(create_revision),
+        b"\x18", last[mod_revision] if mod_revision < _SHORT else varint(mod_revision),
+        b"\x20", last[number] if number < _SHORT else varint(number),
+    ])  # fmt: skip
+    if value_bytes:
+        head += b"\x2a" + (last[value_bytes] if value_bytes < _SHORT else varint(value_bytes))
+    tail = b"\x30" + varint(lease & 0xFFFF_FFFF_FFFF_FFFF) if lease else b""
+    return b"".join([tag, varint(len(head) + value_bytes + len(tail)), head, value, tail])
 
 
 def without_value(pair: bytes) -> bytes:
