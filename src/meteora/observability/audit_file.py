@@ -3,6 +3,7 @@
 Rules:
 
 - Before each write, the thread opens the path again if it names another file, or none. So logrotate needs no signal.
+- If that fails, lines go to the old file. Once that is deleted, they count as lost.
 - A line that a full disk has cut off counts as lost, and the next line begins on a line of its own.
 """
 
@@ -20,6 +21,7 @@ MAX_WAITING_BYTES: Final = 16 << 20
 """Bytes of lines that wait for the disk, some 80,000 lines."""
 
 _FAILED: Final = "the audit log can't be written"
+_NOT_REOPENED: Final = "the audit log can't be opened after its rotation"
 
 _log = get_logger("audit")
 
@@ -51,9 +53,12 @@ class AuditFile(UnblockedOutput):
         self.write(self._loss_line(lines))
 
     def _write_out(self, piece: bytes) -> bytes:
-        # If the new file can't be made, the old one is better than none.
-        with suppress(OSError):
+        try:
             self._follow_path()
+        except OSError as error:
+            self._failures.error(_NOT_REOPENED, None, file=self._path, cause=error.strerror)
+            if not os.fstat(self._descriptor).st_nlink:
+                return piece
         if self._is_cut and super()._write_out(b"\n"):
             return piece
         rest = super()._write_out(piece)
@@ -70,6 +75,7 @@ class AuditFile(UnblockedOutput):
                 return
         descriptor, self._descriptor = self._descriptor, _open(self._path)
         self._is_cut = False
+        self._failures.forget(_NOT_REOPENED, None)
         os.close(descriptor)
 
 

@@ -73,3 +73,18 @@ def test_stalled_file_blocks_no_writer(tmp_path):
 def test_missing_directory_is_named(tmp_path):
     with pytest.raises(ConfigurationError, match=r"--audit-log .*nowhere.* No such file"):
         AuditFile(tmp_path / "nowhere" / "audit", bytes)
+
+
+def test_lines_go_to_the_old_file_until_it_is_deleted(tmp_path, caplog):
+    (tmp_path / "logs").mkdir()
+    with opened(tmp_path / "logs" / "audit") as file:
+        old = (tmp_path / "logs").rename(tmp_path / "old") / "audit"
+        file.write(b"kept\n")
+        wait_until(old.read_bytes, "the line is written")
+        assert "No such file" in caplog.text
+        old.unlink()
+        file.write(b"one\ntwo\n")
+        wait_until(lambda: file.lost_lines == 2, "the lines are lost")
+        (tmp_path / "logs").mkdir()
+        file.write(b"three\n")
+    assert (tmp_path / "logs" / "audit").read_bytes() == b"three\nlost 2\n"
