@@ -8,7 +8,7 @@ from dataclasses import replace
 import grpc
 import pytest
 
-from meteora.client import Client
+from meteora.client import Client, UndoConflict
 from meteora.pb import kv_pb2, raft_pb2
 from meteora.pb.etcd import election_pb2, lock_pb2
 from meteora.pb.etcd import rpc_pb2 as pb
@@ -183,6 +183,24 @@ def test_leases_locks_and_elections_have_lines(log):
     assert granted["response"] == {"TTL": 600, **revoked["request"]} == {"TTL": 600, "ID": f"{lease:x}"}
     assert (locked["keys"], unlocked["keys"]) == ([put(key)], [delete(key)])
     assert (revoked["deleted"], revoked["revision"]) == (1, elected["revision"] + 1)
+
+
+def test_undo_with_a_conflict_is_refused(log):
+    with Client(log.node.config.kv_address, username="alice", password=PASSWORD) as client:
+        revision = client.undo(client.plan_undo(client.put("a", SECRET)))
+        plan = client.plan_undo(revision)
+        client.put("a", SECRET)
+        with pytest.raises(UndoConflict):
+            client.undo(plan)
+    lines = log.lines("call", "keys", "outcome")
+    assert [line[1:] for line in lines if line[0].endswith("/Undo")] == [([delete("a")], "ok"), (None, "refused")]
+
+
+def test_proclaim_of_no_leader_is_refused(log):
+    request = election_pb2.ProclaimRequest(leader={"name": b"a", "key": b"a/1", "rev": 1}, value=SECRET)
+    with pytest.raises(grpc.RpcError):
+        log.as_alice(ElectionStub(log.node.channel).Proclaim, request)
+    assert log.lines("outcome") == [("refused",)]
 
 
 def test_user_that_ends_its_own_login_is_named(log):

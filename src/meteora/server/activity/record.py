@@ -175,7 +175,7 @@ class Record(Observer):
     def outcome(self) -> str:
         """Return ok, denied (for lack of a login or a permission), refused (nothing was done), or unknown."""
         error = self.error
-        if error is None or self.revision or self.effect is not None:
+        if error is None or self.revision:
             return "ok"
         if isinstance(error, (Unauthenticated, PermissionDenied)):
             return "denied"

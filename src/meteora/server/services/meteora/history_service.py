@@ -85,7 +85,7 @@ class HistoryService:
         steps, changed, transaction, value, result = await (before_retry(read) if retried else read())
         _ensure_may(permissions, undo, steps)
         if changed or not transaction.success:
-            return history_pb2.UndoReply(conflicts=changed)
+            return _unchanged(changed, call)
         call.subject = transaction
         if result is None:
             self._node.feature_level.ensure(LEVEL_OF_UNDO)
@@ -99,7 +99,14 @@ class HistoryService:
         _ensure_may(permissions, undo, steps)
         if not changed:
             raise ChangeRefused("the keys may have changed since the plan, and their history is compacted")
-        return history_pb2.UndoReply(conflicts=changed)
+        return _unchanged(changed, call)
+
+
+def _unchanged(changed: Sequence[bytes], call: Call) -> history_pb2.UndoReply:
+    """Return the reply of an undo that did nothing. With conflicts, the audit log has it as refused."""
+    if changed:
+        call.error = ChangeRefused("some keys have changed since the plan")
+    return history_pb2.UndoReply(conflicts=changed)
 
 
 def _change(listed: Listed) -> history_pb2.Change:
