@@ -36,6 +36,12 @@ cause, then the remedy.
 """
 
 
+def lacking_module(name: str | None) -> str:
+    """Return the message for a Python that can't run a node."""
+    needs = "Nodes and their data need Linux and Python 3.11 to 3.14; the clients work anyway"
+    return f"this Python lacks the module {name}. {needs}"
+
+
 def printable(text: str) -> str:
     """Return the text with all unprintable characters escaped, among them line ends and terminal controls."""
     if text.isprintable():

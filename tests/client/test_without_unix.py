@@ -34,4 +34,9 @@ def test_start_names_the_module_that_is_missing(module: str, tmp_path) -> None:
     program = f"import sys; sys.modules['{module}'] = None; from meteora.__main__ import main; main()"
     done = python(program, "start", "-d", str(tmp_path))
     assert done.returncode == 1
-    assert done.stderr.startswith(f"meteora: error: this command needs the module {module}")
+    assert done.stderr.startswith(f"meteora: error: this Python lacks the module {module}")
+
+
+def test_node_names_the_module_that_is_missing() -> None:
+    done = python("import sys; sys.modules['rocksdict'] = None; import meteora; meteora.Node()")
+    assert "StartupError: this Python lacks the module rocksdict" in done.stderr

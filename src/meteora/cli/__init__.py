@@ -39,7 +39,7 @@ from meteora.cli.start import start
 from meteora.cli.transactions import compact, txn
 from meteora.cli.users import auth, role, user
 from meteora.cli.watch import watch
-from meteora.errors import MeteoraError, printable
+from meteora.errors import MeteoraError, lacking_module, printable
 from meteora.observability.standard_streams import occupy_standard_descriptors
 
 __all__ = ["commands", "main", "run"]
@@ -143,10 +143,7 @@ def run(arguments: Sequence[str]) -> int:
     except ModuleNotFoundError as error:
         if error.name not in _OF_NODES:
             raise
-        _report(
-            f"this command needs the module {error.name}, which this Python lacks. Nodes and their data need Linux and "
-            "Python 3.11 to 3.14; the clients work without it"
-        )
+        _report(lacking_module(error.name))
         return FAILED
     return result if isinstance(result, int) else SUCCESS
 

@@ -8,6 +8,7 @@ import tempfile
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import replace
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final
 
@@ -15,7 +16,7 @@ from meteora import __version__
 from meteora.embedded.arguments import PORTS, differences, settings_of
 from meteora.embedded.directory import START_SECONDS, Directory, Record
 from meteora.embedded.process import STOP_SECONDS, Process, ReservedPorts, neutral_environment, wait_until
-from meteora.errors import ConfigurationError, DataDirectoryError, StartupError
+from meteora.errors import ConfigurationError, DataDirectoryError, StartupError, lacking_module
 
 _SHOWN_LINES: Final = 5
 """Lines of the log in the error about a node that ended without a message."""
@@ -38,6 +39,8 @@ class Claim:
         if getattr(sys, "frozen", False):
             # Its executable would run the program again, which would start another, without end.
             raise StartupError("a frozen program has no Python to run a node: run `meteora start`, and use a Client")
+        if find_spec("rocksdict") is None:
+            raise StartupError(lacking_module("rocksdict"))
         is_temporary = data_directory is None
         self._order = Record(
             release=__version__,
