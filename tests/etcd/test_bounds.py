@@ -179,6 +179,7 @@ def test_watch_ends_at_a_revision_that_is_too_long(full, watcher, monkeypatch):
 
 def test_too_long_revision_reaches_watches_without_values(full, watcher, monkeypatch):
     monkeypatch.setattr(events, "MAX_REVISION_BYTES", 5 * len(VALUE))
+    monkeypatch.setattr("meteora.node.watch.watches.LIVE_BYTES", 5 * len(VALUE))
     watcher.create(*ALL, prev_kv=True)
     watcher.create(*ALL)
     full.delete(*ALL)

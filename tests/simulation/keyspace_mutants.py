@@ -48,12 +48,12 @@ def _sees_its_own_writes(keyspace: Keyspace, transaction: Transaction) -> Effect
 _transact = Keyspace.transact
 
 
-def _goes_on_at_the_latest(view: Any, key: bytes, end: bytes, revision: int, *rest: Any) -> Iterator[Any]:
-    for number, (each, record) in enumerate(_versions(view, key, end, revision, *rest)):
-        yield each, (number and view.get(latest_key(each))) or record
+def _goes_on_at_the_latest(view: Any, *arguments: Any, **options: Any) -> Iterator[Any]:
+    for first, *others in _pages_of(view, *arguments, **options):
+        yield [first, *((key, view.get(latest_key(key)) or record) for key, record in others)]
 
 
-_versions = reads.versions
+_pages_of = reads.pages_of
 
 
 def _keeps_its_cache(machine: StateMachine, state: Any) -> None:
@@ -99,7 +99,7 @@ _put = Keyspace._put
 KEYSPACE_MUTANTS: dict[str, Mutant] = {
     "skips a revision for some puts": instead(Keyspace, "put", _skips_a_revision),
     "compares with what the transaction itself has put": instead(Keyspace, "transact", _sees_its_own_writes),
-    "reads a range at two revisions": instead(reads, "versions", _goes_on_at_the_latest),
+    "reads a range at two revisions": instead(reads, "pages_of", _goes_on_at_the_latest),
     "misses changes of ranges in memory": instead(RangeCache, "note", lambda runs, changes: None),
     "remembers keys from before an installed snapshot": instead(StateMachine, "_begin_with", _keeps_its_cache),
     "brings back a key that was deleted before it was converted": instead(_Removing, "delete", _leaves_the_old_record),

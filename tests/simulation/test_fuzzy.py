@@ -66,7 +66,8 @@ async def replace_leader(cluster: Cluster, companions: int = 0) -> None:
     old = await the_leader(cluster)
     others = [machine for machine in cluster.running() if machine is not old]
     cut_off(cluster, [old, *cluster.random.sample(others, companions)])
-    await until(lambda: cluster.leader() not in (old, None), "another one leads")
+    # Votes that take longer than an election timeout can spoil many elections in a row.
+    await until(lambda: cluster.leader() not in (old, None), "another one leads", 120)
     cluster.faults["leader cut off"] += 1
     await asyncio.sleep(cluster.random.uniform(0, 3))
     cluster.network.cut.clear()

@@ -12,8 +12,8 @@ PATIENCE_SECONDS = 30.0
 T = TypeVar("T")
 
 
-async def until(holds: Callable[[], bool], what: str) -> None:
-    for _ in range(int(PATIENCE_SECONDS / 0.01)):
+async def until(holds: Callable[[], bool], what: str, seconds: float = PATIENCE_SECONDS) -> None:
+    for _ in range(int(seconds / 0.01)):
         if holds():
             return
         await asyncio.sleep(0.01)

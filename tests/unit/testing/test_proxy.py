@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from meteora.testing import proxy as module
+from meteora.embedded import proxy as module
 from meteora.testing.proxy import Proxy
 
 HOST = "127.0.0.1"
