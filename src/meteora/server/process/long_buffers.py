@@ -1,4 +1,4 @@
-"""Keep the memory of long values for the next ones, where the node takes such values.
+"""Keep the memory of long values, and of the buffers of TLS and responses, for the next ones.
 
 Each copy of a value of 32 MiB takes 45 ms of processor time in new memory, and 9 ms in memory that was used before:
 the system hands out new memory page by page. During a copy the event loop stands still, and with it the heartbeats.
@@ -10,7 +10,12 @@ import os
 from typing import Final
 
 LONG_BYTES: Final = 8 << 20
-"""Below this, glibc's own rule does: it keeps memory for blocks of the lengths that it has seen."""
+"""Values from this length on need `KEPT_BYTES`."""
+
+USUAL_BLOCK_BYTES: Final = 4 << 20
+USUAL_KEPT_BYTES: Final = 16 << 20
+"""The longest block whose memory is kept, and all free memory that is kept, for shorter values. By glibc's own rule a
+busy node spends a twelfth of its time on new pages."""
 
 KEPT_BYTES: Final = 256 << 20
 """Free memory that the process keeps at most, beyond the copies of a few long values."""
@@ -20,10 +25,11 @@ _M_MMAP_THRESHOLD: Final = -3
 
 
 def keep(max_value_bytes: int) -> None:
-    """Keep memory for values of this length. Does nothing if they are short, or with another C library."""
-    if max_value_bytes < LONG_BYTES or "CS_GNU_LIBC_VERSION" not in os.confstr_names:
+    """Keep memory for values of this length. Does nothing with another C library."""
+    if "CS_GNU_LIBC_VERSION" not in os.confstr_names:
         return
     mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
     if mallopt is not None:
-        mallopt(_M_MMAP_THRESHOLD, KEPT_BYTES)
-        mallopt(_M_TRIM_THRESHOLD, KEPT_BYTES)
+        is_long = max_value_bytes >= LONG_BYTES
+        mallopt(_M_MMAP_THRESHOLD, KEPT_BYTES if is_long else max(USUAL_BLOCK_BYTES, 2 * max_value_bytes))
+        mallopt(_M_TRIM_THRESHOLD, KEPT_BYTES if is_long else max(USUAL_KEPT_BYTES, 4 * max_value_bytes))

@@ -36,5 +36,5 @@ def test_copies_of_long_values_reuse_their_memory() -> None:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="is about glibc")
-def test_nodes_that_take_short_values_leave_memory_as_it_is() -> None:
+def test_nodes_that_take_short_values_keep_no_long_blocks() -> None:
     assert faults_of_copies(LONG_BYTES - 1) >= 5
