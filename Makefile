@@ -29,6 +29,8 @@ compiled_tests += tests/unit/server/services/etcd/test_requests.py tests/etcd/te
 
 # The tests of what depends on the releases of libraries.
 lowest_tests := tests/rpc tests/server tests/unit/cli tests/etcd/test_gateway.py tests/etcd/test_same_as_etcd.py tests/client
+# A few files are enough for the host on grpcio.
+lowest_tests += -k "not grpcio or test_calls or test_streams or test_statuses"
 
 compiled := build/compiled
 compiled_ready := $(compiled)/.ready
