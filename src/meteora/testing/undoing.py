@@ -55,7 +55,7 @@ class Undos:
 
     def __init__(self, replay: Replay) -> None:
         self._replay = replay
-        self._first_revision = replay.revision
+        self.first_revision = replay.revision
         self._done: dict[int, history_pb2.UndoReq] = {}
         """The acknowledged undos, by the revisions that they made."""
         self._unknown: list[history_pb2.UndoReq] = []
@@ -95,7 +95,7 @@ class Undos:
             written = {new.value for _, new, _ in changes if new} - values
             values |= written
             is_end_of_lease = all(old and old.lease and not new for _, new, old in changes)
-            if revision <= self._first_revision or written or is_end_of_lease or revision in self._done:
+            if revision <= self.first_revision or written or is_end_of_lease or revision in self._done:
                 continue
             if not any(self._made(request, revision) for request in self._unknown):
                 self._fail(f"revision {revision} is not all of an undo that may be applied: {changes}")
@@ -134,6 +134,8 @@ class UndoClient(EtcdClient):
         for key in (first, *others):
             if key == first or random.random() < 0.5:
                 put = self._requests.put(key, is_plain=True)
+                # After a restore the clients count anew, and the keys keep their values.
+                put.value += b"%d" % self._undos.first_revision
                 request.success.add(request_put=put)
             else:
                 request.success.add(request_delete_range=rpc_pb2.DeleteRangeRequest(key=key))
