@@ -285,14 +285,16 @@ class View:
         "_fills_cache",
         "_kept",
         "_number",
+        "_on_scan",
         "_path",
         "_scans",
         "_snapshot",
         "_spare",
     )
 
-    def __init__(self, path: Path, database: Rdict, *, fills_cache: bool) -> None:
+    def __init__(self, path: Path, database: Rdict, on_scan: Callable[[], None], *, fills_cache: bool) -> None:
         """Use `Rocks.view`."""
+        self._on_scan = on_scan
         self._path = path
         self._database = database
         self._fills_cache = fills_cache
@@ -337,6 +339,7 @@ class View:
         except Exception as error:
             raise _classified(error, self._path) from error
         scan.release = self._release
+        self._on_scan()
         self._scans.add(scan)
         return scan
 
@@ -465,6 +468,7 @@ class Rocks:
         write_options.disable_wal = not profile.write_ahead_log  # type: ignore[method-assign, assignment]
         self._database.set_write_options(write_options)
         self._open = True
+        self._was_scanned = False
 
     def get(self, key: bytes) -> bytes | None:
         """The value of `key`, None if there is none."""
@@ -542,11 +546,19 @@ class Rocks:
         What a long one reads should not fill the cache, as in `scan`.
         """
         try:
-            view = View(self._path, self._database, fills_cache=fills_cache)
+            view = View(self._path, self._database, self._note_scan, fills_cache=fills_cache)
         except Exception as error:
             raise _classified(error, self._path) from error
         self._readers.add(view)
         return view
+
+    def _note_scan(self) -> None:
+        self._was_scanned = True
+
+    def was_scanned(self) -> bool:
+        """Return whether a view has begun a scan since the last call."""
+        was_scanned, self._was_scanned = self._was_scanned, False
+        return was_scanned
 
     def merge(self, lower: bytes, upper: bytes) -> None:
         """Merge the tables with keys from lower up to upper into one level, so that what was deleted takes no room.

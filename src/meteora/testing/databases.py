@@ -250,6 +250,10 @@ class SimulatedDatabase(Rocks):
         """As `Rocks`: one for all pairs."""
         return [Table(1, self.stored_bytes(), b"", END, deletions=min(self._files.dead_bytes, 1))]
 
+    def was_scanned(self) -> bool:
+        """Say yes, so that short runs have many merges."""
+        return True
+
     def merge(self, lower: bytes, upper: bytes) -> None:  # noqa: ARG002  there is one table
         """As `Rocks`, which also merges by itself. The model never does."""
         self._ensure_open()

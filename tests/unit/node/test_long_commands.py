@@ -300,7 +300,8 @@ def test_many_deleted_keys_are_soon_out_of_the_way(tmp_path, is_one_command):
         async with with_many_keys(tmp_path, 10_000) as one:
             deletes = [Delete(*MANY)] if is_one_command else [Delete(b"many%d" % each) for each in range(10_000)]
             await one.node.keyspace.transact(Transaction((), tuple(deletes), ()), soon(60))
-            # The count is 1 as long as it would have to pass many.
+            await count(one, serializable=False)
+            # This count is 1 as long as it would have to pass many.
             await until(lambda: one.state_machine.database.rocks.count(*latest_range(*MANY), 1) == 0)
 
     asyncio.run(story())

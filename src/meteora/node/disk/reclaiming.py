@@ -29,8 +29,8 @@ REMOVED_SHARE_NEAR_QUOTA: Final = 1 / 100
 PAUSE_FACTOR: Final = 9
 """Pause after a merge, as a multiple of the time that it took. A node that is short of space pauses for a second."""
 
-MANY_DELETIONS: Final = 5_000
-"""Deleted records that are worth a merge: a scan passes them in 2 ms."""
+MANY_DELETIONS, MANY_UNSCANNED_DELETIONS = 5_000, 50_000
+"""Deleted records that are worth a merge, while clients scan and while none does. A scan passes 5,000 in 2 ms."""
 
 DELETIONS_SHARE: Final = 1 / 20
 SAVED_SECONDS: Final = 120.0
@@ -65,10 +65,11 @@ class Reclaiming:
         if self._is_under_way or state.has_work:
             return
         self._merged_deletions = min(self._merged_deletions, state.deletions)
+        many = MANY_DELETIONS if state.database.rocks.was_scanned() else MANY_UNSCANNED_DELETIONS
         if self._is_due(now):
             self._is_under_way = True
             self._lifecycle.own(self._run(now))
-        elif state.deletions - self._merged_deletions >= MANY_DELETIONS and now >= self._deletions_at:
+        elif state.deletions - self._merged_deletions >= many and now >= self._deletions_at:
             self._is_under_way = not self._monitor.is_short and not state.is_applying_long
             if self._is_under_way:
                 self._lifecycle.own(self._merge_deletions(now))
