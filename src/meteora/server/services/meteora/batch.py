@@ -18,7 +18,7 @@ from meteora.pb import common_pb2, kv_pb2
 from meteora.server.activity.record import Record
 from meteora.server.requests.call import Call
 from meteora.server.requests.errors import failure_of
-from meteora.server.services.meteora.operations import Write, delete_of, ensure_may_read, put_of, queue_get, queue_write
+from meteora.server.services.meteora.operations import Write, ensure_may_read, queue_get, queue_write, write_of
 from meteora.server.services.meteora.replies import revision_of
 from meteora.state.keyspace.transaction import Delete, Put, Transaction
 from meteora.state.result import WriteResult
@@ -104,11 +104,11 @@ class _Batch:
     def _queue(self, operation: kv_pb2.Operation) -> _Queued | kv_pb2.Result:
         match operation.WhichOneof("operation"):
             case "put":
-                return self._queue_write(put_of(operation.put.SerializeToString()))
+                return self._queue_write(write_of(operation.put))
             case "get":
                 return self._queue_read(operation.get)
             case "delete":
-                return self._queue_write(delete_of(operation.delete.SerializeToString()))
+                return self._queue_write(write_of(operation.delete))
         self._call.verb, self._call.subject = "get", None
         raise InvalidRequest("an operation is a get, a put or a delete; this one is empty, or of a later release")
 

@@ -41,23 +41,40 @@ class Write:
 
     __slots__ = ("is_put", "key", "request_id", "tells_revision", "value")
 
-    def __init__(self, fields: Fields, is_put: bool) -> None:
+    def __init__(self, is_put: bool) -> None:
         self.is_put = is_put
         self.key = self.value = b""
         self.request_id: tuple[int, int, int, bool] | None = None
         self.tells_revision = False
-        while field := fields.next():
-            fields.once(field)
-            if field == 1:
-                self.key = fields.text()
-            elif field == 2 and is_put:
-                self.value = fields.text()
-            elif field == (3 if is_put else 2):
-                self.request_id = _request_id(fields.message())
-            elif field == (4 if is_put else 3):
-                self.tells_revision = fields.unsigned() != 0
-            else:
-                raise Unusual
+
+
+def write_of(message: kv_pb2.PutReq | kv_pb2.DeleteReq) -> Write:
+    """Return a write that protobuf has read already, as a part of a batch."""
+    write = Write(isinstance(message, kv_pb2.PutReq))
+    write.key, write.tells_revision = message.key, message.tell_revision
+    if isinstance(message, kv_pb2.PutReq):
+        write.value = message.value
+    if message.HasField("request_id"):
+        given = message.request_id
+        write.request_id = given.client_id, given.sequence, given.first_outstanding, given.retry
+    return write
+
+
+def _write(fields: Fields, is_put: bool) -> Write:
+    write = Write(is_put)
+    while field := fields.next():
+        fields.once(field)
+        if field == 1:
+            write.key = fields.text()
+        elif field == 2 and is_put:
+            write.value = fields.text()
+        elif field == (3 if is_put else 2):
+            write.request_id = _request_id(fields.message())
+        elif field == (4 if is_put else 3):
+            write.tells_revision = fields.unsigned() != 0
+        else:
+            raise Unusual
+    return write
 
 
 def _request_id(fields: Fields) -> tuple[int, int, int, bool]:
@@ -80,11 +97,11 @@ def delete_of(message: bytes) -> Write:
 
 
 def _put(fields: Fields) -> Write:
-    return Write(fields, True)
+    return _write(fields, True)
 
 
 def _delete(fields: Fields) -> Write:
-    return Write(fields, False)
+    return _write(fields, False)
 
 
 def queue_write(node: Node, request: Request, write: Write) -> Written | None:
