@@ -38,10 +38,12 @@ async def run(turn: Turn) -> None:
         expect(len((await store.range(**prefixed(random.choice(folders)))).kvs), KEYS_OF_A_SERVICE, "settings")
 
     await for_each(keys, write, 32)
+    # An event that a compaction overtakes has no `prev_kv`.
+    unwatched = max(written.values())
     async with observing(partial(watcher, PREFIX, WATCHES), store.access) as delays:
         async with meanwhile(lambda: write(random.choice(keys)), 1, per_second=WRITES_A_SECOND):
             await turn.load(GETS, get, 64)
-            await store.compact(max(written.values()))
+            await store.compact(unwatched)
             await turn.load(RANGES, read_service, 64)
         await store.put(key=PREFIX)
     turn.note_latency(CHANGES, P50, 0.5, delays, GETS)
