@@ -29,8 +29,11 @@ REMOVED_SHARE_NEAR_QUOTA: Final = 1 / 100
 PAUSE_FACTOR: Final = 9
 """Pause after a merge, as a multiple of the time that it took. A node that is short of space pauses for a second."""
 
-MANY_DELETIONS, MANY_UNSCANNED_DELETIONS = 5_000, 50_000
-"""Deleted records that are worth a merge, while clients scan and while none does. A scan passes 5,000 in 2 ms."""
+MANY_DELETIONS: Final = 5_000
+"""Deleted records that are worth a merge: a scan passes them in 2 ms."""
+
+MANY_UNSCANNED_DELETIONS: Final = 50_000
+"""The same while no read scans the database. The scans of writes, which compare or delete a range, don't count."""
 
 DELETIONS_SHARE: Final = 1 / 20
 SAVED_SECONDS: Final = 120.0
