@@ -229,6 +229,14 @@ def test_view_is_of_one_instant_while_others_write(rocks: Rocks) -> None:
         writer.join()
 
 
+def test_scan_of_a_view_is_reported_once(rocks: Rocks) -> None:
+    view = rocks.view()
+    view.get(b"a")
+    assert not rocks.was_scanned()
+    view.page(b"a", b"b", 1)
+    assert [rocks.was_scanned(), rocks.was_scanned()] == [True, False]
+
+
 def test_an_exhausted_scan_stays_exhausted(rocks: Rocks) -> None:
     fill(rocks)
     scan = rocks.scan(*EVERYTHING)
