@@ -1,4 +1,4 @@
-"""What fills a store and who uses it, as plain data."""
+"""The size of the keys by prefix, and the load by client, as plain data."""
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass

@@ -102,6 +102,7 @@ class Child:
         self._monitor.start()
 
     def _stop_when_unused(self) -> None:
+        """Poll until the node has no users, and stop it. Kill this process if the stop takes too long."""
         while not self._is_unused:
             time.sleep(CHECK_SECONDS)
             # A full disk, or a lack of descriptors, must not end the checks.

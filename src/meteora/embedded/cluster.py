@@ -23,7 +23,7 @@ _METRICS_SECONDS: Final = 2.0
 
 
 class _View(NamedTuple):
-    """What one node believes."""
+    """The role, the term and the number of voters that one node reports."""
 
     is_leader: bool
     term: int
