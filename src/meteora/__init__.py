@@ -20,7 +20,7 @@ if not TYPE_CHECKING:
         """Load the classes when they are first asked for: nodes have no need of them."""
         if name not in __all__:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        from importlib import import_module  # noqa: PLC0415  likewise
+        from importlib import import_module  # noqa: PLC0415  only this function needs it
 
         return getattr(import_module("meteora.embedded.node" if name == "Node" else "meteora.client"), name)
 
