@@ -69,10 +69,6 @@ class EtcdCluster:
         statuses = [self._status(place) for place in range(len(self.nodes))]
         return next(place for place, each in enumerate(statuses) if each["header"]["member_id"] == each["leader"])
 
-    def term(self) -> int:
-        """The highest that a node answers."""
-        return max(int(self._status(place)["raftTerm"]) for place in range(len(self.nodes)))
-
     def add_node(self) -> int:
         """It is added as a voter, which is the default, and then started.
 

@@ -8,7 +8,7 @@ from typing import Final
 import grpc
 
 from bench.certificates import Certificates
-from bench.processes import NotReady, ServerProcess, free_port
+from bench.processes import ServerProcess, free_port
 from meteora.client import Client, ClusterStatus
 from meteora.embedded.process import local_options, stop_all, wait_until
 from meteora.errors import MeteoraError
@@ -70,13 +70,6 @@ class MeteoraCluster:
 
         wait_until(one_leads, "a node of Meteora leads", START_SECONDS)
         return self.addresses.index(leaders[0])
-
-    def term(self) -> int:
-        """The highest that a node answers."""
-        status = self._status()
-        if status is None:
-            raise NotReady("no node of Meteora answers")
-        return max(each.progress.term for each in status.members if each.progress is not None)
 
     def add_node(self) -> int:
         """It joins as a learner, and becomes a voter by itself."""

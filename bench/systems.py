@@ -43,10 +43,6 @@ class Cluster(Protocol):
         """The place of the leader in `nodes`. Raises `TimeoutError` if there is none for long."""
         ...
 
-    def term(self) -> int:
-        """The highest term that a node knows."""
-        ...
-
     def add_node(self) -> int:
         """Starts one more node, which joins, and returns its place in `nodes` without waiting for it."""
         ...

@@ -48,7 +48,7 @@ async def run(turn: Turn) -> None:
 
 async def run_steadily(turn: Turn) -> None:
     """Run keepalives, the lock and the queues together for long, with a compaction each minute."""
-    works, term = await _prepare(turn), turn.cluster.term()
+    works, term = await _prepare(turn), await _term(turn.store)
     login = await AuthStub(turn.store.channels[0]).Authenticate(
         etcd.AuthenticateRequest(name="root", password=PASSWORD)
     )
@@ -74,7 +74,11 @@ async def run_steadily(turn: Turn) -> None:
             await root.compact(revision)
     each_second = (total - (totals[at - 1] if at % minute else 0) for at, total in enumerate(totals))
     turn.bench.results.timelines.append(Timeline(turn.system, STEADY_PART, tuple(each_second)))
-    turn.sample[STEADY_PART, ELECTIONS] = turn.cluster.term() - term
+    turn.sample[STEADY_PART, ELECTIONS] = await _term(turn.store) - term
+
+
+async def _term(store: Store) -> int:
+    return int((await store.range(key=b"any")).header.raft_term)
 
 
 async def _prepare(turn: Turn) -> dict[str, tuple[Work, int]]:
