@@ -8,7 +8,6 @@ a call that failed is answered without a message, so the bytes of the messages t
 
 import re
 from array import array
-from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
@@ -25,8 +24,6 @@ class Shape:
 
     connections: int
     streams: int
-    requests_per_second: float | None = None
-    """A fixed rate over all connections; as fast as answers come if None."""
 
     def __str__(self) -> str:
         return f"{self.connections} x {self.streams}"
@@ -73,8 +70,6 @@ class Log:
     """How long that was."""
     latencies_ms: Sequence[float]
     """Of each request that was answered then, ascending."""
-    requests_in_second: tuple[int, ...]
-    """How many were answered in the first whole second of it, in the second one, and so on."""
 
     @property
     def requests_per_second(self) -> float:
@@ -105,24 +100,19 @@ def parse_log(lines: Iterable[str], warm_up_seconds: float = 0.0, seconds: float
 def _measured(requests: Iterable[tuple[int, int]], begin: int, end: int) -> Log:
     """Of requests by start and duration, those that were answered between two instants, all in microseconds."""
     latencies: list[float] = []
-    by_second: Counter[int] = Counter()
     for start, taken in requests:
         if begin <= start + taken < end:
             latencies.append(taken / 1000)
-            by_second[(start + taken - begin) // 1_000_000] += 1
     if not latencies:
         raise LoadFailed("no request was answered in the measured time")
     latencies.sort()
-    whole_seconds = (end - begin) // 1_000_000
-    return Log((end - begin) / 1e6, latencies, tuple(by_second[number] for number in range(whole_seconds)))
+    return Log((end - begin) / 1e6, latencies)
 
 
 def command(url: str, body: str, shape: Shape, log: str) -> list[str]:
     """The command line but for how long: with `for_seconds` or `for_requests`."""
     headers = ["-H", "content-type: application/grpc", "-H", "te: trailers"]
     load = ["-c", str(shape.connections), "-m", str(shape.streams), "-t", "1"]
-    if shape.requests_per_second is not None:
-        load += ["--rps", f"{shape.requests_per_second / shape.connections:.1f}"]
     return ["h2load", *load, *headers, "-d", body, f"--log-file={log}", url]
 
 

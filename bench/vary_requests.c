@@ -8,7 +8,6 @@
    The environment says what to do:
      BENCH_BODY        the path of the template, as given by -d
      BENCH_KEY         offset and length of the key: "7,16". Its length is that of the digits that are written
-     BENCH_SECOND_KEY  offset at which the same digits stand once more; "0" if they don't
      BENCH_VALUE       offset and length of the value: "26,64"; "0,0" if the request has none
      BENCH_KEYS        how many different keys
      BENCH_ORDER       "sequence": key 0, 1, 2, ...; "random": uniformly random, from the seed
@@ -32,7 +31,7 @@ static struct {
     ino_t inode;
     unsigned char *template;
     size_t length;
-    size_t key_offset, key_length, second_key_offset;
+    size_t key_offset, key_length;
     size_t value_offset, value_length;
     uint64_t keys, seed;
     int in_sequence;
@@ -96,7 +95,6 @@ __attribute__((constructor)) static void prepare(void) {
     real_pread = (ssize_t(*)(int, void *, size_t, off_t))dlsym(RTLD_NEXT, "pread");
     read_template();
     read_range("BENCH_KEY", &plan.key_offset, &plan.key_length);
-    plan.second_key_offset = strtoull(setting("BENCH_SECOND_KEY"), NULL, 10);
     read_range("BENCH_VALUE", &plan.value_offset, &plan.value_length);
     if (plan.key_length == 0 || plan.key_length > LONGEST_KEY || plan.value_length > POOL_BYTES / 2)
         fail("BENCH_KEY or BENCH_VALUE is too long");
@@ -132,8 +130,6 @@ static ssize_t varied(unsigned char *part, size_t count, size_t start) {
         unsigned char key[LONGEST_KEY];
         write_key(key);
         overlay(part, start, end, key, plan.key_offset, plan.key_length);
-        if (plan.second_key_offset != 0)
-            overlay(part, start, end, key, plan.second_key_offset, plan.key_length);
     }
     uint64_t piece = scatter(plan.seed + atomic_fetch_add(&next_piece, 1)) % (POOL_BYTES / 2);
     overlay(part, start, end, plan.pool + piece, plan.value_offset, plan.value_length);

@@ -1,7 +1,7 @@
 import pytest
 
 from bench import h2load
-from bench.h2load import LoadFailed, Shape, Tally
+from bench.h2load import LoadFailed, Tally
 
 OUTPUT = """\
 Main benchmark duration is over for thread #0. Stopping all clients.
@@ -53,21 +53,7 @@ def test_a_pause_at_the_end_counts_as_time() -> None:
     assert h2load.parse_log(lines((0, 0.5)), seconds=10).requests_per_second == 0.1
 
 
-def test_requests_are_counted_in_the_second_in_which_they_were_answered() -> None:
-    answered = [(0, 1.0), (0, 1.5), (0, 1.98), (0, 3.1), (0, 3.2), (0, 4.0)]
-    assert h2load.parse_log(lines(*answered), warm_up_seconds=1, seconds=3).requests_in_second == (3, 0, 2)
-
-
 @pytest.mark.parametrize("log", [[], lines((0, 1), status=-1), lines((0, 0.5))])
 def test_a_measured_time_without_an_answer_is_an_error(log: list[str]) -> None:
     with pytest.raises(LoadFailed):
         h2load.parse_log(log, warm_up_seconds=1, seconds=1)
-
-
-def test_a_rate_is_shared_by_the_connections() -> None:
-    line = h2load.command("http://h", "body", Shape(connections=8, streams=32, requests_per_second=1000), "log")
-    assert line[line.index("--rps") + 1] == "125.0"
-
-
-def test_without_a_rate_the_load_is_as_fast_as_answers_come() -> None:
-    assert "--rps" not in h2load.command("http://h", "body", Shape(connections=8, streams=32), "log")

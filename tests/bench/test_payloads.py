@@ -1,7 +1,6 @@
 import pytest
 
 from bench import payloads
-from meteora.pb.etcd import rpc_pb2 as etcd
 from meteora.pb.kv_pb2 import GetReq, PutReq
 
 
@@ -28,17 +27,5 @@ def test_key_and_value_stand_where_the_template_says(value_bytes: int) -> None:
     assert (key, value) == (payloads.key(0), b"v" * value_bytes)
 
 
-def test_transaction_puts_the_key_that_it_compares() -> None:
-    numbered = etcd.TxnRequest.FromString(payloads.transaction(64).numbered(7))
-    assert (numbered.compare[0].key, numbered.success[0].request_put.key) == (payloads.key(7), payloads.key(7))
-
-
-@pytest.mark.parametrize("count", [10, 1_000])
-def test_range_has_the_keys_that_begin_with_its_number(count: int) -> None:
-    asked = etcd.RangeRequest.FromString(payloads.key_range(count).numbered(7))
-    found = [number for number in range(10 * count) if asked.key <= payloads.key(number) < asked.range_end]
-    assert found == list(range(7 * count, 8 * count))
-
-
-def test_grant_is_one_that_etcd_understands() -> None:
-    assert etcd.LeaseGrantRequest.FromString(payloads.grant(60).numbered(7)).TTL == 60
+def test_a_numbered_put_has_the_key_of_its_number() -> None:
+    assert PutReq.FromString(payloads.put(3).numbered(7)) == PutReq(key=payloads.key(7), value=b"vvv")

@@ -13,7 +13,6 @@ import pytest
 from bench import payloads
 from bench.load import SOURCE
 from bench.payloads import Order, Template
-from meteora.pb.etcd import rpc_pb2 as etcd
 from meteora.pb.kv_pb2 import GetReq, PutReq
 
 pytestmark = pytest.mark.skipif(shutil.which("cc") is None, reason="there is no C compiler")
@@ -92,11 +91,4 @@ def test_a_request_without_a_value_has_only_its_key_changed(read: Read) -> None:
     assert [GetReq.FromString(each).key for each in read(payloads.get(), 2, keys=5)] == [
         payloads.key(0),
         payloads.key(1),
-    ]
-
-
-def test_digits_that_stand_twice_are_changed_in_both_places(read: Read) -> None:
-    found = [etcd.TxnRequest.FromString(each) for each in read(payloads.transaction(64), 3, keys=5)]
-    assert [(each.compare[0].key, each.success[0].request_put.key) for each in found] == [
-        (payloads.key(number), payloads.key(number)) for number in range(3)
     ]
