@@ -1,1 +1,1 @@
-"""Who does what on a node. Each request leaves a `record`, which the logs and `meteora top` read when it ends."""
+"""The activity of clients on a node. Each request leaves a `record`, which the logs and `meteora top` read."""

@@ -60,7 +60,7 @@ class CertificateName(NamedTuple):
 
 
 Credential = str | CertificateName | None
-"""What tells who calls: a token or a member's proof as the metadata have it, a certificate, or nothing."""
+"""The proof of a caller's identity: a token or a member's proof from the metadata, a certificate, or nothing."""
 
 
 class _Known(NamedTuple):
