@@ -6,6 +6,7 @@ from functools import partial
 import grpc
 import pytest
 
+from meteora.pb import kv_pb2
 from meteora.pb.etcd import rpc_pb2 as pb
 from meteora.server.activity.record import LARGE_DELETE_KEYS, SLOW_SECONDS
 from tests.etcd.conftest import Store
@@ -16,6 +17,12 @@ ADDRESS = r"address=127\.0\.0\.1:\d+"
 
 def puts(count, **fields):
     return [pb.RequestOp(request_put=pb.PutRequest(key=b"many/%d" % each, **fields)) for each in range(count)]
+
+
+def batch_of_deletes(count, client_id):
+    ids = [kv_pb2.RequestId(client_id=client_id, sequence=each + 1, first_outstanding=1) for each in range(count)]
+    deletes = [kv_pb2.DeleteReq(key=b"many/%d" % each, request_id=ids[each]) for each in range(count)]
+    return kv_pb2.BatchReq(operations=[kv_pb2.Operation(delete=each) for each in deletes])
 
 
 def lines(caplog, event):
@@ -60,6 +67,28 @@ def test_revoking_a_lease_with_many_keys_is_logged(store, caplog):
     store.revoke(lease)
     (line,) = lines(caplog, "many keys")
     assert re.search(rf"deleted=100 .* {ADDRESS} call=etcdserverpb.Lease/LeaseRevoke", line)
+
+
+def test_batch_of_many_deletes_is_logged_with_its_revisions(alone, store, caplog):
+    before = store.txn(success=puts(LARGE_DELETE_KEYS)).header.revision
+    alone.kv.Batch(batch_of_deletes(LARGE_DELETE_KEYS + 1, client_id=1), timeout=CALL_SECONDS)
+    (line,) = lines(caplog, "many keys")
+    counts = f"deleted=100 revision={before + 1} last_revision={before + 100}"
+    assert re.fullmatch(rf"many keys were deleted {counts} {ADDRESS} call=meteora.kv.KvService/Batch key=many/0", line)
+
+
+def test_deletes_of_absent_keys_in_a_batch_do_not_count(alone, store, caplog):
+    store.txn(success=puts(LARGE_DELETE_KEYS - 1))
+    alone.kv.Batch(batch_of_deletes(LARGE_DELETE_KEYS, client_id=2), timeout=CALL_SECONDS)
+    assert not lines(caplog, "many keys")
+
+
+def test_batch_of_deletes_with_unseen_results_is_logged(alone, store, caplog):
+    for _ in range(2):
+        alone.kv.Batch(batch_of_deletes(LARGE_DELETE_KEYS, client_id=3), timeout=CALL_SECONDS)
+    (line,) = lines(caplog, "many keys")
+    expected = rf"deletes=100 {ADDRESS} call=meteora.kv.KvService/Batch key=many/0"
+    assert re.fullmatch(f"many keys may have been deleted {expected}", line)
 
 
 def test_range_delete_with_an_unknown_outcome_is_logged(leaderless, caplog):

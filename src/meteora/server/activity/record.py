@@ -257,6 +257,16 @@ class Journal:
         return len(self._logged) > count
 
 
+def log_batch_of_deletes(deleted: list[Record], unknown: list[Record]) -> None:
+    """Log the deletes of a batch if they are many: those that have removed a key, and those that may have."""
+    if len(deleted) >= LARGE_DELETE_KEYS:
+        revisions = [each.revision for each in deleted]
+        numbers = {"deleted": len(deleted), "revision": min(revisions), "last_revision": max(revisions)}
+        _log.warning("many keys were deleted", **numbers, **_fields(deleted[0], deleted[0].named()))
+    elif len(both := deleted + unknown) >= LARGE_DELETE_KEYS:
+        _log.warning("many keys may have been deleted", deletes=len(both), **_fields(both[0], both[0].named()))
+
+
 def _fields(record: Record, named: list[Named]) -> dict[str, str]:
     """Return the caller, the method and the first of these keys, for the ordinary log."""
     fields = {**record.caller_fields(), "call": record.rpc.name}

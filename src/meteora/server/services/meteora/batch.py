@@ -14,8 +14,9 @@ from typing import Any, Final, NamedTuple
 
 from meteora.errors import InvalidRequest, NotApplied, Overloaded, RequestError
 from meteora.node.node import Node
+from meteora.node.requests.keyspace_changes import Written
 from meteora.pb import common_pb2, kv_pb2
-from meteora.server.activity.record import Record
+from meteora.server.activity.record import LARGE_DELETE_KEYS, Record, log_batch_of_deletes
 from meteora.server.requests.call import Call
 from meteora.server.requests.errors import failure_of
 from meteora.server.services.meteora.operations import Write, ensure_may_read, queue_get, queue_write, write_of
@@ -51,6 +52,7 @@ async def serve_operations(node: Node, operations: Sequence[kv_pb2.Operation], c
         return await batch.results()
     finally:
         batch.abandon()
+        batch.log_deletes()
 
 
 async def _admit(operations: Sequence[kv_pb2.Operation], call: Call) -> None:
@@ -87,6 +89,7 @@ class _Batch:
         self._state = node.stale_reads.state()
         self._begun: list[_Queued | kv_pb2.Result] = []
         self._value_bytes = 0
+        self._deletes: list[tuple[bytes, Written]] = []
         self._parts = call.parts = [] if call.journal.auditor is not None or call.journal.samplers else None
 
     def begin(self, operation: kv_pb2.Operation) -> None:
@@ -108,13 +111,19 @@ class _Batch:
             case "get":
                 return self._queue_read(operation.get)
             case "delete":
-                return self._queue_write(write_of(operation.delete))
+                return self._queue_delete(write_of(operation.delete))
         self._call.verb, self._call.subject = "get", None
         raise InvalidRequest("an operation is a get, a put or a delete; this one is empty, or of a later release")
 
     def _queue_write(self, write: Write) -> _Queued | kv_pb2.Result:
         result = queue_write(self._node, self._call, write)
         return _ELSEWHERE if result is None else _Queued(result, _written_at if write.tells_revision else _written)
+
+    def _queue_delete(self, write: Write) -> _Queued | kv_pb2.Result:
+        queued = self._queue_write(write)
+        if isinstance(queued, _Queued):
+            self._deletes.append((write.key, queued.future))
+        return queued
 
     def _queue_read(self, get: kv_pb2.GetReq) -> _Queued | kv_pb2.Result:
         key, serializable = get.key, get.serializable
@@ -158,6 +167,22 @@ class _Batch:
             if self._parts is not None:
                 _note(self._parts[position], each.future)
 
+    def log_deletes(self) -> None:
+        """Log the caller if the batch has deleted many keys. Call it after `abandon`."""
+        if len(self._deletes) < LARGE_DELETE_KEYS:
+            return
+        deleted: list[Record] = []
+        unknown: list[Record] = []
+        for key, future in self._deletes:
+            part = self._call.split()
+            part.verb, part.subject = "delete", key
+            _note(part, future)
+            if part.revision:
+                deleted.append(part)
+            elif part.outcome() == "unknown" or (part.error is None and _is_unseen(future.result())):
+                unknown.append(part)
+        log_batch_of_deletes(deleted, unknown)
+
     def _read(self, key: bytes, value: bytes | None) -> kv_pb2.Result:
         ensure_may_read(self._call, key)
         if value is None:
@@ -184,6 +209,11 @@ def _note(part: Record, ended: asyncio.Future[Any]) -> None:
         part.size_bytes = len(result)
     else:
         part.note_result(result)
+
+
+def _is_unseen(result: WriteResult | None) -> bool:
+    """Return whether this node can't tell if an applied delete has found its key."""
+    return result is None or not result.revision
 
 
 def _written(_: WriteResult | None) -> kv_pb2.Result:
