@@ -29,7 +29,7 @@ def test_the_client_needs_no_call_of_unix(endpoints: str) -> None:
     assert (done.stdout, done.stderr) == ("b'value'\n", "")
 
 
-@pytest.mark.parametrize("module", ["rocksdict", "uvloop"])
+@pytest.mark.parametrize("module", ["rocksdict", "uvloop", "fcntl"])
 def test_start_names_the_module_that_is_missing(module: str, tmp_path) -> None:
     program = f"import sys; sys.modules['{module}'] = None; from meteora.__main__ import main; main()"
     done = python(program, "start", "-d", str(tmp_path))

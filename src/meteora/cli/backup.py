@@ -1,6 +1,5 @@
 """The commands that take a backup of a running cluster, and make a new cluster of a backup."""
 
-import fcntl
 import os
 import shlex
 from collections.abc import Iterator
@@ -140,6 +139,8 @@ def _is_of_etcd(source: BufferedReader) -> bool:
 
 def _refuse_if_in_use(source: BufferedReader) -> None:
     """Raise `BackupDamaged` if a running etcd has locked the file: it changes while it is read."""
+    import fcntl  # noqa: PLC0415  the commands of clients must load without it
+
     try:
         fcntl.flock(source, fcntl.LOCK_SH | fcntl.LOCK_NB)
     except BlockingIOError:
