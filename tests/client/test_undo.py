@@ -114,6 +114,21 @@ def test_export_reads_a_revision_of_cluster_and_backup(run, client, tmp_path):
     assert run("export", "--prefix", "e/", "--from-backup", backup) == (0, '{"key": "e/a", "value": "3"}\n', "")
 
 
+@pytest.mark.parametrize("source", ["--revision", "--at", "--from-backup"])
+def test_import_of_the_past_revives_no_lock(run, client, tmp_path, source):
+    backup, lines = tmp_path / "backup", tmp_path / "lines"
+    with client.lock("lock") as held:
+        revision = client.put("a", "1")
+        past = {"--revision": revision, "--at": time_after(client, revision).isoformat(), "--from-backup": backup}
+        run("backup", backup)
+        assert held.key in run("export")[1]
+    client.delete("a")
+    status, _, warning = run("export", lines, source, past[source])
+    run("import", lines)
+    assert values(client) == {"a": b"1"}
+    assert (status, "1 key with a lease" in warning) == (0, True)
+
+
 def test_compacted_past_names_the_longer_history(run, client):
     revision = client.put("a", "1")
     client.compact(client.put("a", "2"))

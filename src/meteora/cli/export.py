@@ -19,7 +19,7 @@ from meteora.cli.help_text import examples
 from meteora.cli.history import with_moment
 from meteora.cli.json_lines import MAX_LINE_BYTES, decode_pair, encode_pair
 from meteora.cli.line_stream import LineStream
-from meteora.cli.output import progress, write_line, write_output
+from meteora.cli.output import progress, warn, write_line, write_output
 from meteora.cli.standard_input import NAME, standard_input
 from meteora.errors import RequestError
 
@@ -64,7 +64,7 @@ def export(*, file: Path, prefix: str, revision: int | None, backup: Path | None
     """Write keys and values to FILE, or stdout, as lines of JSON: in their order, as they are at one instant.
 
     Each line is an object with key and value, or key_base64 and value_base64 where the bytes are not UTF-8. The command
-    writes FILE as `meteora backup` does.
+    writes FILE as `meteora backup` does. With --revision, --at or --from-backup, it leaves out keys with a lease.
     """
     if backup is None:
         return _export_cluster(file=file, prefix=prefix, revision=revision, **options)
@@ -76,7 +76,7 @@ def export(*, file: Path, prefix: str, revision: int | None, backup: Path | None
 
     with (
         opened_backup(backup) as (source, _),
-        closing(export_backup(source, os.fsencode(prefix), revision or 0)) as pairs,
+        closing(export_backup(source, os.fsencode(prefix), revision or 0, _warn_of_leased)) as pairs,
     ):
         return _write_pairs(file, pairs)
 
@@ -93,14 +93,19 @@ def _export_cluster(
     etcd: Etcd | None,
 ) -> int:
     if etcd is None:
-        return _write_pairs(
-            file, client.export(os.fsencode(prefix), serializable=serializable, revision=revision, at=at)
+        pairs = client.export(
+            os.fsencode(prefix), serializable=serializable, revision=revision, at=at, on_leased=_warn_of_leased
         )
+        return _write_pairs(file, pairs)
     if prefix or str(file) != "-":
         raise click.UsageError("--to-etcd copies all keys to the etcd: leave out FILE and --prefix")
     if revision is not None or at is not None:
         raise click.UsageError("--to-etcd copies the present: leave out --revision and --at")
     return asyncio.run(copy_to(etcd, client))
+
+
+def _warn_of_leased(keys: int) -> None:
+    warn(f"left out {keys:,} key{'s' * (keys > 1)} with a lease: an import would make such keys, and locks, permanent")
 
 
 def _write_pairs(file: Path, pairs: Iterable[tuple[bytes, bytes]]) -> int:

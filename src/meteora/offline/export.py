@@ -4,8 +4,9 @@ A backup has a long value before its key, and can be believed only at its end. S
 into a temporary database first.
 """
 
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from contextlib import closing
+from itertools import count
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import BinaryIO
@@ -20,12 +21,16 @@ from meteora.storage.bulk_writes import write_all
 from meteora.storage.disk_errors import is_full
 
 
-def export_backup(file: BinaryIO, prefix: bytes, revision: int = 0) -> Generator[tuple[bytes, bytes], None, None]:
+def export_backup(
+    file: BinaryIO, prefix: bytes, revision: int = 0, on_leased: Callable[[int], object] | None = None
+) -> Generator[tuple[bytes, bytes], None, None]:
     """Yield the keys that begin with `prefix` and their values, at a revision in the backup; 0: the latest. Blocks.
+
+    Keys with a lease are left out. If there are any, `on_leased` gets their number at the end.
 
     Raises `BackupDamaged` before the first key; `HistoryGone`, `InvalidRequest` or `DiskFailure`.
     """
-    reader = BackupReader(file)
+    reader, leased = BackupReader(file), count()
     try:
         with TemporaryDirectory(prefix="meteora-export-") as folder, closing(new_database(Path(folder))) as database:
             write_all(
@@ -33,11 +38,13 @@ def export_backup(file: BinaryIO, prefix: bytes, revision: int = 0) -> Generator
             )
             if (database.get(LEVEL_KEY) or b"") > encode_level(SUPPORTED_LEVEL):
                 raise BackupDamaged(f"it is of a newer release: use {reader.header.release}, or a later one")
-            with closing(Values(database, prefix, revision)) as pairs:
+            with closing(Values(database, prefix, revision, leased.__next__)) as pairs:
                 yield from pairs
     except (OSError, DiskFull, DiskFailure) as error:
         why = "it is full" if is_full(error) else error
         raise DiskFailure(f"the temporary directory can't take the keys: {why}. Name another one by TMPDIR") from error
+    if (leased_keys := next(leased)) and on_leased is not None:
+        on_leased(leased_keys)
 
 
 def _is_needed(record_key: bytes, prefix: bytes, *, has_history: bool) -> bool:

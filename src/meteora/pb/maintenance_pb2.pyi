@@ -59,9 +59,11 @@ class KeyValue(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ...) -> None: ...
 
 class ExportPart(_message.Message):
-    __slots__ = ("pairs", "revision")
+    __slots__ = ("pairs", "revision", "leased_keys")
     PAIRS_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
+    LEASED_KEYS_FIELD_NUMBER: _ClassVar[int]
     pairs: _containers.RepeatedCompositeFieldContainer[KeyValue]
     revision: int
-    def __init__(self, pairs: _Optional[_Iterable[_Union[KeyValue, _Mapping]]] = ..., revision: _Optional[int] = ...) -> None: ...
+    leased_keys: int
+    def __init__(self, pairs: _Optional[_Iterable[_Union[KeyValue, _Mapping]]] = ..., revision: _Optional[int] = ..., leased_keys: _Optional[int] = ...) -> None: ...

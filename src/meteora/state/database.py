@@ -33,7 +33,7 @@ from meteora.state.records import (
     new_table,
     viewed,
 )
-from meteora.state.scan import Everything, StateScan, Values
+from meteora.state.scan import Everything, OnLeased, StateScan, Values
 from meteora.state.snapshots import build_state, write_snapshot
 from meteora.storage.disk_thread import DiskThread
 from meteora.storage.rocks import Rocks, TableWriter, WriteBatch
@@ -283,9 +283,9 @@ class StateDatabase:
         """
         return await self._open_scan(Everything, self.rocks, lower, upper)
 
-    async def scan_values(self, prefix: bytes, revision: int = 0) -> StateScan:
+    async def scan_values(self, prefix: bytes, revision: int = 0, on_leased: OnLeased | None = None) -> StateScan:
         """Scan the users' keys that begin with `prefix`, with their values at a revision (0: now), as `scan` does."""
-        return await self._open_scan(Values, self.rocks, prefix, revision)
+        return await self._open_scan(Values, self.rocks, prefix, revision, on_leased)
 
     async def _open_scan(self, kind: Callable[[*Arguments], Everything | Values], *arguments: *Arguments) -> StateScan:
         with ExitStack() as work:

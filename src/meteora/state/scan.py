@@ -9,7 +9,7 @@ from typing import Final, TypeVar
 from meteora.errors import InvalidRequest
 from meteora.state.keyspace.past import ensure_readable
 from meteora.state.keyspace.reads import value_of, versions
-from meteora.state.keyspace.records import encode_revision, is_ahead
+from meteora.state.keyspace.records import encode_revision, is_ahead, lease_of
 from meteora.state.keyspace.transaction import FROM_KEY, prefix_range
 from meteora.state.legacy.conversion import UnconvertedView
 from meteora.state.records import APPLIED_KEY, END, USER_PREFIX, decode_revisions
@@ -24,6 +24,7 @@ PAGE_RECORDS: Final = 1_024
 """The same if they are small: they are made into something, and what is short must not take long."""
 
 Pairs = list[tuple[bytes, bytes]]
+OnLeased = Callable[[], object]
 T = TypeVar("T")
 
 
@@ -51,12 +52,15 @@ class Everything(Iterator[tuple[bytes, bytes]]):
 class Values(Iterator[tuple[bytes, bytes]]):
     """Keys that begin with a prefix, and their values, at one instant and whatever form the state has."""
 
-    def __init__(self, database: Rocks, prefix: bytes, revision: int = 0) -> None:
-        """`revision` is the one to read at; 0: the latest. The iteration raises as `ensure_readable`."""
-        self._view = database.view()
-        self._pairs = self._scanned(prefix, revision)
+    def __init__(self, database: Rocks, prefix: bytes, revision: int = 0, on_leased: OnLeased | None = None) -> None:
+        """`revision` is the one to read at; 0: the latest. The iteration raises as `ensure_readable`.
 
-    def _scanned(self, prefix: bytes, revision: int) -> Iterator[tuple[bytes, bytes]]:
+        With `on_leased`, the scan skips the keys that have a lease, and calls it for each.
+        """
+        self._view = database.view()
+        self._pairs = self._scanned(prefix, revision, on_leased)
+
+    def _scanned(self, prefix: bytes, revision: int, on_leased: OnLeased | None) -> Iterator[tuple[bytes, bytes]]:
         _, end = prefix_range(prefix)
         revisions = decode_revisions(self._view.get(APPLIED_KEY))
         if revision:
@@ -70,7 +74,10 @@ class Values(Iterator[tuple[bytes, bytes]]):
             return
         view = UnconvertedView(self._view)
         for key, record in versions(view, prefix, end, revision):
-            yield key, value_of(view, key, record)
+            if on_leased is not None and lease_of(record):
+                on_leased()
+            else:
+                yield key, value_of(view, key, record)
 
     def __next__(self) -> tuple[bytes, bytes]:
         return next(self._pairs)

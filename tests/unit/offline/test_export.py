@@ -8,7 +8,7 @@ import pytest
 
 from meteora.errors import BackupDamaged, InvalidRequest
 from meteora.offline.export import export_backup
-from tests.cluster.earlier_data import CONTENT, SAMPLES
+from tests.cluster.earlier_data import CHANGED, CONTENT, SAMPLES
 
 
 def sample(release):
@@ -25,7 +25,8 @@ def nothing_remains(tmp_path, monkeypatch):
 @pytest.mark.parametrize("release", ["0.2.0", "0.3.0"])
 @pytest.mark.parametrize("prefix", [b"", max(CONTENT, key=lambda key: len(CONTENT[key]))[:2]])
 def test_backup_of_each_release_is_exported(release, prefix):
-    expected = sorted(pair for pair in CONTENT.items() if pair[0].startswith(prefix))
+    leased = CHANGED if release == "0.3.0" else None
+    expected = sorted(pair for pair in CONTENT.items() if pair[0].startswith(prefix) and pair[0] != leased)
     assert list(export_backup(io.BytesIO(sample(release)), prefix)) == expected
 
 

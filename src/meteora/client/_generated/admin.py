@@ -2,7 +2,7 @@
 """Requests of operators by the blocking client: members, users and roles, backups."""
 
 import math
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from contextlib import closing
 
 from meteora.client._generated.calls import Calls
@@ -252,11 +252,13 @@ class Administration:
         serializable: bool = False,
         revision: int | None = None,
         at: Time | None = None,
+        on_leased: Callable[[int], object] | None = None,
     ) -> Generator[tuple[bytes, bytes], None, None]:
         """Yield all keys that begin with `prefix` and their values, in order, as they were at one instant.
 
         None is the same as an empty prefix. Errors, time and `serializable` are as for `backup`; `revision` and `at` as
-        for `get`.
+        for `get`. An export of the past leaves out the keys that had a lease, because a copy of a lock's key would hold
+        the lock forever. If there are any, it calls `on_leased` with their number at its end.
         """
         revision = past_revision(self._calls, revision, at)
         request = maintenance_pb2.ExportReq(
@@ -269,5 +271,7 @@ class Administration:
                     break
                 for pair in part.pairs:
                     yield pair.key, pair.value
+                if part.leased_keys and on_leased is not None:
+                    on_leased(part.leased_keys)
         if confirmed != revision:
             raise NotSupported("the node runs an earlier release, which exports only the present: ask another node")

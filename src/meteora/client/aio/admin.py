@@ -4,7 +4,7 @@ The blocking twin is generated from this file.
 """
 
 import math
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
 
 from meteora.client.aio.calls import AsyncCalls
@@ -237,11 +237,13 @@ class AsyncAdministration:
         serializable: bool = False,
         revision: int | None = None,
         at: Time | None = None,
+        on_leased: Callable[[int], object] | None = None,
     ) -> AsyncGenerator[tuple[bytes, bytes], None]:
         """Yield all keys that begin with `prefix` and their values, in order, as they were at one instant.
 
         None is the same as an empty prefix. Errors, time and `serializable` are as for `backup`; `revision` and `at` as
-        for `get`.
+        for `get`. An export of the past leaves out the keys that had a lease, because a copy of a lock's key would hold
+        the lock forever. If there are any, it calls `on_leased` with their number at its end.
         """
         revision = await past_revision(self._calls, revision, at)
         request = maintenance_pb2.ExportReq(
@@ -254,5 +256,7 @@ class AsyncAdministration:
                     break
                 for pair in part.pairs:
                     yield pair.key, pair.value
+                if part.leased_keys and on_leased is not None:
+                    on_leased(part.leased_keys)
         if confirmed != revision:
             raise NotSupported("the node runs an earlier release, which exports only the present: ask another node")

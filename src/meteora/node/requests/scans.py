@@ -13,7 +13,7 @@ from meteora.state.keyspace.reads import View
 from meteora.state.keyspace.store import Revisions
 from meteora.state.machine import StateMachine
 from meteora.state.records import viewed
-from meteora.state.scan import StateScan
+from meteora.state.scan import OnLeased, StateScan
 from meteora.storage.rocks import Rocks
 from meteora.storage.throttle import Abandoned
 
@@ -46,10 +46,16 @@ class Scans:
         return self._opened(self._state_machine.database.scan, deadline, serializable=serializable)
 
     def keys(
-        self, prefix: bytes, deadline: float, *, serializable: bool, revision: int = 0
+        self,
+        prefix: bytes,
+        deadline: float,
+        *,
+        serializable: bool,
+        revision: int = 0,
+        on_leased: OnLeased | None = None,
     ) -> AbstractAsyncContextManager[StateScan]:
-        """Scan the keys that begin with `prefix`, and their values, at a revision (0: now). Else as `everything`."""
-        scan = partial(self._state_machine.database.scan_values, prefix, revision)
+        """Scan the keys that begin with `prefix`, and their values, as `Values` does. Else as `everything`."""
+        scan = partial(self._state_machine.database.scan_values, prefix, revision, on_leased)
         return self._opened(scan, deadline, serializable=serializable)
 
     async def page(self, read: Callable[[View, Revisions, Callable[[], None]], _T]) -> _T:

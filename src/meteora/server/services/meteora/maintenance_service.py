@@ -3,6 +3,7 @@
 import asyncio
 import time
 from contextlib import aclosing
+from itertools import count
 from typing import Any, Final
 
 from meteora.config import MAX_KEY_BYTES
@@ -67,12 +68,14 @@ class MaintenanceService:
         self._node.counts.backup_sent_at = time.time()
 
     async def Export(self, request: maintenance_pb2.ExportReq, call: Call) -> None:  # noqa: N802  the name in the proto
-        """Send all keys with a prefix."""
+        """Send all keys with a prefix; of the past, only those without a lease."""
         if len(request.prefix) > MAX_KEY_BYTES:
             raise InvalidRequest(f"a prefix has at most {MAX_KEY_BYTES} bytes, as a key has")
         scans, revision = self._node.scans, request.revision
+        leased = count()
+        on_leased = leased.__next__ if revision else None
         async with scans.keys(
-            request.prefix, call.deadline, serializable=request.serializable, revision=revision
+            request.prefix, call.deadline, serializable=request.serializable, revision=revision, on_leased=on_leased
         ) as scan:
             call.ensure_allowed()
             while pairs := await scan.page(list, EXPORT_RECORDS):
@@ -81,7 +84,7 @@ class MaintenanceService:
                     part.pairs.add(key=key, value=value)
                 await _send(call, part)
         if revision:
-            await _send(call, maintenance_pb2.ExportPart(revision=revision))
+            await _send(call, maintenance_pb2.ExportPart(revision=revision, leased_keys=next(leased)))
 
 
 async def _send(call: Call, part: Any) -> None:
