@@ -186,14 +186,9 @@ def test_clients_that_fill_the_kv_port_take_nothing_of_the_raft_port(narrow: Ser
         assert narrow.pressure.refused_connections >= 1
         assert narrow.raft.Status(common_pb2.Null(), timeout=CALL_SECONDS).state == common_pb2.OK
         assert len(clients) == 8
-    wait_until(lambda: takes_puts(narrow), "there is room again")
-
-
-def takes_puts(node: ServedNode) -> bool:
-    try:
-        return node.put(b"key", b"value").state == common_pb2.OK
-    except grpc.RpcError:
-        return False
+    # The node may refuse the put before it sees the ends. Then grpcio 1.68 reconnects only for a call that waits.
+    put = kv_pb2.PutReq(key=b"key", value=b"value")
+    assert narrow.kv.Put(put, timeout=CALL_SECONDS, wait_for_ready=True).state == common_pb2.OK
 
 
 def test_half_sent_bodies_of_many_clients_are_bounded_and_an_honest_client_is_served(narrow: ServedNode) -> None:
