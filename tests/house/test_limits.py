@@ -107,9 +107,9 @@ ROWS: Final[dict[str, list[str]]] = {
     "values in the reply to a `Batch`": [size(batch.MAX_REPLY_VALUE_BYTES)],
     "headers": [size(headers.MAX_HEADERS_BYTES)],
     "time": [f"{DEFAULTS.request_timeout_seconds:g} s"],
-    "calls at a time": [number(server.MAX_STREAMS)],
+    "calls on one connection": [number(server.MAX_STREAMS)],
     "cancelled calls and empty frames": [number(server.MAX_RESETS), "ten seconds"],
-    "data that the node has not read": [size(connection.CONNECTION_WINDOW_BYTES), size(stream.STREAM_WINDOW_BYTES)],
+    "unread data on one connection": [size(connection.CONNECTION_WINDOW_BYTES), size(stream.STREAM_WINDOW_BYTES)],
     "frame": [size(frames.MAX_FRAME_BYTES)],
     "unread answers to pings and settings": [number(sending.MAX_CONTROL_FRAMES), size(sending.MAX_CONTROL_BYTES)],
     "unread answers of TLS itself": [size(layer.MAX_UNREAD_BYTES)],
@@ -136,49 +136,6 @@ ROWS: Final[dict[str, list[str]]] = {
     f"watch events above {size(watch.LONG_BYTES)} that are being sent": [size(long_events.MAX_BYTES)],
     "TLS handshakes": [number(incoming.MAX_HANDSHAKES), f"{layer.HANDSHAKE_SECONDS:g} s"],
     "logins that wait for a password check": [number(passwords.MAX_WAITING)],
-    "backups and exports": ["1"],
-    "RocksDB: data that is not in tables yet, and caches": [size(IN_MEMORY + KEY_VALUE.block_cache_bytes)],
-    "newest log entries, and writes in progress": [
-        size(
-            raft_log.DEFAULT_CACHE_BYTES
-            + writes.MAX_PENDING_BYTES
-            + forwarded.MAX_FORWARDED_BYTES
-            + loop.MAX_UNAPPLIED_BYTES
-        )
-    ],
-    "keys that wait to be read, and values that are being answered": [
-        size(reads.MAX_LONG_KEYS_BYTES + SHORT_KEYS + 2 * assembly.READ_BYTES)
-    ],
-    "ranges that were read before, and the latest changes to them": [
-        size(
-            runs.MAX_BYTES
-            + runs.MAX_RANGES * runs.MAX_PLACE_BYTES
-            + runs.MAX_PARTS // 3 * (MAX_KEY_BYTES + 2 * records.INLINE_BYTES)
-        )
-    ],
-    "messages to each peer": [size(queue.MAX_QUEUED_BYTES)],
-    "incomplete requests and unread answers of clients and peers": [
-        size(DEFAULTS.max_buffered_bytes + assembly.RAFT_BOUNDS.max_held_bytes)
-    ],
-    f"requests above {size(admission.LONG_BYTES)} in progress, encoded and decoded": [size(2 * admission.MAX_BYTES)],
-    "cached headers and routes": [size((known_headers.MAX_KNOWN + known_headers.MAX_ROUTES) * KNOWN_BYTES)],
-    f"request ids of the last {number(sessions.MAX_SESSIONS)} clients; usually "
-    f"{size(sessions.MAX_SESSIONS * SESSION_BYTES + MEBIBYTE // 2)}": [
-        size(sessions.MAX_SESSIONS * (SESSION_BYTES + sessions.MAX_WINDOW // 8))
-    ],
-    f"results of {number(kept_results.MAX_RESULTS)} writes, kept for retries": [
-        size(kept_results.MAX_RESULTS * RESULT_BYTES)
-    ],
-    "plain HTTP, with the metrics port": [
-        size(
-            application.MAX_BODIES_BYTES
-            + (http1.MAX_CONNECTIONS + assembly.METRICS_BOUNDS.max_connections) * http1.MAX_AHEAD_BYTES
-            + assembly.METRICS_BOUNDS.max_held_bytes
-        )
-    ],
-    f"{number(DEFAULTS.max_connections)} connections": [size(DEFAULTS.max_connections * CONNECTION_BYTES)],
-    "TLS on all of them": [size(DEFAULTS.max_connections * (TLS_BYTES + layer.MAX_UNREAD_BYTES))],
-    f"{number(DEFAULTS.max_concurrent_requests)} requests": [size(DEFAULTS.max_concurrent_requests * REQUEST_BYTES)],
     "operations in a transaction": [number(etcd_requests.MAX_OPERATIONS)],
     "history": ["ten minutes"],
     "watches on a node": [
@@ -188,12 +145,34 @@ ROWS: Final[dict[str, list[str]]] = {
     ],
     "events that wait for a client": [size(watch_stream.MAX_STREAM_BYTES), size(watches.MAX_QUEUED_BYTES)],
     "time to live of a lease": ["2 s", number(MAX_TTL_SECONDS)],
-    f"quota, `--quota-bytes` ({size(DEFAULTS.quota_bytes)}; 0: none)": [],
-    "free space, `--min-free-bytes` (a twentieth of the disk, from "
-    f"{size(disk_space.LEAST_FREE_BYTES)} to {size(disk_space.MOST_FREE_BYTES)}, "
-    "at most a quarter of it; 0: none)": [],
 }
 """By the first cell of a row: what stands in the second."""
+
+MEMORY_BYTES: Final = {
+    "the program": 70 * MEBIBYTE,
+    "RocksDB: data that is not in tables yet, and caches": IN_MEMORY + KEY_VALUE.block_cache_bytes,
+    "newest log entries": raft_log.DEFAULT_CACHE_BYTES,
+    "writes in progress": writes.MAX_PENDING_BYTES + forwarded.MAX_FORWARDED_BYTES + loop.MAX_UNAPPLIED_BYTES,
+    "keys that wait to be read": reads.MAX_LONG_KEYS_BYTES + SHORT_KEYS,
+    "values that are being answered": 2 * assembly.READ_BYTES,
+    "cached ranges": runs.MAX_BYTES + runs.MAX_RANGES * runs.MAX_PLACE_BYTES,
+    "latest changes to cached ranges": runs.MAX_PARTS // 3 * (MAX_KEY_BYTES + 2 * records.INLINE_BYTES),
+    "messages to two peers": 2 * queue.MAX_QUEUED_BYTES,
+    "incomplete requests and unread answers": (
+        DEFAULTS.max_buffered_bytes + assembly.RAFT_BOUNDS.max_held_bytes + assembly.METRICS_BOUNDS.max_held_bytes
+    ),
+    "long requests, encoded and decoded": 2 * admission.MAX_BYTES,
+    "cached headers and routes": (known_headers.MAX_KNOWN + known_headers.MAX_ROUTES) * KNOWN_BYTES,
+    "request ids": sessions.MAX_SESSIONS * (SESSION_BYTES + sessions.MAX_WINDOW // 8),
+    "results that are kept for retries": kept_results.MAX_RESULTS * RESULT_BYTES,
+    "plain HTTP": (
+        application.MAX_BODIES_BYTES
+        + (http1.MAX_CONNECTIONS + assembly.METRICS_BOUNDS.max_connections) * http1.MAX_AHEAD_BYTES
+    ),
+    "connections": DEFAULTS.max_connections * CONNECTION_BYTES,
+    "requests": DEFAULTS.max_concurrent_requests * REQUEST_BYTES,
+}
+"""Memory of a node that has reached all limits at once, without TLS."""
 
 
 def rows() -> dict[str, str]:
@@ -211,3 +190,15 @@ def test_a_row_has_the_numbers_of_its_constants(row: str) -> None:
 
 def test_every_row_is_checked() -> None:
     assert rows().keys() == ROWS.keys()
+
+
+def test_memory_is_the_sum_of_all_limits() -> None:
+    plain = sum(MEMORY_BYTES.values())
+    with_tls = plain + DEFAULTS.max_connections * (TLS_BYTES + layer.MAX_UNREAD_BYTES)
+    assert f"about {plain / (1 << 30):.0f} GiB, or {with_tls / (1 << 30):.0f} GiB if all clients use TLS" in PAGE
+
+
+def test_disk_space_has_the_numbers_of_its_constants() -> None:
+    assert f"`--quota-bytes` ({size(DEFAULTS.quota_bytes)})" in PAGE
+    assert f"ends at {disk_space.QUOTA_CLEARED_AT * 100:g} %" in PAGE
+    assert f"by default {size(disk_space.LEAST_FREE_BYTES)} to {size(disk_space.MOST_FREE_BYTES)}" in PAGE
