@@ -11,7 +11,7 @@ from typing import Any
 
 from meteora.cli.node_options import metavar
 from meteora.config import SETTINGS
-from meteora.settings import Choice, Flag, Kind, Seconds, Setting, WholeNumber, as_toml
+from meteora.settings import Choice, Setting, as_toml
 
 PAGE = Path(__file__).resolve().parent.parent / "docs" / "configuration.md"
 
@@ -30,42 +30,32 @@ def page(present: str) -> str:
 
 def table() -> str:
     """All settings, a row each."""
-    head = "| option | type | default | meaning |\n|---|---|---|---|\n"
+    head = "| option | default | meaning |\n|---|---|---|\n"
     return head + "".join(f"| {' | '.join(cells(setting))} |\n" for setting in SETTINGS)
 
 
 def cells(setting: Setting) -> list[str]:
     """Return a row."""
-    options = ", ".join(f"`{option}`" for option in setting.options)
     secret = " A secret: never printed." if setting.is_secret else ""
     meaning = setting.meaning + secret
-    return [
-        options,
-        type_words(setting.kind),
-        default_words(setting.default, setting.default_meaning),
-        meaning.replace("|", "\\|"),
-    ]
+    return [usage(setting), default_words(setting.default, setting.default_meaning), meaning.replace("|", "\\|")]
 
 
-def type_words(kind: Kind) -> str:
-    """Return the possible values."""
-    match kind:
-        case Flag():
-            return "true or false"
-        case WholeNumber():
-            return f"{kind.minimum} to {kind.maximum}" + (f" ({kind.reason})" if kind.reason else "")
-        case Choice(words):
-            return ", ".join(f"`{word}`" for word in words)
-        case Seconds():
-            return "seconds, above 0"
-    return f"`{metavar(kind)}`"
+def usage(setting: Setting) -> str:
+    """Return the options as they are typed, with the form of the value."""
+    *short, long = setting.options
+    options = "".join(f"`{option}`, " for option in short)
+    if isinstance(setting.kind, Choice):
+        return f"{options}`{long}` {', '.join(f'`{word}`' for word in setting.kind.words)}"
+    value = metavar(setting.kind)
+    return f"{options}`{long} {value}`" if value else f"{options}`{long}`"
 
 
 def default_words(default: Any, meaning: str) -> str:
-    """Return the effect without a value."""
+    """Return the effect without a value; nothing for a setting that is off."""
     if meaning:
         return f"as `{meaning}`"
-    return "" if default in (None, ()) else f"`{as_toml(default)}`"
+    return "" if default is False or default in (None, ()) else f"`{as_toml(default)}`"
 
 
 def main() -> int:

@@ -170,7 +170,7 @@ class NodeConfig:
         False,
         "--no-forward",
         kind=Flag(),
-        meaning="Answer WRONG_LEADER instead of forwarding requests to the leader.",
+        meaning="Answer WRONG_LEADER instead of forwarding requests to the leader. etcd's API always forwards.",
     )
     lease_reads: bool = setting(
         False,

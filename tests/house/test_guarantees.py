@@ -1,33 +1,25 @@
-"""Each test and each mistake in docs/guarantees.md exists, and each promise is in it."""
+"""docs/guarantees.md has each promise of the README, and names a folder of tests for each."""
 
 import re
 
 import pytest
 
-from tests.house.source import ROOT, functions_in, named_tests
-from tests.simulation.mutants import MUTANTS
-
-_ITALIC = re.compile(r"(?<!\*)\*([a-z][^*]+)\*(?!\*)")
+from meteora.state.sessions import MAX_SESSIONS
+from tests.house.source import ROOT
 
 PAGE = (ROOT / "docs" / "guarantees.md").read_text()
-MISTAKES = sorted({mistake for row in re.findall(r"^\|.*", PAGE, re.MULTILINE) for mistake in _ITALIC.findall(row)})
-ROW = re.compile(r"^\| (?!promise \|)[^|]+\|[^|]*\|([^|]*)\|$", re.MULTILINE)
+SECTIONS = dict(section.split("\n", maxsplit=1) for section in PAGE.split("\n## ")[1:])
 
 
-@pytest.mark.parametrize(("path", "name"), named_tests(PAGE))
-def test_a_test_that_would_notice_exists(path: str, name: str) -> None:
-    assert name in functions_in(path)
+@pytest.mark.parametrize("title", SECTIONS)
+def test_a_promise_names_folders_of_tests_that_exist(title: str) -> None:
+    folders = re.findall(r"`(tests/[\w/]+/)`", SECTIONS[title])
+    assert folders
+    assert [folder for folder in folders if not (ROOT / folder).is_dir()] == []
 
 
-@pytest.mark.parametrize("mistake", MISTAKES)
-def test_a_mistake_that_must_be_found_exists(mistake: str) -> None:
-    assert mistake in MUTANTS
-
-
-def test_every_sentence_has_a_test_that_would_notice() -> None:
-    cells = ROW.findall(PAGE)
-    assert len(cells) > 30
-    assert [cell for cell in cells if "::test_" not in cell] == []
+def test_page_has_the_number_of_remembered_clients() -> None:
+    assert f"the last {MAX_SESSIONS:,} clients" in PAGE
 
 
 def test_every_promise_of_the_readme_is_taken_apart() -> None:

@@ -1,4 +1,4 @@
-"""Allowed imports between packages: the table in docs/architecture.md."""
+"""Allowed imports between the packages that docs/architecture.md describes."""
 
 from graphlib import TopologicalSorter
 
