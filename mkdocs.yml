@@ -44,26 +44,26 @@ markdown_extensions:
 
 nav:
   - Home: index.md
-  - Concepts: concepts.md
-  - Python client: python-client.md
-  - Nodes in your program: library.md
-  - Operate:
+  - Programs:
+      - Concepts: concepts.md
+      - Python client: python-client.md
+      - Nodes in your program: library.md
+      - etcd's API: etcd.md
+      - HTTP and JSON: http.md
+      - Python reference: reference/python.md
+      - gRPC reference: reference/wire.md
+  - Operations:
       - Deployment: deployment.md
+      - Configuration: configuration.md
       - Move from etcd: move-from-etcd.md
-      - Operations: operations.md
+      - Failures and upgrades: operations.md
       - Monitoring: monitoring.md
       - See and undo: inspect.md
       - Backup and restore: backup.md
       - Security: security.md
       - Users and roles: auth.md
       - Limits: limits.md
-  - Reference:
-      - Commands: reference/commands.md
-      - Python: reference/python.md
-      - gRPC: reference/wire.md
-      - HTTP and JSON: http.md
-      - etcd's API: etcd.md
-      - Configuration: configuration.md
+      - Command reference: reference/commands.md
   - Internals:
       - Architecture: architecture.md
       - Guarantees: guarantees.md

@@ -73,6 +73,16 @@ async def lock(
     Waits until the lock is free. If the lock is lost or this process dies, COMMAND and all that it has started get
     SIGTERM, and soon after SIGKILL. The variable METEORA_FENCE of COMMAND is a number that is higher for each holder.
     The exit status is that of COMMAND, or 1 without the lock. Options of this command come before NAME.
+
+    COMMAND keeps the terminal, the open files and the ignored signals of its caller. When it exits, the lock is
+    released, and its background jobs go on.
+
+    If this process gets SIGTERM, SIGHUP, SIGINT or SIGQUIT, or a signal kills COMMAND, all its processes get SIGTERM.
+    The lock is held until they have ended; a second signal kills them. A COMMAND that handles Ctrl-C keeps the lock.
+    Ctrl-Z stops the renewals, too: after half of --ttl, the lock can be lost.
+
+    Processes of other users, as under sudo, get no signal. If SIGKILL hits both this process and its supervisor, only
+    COMMAND itself ends. A revoked lock passes on before the processes have ended: use METEORA_FENCE against that.
     """
     if not command:
         raise click.UsageError("name a command to run: meteora lock NAME COMMAND")
