@@ -1,4 +1,4 @@
-"""Parts for the tests of every folder: free ports, and checks that a test leaves nothing behind."""
+"""Parts for the tests of every folder: free ports, checks that a test leaves nothing behind, a report of skips."""
 
 import asyncio
 import gc
@@ -8,6 +8,7 @@ import signal
 import socket
 import threading
 import time
+from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from pathlib import Path
@@ -42,6 +43,13 @@ def _is_free(port: int) -> bool:
         except OSError:
             return False
         return True
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    """Say what was skipped, with one line for each reason. `-rs` names the tests."""
+    reasons = Counter(each.longrepr[2].removeprefix("Skipped: ") for each in terminalreporter.stats.get("skipped", ()))
+    for reason, count in reasons.most_common():
+        terminalreporter.line(f"skipped {count:3}: {reason}", yellow=True)
 
 
 @pytest.fixture(autouse=True, scope="module")

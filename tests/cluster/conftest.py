@@ -1,9 +1,7 @@
 """Real clusters for the tests of this folder: none survives its test, and what its nodes said is shown on a failure."""
 
-import fcntl
 import os
 import socket
-import tempfile
 from collections.abc import Callable, Generator, Iterator
 from functools import partial
 from pathlib import Path
@@ -65,16 +63,17 @@ def _is_free(port: int) -> bool:
 @pytest.fixture(scope="module")
 def contract_ports() -> Iterator[None]:
     """The ports that users were promised, for one run of these tests at a time. Fails if something else has them."""
-    with (Path(tempfile.gettempdir()) / "meteora-contract-ports.lock").open("w") as lock:
-        wait_until(lambda: _lock(lock.fileno()), "the other run of these tests is done", CONTRACT_PORTS_SECONDS)
+    with socket.socket(socket.AF_UNIX) as lock:
+        wait_until(lambda: _lock(lock), "the other run of these tests is done", CONTRACT_PORTS_SECONDS)
         for port in CONTRACT_PORTS:
             wait_until(partial(_is_free, port), f"port {port} is free", 5.0)
         yield
 
 
-def _lock(descriptor: int) -> bool:
+def _lock(lock: socket.socket) -> bool:
+    """Take an abstract address: a lock file would belong to the first user who ran the tests."""
     try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
+        lock.bind("\0meteora-contract-ports")
+    except OSError:
         return False
     return True

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.archives import extract
 from tests.cluster.processes import ROOT
 
 RELEASE_0_1_0 = "f76cb78"
@@ -21,10 +22,10 @@ def unpacked(folder: Path, revision: str) -> Path:
     command = ["git", "-C", str(ROOT), "archive", "--format=tar", revision, "src"]
     try:
         archive = subprocess.run(command, capture_output=True, check=True, timeout=60).stdout
-    except (OSError, subprocess.CalledProcessError) as error:
-        pytest.skip(f"the history of the repository, with {revision} in it, is not here: {error}")
+    except (OSError, subprocess.CalledProcessError):
+        pytest.skip("earlier releases are not in the history of this clone (git fetch --unshallow)")
     with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
-        tar.extractall(folder, filter="data")
+        extract(tar, folder)
     # Otherwise, each of the nodes that start side by side compiles it.
     compileall.compile_dir(folder / "src", quiet=2)
     return folder / "src"

@@ -12,6 +12,7 @@ import pytest
 from meteora.client import Client
 from meteora.errors import PermissionDenied
 from meteora.pb.kv_pb2_grpc import KvServiceStub
+from tests.archives import extract
 from tests.cluster.earlier_data import (
     CHANGED,
     CONTENT,
@@ -99,7 +100,7 @@ def test_there_is_a_sample_of_each_kind() -> None:
 @pytest.mark.parametrize("sample", DIRECTORIES, ids=lambda path: path.name)
 def test_data_directory_opens_whole(sample: Path, tmp_path: Path, free_port: Callable[[], int]) -> None:
     with tarfile.open(sample) as tar:
-        tar.extractall(tmp_path, filter="data")
+        extract(tar, tmp_path)
     with served(tmp_path / "data", 2, free_port) as endpoint:
         assert_whole(endpoint)
         if sample.name != "0.1.0.tar.xz":

@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import shutil
 from collections.abc import AsyncIterator
 
 import grpc
@@ -137,6 +138,7 @@ def test_a_name_that_is_no_ascii_ends_its_request_alone() -> None:
     run(story())
 
 
+@pytest.mark.skipif(shutil.which("ss") is None, reason="ss is not installed (Debian: apt-get install iproute2)")
 def test_as_many_connections_may_wait_to_be_taken_as_for_any_listener() -> None:
     async def story() -> None:
         async with serving("http2", stream_stream(echo)) as address:

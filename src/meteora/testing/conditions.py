@@ -1,4 +1,16 @@
-"""The settings and the disasters of a run, drawn from its seed: many bugs show only where two features meet."""
+"""The settings and the disasters of a run, drawn from its seed: many bugs show only where two features meet.
+
+Each condition has its checks:
+
+- Auth: a used token works on every node, and an unused one ends. A user who may only read, or only write, is denied the
+  rest.
+- A quota or a small disk: a full store refuses puts, and has space soon after a delete or the end of a lease.
+- A short history: watches miss nothing silently, and the mirror catches up.
+- `restore` or `recover`, which may crash: the keys are those of the backup or the log, revisions and fences rise, and
+  the application follows.
+- A voter loses its disk and founds a cluster: it stops when the others call it, and stays down. The application writes
+  nothing to it.
+"""
 
 from dataclasses import dataclass
 from enum import Enum

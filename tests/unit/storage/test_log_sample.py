@@ -9,6 +9,7 @@ from tempfile import TemporaryDirectory
 
 from meteora.raft.message import HardState
 from meteora.storage.raft_log import read_state_directory
+from tests.archives import extract
 from tests.house.source import ROOT
 from tests.unit.storage.raft_logs import all_entries, append, compact, entries_of, opened, reset
 
@@ -32,7 +33,7 @@ def write_log(path: Path) -> None:
 
 def test_log_of_the_first_version_of_the_format_is_read(tmp_path: Path) -> None:
     with tarfile.open(SAMPLE) as tar:
-        tar.extractall(tmp_path, filter="data")
+        extract(tar, tmp_path)
     assert read_state_directory(tmp_path / "raft") == "kv-100"
     with opened(tmp_path / "raft", applied_index=102) as log:
         assert all_entries(log) == entries_of(103, 104, 4, LONG) + entries_of(105, 109, term=6)
