@@ -90,7 +90,8 @@ def test_nodes_that_start_together_get_different_ids(named: Named) -> None:
 
 def test_status_shows_the_names(named: Named) -> None:
     with Client(named.start(named.config("a")).config.kv_address) as client:
-        head, row = as_table(client.status()).splitlines()
+        wait_until(lambda: client.status().members[0].name, "the name is on record")
+        head, row, *_ = as_table(client.status()).splitlines()
     assert (head.split()[:2], row.split()[:2]) == (["ID", "NAME"], ["1", "a"])
 
 

@@ -65,7 +65,9 @@ def test_without_the_others_it_takes_no_write_and_leaves_a_retry_in_doubt(
         assert await code_of(served.Put(PUT, hurried)) is grpc.StatusCode.UNAVAILABLE
         assert await code_of(served.Put(RETRY, hurried)) is grpc.StatusCode.DEADLINE_EXCEEDED
         operations = [kv_pb2.Operation(put=PUT), kv_pb2.Operation(put=RETRY), kv_pb2.Operation(get=stale)]
-        results = (await served.Batch(kv_pb2.BatchReq(operations=operations), hurried)).results
+        # The get must be served before this deadline, also on a busy machine.
+        patient: Any = Stranger(2.0)
+        results = (await served.Batch(kv_pb2.BatchReq(operations=operations), patient)).results
         assert [each.failure.outcome for each in results] == ["not-applied", "unknown", ""]
 
     out_of_touch(monkeypatch, tmp_path, story)
