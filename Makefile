@@ -14,12 +14,6 @@ pip_install := $(python) -m pip install --quiet --disable-pip-version-check --ed
 core_tests := tests/unit/raft tests/paper tests/scenarios
 # Most tests wait: for elections, disks and processes.
 side_by_side := --numprocesses 4 --dist loadgroup
-define measured_core_tests
-	$(python) -m coverage erase
-	$(python) -m coverage run -m pytest --quiet $(side_by_side) $(core_tests)
-	$(python) -m coverage combine --quiet
-	$(python) -m coverage report
-endef
 
 # The tests of the modules that wheels have compiled.
 compiled_tests := $(core_tests) tests/properties tests/unit/http2 tests/rpc
@@ -53,12 +47,12 @@ sim_workers ?= 2
 # How long `make fuzz` takes, all targets together.
 fuzz_seconds ?= 600
 
-.PHONY: help start cluster test test-compiled test-lowest test-secured faults fuzz fuzz-corpus cover sim sim-mutants bench bench-quick soak endure check docs fix proto
-.PHONY: lock screenshots clean
+.PHONY: help start cluster test test-long test-compiled test-lowest test-secured faults fuzz fuzz-corpus cover sim sim-mutants
+.PHONY: bench bench-quick soak endure check docs fix proto lock screenshots clean
 .DELETE_ON_ERROR:
 
 help:
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-12s %s\n", $$1, $$2 }' Makefile
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-13s %s\n", $$1, $$2 }' Makefile
 
 start: $(run_ready) ## a node on this machine, with its data in ./data; ARGS="-i 2 ..."
 	@exec .venv/bin/meteora start $(ARGS)
@@ -66,13 +60,16 @@ start: $(run_ready) ## a node on this machine, with its data in ./data; ARGS="-i
 cluster: $(run_ready) ## three nodes on this machine, with their data in .cluster; ARGS="--lease-reads ..."
 	@exec $(python) tools/cluster.py $(ARGS)
 
-test: $(develop_ready) ## the tests, but for the long ones of make faults; ARGS="tests/unit -k log"
+test: $(develop_ready) ## the quick tests of every part, in five minutes; ARGS="tests/unit -k log" names any, long ones too
 ifeq ($(strip $(ARGS)),)
-	$(measured_core_tests)
-	$(python) -m pytest $(side_by_side) $(core_tests:%=--ignore=%)
+	$(python) -m pytest --quiet $(side_by_side) -m "not long and not faults"
+	@echo "These were the quick tests. make test-long runs the others."
 else
 	$(python) -m pytest $(ARGS)
 endif
+
+test-long: $(develop_ready) ## the tests that make test leaves out, but for those of make faults
+	$(python) -m pytest $(side_by_side) -m "long and not faults" $(ARGS)
 
 test-compiled: $(develop_ready) ## the tests of the modules that wheels have compiled, on a wheel; takes a C compiler
 	@$(MAKE) --no-print-directory $(compiled_ready)
@@ -96,7 +93,10 @@ fuzz-corpus: $(fuzz_ready) ## takes what make fuzz has found, and reaches code t
 	$(python) -m tests.fuzz.run --merge $(ARGS)
 
 cover: $(develop_ready) ## the tests of the core; fails unless they reach every branch of it
-	$(measured_core_tests)
+	$(python) -m coverage erase
+	$(python) -m coverage run -m pytest --quiet $(side_by_side) $(core_tests)
+	$(python) -m coverage combine --quiet
+	$(python) -m coverage report
 
 sim: $(develop_ready) ## 300 simulated clusters under faults; sim_seeds=N sim_first_seed=N, ARGS="--seconds 300"
 	$(python) -m meteora.testing --first-seed $(sim_first_seed) --seeds $(sim_seeds) --workers $(sim_workers) $(ARGS)

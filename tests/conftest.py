@@ -26,6 +26,19 @@ FIRST_PORT, LAST_PORT = 20_000, 31_999
 LEAK_GRACE_SECONDS = 5.0
 """How long a thread or task that was told to end may take to."""
 
+QUICK_SAMPLES = {
+    "client": ("test_entries.py", "test_lock.py", "test_watch.py"),
+    "cluster": ("test_earlier_data.py", "test_http.py", "test_transfer.py"),
+    "embedded": ("test_node.py::test_temporary_node", "test_fixtures.py::test_example"),
+    "endurance": ("test_endurance.py::test_history", "test_endurance.py::test_disk"),
+    "etcd": ("test_auth.py", "test_kv.py", "test_same_as_etcd.py", "test_watch.py"),
+    "fuzz": ("test_targets.py::test_stored_case",),
+    "properties": ("test_quorum.py",),
+    "server": ("test_http.py", "test_kv.py"),
+    "simulation": ("test_directed.py",),
+}
+"""The folders whose tests run whole nodes or search at random. They are `long`, except for these beginnings of ids."""
+
 _handed_out: set[int] = set()
 
 _worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
@@ -43,6 +56,15 @@ def _is_free(port: int) -> bool:
         except OSError:
             return False
         return True
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Mark the tests of the long folders, before `-m` selects."""
+    for test in items:
+        folder, _, rest = test.nodeid.removeprefix("tests/").partition("/")
+        if folder in QUICK_SAMPLES and not rest.startswith(QUICK_SAMPLES[folder]):
+            test.add_marker(pytest.mark.long)
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:

@@ -112,6 +112,7 @@ def test_every_pod_restarts_while_a_majority_is_ready(upgrade: Run) -> None:
     assert {pod["revision"] for pod in done.cluster["pods"].values()} == {"new"}
 
 
+@pytest.mark.long
 def test_a_pod_that_the_new_template_heals_restarts_first(upgrade: Run) -> None:
     done = upgrade({"meteora-0": "new"})
     assert done.status == 0, done.output

@@ -149,6 +149,7 @@ def ticks_until_it_campaigns(member: Member) -> int:
     raise AssertionError("no campaign within twice the election timeout")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("start", [waiting_follower, waiting_candidate])
 def test_the_election_timeout_is_randomized(start: Callable[[Random], Member]) -> None:
     """5.2: every wait from the election timeout up to twice of it occurs, and no other."""
@@ -157,6 +158,7 @@ def test_the_election_timeout_is_randomized(start: Callable[[Random], Member]) -
     assert sorted(seen) == list(range(ELECTION_TICKS, 2 * ELECTION_TICKS))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("start", [waiting_follower, waiting_candidate])
 def test_election_timeouts_seldom_conflict(start: Callable[[Random], Member]) -> None:
     """5.2: in most rounds, one server times out alone, before the others."""

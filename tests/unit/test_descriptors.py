@@ -60,6 +60,7 @@ def run(program: str, folder: Path, implementation: str = "upb") -> None:
     assert done.returncode == 0, done.stderr
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("order", [1, -1], ids=["theirs first", "ours first"])
 def test_other_packages_may_have_files_of_the_same_name(others: Path, implementation: str, order: int) -> None:
     imports = ["import common_pb2, kv_pb2 as theirs", "from meteora.pb import kv_pb2 as ours, raft_pb2"]
@@ -71,6 +72,7 @@ assert theirs.DESCRIPTOR.pool.FindFileByName("kv.proto").package == "shop"
     run("\n".join([*imports[::order], check]), others, implementation)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("order", [1, -1], ids=["own first", "client first"])
 def test_a_program_may_have_own_modules_of_the_public_protos(own: Path, implementation: str, order: int) -> None:
     imports = ["import kv_pb2, raft_pb2", "from meteora.client import Client"]
@@ -143,6 +145,7 @@ def test_any_with_a_message_can_be_written_as_json_with_the_pool() -> None:
     assert json_format.Parse(text, Any(), descriptor_pool=pool) == packed
 
 
+@pytest.mark.long
 def test_protos_of_another_project_get_a_folder(tmp_path: Path) -> None:
     """Both have a `kv.proto`, and one of theirs imports both."""
     protos, package = tmp_path / "protos", tmp_path / "pb"

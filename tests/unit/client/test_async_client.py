@@ -324,6 +324,7 @@ def test_a_leader_that_can_not_be_reached_from_here_is_no_obstacle() -> None:
         assert len(node.requests) == 3
 
 
+@pytest.mark.long
 def test_a_connection_that_went_silent_costs_time_and_not_success() -> None:
     async def scenario(client: AsyncClient) -> None:
         await client.put("key", "before")
@@ -441,6 +442,7 @@ def test_a_refused_request_is_not_tried_again(script: list[Callable[..., None]],
         assert len(node.requests) == len(script)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("first", "always", "error"),
     [
@@ -490,6 +492,7 @@ def test_a_write_that_reached_nobody_is_certain_not_to_be_applied() -> None:
         run([dead, silent], scenario, timeout_seconds=0.6)
 
 
+@pytest.mark.long
 def test_the_deadline_covers_all_attempts() -> None:
     async def scenario(client: AsyncClient) -> None:
         with pytest.raises(NotApplied, match="within 4 s"):

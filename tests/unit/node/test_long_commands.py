@@ -20,6 +20,8 @@ from meteora.state.keyspace.records import latest_range
 from meteora.state.keyspace.transaction import Compare, Delete, Put, Relation, Target, Transaction
 from tests.unit.node.nodes import Network, running, soon, until
 
+pytestmark = pytest.mark.long
+
 KEYS = 20_000
 MANY = (b"many", b"manz")
 DELETION = Transaction((), (Delete(*MANY),), ())

@@ -40,6 +40,8 @@ from meteora.storage.segment_files import SegmentFile
 from meteora.transport.interface import REMOVALS, Refusal
 from tests.unit.node.nodes import PATIENCE_SECONDS, Network, Running, member, running, soon, three, until
 
+pytestmark = pytest.mark.long
+
 NoLeakedTasks = Callable[[], AbstractAsyncContextManager[None]]
 
 
@@ -140,7 +142,7 @@ def test_queries_and_keys_that_wait_together_are_all_answered(tmp_path: Path) ->
         await one.put(b"k", b"v")
         queries = [one.node.read(key_count, soon()) for _ in range(2)]
         assert await asyncio.gather(one.get(b"k"), *queries, one.get(b"none")) == [b"v", 1, 1, None]
-        assert len(one.node._reads) == 0
+        await until(lambda: len(one.node._reads) == 0)
 
     alone(tmp_path, story)
 

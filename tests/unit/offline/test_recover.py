@@ -178,6 +178,7 @@ def test_to_look_changes_nothing_of_what_the_node_is(root: Path, tmp_path: Path)
     assert after.last_index == before.last_index
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "tail",
     [
@@ -254,6 +255,7 @@ def recovered_pairs(root: Path) -> list[KeyValue]:
         return list(read_range(view, Query(FROM_KEY, FROM_KEY)).pairs)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("steps", [0, 1, 2])
 def test_uncommitted_key_is_created_above_the_jump(tmp_path: Path, steps: int) -> None:
     before = time.time_ns() // 1000
@@ -313,6 +315,7 @@ def test_after_a_crash_on_the_way_no_node_starts(root: Path, tmp_path: Path, ste
         asyncio.run(Server(NodeConfig(node_id=NODE_ID, data_directory=crashed)).start())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("steps", [1, 2])
 def test_after_a_crash_on_the_way_it_is_gone_on_with_into_the_same_cluster(
     root: Path, tmp_path: Path, steps: int

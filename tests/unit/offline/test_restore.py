@@ -30,7 +30,7 @@ from meteora.storage.rocks import WriteBatch
 from tests.unit.offline.backups import CLUSTER_ID, TERM, backup_of, backup_with, file_of
 from tests.unit.state.state_machines import entry_of, everything_in, opened, put
 
-pytestmark = pytest.mark.usefixtures("no_leaks")
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("no_leaks")]
 
 Tell = Callable[[int], object]
 

@@ -29,7 +29,7 @@ from meteora.storage.segments import FIRST_SEGMENT_BYTES
 from tests.unit.storage.earlier_logs import write_earlier_log
 from tests.unit.storage.raft_logs import add_frame, segment_of
 
-pytestmark = pytest.mark.usefixtures("no_leaks")
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("no_leaks")]
 
 WHOLE = Verified(entries=7, keys=6, sessions=1, damages=0)
 

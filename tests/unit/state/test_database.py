@@ -146,6 +146,7 @@ def test_what_is_abandoned_while_it_flushes_gives_back_no_more(tmp_path: Path) -
         assert reclaimed(machine) < before / 2
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("turns", range(8))
 def test_a_state_that_is_replaced_while_it_gives_back_what_was_deleted_is_not_touched_any_more(
     tmp_path: Path, turns: int

@@ -21,7 +21,7 @@ from tests.unit.state.installations import Disk, apply, assert_state, bring_now,
 from tests.unit.state.state_machines import Story
 from tests.unit.storage.failing_fsyncs import make_fsyncs_fail
 
-pytestmark = pytest.mark.usefixtures("no_leaks")
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("no_leaks")]
 
 STORY = Story(seed=11, length=200)
 OLD, NEW = 20, 150

@@ -72,6 +72,7 @@ def told(replica, command):
         return read_result(view, revisions, command)
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("small")
 @pytest.mark.parametrize("seed", range(4))
 def test_retry_is_never_applied_and_gets_the_first_result(tmp_path, seed):

@@ -19,7 +19,7 @@ from meteora.state.result import Applied, Outcome, WriteResult
 from meteora.storage.rocks import KEY_VALUE, Rocks, WriteBatch
 from tests.unit.state.state_machines import Story, delete, entry_of, everything_in, opened, put, value_of
 
-pytestmark = pytest.mark.usefixtures("no_leaks")
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("no_leaks")]
 
 
 @pytest.fixture

@@ -148,6 +148,7 @@ def commands(draw: st.DrawFn) -> Command:
     return Command(kind, draw(numbers), draw(numbers), draw(numbers), retry, key, value)
 
 
+@pytest.mark.long
 def test_whatever_is_let_through_can_be_applied(tmp_path: Path) -> None:
     indexes = count(1)
 

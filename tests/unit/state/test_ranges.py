@@ -48,6 +48,7 @@ def answered(query, view, revisions):
     return b"".join([*answer.parts, answer.rest])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(8))
 def test_ranges_in_memory_are_those_of_the_database(replica, monkeypatch, seed):
     # So some commands are long ones.

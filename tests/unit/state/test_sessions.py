@@ -242,6 +242,7 @@ sequences = st.one_of(st.integers(0, 12), st.integers(MAX_WINDOW - 3, MAX_WINDOW
 arrivals = st.lists(st.tuples(client_ids, sequences, st.integers(0, 12), st.booleans()), max_size=60)
 
 
+@pytest.mark.long
 @settings(max_examples=500)
 @given(arrivals)
 def test_nothing_is_applied_twice_and_nothing_is_called_applied_that_was_not(
@@ -257,6 +258,7 @@ def test_nothing_is_applied_twice_and_nothing_is_called_applied_that_was_not(
             applied.add((client_id, sequence))
 
 
+@pytest.mark.long
 @settings(max_examples=500)
 @given(arrivals)
 def test_what_a_client_may_still_send_again_never_expires_within_the_window(
@@ -290,6 +292,7 @@ class HonestClient:
         return command(self.next_sequence - min(back, outstanding), self.first_outstanding, True, self.client_id)
 
 
+@pytest.mark.long
 @settings(max_examples=500)
 @given(
     sendings=st.lists(st.tuples(st.integers(0, 5), st.integers(0, 3), st.integers(0, 2)), max_size=80),

@@ -13,7 +13,7 @@ from meteora.storage.snapshot_files import Manifest, make_empty, read_manifest, 
 from tests.unit.state.installations import assert_state, create, snapshot_of
 from tests.unit.state.state_machines import Story, entry_of, everything_in, opened, put, value_of
 
-pytestmark = pytest.mark.usefixtures("no_leaks")
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("no_leaks")]
 
 STORY = Story(seed=7, length=200)
 HALF = 100

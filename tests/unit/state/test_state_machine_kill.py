@@ -10,6 +10,8 @@ import pytest
 
 from tests.unit.state.state_machines import Story, everything_in, opened
 
+pytestmark = pytest.mark.long
+
 LENGTH = 3000
 """Hardly ever does a process get there before it is killed."""
 

@@ -39,11 +39,13 @@ def content_of(users: Users) -> tuple[object, ...]:
     return (users.is_enabled, users.revision, users.secret, users.users, users.roles, users.tokens)
 
 
+@pytest.mark.long
 @given(changes)
 def test_a_change_is_read_as_it_was_written(change: Change) -> None:
     assert Change.decode(change.encode()) == change
 
 
+@pytest.mark.long
 @given(st.lists(changes, max_size=8))
 def test_what_is_stored_is_what_is_in_memory(story: list[Change]) -> None:
     users, stored = Users(), dict[bytes, bytes]()

@@ -302,6 +302,7 @@ def test_an_identity_that_lacks_something_is_refused(tmp_path: Path, missing: st
     assert "the file identity is damaged" in refusal(tmp_path)
 
 
+@pytest.mark.long
 def test_every_flipped_bit_of_an_identity_is_noticed(tmp_path: Path) -> None:
     member(tmp_path)
     whole = (tmp_path / "identity").read_bytes()

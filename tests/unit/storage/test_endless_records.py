@@ -96,6 +96,7 @@ def killed(tmp_path: Path) -> Path:
     return tmp_path / "killed"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("name", "otherwise"), [("*.log", "opened 2"), ("MANIFEST-*", "damaged")])
 def test_database_with_any_type_of_record_opens_or_is_refused(killed: Path, name: str, otherwise: str) -> None:
     file = max(killed.glob(name))

@@ -391,6 +391,7 @@ def test_long_append_is_written_and_fsynced_on_the_disk_thread(log: RaftLog, mon
 # However it is cut into writes
 
 
+@pytest.mark.long
 def test_every_prefix_of_the_writes_of_one_append_is_a_valid_log(tmp_path: Path) -> None:
     old = entries_of(1, 3) + entries_of(4, 900, term=2)
     new = entries_of(3, 3, term=1, padding_bytes=10) + entries_of(4, 600, term=3, padding_bytes=BATCH_BYTES // 150)
@@ -431,6 +432,7 @@ operations = st.lists(
 )
 
 
+@pytest.mark.long
 @settings(max_examples=60)
 @given(operations=operations)
 def test_the_log_is_a_plain_list(

@@ -77,6 +77,7 @@ def with_tail(segment: bytes, torn_at: int, tail: str) -> bytes:
     return segment[:torn_at] + {"cut": b"", "zeros": bytes(lost), "noise": b"\xa5" * lost}[tail]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("tail", ["cut", "zeros", "noise"])
 def test_a_torn_tail_that_nobody_was_told_of_is_dropped(tmp_path: Path, tail: str) -> None:
     synced_bytes, written_bytes, whole = unsynced_writes(tmp_path / "raft")
@@ -136,6 +137,7 @@ def test_a_log_that_ends_below_what_was_applied_is_refused(tmp_path: Path) -> No
 # Any damage anywhere
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("make", [whole_log, killed_log])
 def test_a_damaged_file_is_noticed_or_makes_no_difference(

@@ -13,6 +13,8 @@ from meteora.raft.message import HardState
 from tests.unit.storage.appender import story
 from tests.unit.storage.raft_logs import all_entries, opened
 
+pytestmark = pytest.mark.long
+
 ROUNDS = 5
 
 

@@ -31,7 +31,7 @@ from meteora.storage.rocks import (
 )
 from tests.cluster.processes import wait_until
 
-pytestmark = pytest.mark.usefixtures("no_leaks")
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("no_leaks")]
 
 EVERYTHING = (b"", b"\xff" * 16)
 

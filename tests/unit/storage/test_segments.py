@@ -279,6 +279,7 @@ def story(seed: int) -> None:
         number = segments.write_number
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seeds", [range(50), range(50, 100)], ids=str)
 def test_power_loss_leaves_synced_frames_and_maybe_later_ones(seeds: range) -> None:
     for seed in seeds:

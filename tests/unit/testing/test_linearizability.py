@@ -98,6 +98,7 @@ def operations(draw: strategies.DrawFn) -> Operation:
     return Operation(draw(strategies.integers(1, 3)), kind, KEY, value, called, returned)
 
 
+@pytest.mark.long
 @hypothesis.given(strategies.lists(operations(), max_size=6))
 @hypothesis.settings(max_examples=1500)
 def test_the_verdict_is_that_of_trying_every_order(history: list[Operation]) -> None:

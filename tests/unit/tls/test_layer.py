@@ -69,6 +69,7 @@ def memory_bytes() -> int:
     return int(line.split()[1]) * 1024
 
 
+@pytest.mark.long
 @pytest.mark.skipif(sys.platform != "linux", reason="memory is looked up in /proc")
 def test_a_connection_keeps_no_room_for_what_was_once_long(authority: Authority) -> None:
     async def story() -> None:
@@ -365,6 +366,7 @@ def in_records(data: bytes) -> bytes:
     return b"\x16\x03\x01" + len(data).to_bytes(2) + data
 
 
+@pytest.mark.long
 @settings(max_examples=30, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(data=st.one_of(st.binary(max_size=300), st.binary(max_size=300).map(in_records)))
 def test_whatever_is_said_instead_of_a_handshake_is_refused_and_nothing_fails(

@@ -4,6 +4,8 @@ import threading
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 
+import pytest
+
 from meteora.pb import peer_pb2
 from meteora.pb.peer_pb2_grpc import PeerServiceServicer
 from meteora.raft.message import MessageKind
@@ -229,6 +231,7 @@ def test_what_finds_no_room_is_dropped_and_the_loss_is_told_once() -> None:
     asyncio.run(story())
 
 
+@pytest.mark.long
 def test_a_loss_is_told_again_once_the_queue_was_empty() -> None:
     async def story() -> None:
         ours, slow = RecordingInbox(), SlowPeer()
@@ -301,6 +304,7 @@ def test_what_was_queued_for_a_dead_peer_is_not_sent_when_it_is_back() -> None:
     asyncio.run(story())
 
 
+@pytest.mark.long
 def test_a_peer_that_hangs_is_noticed_without_anything_being_sent() -> None:
     async def story() -> None:
         inbox, ours = RecordingInbox(), RecordingInbox()

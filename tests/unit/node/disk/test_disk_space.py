@@ -336,6 +336,7 @@ def test_puts_are_taken_again_once_a_member_without_room_is_silent_for_long(
     asyncio.run(story())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("free_bytes", "is_kept"), [(1_000, True), (GIB, False)])
 def test_log_stays_for_a_follower_if_no_snapshot_fits(tmp_path: Path, free_bytes: int, is_kept: bool) -> None:
     gauges = {node_id: Gauge() for node_id in (1, 2, 3)}
@@ -361,6 +362,7 @@ def test_log_stays_for_a_follower_if_no_snapshot_fits(tmp_path: Path, free_bytes
     asyncio.run(story())
 
 
+@pytest.mark.long
 def test_delete_that_is_checked_for_long_is_applied(tmp_path: Path) -> None:
     """A long read outlasts its deadline, and the write after it must not."""
 

@@ -274,6 +274,7 @@ async def until_promised(checkers, readers):
                 assert not reader.done(), reader.result()
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("small")
 @pytest.mark.parametrize("seed", range(12))
 def test_each_watch_is_told_exactly_what_a_plain_model_says(tmp_path, run, seed):

@@ -18,6 +18,8 @@ from meteora.state.users import FROM_KEY, ROOT, Access, Change, Permission, Role
 from tests.unit.node.nodes import Network, running, soon, until
 from tests.unit.server.strangers import own
 
+pytestmark = pytest.mark.long
+
 Story = Callable[[Administration, Node], Coroutine[Any, Any, None]]
 
 

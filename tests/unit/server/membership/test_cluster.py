@@ -137,6 +137,7 @@ def test_a_leader_that_can_not_hand_over_does_not_remove_itself(
     asyncio.run(run())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("request_of", ["removal", "join"])
 def test_a_leader_that_was_deposed_and_does_not_know_it_does_not_say_who_is_a_member(
     tmp_path: Path, request_of: str
@@ -172,6 +173,7 @@ async def lose_a_follower(trio: Trio) -> tuple[int, int]:
     return lost, there
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", [raft_pb2.RemoveNode, raft_pb2.AddLearnerNode])
 def test_who_is_needed_for_a_majority_that_answers_stays_a_voter(
     tmp_path: Path, kind: raft_pb2.ConfChangeType, monkeypatch: pytest.MonkeyPatch
@@ -199,6 +201,7 @@ def test_who_is_needed_for_a_majority_that_answers_stays_a_voter(
     asyncio.run(run())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", [raft_pb2.RemoveNode, raft_pb2.AddLearnerNode])
 def test_a_change_that_leaves_no_majority_is_made_if_it_is_forced_and_unconfirmed_until_there_is_one(
     tmp_path: Path, kind: raft_pb2.ConfChangeType

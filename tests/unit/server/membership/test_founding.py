@@ -89,6 +89,7 @@ def test_no_other_than_the_first_founds_one(met: Met, caplog: pytest.LogCaptureF
     assert "the first of --initial-cluster, is to found it" in caplog.text
 
 
+@pytest.mark.long
 def test_the_first_waits_while_one_is_silent(met: Met) -> None:
     assert met(lambda known: [Newcomer(2, known), None]) is None
 
@@ -114,6 +115,7 @@ def test_the_first_founds_no_second_cluster_with_one_that_was_removed_from_the_f
     assert "it was removed from cluster 0000000000000007" in caplog.text
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("instances", [(2, 2), (1, 3)])
 def test_addresses_that_lead_to_one_node_are_no_cluster(
     instances: tuple[int, int], met: Met, caplog: pytest.LogCaptureFixture
@@ -196,6 +198,7 @@ def test_one_that_is_on_the_list_by_another_name_is_told_so(
     asyncio.run(wait())
 
 
+@pytest.mark.long
 def test_how_long_an_answer_was_waited_for_is_told_as_it_was(
     met: Met, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -209,6 +209,7 @@ def some_query(random, revision, first=1):
     )
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("small")
 @pytest.mark.parametrize("seed", range(12))
 def test_any_commands_do_what_they_do_to_a_plain_model(store, seed):

@@ -150,6 +150,7 @@ class Writes:
         self._write(batch)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(10))
 def test_crash_in_a_long_command_shows_to_nobody(replicas, seed):
     random = Random(seed)

@@ -128,6 +128,7 @@ def deletion_of(key):
     return Transaction((), (Delete(key),), ())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(12))
 def test_replicas_hold_what_a_plain_model_does_through_restarts(replicas, seed):
     random = Random(seed)

@@ -145,6 +145,7 @@ def test_log_that_was_moved_back_is_as_before(root: Path) -> None:
     assert log_at(root) == WHOLE
 
 
+@pytest.mark.long
 def test_nothing_is_lost_wherever_the_way_back_was_killed(
     root: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -168,6 +169,7 @@ def test_nothing_is_lost_wherever_the_way_back_was_killed(
     assert steps > 10
 
 
+@pytest.mark.long
 def test_migration_goes_on_wherever_it_was_killed(root: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     had_database = []
     for steps in range(200):
@@ -224,6 +226,7 @@ def delete(key: bytes) -> Callable[[WriteBatch], None]:
     return lambda batch: batch.delete(key)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("change", "message"),
     [
