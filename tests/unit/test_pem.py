@@ -1,6 +1,7 @@
 """Files that people save as certificates and keys: they work, or the message names the cause."""
 
 import os
+import shutil
 import ssl
 import subprocess
 import threading
@@ -174,6 +175,7 @@ def test_key_that_grpc_rejects_is_named(
     assert reason == (kind and f"its key is {kind}, and gRPC takes only RSA, or ECDSA on P-256 or P-384")
 
 
+@pytest.mark.skipif(shutil.which("openssl") is None, reason="openssl is not installed")
 def test_rsa_pss_key_is_told_from_rsa(tmp_path: Path) -> None:
     cert = tmp_path / "cert"
     command = "openssl req -x509 -newkey rsa-pss -pkeyopt rsa_keygen_bits:2048 -nodes -subj /CN=node -keyout /dev/null"

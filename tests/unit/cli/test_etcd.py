@@ -2,7 +2,6 @@
 
 import re
 import shlex
-import shutil
 import signal
 import subprocess
 import sys
@@ -16,6 +15,7 @@ from meteora.cli.etcd.command import configured
 from meteora.cli.etcd.flags import FLAGS, SWITCHES
 from meteora.cli.etcd.sources import parse_arguments
 from meteora.config import ANY_NODE_ID, NodeConfig, Timing
+from tests.etcd.real_etcd import program
 from tests.unit.cli.conftest import Run
 
 CLIENTS = "--listen-client-urls=https://a:1 --cert-file=c --key-file=k --trusted-ca-file=ca"
@@ -152,9 +152,8 @@ def test_members_with_another_scheme_are_warned_of() -> None:
     ]
 
 
-@pytest.mark.skipif(not shutil.which("etcd"), reason="needs etcd")
 def test_each_flag_in_the_help_of_etcd_is_known() -> None:
-    usage = subprocess.run(["etcd", "--help"], capture_output=True, text=True, check=False)
+    usage = subprocess.run([program("etcd"), "--help"], capture_output=True, text=True, check=False)
     flags = re.findall(
         r"^  --(?:experimental-)?([a-z0-9-]+) ?('true'|'false')?", usage.stdout + usage.stderr, re.MULTILINE
     )

@@ -18,6 +18,7 @@ from types import FrameType
 
 import pytest
 
+import meteora
 from meteora.client import Client
 from meteora.client.core.request_ids import RequestIds
 from meteora.errors import RequestError
@@ -49,7 +50,7 @@ def interrupt(work: Callable[[], object], handler: Callable[[], object], point: 
 
     def profile(frame: FrameType, event: str, _: object) -> None:
         nonlocal seen
-        if event in ("call", "c_return") and "/meteora/" in frame.f_code.co_filename:
+        if event in ("call", "c_return") and frame.f_code.co_filename.startswith(meteora.__path__[0]):
             seen += 1
             if seen == point:
                 sys.setprofile(None)

@@ -9,6 +9,7 @@ from operator import itemgetter
 import grpc
 import pytest
 
+import meteora
 from meteora.client import AsyncClient, SerializableRead
 from meteora.client.aio import batching
 from meteora.client.aio.batching import MAX_IN_PROGRESS
@@ -446,7 +447,7 @@ def test_request_among_many_takes_few_function_calls(node, arguments):
 
     def count(frame, event, _argument):
         nonlocal calls
-        calls += event == "call" and "/meteora/" in frame.f_code.co_filename
+        calls += event == "call" and frame.f_code.co_filename.startswith(meteora.__path__[0])
 
     async def scenario(client):
         sys.setprofile(count)
