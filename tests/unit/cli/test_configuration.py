@@ -201,7 +201,7 @@ def values(kind: Kind) -> st.SearchStrategy[Any]:
 def words_of(kind: Kind) -> st.SearchStrategy[Any]:
     match kind:
         case Directory() | File():
-            return WORDS.map(lambda text: Path("/not-there", text))
+            return WORDS.map(lambda text: Path(f"/not-there/{text}"))
         case Text("LENGTH"):
             return st.sampled_from(["24h", "1000rev", "until-compact"])
         case Text("HOST"):
