@@ -159,7 +159,8 @@ class NotReported(OutcomeUnknown):
 
 
 HISTORY_ADVICE = (
-    "To keep more history, start the nodes with --history 24h; the quota and a client's Compact can still shorten it"
+    "The nodes' --history, the quota or a client's Compact can end the history."
+    " `meteora export --from-backup` reads older keys from a backup"
 )
 """End of the message of `HistoryGone`."""
 

@@ -10,7 +10,7 @@ from itertools import count
 
 import pytest
 
-from meteora.client import Client, LeaseLost, LockBusy, LockLost
+from meteora.client import Client, LeaseLost, LockBusy, LockLost, OutcomeUnknown
 from meteora.errors import NotApplied
 from tests.client.conftest import PATIENT_SECONDS
 from tests.unit.client.test_interruptions import Interrupted, fail, interrupt
@@ -66,6 +66,30 @@ def test_thread_learns_that_its_lock_is_lost(client, guards_at_once):
     with pytest.raises(LockLost, match="its key was deleted"):
         hold()
     assert client.get("threads/late") is None
+
+
+@pytest.mark.parametrize(("kind", "limit"), [("lock", []), ("read_lock", []), ("semaphore", [2])])
+def test_loss_of_a_lock_keeps_the_unknown_outcome_of_its_block(client, guards_at_once, kind, limit):
+    def hold():
+        with getattr(client, kind)(f"unsure-{kind}", *limit) as lock:
+            client.revoke_lease(lock.lease_id)
+            assert lock.lost.wait(PATIENT_SECONDS)
+            raise OutcomeUnknown("no answer")
+
+    with pytest.raises(OutcomeUnknown, match=r"is lost.*no answer") as raised:
+        hold()
+    assert isinstance(raised.value, LockLost)
+    assert raised.value.lease_id
+
+
+def test_closed_client_keeps_the_unknown_outcome_of_a_block(client):
+    def hold():
+        with client.lock("unsure-closed"):
+            client.close()
+            raise OutcomeUnknown("no answer")
+
+    with pytest.raises(OutcomeUnknown):
+        hold()
 
 
 def test_lock_that_is_held_is_busy_for_another_thread(client):

@@ -131,7 +131,7 @@ def test_key_that_would_block_a_lock_is_reported(run):
             async with client.lock("blocked"):
                 raise AssertionError
 
-        with pytest.raises(InvalidRequest, match="key blocked/ticks would block lock blocked forever"):
+        with pytest.raises(InvalidRequest, match="key blocked/ticks would block lock 'blocked' forever"):
             await use()
 
     run(scenario)
@@ -303,7 +303,7 @@ KINDS = {
 def test_other_rule_for_one_name_is_refused(run, first, second):
     async def scenario(client):
         (holder,) = await in_order(client, "rules", KINDS[first](client, "rules"))
-        with pytest.raises(InvalidRequest, match="by another rule"):
+        with pytest.raises(InvalidRequest, match="either for locks or for a semaphore"):
             await KINDS[second](client, "rules").__aenter__()
         await holder.leave()
 
@@ -356,3 +356,19 @@ def test_thread_waits_for_the_lock_of_another_request(endpoints):
         copy_context().run(stack.enter_context, client.lock("request"))
         with pytest.raises(LockBusy, match=r"held by request/\w+$"):
             stack.enter_context(client.lock("request", wait_seconds=0))
+
+
+def test_name_that_contains_the_lock_of_another_client_is_explained(run, endpoints):
+    async def scenario(client):
+        async with AsyncClient(endpoints, timeout_seconds=PATIENT_SECONDS) as other, other.read_lock("outer/inner"):
+            with pytest.raises(InvalidRequest, match="'outer/inner' is in use, and lies within 'outer'"):
+                await client.lock("outer").__aenter__()
+
+    run(scenario)
+
+
+def test_list_of_writes_is_a_type_error(endpoints):
+    with Client(endpoints, timeout_seconds=PATIENT_SECONDS) as client, client.lock("listed") as lock:
+        for writer in (client, lock):
+            with pytest.raises(TypeError, match=r"not list.*\*writes"):
+                writer.transaction([Put("a", "1")])

@@ -92,7 +92,8 @@ def test_history_prints_time_revision_and_value(run, client):
     assert [rest for _, rest in lines] == [f"{second} delete printed", f"{first} put printed two\\nlines"]
     assert all(datetime.fromisoformat(time) >= before for time, _ in lines)
     assert json.loads(run("history", "printed", "--limit", 1, "-o", "json")[1]).keys() == {"time", "revision", "key"}
-    assert run("history", "never written")[0] == 1
+    status, _, error = run("history", "print")
+    assert (status, "--prefix" in error) == (1, True)
 
 
 def test_get_and_undo_take_a_time(run, client):
@@ -108,7 +109,8 @@ def test_export_reads_a_revision_of_cluster_and_backup(run, client, tmp_path):
     client.transaction(Put("e/a", "3"), Delete("e/b"))
     lines = f'{{"key": "e/a", "value": "1"}}\n{{"key": "e/b", "value": "{LONG.decode()}"}}\n'
     assert run("export", "--prefix", "e/", "--revision", revision) == (0, lines, "")
-    assert run("export", "--prefix", "none", "--revision", revision) == (0, "", "")
+    nothing = "meteora: warning: found no keys to export that begin with 'none'\n"
+    assert run("export", "--prefix", "none", "--revision", revision) == (0, "", nothing)
     run("backup", backup := tmp_path / "backup")
     assert run("export", "--prefix", "e/", "--revision", revision, "--from-backup", backup) == (0, lines, "")
     assert run("export", "--prefix", "e/", "--from-backup", backup) == (0, '{"key": "e/a", "value": "3"}\n', "")
@@ -129,13 +131,13 @@ def test_import_of_the_past_revives_no_lock(run, client, tmp_path, source):
     assert (status, "1 key with a lease" in warning) == (0, True)
 
 
-def test_compacted_past_names_the_longer_history(run, client):
+def test_compacted_past_names_its_causes_and_the_backup(run, client):
     revision = client.put("a", "1")
     client.compact(client.put("a", "2"))
     for words in (("get", "a", "--revision", revision), ("export", "--revision", revision), ("undo", revision + 1)):
         status, _, error = run(*words)
-        assert (status, "--history 24h" in error, "Compact" in error) == (1, True, True)
-    with pytest.raises(HistoryGone, match=r"is before the history.*--history 24h"):
+        assert (status, "--from-backup" in error, "quota" in error) == (1, True, True)
+    with pytest.raises(HistoryGone, match=r"is before the history.*--from-backup"):
         client.get("a", at="1h ago")
     assert [each.revision for each in client.history(prefix="")] == [revision + 1]
 
@@ -193,6 +195,21 @@ def test_key_that_changed_again_is_kept_only_on_request(run, client):
         client.undo(client.plan_undo(mistake))
     assert run("undo", mistake, "--yes", "--skip-changed")[0] == 0
     assert values(client) == {"a": b"2", "b": b"1"}
+
+
+def test_undo_of_a_prefix_refuses_to_skip_changed_keys(run, client):
+    revision = client.put("a", "1")
+    client.put("a", "2")
+    assert run("undo", "--prefix", "a", "--to", revision, "--skip-changed", "--yes")[0] == 2
+    with pytest.raises(ValueError, match="skip_changed"):
+        client.undo(client.plan_undo(prefix="a", to=revision), skip_changed=True)
+    assert client.get("a") == b"2"
+
+
+def test_import_of_a_backup_names_the_way(run, tmp_path):
+    run("backup", backup := tmp_path / "backup")
+    status, _, error = run("import", backup)
+    assert (status, "export --from-backup" in error) == (2, True)
 
 
 def test_undo_neither_revives_nor_ends_a_lock(client):

@@ -10,7 +10,7 @@ import pytest
 from meteora.client import Conflict, LeaseLost, LockBusy, LockLost
 from meteora.client.core.etcd_methods import LEASE_GRANT, LEASE_KEEP_ALIVE, RANGE, TRANSACTION
 from meteora.client.recipes.watch import PROGRESS_SECONDS
-from meteora.errors import NotApplied
+from meteora.errors import NotApplied, OutcomeUnknown
 from meteora.testing.api import Apis
 from meteora.testing.api_clients import run_client
 from meteora.testing.cluster import Cluster
@@ -213,6 +213,45 @@ def test_next_holder_is_not_disturbed_by_the_cleanup_of_the_last(world):
 
     world.tell(story())
     assert len(refused) == 1
+
+
+@pytest.mark.parametrize("kind", ["lock", "read_lock", "semaphore"])
+@pytest.mark.parametrize("is_writing", [True, False])
+def test_loss_that_cancels_a_write_has_an_unknown_outcome(world, kind, is_writing):
+    process = world.process()
+
+    async def hold(client):
+        limit = [2] if kind == "semaphore" else []
+        async with getattr(client, kind)(process.name, *limit, ttl_seconds=2) as lock:
+            await lock.put("unsure", "1")
+            world.cut_off(process)
+            await (lock.put("unsure", "2") if is_writing else forever())
+
+    async def story():
+        with pytest.raises(LockLost) as raised:
+            await world.run(hold, process)
+        assert isinstance(raised.value, OutcomeUnknown) == is_writing
+
+    world.tell(story())
+
+
+def test_loss_of_a_lease_keeps_the_unknown_outcome_of_its_cleanup(world):
+    process = world.process()
+
+    async def hold(client):
+        async with client.lease(ttl_seconds=2):
+            world.cut_off(process)
+            try:
+                await forever()
+            finally:
+                raise OutcomeUnknown("no answer")
+
+    async def story():
+        with pytest.raises(OutcomeUnknown, match="no answer") as raised:
+            await world.run(hold, process)
+        assert isinstance(raised.value, LeaseLost)
+
+    world.tell(story())
 
 
 def test_client_that_waits_for_a_lock_survives_an_outage(world):

@@ -19,7 +19,7 @@ from meteora.cli.help_text import examples
 from meteora.cli.history import with_moment
 from meteora.cli.json_lines import MAX_LINE_BYTES, decode_pair, encode_pair
 from meteora.cli.line_stream import LineStream
-from meteora.cli.output import progress, warn, write_line, write_output
+from meteora.cli.output import progress, readable, warn, write_line, write_output
 from meteora.cli.standard_input import NAME, standard_input
 from meteora.errors import RequestError
 
@@ -44,7 +44,7 @@ _file = click.argument("file", default="-", type=click.Path(path_type=Path, dir_
         "meteora export > all.jsonl",
         "meteora export --prefix users/ users.jsonl",
         'meteora export --prefix users/ --at "15m ago" | jq .',
-        "meteora export --prefix users/ --from-backup monday.backup | meteora import",
+        "meteora export --prefix users/ --from-backup monday.backup users.jsonl",
     )
 )
 @_file
@@ -78,7 +78,7 @@ def export(*, file: Path, prefix: str, revision: int | None, backup: Path | None
         opened_backup(backup) as (source, _),
         closing(export_backup(source, os.fsencode(prefix), revision or 0, _warn_of_leased)) as pairs,
     ):
-        return _write_pairs(file, pairs)
+        return _write_pairs(file, pairs, prefix)
 
 
 @with_client
@@ -96,7 +96,7 @@ def _export_cluster(
         pairs = client.export(
             os.fsencode(prefix), serializable=serializable, revision=revision, at=at, on_leased=_warn_of_leased
         )
-        return _write_pairs(file, pairs)
+        return _write_pairs(file, pairs, prefix)
     if prefix or str(file) != "-":
         raise click.UsageError("--to-etcd copies all keys to the etcd: leave out FILE and --prefix")
     if revision is not None or at is not None:
@@ -108,16 +108,19 @@ def _warn_of_leased(keys: int) -> None:
     warn(f"left out {keys:,} key{'s' * (keys > 1)} with a lease: an import would make such keys, and locks, permanent")
 
 
-def _write_pairs(file: Path, pairs: Iterable[tuple[bytes, bytes]]) -> int:
+def _write_pairs(file: Path, pairs: Iterable[tuple[bytes, bytes]], prefix: str) -> int:
     with ExitStack() as parts:
         write = write_output if str(file) == "-" else parts.enter_context(replaced(file)).write
-        output = bytearray()
+        output, is_empty = bytearray(), True
         for key, value in pairs:
+            is_empty = False
             output += encode_pair(key, value)
             if len(output) >= OUTPUT_BYTES:
                 write(bytes(output))
                 output.clear()
         write(bytes(output))
+    if is_empty and prefix:
+        warn(f"found no keys to export that begin with '{readable(os.fsencode(prefix))}'")
     return SUCCESS
 
 

@@ -60,7 +60,8 @@ def history(client: "Client", key: str, is_prefix: bool, limit: int | None, outp
             write_line(f"{time or '-'} {as_text(change)}")
     if not is_found:
         what = "keys that begin with" if is_prefix else "the key"
-        raise click.ClickException(f"the history has no change of {what} '{readable(name)}'. {HISTORY_ADVICE}")
+        hint = "" if is_prefix else ": add --prefix for all keys that begin with it"
+        raise click.ClickException(f"the history has no change of {what} '{readable(name)}'{hint}. {HISTORY_ADVICE}")
     return SUCCESS
 
 
@@ -76,7 +77,7 @@ def history(client: "Client", key: str, is_prefix: bool, limit: int | None, outp
 @click.option(
     "--to", metavar="REVISION_OR_TIME", type=TEXT, help='That state: a revision, "15m ago", 14:30, or a date and time.'
 )
-@click.option("--skip-changed", is_flag=True, help="Leave out the keys that were changed again after REVISION.")
+@click.option("--skip-changed", is_flag=True, help="With REVISION: leave out keys that were changed again since.")
 @click.option("--dry-run", "is_dry", is_flag=True, help="Print the changes, and make none.")
 @click.option("-y", "--yes", "is_agreed", is_flag=True, help="Don't ask.")
 @with_client
@@ -95,6 +96,8 @@ def undo(
     The command prints the changes, and asks. It makes them as one new revision, which you can undo, too. If another
     client has changed one of the keys, it names the key and changes nothing. It skips keys with leases.
     """
+    if skip_changed and revision is None:
+        raise click.UsageError("--skip-changed needs REVISION: --prefix and --to take back all newer changes")
     if revision is not None and prefix is None and to is None:
         plan = client.plan_undo(revision)
     elif revision is None and prefix is not None and to is not None:
@@ -131,7 +134,10 @@ def _why_refused(plan: "UndoPlan") -> str:
     from meteora.client import UndoConflict  # noqa: PLC0415  loaded for `client` already
 
     conflict = UndoConflict([step.key for step in plan.steps if step.action == "changed"], plan.to_revision + 1)
-    return f"{conflict}. Keep them by --skip-changed, or overwrite them by --prefix PREFIX --to {plan.to_revision}"
+    return (
+        f"{conflict}. Keep them by --skip-changed. Or use --prefix PREFIX --to {plan.to_revision}, which takes back all"
+        " newer changes under PREFIX, and deletes its newer keys"
+    )
 
 
 def _agrees() -> bool:

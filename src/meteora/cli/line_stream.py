@@ -14,6 +14,8 @@ from meteora.text_files import LONGEST_MARK_BYTES, encoding_of
 READ_BYTES: Final = 256 * 1024
 """Bytes per read."""
 
+_BACKUP_BEGINNING: Final = b"meteora-backup-"
+
 
 class LineStream:
     """The lines of a stream, as UTF-8 without their ends."""
@@ -62,6 +64,11 @@ class LineStream:
             # Bytes that are not UTF-8 pass here: the reader of the lines reports them with their line.
             text = data if encoding == "utf-8" else self._decoded(decoder, data)
             if b"\0" in text:
+                if text.startswith(_BACKUP_BEGINNING):
+                    raise ConfigurationError(
+                        f"{self._name} is a backup: `meteora export --from-backup` makes lines to import of it, and"
+                        " `meteora restore` a new cluster"
+                    )
                 raise ConfigurationError(f"{self._name} has a NUL byte, so it is not text in UTF-8")
             yield text
             data = await self._read()

@@ -159,11 +159,21 @@ def lease_status(response: rpc_pb2.LeaseTimeToLiveResponse) -> LeaseStatus:
     return LeaseStatus(response.ID, response.grantedTTL, response.TTL, tuple(map(key_text, response.keys)))
 
 
+def checked_writes(writes: Sequence[Write]) -> Sequence[Write]:
+    """Return `writes`. Raise `TypeError` if one of them is something else."""
+    for write in writes:
+        if not isinstance(write, Write):
+            raise TypeError(f"expected Put or Delete, not {type(write).__name__}: pass a list as transaction(*writes)")
+    return writes
+
+
 def transaction_of(writes: Sequence[Write], when: Sequence[Condition]) -> rpc_pb2.TxnRequest:
     """Return the request that does all of `writes` if all of `when` hold, and else reads the keys of these."""
     reads = (rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=as_bytes(each.key))) for each in when)
     return rpc_pb2.TxnRequest(
-        compare=[each.to_message() for each in when], success=[each.to_message() for each in writes], failure=reads
+        compare=[each.to_message() for each in when],
+        success=[each.to_message() for each in checked_writes(writes)],
+        failure=reads,
     )
 
 

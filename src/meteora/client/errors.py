@@ -6,14 +6,16 @@ RequestError
 ├── UndoConflict    an undo would overwrite other changes: nothing was done
 ├── LeaseLost       a lease has ended, or may have: nothing more may be done under it
 │   └── LockLost    a lock is lost, or may be: another holder may have it
-└── LockBusy        a lock was not free in time
+└── LockBusy        a lock could not be taken in time
+
+A loss that ends a block is an `OutcomeUnknown` too, if a write of the block has no answer.
 """
 
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from meteora.errors import HistoryGone as HistoryGone  # noqa: PLC0414  programs import it from here, too
-from meteora.errors import RequestError
+from meteora.errors import OutcomeUnknown, RequestError
 
 if TYPE_CHECKING:
     from meteora.client.entries import Entry
@@ -69,5 +71,19 @@ class LockLost(LeaseLost):
     """A lock is lost, or may be. Another holder may have it."""
 
 
+class LeaseLostInWrite(LeaseLost, OutcomeUnknown):
+    """A lease is lost, and a write of its block may have been applied, or may still be."""
+
+
+class LockLostInWrite(LockLost, LeaseLostInWrite):
+    """A lock is lost, and a write of its block may have been applied, or may still be."""
+
+
+def with_unknown(lost: LeaseLost, unknown: OutcomeUnknown) -> LeaseLostInWrite:
+    """Return one error for both, so that handlers of either one get it."""
+    kind = LockLostInWrite if isinstance(lost, LockLost) else LeaseLostInWrite
+    return kind(f"{lost}. Also, {unknown}", lost.lease_id)
+
+
 class LockBusy(RequestError):
-    """A lock was not free within `wait_seconds`."""
+    """A lock was not free within `wait_seconds`, or an outage began during the wait and outlasted it."""

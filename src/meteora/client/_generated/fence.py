@@ -7,7 +7,7 @@ from meteora.client._generated.calls import Calls
 from meteora.client._generated.writer import Writer
 from meteora.client.core.arguments import as_bytes
 from meteora.client.core.processes import FORKED, Home
-from meteora.client.entries import Condition, Write, queue_key
+from meteora.client.entries import Condition, Write, checked_writes, queue_key
 from meteora.client.errors import Conflict, LockLost
 from meteora.errors import printable
 
@@ -37,7 +37,7 @@ class FencedWriter(Writer):
         if not self._home.is_here:
             raise LockLost(f"lock {self.name} is lost: {FORKED}", self.lease_id)
         queue = as_bytes(f"{self.name}/")
-        if any(as_bytes(write.key).startswith(queue) for write in writes):
+        if any(as_bytes(write.key).startswith(queue) for write in checked_writes(writes)):
             raise ValueError(printable(f"keys under {self.name}/ are the queue of lock {self.name}: write elsewhere"))
         try:
             return super().transaction(*writes, when=[self.held, *when])

@@ -75,8 +75,10 @@ class History:
         """Carry out a plan, all of it or nothing. Return the new revision; 0 if the plan changes no key.
 
         Raises `UndoConflict` if others have changed its keys since the plan was made. It raises that also if the plan
-        has `changed` steps, unless `skip_changed` is set.
+        has `changed` steps, unless `skip_changed` is set, which only the plan of one revision allows.
         """
+        if skip_changed and plan.prefix is not None:
+            raise ValueError("skip_changed is for one revision: the plan of a prefix takes back all newer changes")
         changed = [step.key for step in plan.steps if step.action == "changed"]
         if changed and not skip_changed:
             raise UndoConflict(changed, plan.to_revision + 1)

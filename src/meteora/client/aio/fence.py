@@ -6,7 +6,7 @@ from meteora.client.aio.calls import AsyncCalls
 from meteora.client.aio.writer import AsyncWriter
 from meteora.client.core.arguments import as_bytes
 from meteora.client.core.processes import FORKED, Home
-from meteora.client.entries import Condition, Write, queue_key
+from meteora.client.entries import Condition, Write, checked_writes, queue_key
 from meteora.client.errors import Conflict, LockLost
 from meteora.errors import printable
 
@@ -36,7 +36,7 @@ class AsyncFencedWriter(AsyncWriter):
         if not self._home.is_here:
             raise LockLost(f"lock {self.name} is lost: {FORKED}", self.lease_id)
         queue = as_bytes(f"{self.name}/")
-        if any(as_bytes(write.key).startswith(queue) for write in writes):
+        if any(as_bytes(write.key).startswith(queue) for write in checked_writes(writes)):
             raise ValueError(printable(f"keys under {self.name}/ are the queue of lock {self.name}: write elsewhere"))
         try:
             return await super().transaction(*writes, when=[self.held, *when])

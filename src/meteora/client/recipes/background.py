@@ -20,7 +20,8 @@ from meteora.client.aio.calls import AsyncCalls
 from meteora.client.core.outcome import CLIENT_CLOSED
 from meteora.client.core.processes import Home, PerProcess
 from meteora.client.core.threads import Flag, start_thread
-from meteora.errors import NotApplied
+from meteora.client.errors import LeaseLost, with_unknown
+from meteora.errors import NotApplied, OutcomeUnknown
 
 T = TypeVar("T")
 U = TypeVar("U")
@@ -179,7 +180,7 @@ class _Stay(_Task[None], Generic[T]):
         return self._value, self._ended
 
     def leave(self, error: BaseException | None) -> None:
-        """Leave the context, and raise its error. `error` has ended the block."""
+        """Leave the context, and raise its error. `error` has ended the block; an unknown outcome is never hidden."""
         self._is_failed = error is not None
         self._loop.call(self._left.set)
         if not self._loop.can_wait:
@@ -189,7 +190,10 @@ class _Stay(_Task[None], Generic[T]):
             try:
                 self.result()
             except Exception as ending:
-                raise ending from error
+                if not isinstance(error, OutcomeUnknown):
+                    raise ending from error
+                if isinstance(ending, LeaseLost):
+                    raise with_unknown(ending, error) from error
 
 
 class Background:

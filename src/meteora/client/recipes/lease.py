@@ -19,9 +19,9 @@ from meteora.client.aio.calls import AsyncCalls
 from meteora.client.core.arguments import checked_seconds
 from meteora.client.core.etcd_methods import LEASE_GRANT, LEASE_KEEP_ALIVE, LEASE_REVOKE
 from meteora.client.core.processes import FORKED, Home
-from meteora.client.errors import LeaseLost, LockLost
+from meteora.client.errors import LeaseLost, LockLost, with_unknown
 from meteora.client.recipes.blocks import async_block
-from meteora.errors import NotApplied, PermissionDenied, RequestError, Unauthenticated
+from meteora.errors import NotApplied, OutcomeUnknown, PermissionDenied, RequestError, Unauthenticated
 from meteora.pb.etcd import rpc_pb2
 
 MARGIN: Final = 0.1
@@ -67,6 +67,8 @@ class HeldLease(AsyncLease):
         self.ttl_seconds = ttl_seconds
         self.lock_name = ""
         """The lock that ends with the lease; empty if there is none."""
+        self.unknown: OutcomeUnknown | None = None
+        """Set once a write of that lock was cancelled."""
         self._calls = calls
         self._home = Home()
         self._ends_at = 0.0
@@ -139,7 +141,8 @@ class HeldLease(AsyncLease):
             release = self._calls.pool.finish(self._give_back())
             await asyncio.wait([renewing] if scope.expired() else [renewing, release], timeout=RELEASE_SECONDS)
         if lost is not None:
-            raise lost from failure
+            unknown = failure if isinstance(failure, OutcomeUnknown) else self.unknown
+            raise (lost if unknown is None else with_unknown(lost, unknown)) from failure
 
     async def _renew_until_lost(self) -> None:
         while self.seconds_left:

@@ -11,7 +11,7 @@ The key that was created first has the lock. Read locks and semaphores differ on
 
 import asyncio
 import warnings
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from math import inf
 from typing import Final, TypeVar
@@ -23,13 +23,13 @@ from meteora.client.aio.retrying import retry_forever
 from meteora.client.core.arguments import as_bytes, checked_number
 from meteora.client.core.etcd_methods import RANGE, READ_TRANSACTION, TRANSACTION
 from meteora.client.core.retry import RETRY_SECONDS, TRANSIENT
-from meteora.client.entries import Put, absent, entry_of, revision_of, transaction_of
+from meteora.client.entries import Condition, Put, Write, absent, entry_of, revision_of, transaction_of
 from meteora.client.errors import Conflict, HistoryGone, LeaseLost, LockBusy, LockLost
 from meteora.client.recipes.blocks import async_block
 from meteora.client.recipes.lease import AsyncLease, HeldLease, grant
 from meteora.client.recipes.lock_kinds import EXCLUSIVE, Hold, LockKind, describe
 from meteora.client.recipes.watch import watching
-from meteora.errors import RequestError
+from meteora.errors import OutcomeUnknown, RequestError
 from meteora.pb.etcd import rpc_pb2
 
 GUARD_SECONDS: Final = 1.0
@@ -55,6 +55,15 @@ class AsyncLock(AsyncFencedWriter):
     def check(self) -> None:
         """Raise `LockLost` if the lock is lost: for the last line before work outside the cluster."""
         self.lease.check()
+
+    async def transaction(self, *writes: Write, when: Sequence[Condition] = ()) -> int:
+        """Do as `Client.transaction`, but apply the writes only while the lock is held. Raise `LockLost` otherwise."""
+        try:
+            return await super().transaction(*writes, when=when)
+        except asyncio.CancelledError:
+            if isinstance(self.lease, HeldLease):
+                self.lease.unknown = OutcomeUnknown("a write was cancelled: it may have been applied, or may still be")
+            raise
 
 
 class _Applicant:
@@ -91,7 +100,7 @@ class _Applicant:
         if self._calls.pool.is_closed:
             raise error
         if self._calls.clock() >= self._waits_until:
-            raise LockBusy(f"lock {self._name} was not free in time: {error}") from error
+            raise LockBusy(f"lock {self._name} could not be taken in time: {error}") from error
         await self._calls.pool.pause(RETRY_SECONDS)
 
     async def lock(self, lease: AsyncLease) -> AsyncLock:

@@ -169,4 +169,4 @@ def test_compacted_revision_has_advice_only_from_meteora(outcome: str | None, ha
     failure = failure_of_status(
         StatusCode.OUT_OF_RANGE, "etcdserver: mvcc: required revision has been compacted", outcome
     )
-    assert (failure.error, "--history 24h" in failure.reason) == (HistoryGone, has_advice)
+    assert (failure.error, "--history" in failure.reason) == (HistoryGone, has_advice)
