@@ -215,6 +215,12 @@ def test_import_follows_an_etcd_until_it_is_interrupted(new_meteora, store, clus
     assert process.returncode == 0
 
 
+def test_import_without_a_login_names_the_options(etcd_address, new_meteora, capsys):
+    enable_auth(etcd_address)
+    assert run(["import", "-a", new_meteora, "--from-etcd", etcd_address]) == 1
+    assert "--etcd-user" in capsys.readouterr().err
+
+
 @pytest.mark.parametrize("words", ["export --prefix a --to-etcd", "export file --to-etcd", "import file --from-etcd"])
 def test_copy_rejects_arguments_that_it_would_ignore(words, cluster):
     address = cluster.nodes[0].config.kv_address

@@ -132,6 +132,7 @@ def test_another_cluster_at_the_address_of_a_member_is_logged(
 
     leaderless.run(look)
     assert "another cluster answers at a member's address" in caplog.text
+    assert "this node is out of date" in caplog.text
     assert f"address={alone.config.raft_address}" in caplog.text
 
 
@@ -147,7 +148,7 @@ def test_a_lone_member_warns_that_it_joins_no_other_cluster(
     told = replace(config, peer_raft_address=alone.config.raft_address)
     with LoopThread() as thread, served_node(thread, told):
         wait_until(
-            lambda: f"give it an empty data directory address={told.peer_raft_address}" in caplog.text,
+            lambda: f"keep its data, and stop the old member address={told.peer_raft_address}" in caplog.text,
             "the node has found the other cluster",
         )
 

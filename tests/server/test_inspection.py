@@ -113,6 +113,7 @@ def test_du_prints_a_table_with_the_rest(store, run):
         "(others)  1     1.0 KiB  0 bytes  25%",
         "(total)   2     4.0 KiB  0 bytes  100%",
         "The history takes 0% of 4.0 KiB.",
+        "Sizes are before compression, so they differ from what the quota counts.",
     ]
 
 

@@ -126,9 +126,10 @@ def restore(*, file: Path, bump_revision: int | None, skips_hash: bool, is_quiet
             summary, revision = _summary(read), read.first_revision
     write_line(f"restored: {summary}")
     write_first_revision(revision)
-    write_line(f"Start it with: {_start_command(config)}; others join with -p.")
-    if contents is not None:
-        _write_advice(contents)
+    if contents is None:
+        write_line(f"Start it with: {_start_command(config)}; others join with -p.")
+    else:
+        _write_advice(contents, config)
     return SUCCESS
 
 
@@ -150,16 +151,23 @@ def _refuse_if_in_use(source: BufferedReader) -> None:
 
 
 def _summary_of_etcd(contents: "Contents") -> str:
+    counts = {"key": contents.keys, "lease": contents.leases, "user": contents.users, "role": contents.roles}
+    keys, leases, users, roles = (f"{count} {noun}{'' if count == 1 else 's'}" for noun, count in counts.items())
     return (
-        f"{contents.keys} keys, {contents.leases} leases, {contents.users} users and {contents.roles} roles of etcd's "
+        f"{keys}, {leases}, {users} and {roles} of etcd's "
         f"revision {contents.revision}; auth is {'enabled' if contents.is_auth_enabled else 'disabled'}"
     )
 
 
-def _write_advice(contents: "Contents") -> None:
-    write_line("Or start it with meteora etcd and etcd's flags, and then the other members with empty directories.")
+def _write_advice(contents: "Contents", config: NodeConfig) -> None:
+    write_line("Start it with meteora etcd and this member's flags, and then the other members with theirs.")
+    write_line("Restore nothing on those; rename etcd's directory member to .member, and keep it as the way back.")
     if contents.is_auth_enabled:
-        write_line("Without certificates between peers, root must first add each of them: etcdctl member add.")
+        write_line(
+            "Without certificates between peers, add each before it starts: "
+            "etcdctl --user root member add NAME --peer-urls URL"
+        )
+    write_line(f"Or, without etcd's flags: {_start_command(config)}; others join with -p.")
     if contents.orphans:
         warn(f"{contents.orphans} keys name leases that the snapshot lacks: as in etcd, they stay until deleted")
     if contents.is_auth_enabled and not contents.has_root_password:

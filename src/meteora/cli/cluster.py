@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from meteora.cli.connection import with_client
+from meteora.cli.error_messages import RECOVERY_ADVICE
 from meteora.cli.exit_status import SUCCESS, UNAVAILABLE
 from meteora.cli.help_text import examples
 from meteora.cli.output import table, write_line
@@ -97,7 +98,7 @@ def as_table(cluster: "ClusterStatus") -> str:
         rows = [(row[0], name, *row[1:]) for row, name in zip(rows, names, strict=True)]
     lines = [table(rows)]
     if cluster.leader_id is None:
-        lines.append("No leader is known: nothing can be read or written.")
+        lines.append(f"No leader is known: nothing can be read or written. {RECOVERY_ADVICE}.")
     elif any(member.node_id == cluster.leader_id and member.progress is None for member in cluster.members):
         lines.append(f"Node {cluster.leader_id} leads, according to the others.")
     lines.extend(f"{each}: stop that node, or correct the endpoints." for each in cluster.foreign_endpoints)

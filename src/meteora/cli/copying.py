@@ -13,7 +13,7 @@ from meteora.cli.exit_status import SUCCESS
 from meteora.cli.output import warn, write_line
 from meteora.cli.parameters import TEXT, Location
 from meteora.cli.passwords import password_of
-from meteora.errors import RequestError
+from meteora.errors import RequestError, Unauthenticated
 
 if TYPE_CHECKING:
     from meteora.client import AsyncClient, Client
@@ -58,7 +58,13 @@ def with_etcd(option: str, meaning: str) -> Callable[[Callable[..., Any]], Calla
             if not etcd.endpoints and source is click.core.ParameterSource.COMMANDLINE:
                 # It comes from an unset variable of a script, which must not take success for a copy.
                 raise click.UsageError(f"{option} is empty: give the etcd's HOST:PORT")
-            return command(*arguments, etcd=etcd if etcd.endpoints else None, **options)
+            try:
+                return command(*arguments, etcd=etcd if etcd.endpoints else None, **options)
+            except Unauthenticated as error:
+                if not etcd.endpoints:
+                    raise
+                advice = "Log in to the etcd by --etcd-user and --etcd-password-file, and to Meteora by --user"
+                raise Unauthenticated(f"{error}. {advice}") from None
 
         file = Location(path_type=Path, dir_okay=False)
         for each in (

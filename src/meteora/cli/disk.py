@@ -81,8 +81,9 @@ def recover(force_new_cluster: bool, data_directory: Path, bump_revision: int | 
     """Make a new cluster of one stopped node, when a majority of its cluster is lost for good.
 
     Entries that only the lost members had are lost. The command first prints the changes and the possible losses, and
-    asks. Run it on each remaining node, and choose the node whose last entry has the highest term; if several have that
-    term, the one whose log ends last. Copy its directory first.
+    asks. Stop all remaining nodes, run it on each, and answer no. Choose the node whose last entry has the highest
+    term; if several have that term, the one whose log ends last. Copy its directory, run the command there again, and
+    answer yes: on exactly one node.
     """
     from meteora.offline.recover import opened  # noqa: PLC0415  likewise
     from meteora.server.process.file_handles import raise_limit  # noqa: PLC0415  takes long to load
@@ -97,8 +98,8 @@ def recover(force_new_cluster: bool, data_directory: Path, bump_revision: int | 
         node_id = new_cluster.prospect.node_id
     write_first_revision(new_cluster.revision)
     write_line(
-        f"Node {node_id} is cluster {cluster_id:016x} by itself: start it as before; others join with -p and an "
-        "empty directory."
+        f"Node {node_id} is cluster {cluster_id:016x} by itself: start it as before, with the same id. Others join "
+        "with an empty directory, and -p or their --initial-cluster."
     )
     return SUCCESS
 
@@ -124,7 +125,7 @@ def _agrees() -> bool:
     try:
         return click.confirm("Make a new cluster of this node?")
     except click.Abort:
-        return False
+        raise click.ClickException("no answer, so nothing was changed: without a terminal, agree by --yes") from None
 
 
 def _warnings(prospect: "Prospect", data_directory: Path) -> Iterator[str]:
@@ -141,8 +142,8 @@ def _warnings(prospect: "Prospect", data_directory: Path) -> Iterator[str]:
     )
     if last_index > commit_index:
         yield (
-            f"- Entries {commit_index + 1} to {last_index} are not known to be committed. The new cluster keeps them, "
-            "although they may never have been acknowledged, and others may have been committed in their place."
+            f"- Its log after entry {commit_index} is not known to be committed. The new cluster keeps that part, "
+            "although it may never have been acknowledged, and other entries may have been committed in its place."
         )
     yield from _divergence_in(prospect)
     for member_id, member in sorted(prospect.given_up.items()):

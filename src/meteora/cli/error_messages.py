@@ -4,9 +4,12 @@ Click names the option of a wrong value, and the client knows no command line at
 """
 
 import sys
+from typing import Final
 
 import click
 from click.core import ParameterSource
+
+RECOVERY_ADVICE: Final = "If a majority is lost for good, see `meteora recover --help`"
 
 
 def words_of(error: click.UsageError) -> str:
@@ -20,10 +23,11 @@ def words_of(error: click.UsageError) -> str:
 
 
 def with_options(message: str) -> str:
-    """Return the message of an error, with an option behind each phrase that has one."""
+    """Return the message of an error, with an option behind each phrase that has one, and the last resort."""
     if "meteora.client" not in sys.modules:
         return message
-    from meteora.client.net import reasons  # noqa: PLC0415  only a loaded client can have raised its errors
+    from meteora.client.core.retry import MAJORITY_RUNS  # noqa: PLC0415  only a loaded client can have raised its errors
+    from meteora.client.net import reasons  # noqa: PLC0415  likewise
 
     options = {
         reasons.CA_TO_TRUST: "--cacert",
@@ -35,4 +39,4 @@ def with_options(message: str) -> str:
     }
     for phrase, option in options.items():
         message = message.replace(phrase, f"{phrase} ({option})")
-    return message
+    return f"{message}. {RECOVERY_ADVICE}" if MAJORITY_RUNS in message else message

@@ -74,6 +74,7 @@ def du(client: "Client", /, prefix: str, is_json: bool, **rows: Any) -> int:
         lines.append(line("(others)", *others))
     write_line(table([("PREFIX", "KEYS", "SIZE", "HISTORY", "SHARE"), *lines, line("(total)", *whole[1:])]))
     write_line(f"The history takes {whole.history_bytes / max(all_bytes, 1):.0%} of {size_text(all_bytes)}.")
+    write_line("Sizes are before compression, so they differ from what the quota counts.")
     if usage.is_approximate:
         write_line("There are many prefixes, so the numbers of a row may be too low.")
     return SUCCESS

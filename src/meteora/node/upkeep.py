@@ -194,7 +194,9 @@ class Upkeep:
         is_cut = self.raw.leads and self.history.is_cut
         if is_cut and not self._is_history_cut:
             seconds = round(self.history.kept_seconds)
-            _log.warning("the leader shortens the history to save space", kept_seconds=seconds, size=size.kept_bytes)
+            _log.warning(
+                "the leader shortens the history to save space", kept_seconds=seconds, history_bytes=size.kept_bytes
+            )
         elif self._is_history_cut and not is_cut and self.raw.leads:
             _log.info("the history has its full length again")
         self._is_history_cut = is_cut

@@ -103,6 +103,7 @@ def test_status_without_a_leader_is_shown_and_is_unavailable(run: Run, node: Rem
     status, out, _ = run("status", "-a", node.endpoint)
     assert status == 3
     assert b"No leader is known" in out
+    assert b"meteora recover --help" in out
 
 
 def test_status_of_nobody_is_unavailable(run: Run) -> None:

@@ -51,7 +51,7 @@ def test_what_will_be_done_and_what_may_be_lost_is_said(run: Run, root: Path) ->
     said = out.splitlines()
     assert said[0] == f"Node 1 in {root}, a member of cluster 00000000000000ab, becomes a new cluster."
     assert said[1].startswith("- Its log ends at entry 3, of term 1. Entries that only others have are lost")
-    assert said[2].startswith("- Entries 3 to 3 are not known to be committed.")
+    assert said[2].startswith("- Its log after entry 2 is not known to be committed.")
     assert said[3].startswith("- Node 2 at h:7002 is removed")
     assert "there will be two clusters" in said[4]
 
@@ -91,10 +91,15 @@ def test_who_agrees_gets_it(run: Run, root: Path) -> None:
     assert cluster_id(root) != 0xAB
 
 
-@pytest.mark.parametrize("answer", [b"n\n", b"\n", b""])
+@pytest.mark.parametrize("answer", [b"n\n", b"\n"])
 def test_without_a_yes_nothing_is_changed(run: Run, root: Path, answer: bytes) -> None:
     status, _, err = recover(run, root, "--force-new-cluster", stdin=answer)
     assert (status, err.splitlines()[-1], cluster_id(root)) == (1, "meteora: error: nothing was changed", 0xAB)
+
+
+def test_without_an_answer_nothing_is_changed_and_the_option_is_named(run: Run, root: Path) -> None:
+    status, _, err = recover(run, root, "--force-new-cluster")
+    assert (status, err.split()[-1], cluster_id(root)) == (1, "--yes", 0xAB)
 
 
 def test_it_must_be_asked_for_by_name(run: Run, root: Path) -> None:

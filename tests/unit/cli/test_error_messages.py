@@ -2,6 +2,7 @@ import pytest
 
 from meteora.cli.error_messages import with_options
 from meteora.client import Conflict
+from meteora.client.core.retry import MAJORITY_RUNS
 from meteora.client.net import reasons
 from tests.unit.cli.conftest import Run
 
@@ -27,3 +28,7 @@ def test_error_of_a_request_escapes_its_keys() -> None:
 
 def test_command_escapes_control_characters_in_errors(run: Run) -> None:
     assert r"a\x07\x9b" in run("verify", "a\x07\x9b").err
+
+
+def test_missing_majority_leads_to_recovery() -> None:
+    assert with_options(f"check that {MAJORITY_RUNS}").endswith("see `meteora recover --help`")

@@ -45,7 +45,7 @@ def records_in(root: Path, kinds: bytes) -> dict[bytes, bytes]:
 def test_sample_is_restored_whole(restore: Run, tmp_path: Path) -> None:
     status, out, err = restore(SAMPLE)
     assert (status, err) == (0, "")
-    assert out.startswith(b"restored: 3 keys, 1 leases, 2 users and 2 roles of etcd's revision 6; auth is enabled\n")
+    assert out.startswith(b"restored: 3 keys, 1 lease, 2 users and 2 roles of etcd's revision 6; auth is enabled\n")
     assert sorted(os.listdir(tmp_path / "new")) == ["LOCK", "identity", "kv-1", "raft"]  # noqa: PTH208
     assert verify(tmp_path / "new", pytest.fail).keys == 3
     with opened(current_state_path(tmp_path / "new")) as machine:
@@ -53,6 +53,11 @@ def test_sample_is_restored_whole(restore: Run, tmp_path: Path) -> None:
         assert machine.leases[7].ttl_seconds == 3600
         assert machine.users.secret
         assert machine.checkpoints()
+
+
+def test_first_advice_is_to_keep_the_flags_of_etcd(restore: Run) -> None:
+    advice = [line for line in restore(SAMPLE).out.splitlines() if b"meteora " in line]
+    assert advice[0].startswith(b"Start it with meteora etcd")
 
 
 def test_bump_counts_from_the_revision_of_etcd(restore: Run) -> None:

@@ -13,6 +13,9 @@ from meteora.pb import auth_pb2
 _ASKS_FOR_LOGIN: Final = "none"
 """A token that no node accepts. Without it, a node with `--cert-users` would serve the user of the certificate."""
 
+NO_LOGIN: Final = "can't log in: "
+"""The beginning of the reason if a node did not serve a login."""
+
 
 class Login:
     """The credentials of a client."""
@@ -50,7 +53,7 @@ class Login:
         self.token = self._no_token
         if result.error is ChangeRefused:
             return None  # Auth was disabled: the request needs no token.
-        # The request itself was not sent.
-        return (
-            replace(result, outcome=AttemptOutcome.NOT_APPLIED) if result.outcome is AttemptOutcome.UNKNOWN else result
-        )
+        if result.outcome in {AttemptOutcome.UNKNOWN, AttemptOutcome.NOT_APPLIED}:
+            # The request itself was not sent.
+            return replace(result, outcome=AttemptOutcome.NOT_APPLIED, reason=NO_LOGIN + result.reason)
+        return result

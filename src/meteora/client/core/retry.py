@@ -22,6 +22,7 @@ from typing import Final, NamedTuple, cast
 
 from meteora.client.core.cluster_choice import STATUS_SECONDS
 from meteora.client.core.etcd_methods import Answer, AnswerT, EtcdResponse, PlainReply
+from meteora.client.core.login import NO_LOGIN
 from meteora.client.core.methods import MemberReply, Method, RequestT
 from meteora.client.core.outcome import AttemptOutcome, Failure, failure_of_state, of_other_cluster
 from meteora.client.core.request_ids import RequestName
@@ -47,6 +48,9 @@ RETRY_SECONDS: Final = 0.1
 
 TURN_SECONDS: Final = 2.0
 """Seconds that an update of a key waits for others by the same client. If no node answers, all learn it together."""
+
+MAJORITY_RUNS: Final = "a majority of the nodes runs"
+"""What the user should check if nodes answer, but serve nothing."""
 
 
 class Attempt(NamedTuple):
@@ -234,6 +238,7 @@ class Attempts:
     def failed(self, attempt: Attempt, failure: Failure, now_seconds: float) -> None:
         """Process a failed attempt. Raise the final `RequestError` if another attempt is useless."""
         self._reasons[attempt.endpoint] = failure.reason
+        self._needs_majority |= failure.reason.startswith(NO_LOGIN)
         (self._unusable.add if failure.is_lasting else self._unusable.discard)(attempt.endpoint)
         # A replica without contact to the leader still answers, and would delay every read.
         is_cut_off = failure.outcome is AttemptOutcome.NOT_APPLIED and attempt.endpoint in self._routes.preferred
@@ -271,7 +276,7 @@ class Attempts:
             return NotApplied(
                 f"no node can serve the {self._method_name} ({asked}). {self._advice('correct that first')}"
             )
-        needed = "a majority of the nodes runs" if self._needs_majority and self._is_reached else "a node runs there"
+        needed = MAJORITY_RUNS if self._needs_majority and self._is_reached else "a node runs there"
         return NotApplied(
             f"no node served the {self._method_name} {when} ({asked})."
             f" {self._advice(f'check that {needed} and can be reached, then try again')}"

@@ -184,8 +184,8 @@ class SpaceMonitor:
         """The reason that clients get for a refused put; empty if puts are accepted."""
         if not self.alarms:
             return ""
-        more = len({alarm.node_id for alarm in self.alarms}) - 1
-        return self.alarms[0].message + (f" (and so it is with {more} more)" if more else "")
+        nodes = len({alarm.node_id for alarm in self.alarms})
+        return self.alarms[0].message + (f" ({nodes} nodes have an alarm)" if nodes > 1 else "")
 
     def has_disk_space(self, member: int) -> bool:
         """Return whether another member has reported that its disk has enough free space."""
@@ -253,7 +253,7 @@ def _alarms(node_id: int, usage: DiskUsage) -> list[Alarm]:
     if usage.is_over_quota:
         message = (
             f"node {node_id} stores {size_text(usage.stored_bytes)}, and its quota is {size_text(usage.quota_bytes)}: "
-            "delete what is not needed, or start the nodes with a higher --quota-bytes"
+            "see what fills it by 'meteora du' and delete keys, or restart the nodes with a higher --quota-bytes"
         )
         alarms.append(Alarm(node_id, Shortage.QUOTA, message))
     if usage.is_disk_low:

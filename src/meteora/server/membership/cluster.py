@@ -169,7 +169,8 @@ class Cluster:
         if self._node.users.is_enabled and not self._has_proven_peers:
             raise ChangeRefused(
                 f"users are enabled, so root has to add node {node_id} before it joins: "
-                f"meteora add-member -i {node_id} RAFT_ADDRESS"
+                f"meteora add-member -i {node_id} RAFT_ADDRESS; or, if it runs as meteora etcd: "
+                "etcdctl --user root member add NAME --peer-urls URL"
             )
 
     def _known_as(self, node_id: int, instance_id: int) -> Member | None:

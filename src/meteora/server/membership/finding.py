@@ -99,10 +99,12 @@ class PeerSearch:
     def _is_of_cluster(self, place: str, reply: peer_pb2.MeetReply) -> bool:
         if reply.cluster_id not in (0, self._cluster_id):
             self._foreigners.warning(
-                "this node has its own cluster: to join another one, give it an empty data directory"
+                "this node has its own cluster: to join another one, give it an empty data directory; but if it was "
+                "recovered or restored, keep its data, and stop the old member"
                 if self._is_alone()
-                else "another cluster answers at a member's address: if the member has lost its data, remove it by "
-                "'meteora leave', and start it with an empty directory and -p",
+                else "another cluster answers at a member's address: if that cluster was recovered or restored to "
+                "replace this one, this node is out of date: stop it, and let it join with an empty directory; only if "
+                "that member has lost its data instead, remove it by 'meteora leave' and let it join anew",
                 place,
                 address=place,
                 cluster=f"{reply.cluster_id:016x}",

@@ -38,7 +38,7 @@ def test_a_login_that_fails_ends_the_token(login: Login) -> None:
 
 def test_a_login_without_an_answer_leaves_no_request_in_doubt(login: Login) -> None:
     failure = login.took(Failure(AttemptOutcome.UNKNOWN, "no answer in time"))
-    assert failure == Failure(AttemptOutcome.NOT_APPLIED, "no answer in time")
+    assert failure == Failure(AttemptOutcome.NOT_APPLIED, "can't log in: no answer in time")
 
 
 def test_where_users_are_not_enabled_any_more_no_token_is_needed(login: Login) -> None:

@@ -5,6 +5,7 @@ from collections.abc import Callable
 import pytest
 
 from meteora.client.core.etcd_methods import RANGE
+from meteora.client.core.login import NO_LOGIN
 from meteora.client.core.methods import GET, NODE_STATUS, PUT, SERIALIZABLE_GET
 from meteora.client.core.outcome import AttemptOutcome, Failure, of_other_cluster
 from meteora.client.core.retry import (
@@ -339,6 +340,7 @@ MAJORITY = "check that a majority of the nodes runs and can be reached, then try
         (put, NOT_APPLIED, f"Nothing was done; {MAJORITY}"),
         (put, OVERLOADED, "Nothing was done; try again later"),
         (get, NOT_APPLIED, MAJORITY.capitalize()),
+        (status, Failure(AttemptOutcome.NOT_APPLIED, f"{NO_LOGIN}no leader"), MAJORITY.capitalize()),
         (get, OVERLOADED, "Try again later"),
         (get, UNSERVED, "Check that a node runs there and can be reached, then try again"),
         (serializable_get, UNSERVED, "Check that a node runs there and can be reached, then try again"),
