@@ -8,12 +8,12 @@ from random import Random
 import pytest
 
 from meteora.server.services.etcd.budget import DEFAULT_BUFFERED_BYTES, Budget
-from meteora.server.services.etcd.page_counts import PageCounts
 from meteora.server.services.etcd.ranges import range_answer
 from meteora.state.command import CommandKind, raise_level
 from meteora.state.keyspace import store
 from meteora.state.keyspace.cache.view import NotCached
 from meteora.state.keyspace.copying import CopiedKeys, CopiedPair
+from meteora.state.keyspace.counts import Counts
 from meteora.state.keyspace.query import Query
 from meteora.state.keyspace.transaction import FROM_KEY
 from meteora.state.legacy import conversion
@@ -44,7 +44,7 @@ def some_query(random):
 
 
 def answered(query, view, revisions):
-    answer = range_answer(query, PageCounts(), Budget(DEFAULT_BUFFERED_BYTES), view, revisions)
+    answer = range_answer(query, Counts(), Budget(DEFAULT_BUFFERED_BYTES), view, revisions)
     return b"".join([*answer.parts, answer.rest])
 
 

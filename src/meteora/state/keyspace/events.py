@@ -156,7 +156,7 @@ def read_page(
         view,
         revisions,
         starts,
-        _changes_since(view, _first(revisions, starts), revisions),
+        changes_since(view, _first(revisions, starts), revisions),
         step=step,
         max_bytes=max_bytes,
     )
@@ -164,7 +164,7 @@ def read_page(
 
 def read_rest(view: View, revisions: Revisions, starts: Mapping[Selection, int]) -> Page | None:
     """Read the history up to the latest revision; None if that is too much for the event loop."""
-    rest = _changes_since(view, _first(revisions, starts), revisions)
+    rest = changes_since(view, _first(revisions, starts), revisions)
     changes = list(islice(rest, REST_CHANGES + 1))
     has_previous = any(each.has_previous for each in starts)
     if len(changes) > REST_CHANGES or long_values_bytes(changes, has_previous=has_previous) > REST_BYTES:
@@ -274,7 +274,7 @@ class _Reader:
         self._joined, self._events = [], []
 
 
-def _changes_since(view: View, revision: int, revisions: Revisions) -> Iterator[Change]:
+def changes_since(view: View, revision: int, revisions: Revisions) -> Iterator[Change]:
     """Read all changes from `revision` up to the latest one, both included."""
     latest = revisions.latest
     stripped = revision if revision == revisions.compacted and is_fully_compacted(view) else 0

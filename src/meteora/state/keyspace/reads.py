@@ -177,13 +177,13 @@ class Reading:
         view: View,
         query: Query,
         changed_later: Container[bytes] = frozenset(),
-        known_count: int | None = None,
+        count_all: Callable[[], int] | None = None,
     ) -> None:
-        """`known_count` is what `count` will be, if that is known."""
+        """`count_all` returns what `count` will be, with less work than to pass all keys."""
         self._view = view
         self._query = query
         self._changed_later = changed_later
-        self._known_count = known_count
+        self._count_all = count_all
         self.count = 0
         """All keys of the range at that revision, whatever the limit and the filters left out."""
         self.has_more = False
@@ -200,7 +200,7 @@ class Reading:
         """Return the keys with the records of their versions, many at a time."""
         query = self._query
         if query.count_only:
-            self.count = self._count_from(query.key) if self._known_count is None else self._known_count
+            self.count = self._count_from(query.key) if self._count_all is None else self._count_all()
             return iter(())
         if query.order is Order.KEY and not query.is_descending and not query.has_filters:
             return self._first()
@@ -216,7 +216,7 @@ class Reading:
             yield page
         if limit and self.count == limit:
             self.next_key = last + b"\x00"
-            self.count = limit + self._count_from(self.next_key) if self._known_count is None else self._known_count
+            self.count = limit + self._count_from(self.next_key) if self._count_all is None else self._count_all()
             self.has_more = self.count > limit
 
     def _selected(self) -> Iterator[Found]:

@@ -16,10 +16,10 @@ from meteora.node.requests.keyspace_changes import seen
 from meteora.pb.etcd import kv_pb2
 from meteora.server.requests.etcd_errors import REASONS, EtcdError, Reason
 from meteora.server.services.etcd.budget import Budget
-from meteora.server.services.etcd.page_counts import PageCounts
 from meteora.server.services.etcd.ranges import PART_BYTES, Answer, range_answer
 from meteora.state.kept_results import OTHER_WRITE
 from meteora.state.keyspace.cache.view import CachedView, NotCached
+from meteora.state.keyspace.counts import Counts
 from meteora.state.keyspace.covered import Covered
 from meteora.state.keyspace.dry_run import would_do
 from meteora.state.keyspace.effects import Effect, Refusal
@@ -53,7 +53,7 @@ class Report:
         transaction: Transaction,
         effect: Effect,
         replaced: list[bytes | None] | None,
-        counts: PageCounts,
+        counts: Counts,
         buffered_bytes: int,
     ) -> None:
         """`replaced`: see `WriteResult`. `buffered_bytes`: see `Budget`."""
@@ -105,7 +105,7 @@ def _own(operation: Put | Delete, versions: Iterable[Found]) -> Iterator[Found]:
 
 
 def read_transaction(
-    transaction: Transaction, counts: PageCounts, buffered_bytes: int, view: View, revisions: Revisions
+    transaction: Transaction, counts: Counts, buffered_bytes: int, view: View, revisions: Revisions
 ) -> Answer:
     """Return the response to a transaction that only reads. Raises `EtcdError`."""
     effect = would_do(transaction, view, revisions.latest, revisions.compacted, _ReadTime().begin_range)

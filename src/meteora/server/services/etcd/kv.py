@@ -28,7 +28,7 @@ class KvService:
         self.DeleteRange, self.Txn = operations.delete, operations.transact
         self._node = node
         self._headers = operations.headers
-        self._page_counts = operations.page_counts
+        self._counts = operations.counts
 
     async def RangeStream(  # noqa: N802  the name in the proto
         self, request: rpc_pb2.RangeRequest, call: Call
@@ -40,7 +40,7 @@ class KvService:
         await call.is_served_here(needs_leader=not query.is_serializable)
         call.ensure_may(Access.READ, query.key, query.end)
         permissions = call.permissions()
-        read = partial(range_chunk, query, self._page_counts, 0)
+        read = partial(range_chunk, query, self._counts, 0)
         chunk = await self._node.read_keyspace(read, call.deadline, serializable=query.is_serializable)
         revision = chunk.answer.revision
         while True:
@@ -50,7 +50,7 @@ class KvService:
             yield b"".join([b"\x0a", varint(size_bytes), header, *chunk.answer.parts, chunk.answer.rest])
             if chunk.following is None:
                 return
-            read = partial(range_chunk, chunk.following, self._page_counts, chunk.keys)
+            read = partial(range_chunk, chunk.following, self._counts, chunk.keys)
             chunk = await self._node.read_keyspace(read, call.next_deadline(), serializable=True)
 
     async def Compact(self, request: rpc_pb2.CompactionRequest, call: Call) -> rpc_pb2.CompactionResponse:  # noqa: N802

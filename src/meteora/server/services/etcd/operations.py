@@ -19,9 +19,9 @@ from meteora.server.services.etcd.answers import Report, effect_of, ensure_effec
 from meteora.server.services.etcd.budget import Budget
 from meteora.server.services.etcd.headers import Headers
 from meteora.server.services.etcd.lease_access import after_lease_check, leader_allows, leases_of
-from meteora.server.services.etcd.page_counts import PageCounts
 from meteora.server.services.etcd.ranges import Answer, range_answer
 from meteora.server.services.etcd.requests import delete_of, put_of, query_of, transaction_of
+from meteora.state.keyspace.counts import Counts
 from meteora.state.keyspace.effects import Effect
 from meteora.state.keyspace.query import Query
 from meteora.state.keyspace.reads import View
@@ -41,7 +41,7 @@ class KvOperations:
         self.node = node
         self.headers = Headers(node, cluster_id)
         self.buffered_bytes = buffered_bytes
-        self.page_counts = PageCounts()
+        self.counts = Counts()
         self._max_request_bytes = max_request_bytes
 
     def read(self, message: bytes, request: Request) -> Step:
@@ -54,7 +54,7 @@ class KvOperations:
         return Wait(answer, partial(self._respond_with_range, request, query))
 
     def _read_range(self, query: Query, view: View, revisions: Revisions) -> Answer:
-        return range_answer(query, self.page_counts, Budget(self.buffered_bytes), view, revisions)
+        return range_answer(query, self.counts, Budget(self.buffered_bytes), view, revisions)
 
     def _respond_with_range(self, request: Request, query: Query, answer: Answer) -> Step:
         if request.have_users_changed:
@@ -87,7 +87,7 @@ class KvOperations:
         serializable = all(each.query.is_serializable for each in parts if isinstance(each, Read) and each.query)
         request.admit_read(serializable)
         _ensure_may(request, transaction)
-        read = partial(read_transaction, transaction, self.page_counts, self.buffered_bytes)
+        read = partial(read_transaction, transaction, self.counts, self.buffered_bytes)
         answer = self.node.read_keyspace(read, request.deadline, serializable=serializable)
         return Wait(answer, partial(self._respond_with_reads, request, transaction))
 
@@ -189,7 +189,7 @@ class _Write:
         # Even the branch of a transaction tells of keys.
         if request.have_users_changed and (operation is None or operation.shows_previous):
             request.ensure_may_see_result(self._ensure_may)
-        report = Report(self._transaction, effect, replaced, service.page_counts, service.buffered_bytes)
+        report = Report(self._transaction, effect, replaced, service.counts, service.buffered_bytes)
         query: Callable[[View, Revisions], Answer] = report.answer if operation is None else report.answer_alone
         answer = node.report_now(query)
         if answer is None:

@@ -4,13 +4,14 @@ Ranges that were read before are in memory (`meteora.state.keyspace.cache.ranges
 """
 
 from collections.abc import Container, Iterator
+from functools import partial
 from typing import Final, NamedTuple
 
 from meteora.server.requests.etcd_errors import EtcdError, Reason
 from meteora.server.services.etcd.budget import Budget
-from meteora.server.services.etcd.page_counts import PageCounts, Place
 from meteora.state.keyspace.cache.ranges import Run
 from meteora.state.keyspace.cache.view import BRIEF_PAIRS, SMALL_KEYS, CachedView, NotCached
+from meteora.state.keyspace.counts import Counts, Place
 from meteora.state.keyspace.pairs import encode_inline, encode_pair, varint, without_value
 from meteora.state.keyspace.query import Order, Query
 from meteora.state.keyspace.reads import (
@@ -18,7 +19,6 @@ from meteora.state.keyspace.reads import (
     Reading,
     SteppedView,
     View,
-    count_keys,
     value_of,
     values_of_page,
     version_at,
@@ -68,7 +68,7 @@ def ensure_kept(revision: int, revisions: Revisions) -> None:
 
 def range_answer(  # noqa: PLR0917  the last is for transactions
     query: Query,
-    counts: PageCounts,
+    counts: Counts,
     budget: Budget,
     view: View,
     revisions: Revisions,
@@ -89,7 +89,7 @@ def range_answer(  # noqa: PLR0917  the last is for transactions
         pairs = _cached(query, view) if isinstance(view, CachedView) else pairs
         if pairs is not None:
             return _selected(query, pairs, budget, revisions.latest)
-    reading = Reading(view, query, known_count=_known_count(query, counts, view, revisions))
+    reading = _reading(query, counts, view, revisions)
     parts = list(_read(query, reading, view, budget))
     _count_next_page(query, reading, counts, revisions)
     return Answer(parts, _rest(reading.has_more, reading.count), revisions.latest)
@@ -117,13 +117,12 @@ class Chunk(NamedTuple):
     """The query for the other keys, at the same revision; None if the chunk has the last key."""
 
 
-def range_chunk(query: Query, counts: PageCounts, sent: int, view: View, revisions: Revisions) -> Chunk:
+def range_chunk(query: Query, counts: Counts, sent: int, view: View, revisions: Revisions) -> Chunk:
     """Return some `PART_BYTES` of a range in the order of its keys, after `sent` others. Raises `EtcdError`."""
     ensure_kept(query.revision, revisions)
     revision = query.revision or revisions.latest
     now = query._replace(revision=0) if revision == revisions.latest else query
-    known_count = _known_count(now, counts, view, revisions)
-    reading = Reading(view, now, known_count=known_count)
+    reading = _reading(now, counts, view, revisions)
     parts: list[bytes] = []
     keys = size_bytes = 0
     for page in reading.pages():
@@ -131,8 +130,6 @@ def range_chunk(query: Query, counts: PageCounts, sent: int, view: View, revisio
         while keys < first + len(page):
             if size_bytes >= PART_BYTES:
                 key = page[keys - first][0]
-                if known_count is not None:
-                    counts.add(Place(key, query.end, revision), known_count - keys)
                 following = query._replace(key=key, revision=revision, limit=max(query.limit - keys, 0))
                 return Chunk(Answer(parts, b"", revisions.latest), sent + keys, following)
             pairs = next(encoded)
@@ -149,20 +146,16 @@ def _rest(has_more: bool, count: int) -> bytes:
     return b"\x18\x01" + counted if has_more else counted
 
 
-def _known_count(query: Query, counts: PageCounts, view: View, revisions: Revisions) -> int | None:
-    """Return the count of a range from that of an earlier page: the pages between have gone to other nodes."""
-    known = counts.before(Place(query.key, query.end, query.revision or revisions.latest)) if query.limit else None
-    if known is None:
-        return None
-    key, count = known
-    return count if key == query.key else max(count - count_keys(view, key, query.key, query.revision), 0)
+def _reading(query: Query, counts: Counts, view: View, revisions: Revisions) -> Reading:
+    place = Place(query.end, query.revision or revisions.latest, query.key)
+    return Reading(view, query, count_all=partial(counts.count, view, revisions, place) if query.end else None)
 
 
-def _count_next_page(query: Query, reading: Reading, counts: PageCounts, revisions: Revisions) -> None:
-    """Cache the count for the page after a finished reading."""
-    # While another store is copied, keys come without a new revision.
-    if reading.has_more and reading.next_key is not None and revisions.latest > revisions.compacted:
-        counts.add(Place(reading.next_key, query.end, query.revision or revisions.latest), reading.count - query.limit)
+def _count_next_page(query: Query, reading: Reading, counts: Counts, revisions: Revisions) -> None:
+    """Keep the count for the page after a finished reading."""
+    if reading.has_more and reading.next_key is not None:
+        place = Place(query.end, query.revision or revisions.latest, reading.next_key)
+        counts.add(revisions, place, reading.count - query.limit)
 
 
 def _is_present(query: Query) -> bool:

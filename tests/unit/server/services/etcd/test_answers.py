@@ -1,7 +1,5 @@
 """Answers to ranges, which are encoded in one loop, against the responses that are made key by key."""
 
-import sys
-from concurrent.futures import ThreadPoolExecutor
 from random import Random
 
 import pytest
@@ -9,8 +7,8 @@ import pytest
 from meteora.pb.etcd import rpc_pb2
 from meteora.server.services.etcd import answers, ranges
 from meteora.server.services.etcd.budget import Budget
-from meteora.server.services.etcd.page_counts import PageCounts, Place
 from meteora.state.keyspace import reads
+from meteora.state.keyspace.counts import Counts
 from meteora.state.keyspace.query import Order, Query
 from meteora.state.keyspace.records import Version, apart_bytes_of, large_key, latest_key
 from meteora.state.keyspace.store import Revisions
@@ -73,7 +71,7 @@ def rocks(tmp_path):
 def test_answer_to_a_range_is_the_response_key_by_key(rocks, monkeypatch, seed):
     monkeypatch.setattr(reads, "PAGE_KEYS", 4)
     monkeypatch.setattr(ranges, "PART_BYTES", 4000)
-    random, counts = Random(seed), PageCounts()
+    random, counts = Random(seed), Counts()
     rocks.write(some_keys(random))
     view = rocks.view()
     for _ in range(100):
@@ -90,7 +88,7 @@ def test_answer_to_a_range_is_the_response_key_by_key(rocks, monkeypatch, seed):
 def test_chunks_of_a_range_add_up_to_its_response(rocks, monkeypatch, seed):
     monkeypatch.setattr(reads, "PAGE_KEYS", 4)
     monkeypatch.setattr(ranges, "PART_BYTES", 2000)
-    random, counts = Random(seed), PageCounts()
+    random, counts = Random(seed), Counts()
     rocks.write(some_keys(random))
     view = rocks.view()
     for _ in range(100):
@@ -103,28 +101,3 @@ def test_chunks_of_a_range_add_up_to_its_response(rocks, monkeypatch, seed):
             whole = decoded(*(each.answer for each in chunks))
             assert whole == key_by_key(view, query), query
             query = query._replace(key=whole.kvs[-1].key + b"\x00") if whole.more else None
-
-
-def test_lists_at_one_revision_keep_their_own_counts() -> None:
-    counts = PageCounts()
-    counts.add(Place(b"c", b"z", 7), 30)
-    counts.add(Place(b"m", b"z", 7), 10)
-    found = [counts.before(Place(key, b"z", 7)) for key in (b"a", b"c", b"d", b"n")]
-    assert found == [None, (b"c", 30), (b"c", 30), (b"m", 10)]
-    assert counts.before(Place(b"n", b"z", 8)) is counts.before(Place(b"n", b"zz", 7)) is None
-
-
-def test_several_threads_remember_counts() -> None:
-    counts = PageCounts()
-
-    def add(name: int) -> None:
-        for number in range(20_000):
-            counts.add(Place(b"%d/%d" % (name, number), b"x", 1), number)
-
-    interval = sys.getswitchinterval()
-    sys.setswitchinterval(1e-6)
-    try:
-        with ThreadPoolExecutor(2) as threads:
-            list(threads.map(add, range(2)))
-    finally:
-        sys.setswitchinterval(interval)

@@ -1,0 +1,101 @@
+"""Counts the keys of ranges, from an earlier count where that is less work than to pass all keys.
+
+Each page of a list says how many keys are left, and programs list or count the same ranges again and again. So a count
+follows from that of an earlier key at the same revision, by the keys between the two. Or it follows from that of the
+same range at another revision, by the changes between the two.
+
+Called by all threads that read.
+"""
+
+from bisect import bisect_left, bisect_right, insort
+from threading import Lock
+from typing import Final, NamedTuple
+
+from meteora.state.keyspace.events import changes_since
+from meteora.state.keyspace.reads import View, count_keys
+from meteora.state.keyspace.records import is_deletion
+from meteora.state.keyspace.store import Revisions
+from meteora.state.keyspace.transaction import is_in_range
+
+MAX_COUNTS: Final = 1_000
+"""Counts that are kept."""
+
+MAX_PLACE_BYTES: Final = 1_024
+"""Longer keys are not worth their memory."""
+
+KEYS_IN_CHANGE: Final = 4
+"""Keys that a count passes in the time that it takes to read one change."""
+
+
+class Place(NamedTuple):
+    """A range at a revision. In this order the pages of one list are neighbours."""
+
+    end: bytes
+    revision: int
+    key: bytes
+
+
+class Counts:
+    """The numbers of keys of some places. They never change, since each place is at one revision."""
+
+    def __init__(self) -> None:
+        self._counts: dict[Place, int] = {}
+        """The oldest first."""
+        self._places: list[Place] = []
+        """Ascending. Several clients may read one list at one revision, each at its own page."""
+        self._last: dict[tuple[bytes, bytes], Place] = {}
+        """For each range the place that was added last."""
+        self._lock = Lock()
+
+    def count(self, view: View, revisions: Revisions, place: Place) -> int:
+        """Return the number of keys of a place, whose revision the view keeps."""
+        end, revision, key = place
+        past = 0 if revision == revisions.latest else revision
+        with self._lock:
+            at = bisect_right(self._places, place)
+            page = self._places[at - 1] if at and self._places[at - 1][:2] == (end, revision) else None
+            known = page or self._last.get((key, end))
+            count = None if known is None else self._counts[known]
+        if known is not None and count is not None:
+            if page is None:
+                count = _moved(view, revisions, place, known.revision, count)
+            elif page.key != key:
+                count = max(count - count_keys(view, page.key, key, past), 0)
+        if count is None and past:
+            count = _moved(view, revisions, place, revisions.latest, count_keys(view, key, end, 0))
+        if count is None:
+            count = count_keys(view, key, end, past)
+        self.add(revisions, place, count)
+        return count
+
+    def add(self, revisions: Revisions, place: Place, count: int) -> None:
+        """Keep the number of keys of a place."""
+        # While another store is copied, keys come without a new revision.
+        if len(place.key) + len(place.end) > MAX_PLACE_BYTES or revisions.latest == revisions.compacted:
+            return
+        with self._lock:
+            if self._counts.pop(place, None) is None:
+                insort(self._places, place)
+            self._counts[place] = count
+            self._last[place.key, place.end] = place
+            if len(self._counts) > MAX_COUNTS:
+                oldest = next(iter(self._counts))
+                del self._counts[oldest], self._places[bisect_left(self._places, oldest)]
+                if self._last[oldest.key, oldest.end] == oldest:
+                    del self._last[oldest.key, oldest.end]
+
+
+def _moved(view: View, revisions: Revisions, place: Place, revision: int, count: int) -> int | None:
+    """Return the count of a place from that of its range at another revision; None if too much has changed between."""
+    first, last = min(revision, place.revision), max(revision, place.revision)
+    left = count // KEYS_IN_CHANGE
+    if first < revisions.compacted or last > revisions.latest or last - first > left:
+        return None
+    added = 0
+    for key, new, old in changes_since(view, first + 1, Revisions(last, revisions.compacted)):
+        left -= 1
+        if left < 0:
+            return None
+        if (not old or is_deletion(new)) and is_in_range(key, place.key, place.end):
+            added += -1 if old else 1
+    return count + added if revision == first else count - added
