@@ -26,14 +26,14 @@ from meteora.state.keyspace.records import (
     LATEST,
     Lease,
     Version,
+    apart_bytes_in,
     apart_bytes_of,
     attached_range,
     decode_attached,
-    decode_version,
     deleted_key,
     deletion,
     encode_number,
-    encode_revision,
+    encoded_revision_of,
     garbage_key,
     is_inline,
     large_key,
@@ -87,7 +87,7 @@ class Keyspace:
     def begin(self, batch: Batch, keys: Iterable[bytes], step: Callable[[], None] | None = None) -> None:
         """Put what follows into `batch`. `keys` has each single key that it looks at or changes.
 
-        `step` makes it one long command, and is called for each key that this one comes upon.
+        `step` makes it one long command, and is called now and then.
         """
         self._batch = batch
         self._is_long = step is not None
@@ -281,9 +281,8 @@ class Keyspace:
     def _record(self, key: bytes, old: bytes | None, new: bytes) -> None:
         """Add a change to the history."""
         if old is not None and not is_inline(old):
-            version = decode_version(old)
-            self._batch.put(garbage_key(self.revision, key), encode_revision(version.mod_revision))
-            self.history.size_bytes += version.apart_bytes
+            self._batch.put(garbage_key(self.revision, key), encoded_revision_of(old))
+            self.history.size_bytes += apart_bytes_in(old)
         self.history.add(self.revision, self._number, key, new, old or b"")
         self._number += 1
 

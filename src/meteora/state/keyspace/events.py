@@ -13,11 +13,11 @@ from meteora.state.keyspace.reads import KeyValue, Values, View, value_of
 from meteora.state.keyspace.records import (
     CHANGES,
     Change,
+    apart_bytes_in,
     changes_key,
     decode_changes,
     decode_version,
     is_deletion,
-    is_inline,
     revision_of,
 )
 from meteora.state.keyspace.store import Revisions
@@ -112,10 +112,9 @@ def long_values_bytes(changes: Iterable[Change], *, has_previous: bool) -> int:
     """Return the bytes that the events of changes have in records of their own, without reading those."""
     size_bytes = 0
     for _, new, old in changes:
-        if not is_inline(new):
-            size_bytes += decode_version(new).apart_bytes
-        if has_previous and old and not is_inline(old):
-            size_bytes += decode_version(old).apart_bytes
+        size_bytes += apart_bytes_in(new)
+        if has_previous and old:
+            size_bytes += apart_bytes_in(old)
     return size_bytes
 
 

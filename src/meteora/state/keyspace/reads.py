@@ -23,6 +23,7 @@ from meteora.state.keyspace.records import (
     CHANGES,
     DELETED,
     Version,
+    apart_bytes_in,
     changes_key,
     decode_changes,
     decode_changes_key,
@@ -519,7 +520,7 @@ def value_of(view: Values, key: bytes, record: bytes) -> bytes:
 
 def values_of_page(view: View, page: list[Found]) -> Iterator[list[bytes]]:
     """Yield the values of keys in their order, in parts of some `VALUES_BYTES`."""
-    sizes = [0 if is_inline(record) else decode_version(record).apart_bytes for _, record in page]
+    sizes = [apart_bytes_in(record) for _, record in page]
     if isinstance(view, SteppedView):
         # First, so that a brief read ends before it has done the work.
         view.take_steps(sum(sizes) // BYTES_IN_STEP)

@@ -71,6 +71,9 @@ _new = tuple.__new__
 
 _pack_header: Final = _HEADER.pack
 _unpack_header: Final = _HEADER.unpack_from
+_pack_revision: Final = _REVISION.pack
+_pack_count: Final = _COUNT.pack
+_pack_deletion: Final = _DELETION.pack
 
 
 class Version(NamedTuple):
@@ -131,12 +134,22 @@ def inline_value(record: bytes) -> bytes:
 
 def value_key(key: bytes, record: bytes) -> bytes:
     """Return where the value is of a version that is not inline."""
-    return large_key(revision_of(record), key)
+    return b"".join([LARGE, encoded_revision_of(record), key])
 
 
 def lease_of(record: bytes) -> int:
     """Return the lease of a version; 0 if it has none."""
     return _LEASE.unpack_from(record, HEADER_BYTES)[0] if record[0] >= LEASED_HEADER_BYTES else 0
+
+
+def apart_bytes_in(record: bytes) -> int:
+    """Return `Version.apart_bytes` of a version, or 0 for a deletion, without decoding the rest."""
+    if is_inline(record):
+        return 0
+    size_bytes = 0
+    for place in range(record[0] - _APART_BYTES, record[0]):
+        size_bytes = size_bytes << 8 | record[place]
+    return size_bytes
 
 
 def apart_bytes_of(value: bytes) -> int:
@@ -221,7 +234,7 @@ def decode_owner(record_key: bytes) -> int:
 
 def deletion(revision: int) -> bytes:
     """The new version of a key that a revision deletes."""
-    return _DELETION.pack(_DELETION_BYTES, revision)
+    return _pack_deletion(_DELETION_BYTES, revision)
 
 
 def is_deletion(record: bytes) -> bool:
@@ -233,6 +246,11 @@ def revision_of(record: bytes) -> int:
     """The revision that made a new version, or a deletion."""
     revision: int = _REVISION.unpack_from(record, 1)[0]
     return revision
+
+
+def encoded_revision_of(record: bytes) -> bytes:
+    """Return the revision of a version or a deletion, as `encode_revision` does."""
+    return record[1:9]
 
 
 class Change(NamedTuple):
@@ -257,12 +275,12 @@ def latest_range(key: bytes, end: bytes) -> tuple[bytes, bytes]:
 
 def large_key(mod_revision: int, key: bytes) -> bytes:
     """Where the large value is that a revision gave to a key."""
-    return LARGE + _REVISION.pack(mod_revision) + key
+    return LARGE + _pack_revision(mod_revision) + key
 
 
 def garbage_key(revision: int, key: bytes) -> bytes:
     """Where it says that a revision replaced or deleted a key's large value."""
-    return GARBAGE + _REVISION.pack(revision) + key
+    return b"".join([GARBAGE, _pack_revision(revision), key])
 
 
 def decode_garbage_key(record_key: bytes) -> bytes:
@@ -274,7 +292,7 @@ def decode_garbage_key(record_key: bytes) -> bytes:
 
 def encode_revision(revision: int) -> bytes:
     """A revision as a record's value."""
-    return _REVISION.pack(revision)
+    return _pack_revision(revision)
 
 
 def decode_revision(record: bytes) -> int:
@@ -287,7 +305,7 @@ def decode_revision(record: bytes) -> int:
 
 def deleted_key(key: bytes, revision: int) -> bytes:
     """Where it says that a revision deleted a key."""
-    return DELETED + key.replace(b"\x00", b"\x00\xff") + b"\x00\x00" + _REVISION.pack(revision)
+    return b"".join([escaped(key), b"\x00\x00", _pack_revision(revision)])
 
 
 def deleted_prefix(key: bytes) -> bytes:
@@ -318,7 +336,7 @@ def is_ahead(record_key: bytes, latest: bytes) -> bool:
 
 def encode_number(number: int) -> bytes:
     """Return the number of a change in its revision as a record's value."""
-    return _COUNT.pack(number)
+    return _pack_count(number)
 
 
 def decode_number(record: bytes) -> int:

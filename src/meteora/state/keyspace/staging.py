@@ -15,7 +15,6 @@ Rules:
 """
 
 from collections.abc import Callable
-from typing import Final
 
 from meteora.state.keyspace.database import Batch
 from meteora.state.keyspace.records import (
@@ -34,8 +33,6 @@ from meteora.state.keyspace.records import (
 from meteora.state.legacy.conversion import FIRST_REVISION, UNCONVERTED, UNCONVERTED_KEY
 from meteora.storage.rocks import Rocks, WriteBatch
 
-_HISTORY: Final = frozenset({CHANGES, DELETED, GARBAGE})
-
 
 class StagedBatch:
     """The batch of a long command. It writes the command's history at once, in parts, and adds the rest to `last`."""
@@ -44,19 +41,24 @@ class StagedBatch:
         self._last = last
         self._new_batch = new_batch
         self._write = write
-        self._part = new_batch()
         self.delete = last.delete
         """Remove a record."""
+        self._begin_part()
+
+    def _begin_part(self) -> None:
+        self._part = self._new_batch()
+        self._put = self._part.put
 
     def put(self, record_key: bytes, record: bytes, /) -> None:
         """Add a record."""
-        kind = record_key[:1]
-        if kind in _HISTORY:
-            self._part.put(record_key, record)
-            if kind == CHANGES:
-                part, self._part = self._part, self._new_batch()
-                self._write(part)
-        elif kind == LARGE:
+        kind = record_key[0]
+        if kind in (DELETED[0], GARBAGE[0]):
+            self._put(record_key, record)
+        elif kind == CHANGES[0]:
+            self._put(record_key, record)
+            self._write(self._part)
+            self._begin_part()
+        elif kind == LARGE[0]:
             # Any number of these may come before the next record of changes.
             value = self._new_batch()
             value.put(record_key, record)

@@ -10,11 +10,10 @@ from meteora.observability.tally import Grouping, Tally
 from meteora.state.keyspace.reads import View
 from meteora.state.keyspace.records import (
     CHANGES,
+    apart_bytes_in,
     changes_key,
     decode_changes,
-    decode_version,
     inline_value,
-    is_inline,
     latest_range,
     revision_of,
 )
@@ -62,21 +61,17 @@ class Usage:
                 return True
             left_bytes -= len(place) + len(record)
             key = place[1:]
-            self._add(key, 1, len(key) + len(inline_value(record)) + _apart_bytes(record), 0)
+            self._add(key, 1, len(key) + len(inline_value(record)) + apart_bytes_in(record), 0)
             step()
         return False
 
     def _count_changes(self, record: bytes, compacted: int) -> None:
         for key, new, old in decode_changes(record):
             if key.startswith(self._prefix) and revision_of(new) > compacted:
-                self._add(key, 0, 0, len(key) + len(new) + len(old) + (_apart_bytes(old) if old else 0))
+                self._add(key, 0, 0, len(key) + len(new) + len(old) + (apart_bytes_in(old) if old else 0))
 
     def _add(self, key: bytes, keys: int, size_bytes: int, history_bytes: int) -> None:
         self.rows.add(self._grouping.prefix_of(key, len(self._prefix)), keys, size_bytes, history_bytes)
         self.keys += keys
         self.size_bytes += size_bytes
         self.history_bytes += history_bytes
-
-
-def _apart_bytes(record: bytes) -> int:
-    return 0 if is_inline(record) else decode_version(record).apart_bytes

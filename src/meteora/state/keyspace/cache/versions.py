@@ -25,6 +25,9 @@ CACHED_KEYS: Final = 16_384
 CACHED_BYTES: Final = 8 << 20
 """Bytes of keys and versions of one generation."""
 
+KEYS_IN_STEP: Final = 16
+"""Keys that a scan passes between two steps."""
+
 BATCHES_WITHOUT_MISSES: Final = 64
 """After so many batches without a missing version, read-ahead pauses until the next one: to look for any takes time."""
 
@@ -65,7 +68,7 @@ class LatestVersions:
         self.unwritten_values: dict[bytes, bytes] = {}
         """Long values of this batch, by the keys of their records."""
         self.step: Callable[[], None] = go_on
-        """Called for each key that a scan comes upon."""
+        """Called now and then during a scan."""
         self._is_long = False
 
     def begin(self, keys: Iterable[bytes], step: Callable[[], None] | None) -> None:
@@ -135,9 +138,10 @@ class LatestVersions:
         step = self.step
         # A scan that finds no key may still pass many deleted ones.
         step()
-        for record_key, record in self.records.scan(lower, upper):
+        for count, (record_key, record) in enumerate(self.records.scan(lower, upper), 1):
             yield record_key[1:], record
-            step()
+            if not count % KEYS_IN_STEP:
+                step()
 
     def value(self, key: bytes, record: bytes) -> bytes:
         """The value of a version. Raises `Corruption` if it is not there."""
