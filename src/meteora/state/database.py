@@ -154,7 +154,6 @@ class StateDatabase:
     def begin_long_write(self) -> None:
         """Note that `run_long_write` comes next: from here on it can be abandoned."""
         self._long_write = self._new_throttle()
-        self._long_write.hurry()
 
     async def run_long_write(self, work: Callable[[Throttle], T]) -> T | None:
         """Return the result of `work`, which calls `stage`, on a thread. Nothing else may write meanwhile.
@@ -165,7 +164,8 @@ class StateDatabase:
         if throttle is None:
             return None
         try:
-            result = await self._writer.run(work, throttle)
+            with throttle.hurried():
+                result = await self._writer.run(work, throttle)
         except Abandoned:
             return None
         if self._long_write is not throttle:
@@ -251,8 +251,7 @@ class StateDatabase:
         Raises `Abandoned` if `abandon` is called before the end, or the function that is given to `on_gone`: the caller
         has gone.
         """
-        with self._throttled() as throttle:
-            throttle.hurry()
+        with self._throttled() as throttle, throttle.hurried():
             on_gone(lambda _: throttle.abandon())
 
             def take_steps(_: int) -> None:
@@ -271,8 +270,7 @@ class StateDatabase:
 
         None if `abandon` was called before the end.
         """
-        with self._throttled() as throttle, suppress(Abandoned):
-            throttle.hurry()
+        with self._throttled() as throttle, throttle.hurried(), suppress(Abandoned):
             return await self._scanner.run(query, self.rocks, throttle.step)
         return None
 

@@ -5,10 +5,12 @@ by as much each time that it comes back from its selector or from a disk. So it 
 because a GIL that is only let go is mostly taken back at once.
 """
 
+import sys
 import threading
 import time
-from collections.abc import Callable
-from typing import Final
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import ClassVar, Final
 
 SLICE_SECONDS: Final = 0.0005
 """How long the loop may be held up at a time."""
@@ -17,10 +19,13 @@ PAUSE_SECONDS: Final = 0.0005
 """At least half of the time is the loop's. If it has much to do, it gets more: the GIL comes back only when it waits,
 or after the switch interval."""
 
-
 URGENT_SLICE_SECONDS: Final = 0.001
 URGENT_PAUSE_SECONDS: Final = 0.00005
 """The same for work that requests wait for: long enough for the loop to take the GIL."""
+
+URGENT_SWITCH_SECONDS: Final = 0.002
+"""The least switch interval beside such work, so that it ends its slices by itself. With a node's usual interval a busy
+loop takes the GIL away at once, and the work spends most of its time waiting for a core."""
 
 
 class Abandoned(Exception):
@@ -30,14 +35,29 @@ class Abandoned(Exception):
 class Throttle:
     """Of one piece of work; `step` is called by the thread that does it, `abandon` by any."""
 
+    _urgent_count: ClassVar[int] = 0
+    _usual_switch_seconds: ClassVar[float] = 0
+
     def __init__(self) -> None:
         self._abandoned = threading.Event()
         self._pause_at: float | None = None
         self._slice_seconds, self._pause_seconds = SLICE_SECONDS, PAUSE_SECONDS
 
-    def hurry(self) -> None:
-        """Take more of the time: requests wait for this work."""
+    @contextmanager
+    def hurried(self) -> Iterator[None]:
+        """Take more of the time, because requests wait for this work. Enter it on the loop, around the work."""
         self._slice_seconds, self._pause_seconds = URGENT_SLICE_SECONDS, URGENT_PAUSE_SECONDS
+        if not Throttle._urgent_count:
+            Throttle._usual_switch_seconds = sys.getswitchinterval()
+            sys.setswitchinterval(max(Throttle._usual_switch_seconds, URGENT_SWITCH_SECONDS))
+        Throttle._urgent_count += 1
+        try:
+            yield
+        finally:
+            Throttle._urgent_count -= 1
+            if not Throttle._urgent_count:
+                # Python cuts it to whole microseconds, and would lose one each time.
+                sys.setswitchinterval(Throttle._usual_switch_seconds + 1e-7)
 
     def step(self) -> None:
         """To be called after each small part of the work: pauses if it is time to. Raises `Abandoned`."""

@@ -1,10 +1,12 @@
 """Work in slices, that can be called off."""
 
+import sys
 import threading
+from contextlib import ExitStack
 
 import pytest
 
-from meteora.storage.throttle import Abandoned, Throttle, Unthrottled
+from meteora.storage.throttle import URGENT_SWITCH_SECONDS, Abandoned, Throttle, Unthrottled
 
 pytestmark = pytest.mark.usefixtures("no_leaks")
 
@@ -52,3 +54,17 @@ def test_who_need_not_pause_does_not_even_if_it_was_called_off() -> None:
     throttle.abandon()
     throttle.step()
     throttle.pause()
+
+
+def test_the_switch_interval_is_longer_until_the_last_urgent_work_ends() -> None:
+    with ExitStack() as test:
+        test.callback(sys.setswitchinterval, sys.getswitchinterval())
+        sys.setswitchinterval(0.0001)
+        usual = sys.getswitchinterval()
+        for _ in range(100):
+            with ExitStack() as first:
+                first.enter_context(Throttle().hurried())
+                with Throttle().hurried():
+                    first.close()
+                    assert sys.getswitchinterval() == pytest.approx(URGENT_SWITCH_SECONDS, rel=0.01)
+        assert sys.getswitchinterval() == usual
