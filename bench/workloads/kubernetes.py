@@ -30,6 +30,7 @@ CATCH_UP: Final = "a watch catches up beside updates"
 LISTS: Final = "pages of 500"
 PAST_LISTS: Final = "pages of 500 of the past, beside updates"
 COUNTS: Final = "counts of all objects"
+FIRST_COUNTS: Final = "first counts of a range"
 COLD_GETS: Final = "gets of any object"
 LEASED: Final = "events on a lease"
 COMPACTION: Final = "updates during a compaction"
@@ -137,6 +138,7 @@ class _Objects:
         async with meanwhile(self._update, 8, per_second=WRITES_BESIDE):
             await turn.load(PAST_LISTS, _Pager(turn, past).next_page, 1)
             await turn.load(COUNTS, partial(self._count_of, PODS, self._count, count_only=True), 1)
+            await turn.load(FIRST_COUNTS, self._first_count, 1)
         await turn.load(COLD_GETS, self._get, 64)
         lease, numbers = await store.grant(3_600), count()
 
@@ -149,6 +151,11 @@ class _Objects:
 
     async def _count_of(self, prefix: bytes, wanted: int, **options: int) -> None:
         expect((await self._store.range(**prefixed(prefix), **options)).count, wanted, "the count")
+
+    async def _first_count(self) -> None:
+        """Count all objects by a range that no node has counted before."""
+        end = prefixed(PODS)["range_end"] + self._random.randbytes(8)
+        expect((await self._store.range(key=PODS, range_end=end, count_only=True)).count, self._count, "the count")
 
     async def _get(self) -> None:
         number = self._random.randrange(self._count)
