@@ -309,6 +309,7 @@ DIRECTED: dict[str, Story] = {
     "votes for candidates whose log is behind": candidate_that_lacks_an_entry_does_not_win,
     "confirms reads without a quorum": deposed_leader_reads_nothing_old,
     "confirms a read by a round that was under way": late_answers_confirm_no_later_read,
+    "takes any follower that reads for a majority": late_answers_confirm_no_later_read,
     "goes on counting a removed member": removed_members_do_not_count,
     "changes the membership before the last change is applied": membership_changes_wait_for_one_another,
     "forgets its vote in a restart": restarted_voter_elects_no_second_leader,

@@ -455,6 +455,9 @@ MUTANTS: dict[str, Mutant] = {
     "confirms reads without a quorum": instead(PendingReads, "confirmed", _confirms_without_a_quorum),
     "confirms reads before the first commit of its term": instead(Leader, "read_index", _reads_before_its_first_commit),
     "confirms a read by a round that was under way": instead(PendingReads, "add", _joins_the_round_under_way),
+    "takes any follower that reads for a majority": instead(
+        Leader, "_is_confirmed_by_sender", lambda leader, request: request.term == leader._raft.term
+    ),
     "counts a lease from the answer": instead(LeaderLease, "acknowledge", _counts_from_the_answer),
     "does not ask the old voters of a joint configuration": _without_the_old_voters,
     "takes forgotten clients for new ones": instead(

@@ -60,8 +60,11 @@ class Follower:
             case MessageKind.TIMEOUT_NOW:
                 self._told_to_campaign_ticks = self._raft.settings.election_ticks
                 self.applied()
-            case MessageKind.PROPOSE | MessageKind.READ_INDEX | MessageKind.TRANSFER_LEADER:
+            case MessageKind.PROPOSE | MessageKind.TRANSFER_LEADER:
                 self._forward(message)
+            case MessageKind.READ_INDEX:
+                # A stranger does not know the terms in which the member with its id has voted.
+                self._forward(message._replace(log_term=0 if self._raft.is_stranger else self._raft.term))
             case MessageKind.READ_INDEX_RESPONSE:
                 self._raft.read_states.append(ReadState(message.context, message.index))
             case _:

@@ -100,7 +100,7 @@ class Leader:
             case MessageKind.PROPOSE:
                 self.propose(message.entries)
             case MessageKind.READ_INDEX:
-                self.read_index(ReadRequest(message.context, message.sender))
+                self.read_index(ReadRequest(message.context, message.sender, message.log_term))
             case MessageKind.APPEND_RESPONSE if message.sender in self.progress:
                 self._handle_append_response(message, self.progress[message.sender])
             case MessageKind.HEARTBEAT_RESPONSE if message.sender in self.progress:
@@ -245,13 +245,17 @@ class Leader:
             if request not in self._early_reads:
                 self._early_reads.append(request)
             return
-        if self._has_lease:
+        if self._has_lease or self._is_confirmed_by_sender(request):
             self._answer(request, raft.log.committed)
             return
         self._reads.add(request, raft.log.committed)
         self._reads.acknowledge(self._reads.context, raft.node_id)
         self._release_reads()
         self._ask_voters()
+
+    def _is_confirmed_by_sender(self, request: ReadRequest) -> bool:
+        raft = self._raft
+        return request.term == raft.term and raft.configuration.has_majority({raft.node_id, request.sender})
 
     def _ask_voters(self) -> None:
         """Send the heartbeats of the newest round, if reads wait. Learners confirm nothing, so they get none."""

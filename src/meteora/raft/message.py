@@ -36,7 +36,7 @@ class MessageKind(IntEnum):
     HEARTBEAT_RESPONSE = 9
     """context: that of the heartbeat."""
     READ_INDEX = 10
-    """Follower to leader. context: the follower's id for its read (thesis 6.4)."""
+    """Follower to leader. context: the follower's id for its read (thesis 6.4); log_term: the follower's term, or 0."""
     READ_INDEX_RESPONSE = 11
     """index: the read may be served when this is applied; context."""
     TIMEOUT_NOW = 12

@@ -305,6 +305,11 @@ class RawNode:
         return self._raft.term
 
     @property
+    def last_index(self) -> int:
+        """Return the index of the last entry, durable or not."""
+        return self._raft.log.last_index
+
+    @property
     def leads(self) -> bool:
         """Return whether this node leads the current term, as far as it knows."""
         return isinstance(self._raft.role, Leader)

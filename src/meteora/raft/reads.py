@@ -2,6 +2,10 @@
 
 A read has a context, bytes that identify it. The leader notes its commit index, and sends a round of heartbeats. After
 a majority has answered, this read and all earlier ones may be served when the noted index is applied.
+
+A follower's request has its term, so it proves as much as its answer to a heartbeat: after the read began, the follower
+had entered no later term. If it is a majority together with the leader, as among three voters, no round is needed. That
+holds however late or often the request arrives, because it speaks only for reads that began before it was made.
 """
 
 from typing import NamedTuple
@@ -28,6 +32,8 @@ class ReadRequest(NamedTuple):
 
     context: bytes
     sender: int
+    term: int = 0
+    """The term of a follower when it asked; 0 if it is unknown."""
 
 
 class PendingReads:

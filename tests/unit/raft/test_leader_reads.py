@@ -6,7 +6,7 @@ There are no lease reads in this version: every read is confirmed.
 import pytest
 
 from meteora.raft import Change, ChangeKind, ConfChange, Message, MessageKind, ReadState, RoleName
-from tests.raft_network import Network, acknowledge, cluster, lead, lone_member, stand
+from tests.raft_network import Member, Network, acknowledge, cluster, lead, lone_member, stand
 from tests.unit.raft.leaders import leader_of, replicating_leader
 
 
@@ -109,6 +109,69 @@ def test_a_read_whose_heartbeats_were_lost_is_confirmed_by_the_next_ones() -> No
     network.heal()
     network.tick(1, 1)
     assert network[1].read_states == [ReadState(b"r", 1)]
+
+
+# The request of a follower
+
+
+def asked_by(member: Member, sender: int, log_term: int = 1) -> set[MessageKind]:
+    return {each.kind for each in member.heard(MessageKind.READ_INDEX, sender, term=0, log_term=log_term, context=b"r")}
+
+
+def test_a_follower_that_is_a_majority_with_the_leader_needs_no_round() -> None:
+    assert asked_by(replicating_leader(), 3) == {MessageKind.READ_INDEX_RESPONSE}
+
+
+@pytest.mark.parametrize("log_term", [0, 2], ids=["an earlier release", "another term"])
+def test_a_request_without_the_term_of_the_leader_needs_a_round(log_term: int) -> None:
+    assert asked_by(replicating_leader(), 3, log_term) == {MessageKind.HEARTBEAT}
+
+
+@pytest.mark.parametrize(
+    ("voters", "sender"), [(4, 3), (5, 3), (3, 6), (3, 9)], ids=["four voters", "five", "a learner", "no member"]
+)
+def test_a_sender_that_is_no_majority_with_the_leader_needs_a_round(voters: int, sender: int) -> None:
+    member = lone_member(voters=range(1, voters + 1), learners=(6,))
+    lead(member)
+    acknowledge(member, 2, 3)
+    assert asked_by(member, sender) == {MessageKind.HEARTBEAT}
+
+
+def test_a_follower_that_is_a_majority_of_only_the_old_voters_needs_a_round() -> None:
+    member = replicating_leader()
+    member.raw.propose_conf_change(ConfChange((Change(ChangeKind.ADD_VOTER, 4), Change(ChangeKind.ADD_VOTER, 5))))
+    member.work()
+    acknowledge(member, 2)
+    assert member.raw.configuration.is_joint
+    assert asked_by(member, 2) == {MessageKind.HEARTBEAT}
+
+
+@pytest.mark.parametrize(("is_stranger", "log_term"), [(False, 7), (True, 0)])
+def test_a_follower_names_its_term_unless_it_is_a_stranger(is_stranger: bool, log_term: int) -> None:
+    member = lone_member()
+    member.heard(MessageKind.HEARTBEAT, 2, term=7)
+    member.raw.set_stranger(is_stranger=is_stranger)
+    member.raw.read_index(b"r")
+    assert member.work() == [Message(MessageKind.READ_INDEX, 1, 2, log_term=log_term, context=b"r")]
+
+
+def test_a_follower_does_not_lend_its_term_to_the_request_of_another() -> None:
+    member = lone_member()
+    member.heard(MessageKind.HEARTBEAT, 2, term=1)
+    assert asked_by(member, 3) == set()
+
+
+def test_a_late_request_is_answered_by_a_deposed_leader_with_all_that_was_committed_before_it() -> None:
+    network = led_by_1()
+    network.propose(1, b"before")
+    network.delay(lambda message: message.kind is MessageKind.READ_INDEX)
+    read(network, 3, b"r")
+    (late,) = network.held_back
+    network.isolate(1)
+    network.tick(12, 2, 3)
+    network.propose(network.leaders()[-1], b"after")
+    network[1].raw.step(late)
+    assert [(each.kind, each.index) for each in network[1].work()] == [(MessageKind.READ_INDEX_RESPONSE, 2)]
 
 
 # A new leader
@@ -225,9 +288,11 @@ def test_a_late_answer_to_the_heartbeats_of_a_read_that_was_asked_again_confirms
     """Found by reading: with both, an old leader confirmed a read of its own that nobody had been asked about."""
     network = led_by_1()
     network.delay(lambda message: message.kind is MessageKind.HEARTBEAT_RESPONSE and message.sender == 3)
-    assert read(network, 3, b"retried") == [ReadState(b"retried", 1)]
-    (late,) = [message for message in network.held_back if message.context == b"1"]
     retry = Message(MessageKind.READ_INDEX, 3, 1, context=b"retried")
+    network[1].raw.step(retry)
+    network.settle()
+    assert network[3].read_states == [ReadState(b"retried", 1)]
+    (late,) = [message for message in network.held_back if message.context == b"1"]
     # n3 may have sent the retry before it came to know of n2's leadership.
     network.isolate(1)
     network.tick(12, 2, 3)
