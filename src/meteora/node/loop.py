@@ -210,9 +210,10 @@ class MainLoop:
             # The writes of a dropped proposal are sent again like all that get no answer.
             with suppress(ProposalDropped):
                 self.raw.propose(payloads)
+            self._notices.proposed(self.raw.last_index)
 
     def _is_idle_leader(self) -> bool:
-        return self.raw.leads and self.raw.status().last_index == self.state_machine.applied_index
+        return self.raw.leads and self.raw.last_index == self.state_machine.applied_index
 
     # 2. Send, persist, apply
 
@@ -281,8 +282,8 @@ class MainLoop:
 
     def _persisted(self, persist: Persist) -> None:
         """Send the messages that speak for entries that are durable by now, and tell the core."""
-        if persist.messages:
-            self._transport.send(persist.messages)
+        if persist.messages and (messages := self._notices.without_repeats(persist.messages)):
+            self._transport.send(messages)
         # The first commit of a term answers the reads that came before it.
         self._make_up_missed_ticks()
         self.raw.persisted(persist)

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from meteora.node.commit_notices import HOLD_SECONDS, WRITING_SECONDS, CommitNotices
+from meteora.node.commit_notices import HOLD_SECONDS, REPEAT_SECONDS, CommitNotices
 from meteora.raft import Entry, Message, MessageKind
 from meteora.testing.loop import SimulatedLoop
 
@@ -24,6 +24,10 @@ def heartbeat(receiver: int = 2) -> Message:
     return Message(MessageKind.HEARTBEAT, 1, receiver, 3)
 
 
+def acknowledgement(index: int, *, term: int = 3, reject: bool = False) -> Message:
+    return Message(MessageKind.APPEND_RESPONSE, 2, 1, term, index, reject=reject)
+
+
 class Sent:
     """A leader's notices on virtual time, and what was sent of them."""
 
@@ -36,6 +40,13 @@ class Sent:
 
     def hear(self, kind: MessageKind, sender: int = 2) -> None:
         self._notices.heard(Message(kind, sender, 1))
+
+    def append_writes_of(self, sender: int, last_index: int) -> None:
+        self.hear(MessageKind.PROPOSE, sender)
+        self._notices.proposed(last_index)
+
+    def answer(self, *messages: Message) -> None:
+        self.messages += self._notices.without_repeats(messages)
 
     def drop(self) -> None:
         self._notices.drop()
@@ -120,19 +131,18 @@ def test_what_goes_to_another_peer_leaves_a_notice_where_it_is() -> None:
 
 def test_a_peer_that_sends_writes_is_told_at_once() -> None:
     async def story(sent: Sent) -> None:
-        sent.hear(MessageKind.PROPOSE)
-        sent.send(notice(5), notice(5, receiver=3))
-        assert sent.messages == [notice(5)]
+        sent.append_writes_of(2, 5)
+        sent.send(notice(4), notice(5), notice(5, receiver=3))
+        assert sent.messages == [notice(4), notice(5)]
 
     told(story)
 
 
-def test_a_peer_that_has_sent_no_write_for_some_time_waits_again() -> None:
+def test_a_peer_that_knows_of_the_commit_of_its_writes_waits_again() -> None:
     async def story(sent: Sent) -> None:
-        sent.hear(MessageKind.PROPOSE)
-        await asyncio.sleep(2 * WRITING_SECONDS)
-        sent.send(notice(5))
-        assert sent.messages == []
+        sent.append_writes_of(2, 4)
+        sent.send(notice(4), notice(5))
+        assert sent.messages == [notice(4)]
 
     told(story)
 
@@ -140,6 +150,7 @@ def test_a_peer_that_has_sent_no_write_for_some_time_waits_again() -> None:
 def test_what_else_a_peer_sends_changes_nothing() -> None:
     async def story(sent: Sent) -> None:
         sent.hear(MessageKind.APPEND_RESPONSE)
+        sent.append_writes_of(3, 5)
         sent.send(notice(5))
         assert sent.messages == []
 
@@ -152,5 +163,36 @@ def test_what_was_dropped_is_never_sent() -> None:
         sent.drop()
         await asyncio.sleep(2 * HOLD_SECONDS)
         assert sent.messages == []
+
+    told(story)
+
+
+def test_an_acknowledgement_is_not_repeated_at_once() -> None:
+    async def story(sent: Sent) -> None:
+        sent.answer(acknowledgement(5), acknowledgement(5))
+        assert sent.messages == [acknowledgement(5)]
+
+    told(story)
+
+
+def test_an_acknowledgement_is_repeated_in_time_however_often_it_is_asked_for() -> None:
+    async def story(sent: Sent) -> None:
+        for _ in range(3):
+            sent.answer(acknowledgement(5))
+            await asyncio.sleep(0.6 * REPEAT_SECONDS)
+        assert sent.messages == [acknowledgement(5)] * 2
+
+    told(story)
+
+
+@pytest.mark.parametrize(
+    "other",
+    [acknowledgement(6), acknowledgement(5, term=4), acknowledgement(5, reject=True)],
+    ids=["of another index", "of another term", "a rejection"],
+)
+def test_another_answer_goes_at_once(other: Message) -> None:
+    async def story(sent: Sent) -> None:
+        sent.answer(acknowledgement(5), other)
+        assert sent.messages == [acknowledgement(5), other]
 
     told(story)
