@@ -44,6 +44,9 @@ class CommitNotices:
         """A peer has sent this."""
         if message.kind is MessageKind.PROPOSE:
             self._proposers.add(message.sender)
+        elif message.kind is MessageKind.SNAPSHOT:
+            # Its sender appends nothing until it has an answer.
+            self._acknowledgement = None
 
     def proposed(self, last_index: int) -> None:
         """Note that the forwarded writes are in the log, up to this index."""

@@ -196,3 +196,13 @@ def test_another_answer_goes_at_once(other: Message) -> None:
         assert sent.messages == [acknowledgement(5), other]
 
     told(story)
+
+
+def test_a_snapshot_is_always_acknowledged() -> None:
+    async def story(sent: Sent) -> None:
+        sent.answer(acknowledgement(5))
+        sent.hear(MessageKind.SNAPSHOT)
+        sent.answer(acknowledgement(5))
+        assert sent.messages == [acknowledgement(5)] * 2
+
+    told(story)

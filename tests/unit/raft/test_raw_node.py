@@ -58,6 +58,12 @@ def test_a_message_that_is_taken_is_not_written_out() -> None:
 # Ready
 
 
+def test_the_last_index_counts_an_entry_before_it_is_durable() -> None:
+    member = replicating_leader()
+    member.raw.propose([b"x"])
+    assert member.raw.last_index == 2
+
+
 def test_a_new_node_has_nothing_to_do() -> None:
     member = lone_member(entries=log_of(1, 1), hard_state=HardState(term=1, vote=2, commit=0))
     assert not member.raw.has_ready
