@@ -2,7 +2,7 @@
 
 import asyncio
 import gc
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from random import Random
 
 import pytest
@@ -231,6 +231,40 @@ def test_loss_that_cancels_a_write_has_an_unknown_outcome(world, kind, is_writin
         with pytest.raises(LockLost) as raised:
             await world.run(hold, process)
         assert isinstance(raised.value, OutcomeUnknown) == is_writing
+
+    world.tell(story())
+
+
+@pytest.mark.parametrize("ttls", [(2, TTL), (TTL, 2)])
+def test_loss_of_another_lock_that_cancels_a_write_has_an_unknown_outcome(world, ttls):
+    process = world.process()
+
+    async def hold(client):
+        async with client.lock("from", ttl_seconds=ttls[0]) as outer, client.lock("to", ttl_seconds=ttls[1]) as inner:
+            world.cut_off(process)
+            await (inner if inner.seconds_left > outer.seconds_left else outer).put("unsure", "1")
+
+    async def story():
+        with pytest.raises(LockLost) as raised:
+            await world.run(hold, process)
+        assert isinstance(raised.value, OutcomeUnknown)
+
+    world.tell(story())
+
+
+def test_refused_write_after_a_cancelled_one_has_an_unknown_outcome(world):
+    async def hold(client):
+        async with client.lock("refused") as lock:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(0):
+                    await lock.put("unsure", "1")
+            await client.delete(lock.key)
+            await lock.put("unsure", "2")
+
+    async def story():
+        with pytest.raises(LockLost, match="nothing was done") as raised:
+            await world.run(hold)
+        assert isinstance(raised.value, OutcomeUnknown)
 
     world.tell(story())
 

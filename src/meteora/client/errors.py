@@ -8,7 +8,7 @@ RequestError
 │   └── LockLost    a lock is lost, or may be: another holder may have it
 └── LockBusy        a lock could not be taken in time
 
-A loss that ends a block is an `OutcomeUnknown` too, if a write of the block has no answer.
+A loss that ends a block is an `OutcomeUnknown` too, if the block raised one, or a lock's write was cancelled in it.
 """
 
 from collections.abc import Mapping, Sequence

@@ -12,6 +12,7 @@ import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
+from contextvars import ContextVar
 from math import ceil
 from typing import Final
 
@@ -58,6 +59,17 @@ class AsyncLease(ABC):
         """Raise `LeaseLost` if the lease is lost: for the last line before work outside the cluster."""
 
 
+_around: Final[ContextVar[tuple["HeldLease", ...]]] = ContextVar("meteora_leases", default=())
+"""The leases whose blocks a task is in. The loss of any of them cancels its writes."""
+
+
+def note_cancelled_write(lease: AsyncLease) -> None:
+    """Note that a write under a lease was cancelled, for the loss of that lease and of those around the write."""
+    for each in (lease, *_around.get()):
+        if isinstance(each, HeldLease):
+            each.unknown = OutcomeUnknown("a write was cancelled: it may have been applied, or may still be")
+
+
 class HeldLease(AsyncLease):
     """A lease that this process renews."""
 
@@ -68,7 +80,7 @@ class HeldLease(AsyncLease):
         self.lock_name = ""
         """The lock that ends with the lease; empty if there is none."""
         self.unknown: OutcomeUnknown | None = None
-        """Set once a write of that lock was cancelled."""
+        """Set once a write of a lock was cancelled in the block."""
         self._calls = calls
         self._home = Home()
         self._ends_at = 0.0
@@ -121,6 +133,7 @@ class HeldLease(AsyncLease):
         failure: Exception | None = None
         renewing = asyncio.create_task(self._renew_until_lost())
         scope = asyncio.timeout(None)
+        _around.set((*(each for each in _around.get() if each.seconds_left), self))
         try:
             async with scope:
                 self._scope = scope
@@ -128,6 +141,8 @@ class HeldLease(AsyncLease):
                 yield
         except Exception as error:
             if not scope.expired():
+                if self.unknown and isinstance(error, LeaseLost) and not isinstance(error, OutcomeUnknown):
+                    raise with_unknown(error, self.unknown) from error
                 raise
             # The block was cancelled, even if it has raised another error.
             failure = None if isinstance(error, TimeoutError) else error

@@ -26,10 +26,10 @@ from meteora.client.core.retry import RETRY_SECONDS, TRANSIENT
 from meteora.client.entries import Condition, Put, Write, absent, entry_of, revision_of, transaction_of
 from meteora.client.errors import Conflict, HistoryGone, LeaseLost, LockBusy, LockLost
 from meteora.client.recipes.blocks import async_block
-from meteora.client.recipes.lease import AsyncLease, HeldLease, grant
+from meteora.client.recipes.lease import AsyncLease, HeldLease, grant, note_cancelled_write
 from meteora.client.recipes.lock_kinds import EXCLUSIVE, Hold, LockKind, describe
 from meteora.client.recipes.watch import watching
-from meteora.errors import OutcomeUnknown, RequestError
+from meteora.errors import RequestError
 from meteora.pb.etcd import rpc_pb2
 
 GUARD_SECONDS: Final = 1.0
@@ -61,8 +61,7 @@ class AsyncLock(AsyncFencedWriter):
         try:
             return await super().transaction(*writes, when=when)
         except asyncio.CancelledError:
-            if isinstance(self.lease, HeldLease):
-                self.lease.unknown = OutcomeUnknown("a write was cancelled: it may have been applied, or may still be")
+            note_cancelled_write(self.lease)
             raise
 
 
