@@ -12,7 +12,7 @@ from threading import Lock
 from typing import Final, NamedTuple
 
 from meteora.state.keyspace.events import changes_since
-from meteora.state.keyspace.reads import View, count_keys
+from meteora.state.keyspace.reads import View, count_keys, pages_of
 from meteora.state.keyspace.records import is_deletion
 from meteora.state.keyspace.store import Revisions
 from meteora.state.keyspace.transaction import is_in_range
@@ -25,6 +25,9 @@ MAX_PLACE_BYTES: Final = 1_024
 
 KEYS_IN_CHANGE: Final = 4
 """Keys that a count passes in the time that it takes to read one change."""
+
+FIRST_PASSED_KEYS: Final = 2_048
+"""Keys that a count passes on its way from an earlier key, before it looks whether fewer are left in its own range."""
 
 
 class Place(NamedTuple):
@@ -60,7 +63,7 @@ class Counts:
             if page is None:
                 count = _moved(view, revisions, place, known.revision, count)
             elif page.key != key:
-                count = max(count - count_keys(view, page.key, key, past), 0)
+                count = _rest(view, page.key, place, past, count)
         if count is None and past:
             count = _moved(view, revisions, place, revisions.latest, count_keys(view, key, end, 0))
         if count is None:
@@ -83,6 +86,20 @@ class Counts:
                 del self._counts[oldest], self._places[bisect_left(self._places, oldest)]
                 if self._last[oldest.key, oldest.end] == oldest:
                     del self._last[oldest.key, oldest.end]
+
+
+def _rest(view: View, first_key: bytes, place: Place, past: int, count: int) -> int:
+    """Return the count of a place from that of an earlier key. The work grows with the smaller of the two parts."""
+
+    def keys_in(key: bytes, end: bytes, limit: int) -> int:
+        return sum([len(page) for page in pages_of(view, key, end, past, frozenset(), limit=limit)])
+
+    limit = FIRST_PASSED_KEYS
+    while (passed := keys_in(first_key, place.key, limit)) == limit:
+        if (left := keys_in(place.key, place.end, limit)) < limit:
+            return left
+        limit *= 4
+    return max(count - passed, 0)
 
 
 def _moved(view: View, revisions: Revisions, place: Place, revision: int, count: int) -> int | None:

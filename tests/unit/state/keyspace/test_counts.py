@@ -34,6 +34,7 @@ def test_counts_are_those_of_a_plain_model(replica, monkeypatch, seed):
     # So a few keys are worth many changes, and some commands are long ones.
     monkeypatch.setattr(counts_module, "KEYS_IN_CHANGE", 0.1)
     monkeypatch.setattr(counts_module, "MAX_COUNTS", 20)
+    monkeypatch.setattr(counts_module, "FIRST_PASSED_KEYS", 1)
     monkeypatch.setattr(store, "LONG_KEYS", 2)
     random, counts = Random(seed), Counts()
     old = dict.fromkeys(random.sample(KEYS, random.choice([0, 5])), b"old")
@@ -83,6 +84,12 @@ def test_lists_at_one_revision_keep_their_own_counts(counted):
     counted(b"k15000")
     found = [counted(key) for key in (b"k00010", b"k15010")]
     assert [(count, steps < first_steps / 50) for count, steps in found] == [(MANY - 10, True), (4_990, True)]
+
+
+def test_count_of_a_few_last_keys_does_not_pass_those_before(counted):
+    _, first_steps = counted()
+    count, steps = counted(b"k19990")
+    assert (count, steps < first_steps / 5) == (10, True)
 
 
 def test_count_after_a_large_revision_is_made_anew(replica, counted):
