@@ -40,10 +40,9 @@ def save(results: Results, path: Path) -> None:
 def _draw_targets(panel: Any, reached: Sequence[tuple[Target, float]]) -> None:
     for place, (target, ratio) in enumerate(reached):
         # Less is better for a latency: so a longer bar is always better.
-        advantage, wanted = (ratio, target.limit) if target.measure.higher_is_better else (1 / ratio, 1 / target.limit)
+        advantage = ratio if target.measure.higher_is_better else 1 / ratio
         panel.barh(place, advantage - 1, left=1, height=0.7, color=COLOURS["meteora" if advantage >= 1 else "redis"])
-        panel.plot([wanted, wanted], [place - 0.45, place + 0.45], color="black", linewidth=2)
-        panel.text(max(advantage, wanted, 1), place, f"  {advantage:.2f}", va="center", fontsize=8)
+        panel.text(max(advantage, 1), place, f"  {advantage:.2f}", va="center", fontsize=8)
     panel.set_xscale("log")
     panel.set_xticks([0.25, 0.5, 1, 2, 4, 8, 16], ["1/4", "1/2", "1", "2", "4", "8", "16"])
     panel.minorticks_off()
@@ -51,7 +50,7 @@ def _draw_targets(panel: Any, reached: Sequence[tuple[Target, float]]) -> None:
     panel.set_yticks(range(len(reached)), [target.name for target, _ in reached], fontsize=8)
     panel.set_ylim(len(reached) - 0.4, -0.6)
     panel.margins(x=0.1)
-    panel.set_xlabel("times as good as the other system, etcd if none is named; black marks: targets", fontsize=8)
+    panel.set_xlabel("times as good as the other system, etcd if none is named", fontsize=8)
 
 
 def _draw_timelines(panel: Any, timelines: Sequence[Timeline]) -> None:

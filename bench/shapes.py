@@ -1,4 +1,12 @@
-"""The server's CPU for a request of each ordinary shape and of their mix: one node, with and without a token."""
+"""The server's CPU for a request of each ordinary shape and of their mix: one node, with and without a token.
+
+CPU is the user and system time of the whole process. Each call has its own deadline, encoded as by Go's gRPC, so nearly
+each one changes the HPACK table. An error or an unexpected reply fails the run. For a call of Meteora's own API, etcd
+gets its equivalent.
+
+A second node serves the plain form of each shape, in turns with the first; equal loads differ by up to 10 %. With
+`--baseline FOLDER`, a third node runs the release that `pip install --no-deps --target FOLDER` has put there.
+"""
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack

@@ -56,7 +56,7 @@ def _targets() -> Iterator[Target]:
     yield target(kubernetes.UPDATES[64], THROUGHPUT, 1.5)
     yield from (target(kubernetes.delay_of(load), P99, 1) for load in kubernetes.UPDATES.values())
     yield target(kubernetes.CATCH_UP, DURATION, 1)
-    reads = kubernetes.LISTS, kubernetes.PAST_LISTS, kubernetes.COUNTS, kubernetes.COLD_GETS
+    reads = kubernetes.LISTS, kubernetes.PAST_LISTS, kubernetes.COUNTS, kubernetes.FIRST_COUNTS, kubernetes.COLD_GETS
     yield from (target(load, THROUGHPUT, 1) for load in reads)
     yield from (target(load, P50, 1) for load in (kubernetes.BESIDE_DELETED, kubernetes.OVER_DELETED))
     yield from (target(kubernetes.get_beside(load), P50, 1) for load in kubernetes.HEAVY)
