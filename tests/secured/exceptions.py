@@ -22,6 +22,7 @@ AS_ROOT = (
     "client/test_mirror.py::test_mirror_that_missed_changes",
     "client/test_undo.py::test_export",
     "client/test_undo.py::test_import_of_the_past",
+    "client/test_undo.py::test_import_of_a_backup",
     "etcd/test_cluster.py",
     "etcd/test_kv.py::test_r7",
     "etcd/test_lease.py::test_l6_new_leader",
