@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final, TypeVar
 
-from meteora.errors import NotApplied, OutcomeUnknown, Overloaded
+from meteora.errors import HistoryGone, NotApplied, OutcomeUnknown, Overloaded
 from meteora.features import LEVEL_OF_COUNTS, LEVEL_OF_REVISIONS
 from meteora.node.cluster.releases import FeatureLevel
 from meteora.node.disk.disk_space import SpaceMonitor
@@ -170,7 +170,7 @@ async def before_retry(read: Callable[[], Awaitable[_T]]) -> _T:
     """Run a read that checks a retried write. If it fails, the outcome of the write is unknown."""
     try:
         return await read()
-    except (NotApplied, Overloaded) as cause:
+    except (HistoryGone, NotApplied, Overloaded) as cause:
         raise OutcomeUnknown(f"{cause}; an earlier attempt may have been applied") from None
 
 
