@@ -136,7 +136,8 @@ def test_compacted_past_names_its_causes_and_the_backup(run, client):
     client.compact(client.put("a", "2"))
     for words in (("get", "a", "--revision", revision), ("export", "--revision", revision), ("undo", revision + 1)):
         status, _, error = run(*words)
-        assert (status, "--from-backup" in error, "quota" in error) == (1, True, True)
+        assert status == 1
+        assert [each for each in ("--history", "quota", "Compact", "--from-backup") if each not in error] == []
     with pytest.raises(HistoryGone, match=r"is before the history.*--from-backup"):
         client.get("a", at="1h ago")
     assert [each.revision for each in client.history(prefix="")] == [revision + 1]
