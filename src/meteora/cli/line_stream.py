@@ -15,6 +15,7 @@ READ_BYTES: Final = 256 * 1024
 """Bytes per read."""
 
 _BACKUP_BEGINNING: Final = b"meteora-backup-"
+"""A backup of any format begins with these bytes: see `meteora.state.backup`."""
 
 
 class LineStream:

@@ -50,7 +50,7 @@ TURN_SECONDS: Final = 2.0
 """Seconds that an update of a key waits for others by the same client. If no node answers, all learn it together."""
 
 MAJORITY_RUNS: Final = "a majority of the nodes runs"
-"""What the user should check if nodes answer, but serve nothing."""
+"""The error asks the user to check this if nodes answer, but serve nothing."""
 
 
 class Attempt(NamedTuple):

@@ -26,7 +26,7 @@ A request makes none that stays; but a few hundred requests under way are a few 
 SWITCH_SECONDS = 0.0001
 """How long a thread that has come back from the disk waits for a busy event loop. With Python's own 5 ms each round of
 the log spent most of its time waiting for its turn: 13,600 puts a second in the median of 8 runs, and 15,300 with this,
-in turns on one node."""
+in turns on one node. `Throttle.hurried` raises it during urgent work."""
 
 _log = get_logger("config")
 
