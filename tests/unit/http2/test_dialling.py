@@ -150,3 +150,18 @@ def test_protocol_hears_of_the_end_if_its_dialler_is_cancelled(run: Loops) -> No
 
     attempt: asyncio.Task[None]
     run(story())
+
+
+def test_socket_forgets_its_descriptor_if_its_dialler_is_cancelled(run: Loops) -> None:
+    """Else it closes that number again when it is collected, and another file may have the number by then."""
+
+    async def story() -> None:
+        with socket.create_server((HOSTS[0], 0)) as listener:
+            connected = await first_to_connect([(V4, listener.getsockname())])
+            attempt = asyncio.create_task(connect_protocol(asyncio.Protocol(), connected))
+            asyncio.get_running_loop().call_soon(attempt.cancel)
+            await asyncio.wait([attempt])
+            assert attempt.cancelled()
+            assert connected.detach() == -1
+
+    run(story())
