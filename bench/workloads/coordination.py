@@ -169,13 +169,21 @@ class _Lock:
         fence = claim.header.revision
         before = {**self._oldest, "sort_order": etcd.RangeRequest.DESCEND, "max_create_revision": fence - 1}
         while (older := await store.range(**before)).kvs:
-            await watches.write(watch_request(key=older.kvs[0].key, start_revision=older.header.revision + 1))
-            while not (response := await watches.read()).events:
-                pass
-            await watches.write(etcd.WatchRequest(cancel_request=etcd.WatchCancelRequest(watch_id=response.watch_id)))
+            await _until_changed(watches, older.kvs[0].key, older.header.revision)
         expect(fence > self._fence, True, "the holders come in the order of their claims")
         self._fence = fence
         await store.delete(key=key)
+
+
+async def _until_changed(watches: Any, key: bytes, revision: int) -> None:
+    """Watch a key up to its first change after a revision. The stream may still have events of an earlier watch."""
+    await watches.write(watch_request(key=key, start_revision=revision + 1))
+    while not (created := await watches.read()).created:
+        pass
+    while not (response := await watches.read()).events:
+        pass
+    expect(response.watch_id, created.watch_id, "the watch of an event")
+    await watches.write(etcd.WatchRequest(cancel_request=etcd.WatchCancelRequest(watch_id=created.watch_id)))
 
 
 class _Queue:
