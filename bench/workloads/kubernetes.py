@@ -90,7 +90,7 @@ class _Objects:
             self._revisions[numbers.start : numbers.stop] = [response.header.revision] * len(numbers)
             requests.append(0)
 
-        await self._store.put(key=NODES + b"a")
+        await self._store.put(key=NODES + b"a", value=self._value())
         async with self._turn.measured(FILL) as requests:
             await for_each(range(0, self._count, KEYS_AT_ONCE), create, 4)
 
@@ -178,10 +178,11 @@ class _Objects:
         turn.sample[LARGE_DELETE, LONGEST] = milliseconds_at(1, latencies)
         batches = (keys[first : min(first + KEYS_AT_ONCE, half)] for first in range(0, half, KEYS_AT_ONCE))
         await for_each(batches, lambda batch: store.txn(success=map(delete_op, batch)), 4)
-        # The order keeps both ranges out of Meteora's cache.
+        # An order and a long value keep a range out of Meteora's cache, so that each read scans it.
+        await store.put(key=keys[-1], value=self._value())
         by_age = {"sort_target": etcd.RangeRequest.CREATE, "sort_order": etcd.RangeRequest.ASCEND}
         await turn.load(BESIDE_DELETED, partial(self._count_of, NODES, 1, **by_age), 1)
-        await turn.load(OVER_DELETED, partial(self._count_of, PODS, 0, **by_age), 1)
+        await turn.load(OVER_DELETED, partial(self._count_of, PODS, 1, **by_age), 1)
 
 
 class _Pager:
