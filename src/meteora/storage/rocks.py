@@ -4,7 +4,7 @@ Rule: nothing else imports rocksdict, because rocksdict has edges that give wron
 knows them, and a test for each (tests/unit/storage/test_rocks.py) tells when a new version changes one:
 
 - the bounds of an iterator are borrowed, not copied, and the lower one sets the upper: a `_Cursor` keeps its upper
-  bound alive, and has no lower one;
+  bound alive, and has no lower one; a `View` relies on this to move the bound;
 - its own iterators end at a corrupt block as if there were no more: `Scan` asks for the status before it believes in
   an end;
 - the iterators of its snapshots show later writes: a `View` has ordinary ones, made before any later write;
@@ -22,6 +22,7 @@ some 10 ms. Any thread may call anything, but `close` wants to be alone, and a `
 
 from __future__ import annotations
 
+import ctypes
 import math
 import os
 import sys
@@ -80,8 +81,8 @@ MAX_SKIPPED: Final = 100
 MAX_SCANS_OF_VIEW: Final = 6
 """Scans of one view that may be open at a time. Reads need up to three; a view makes an iterator for each at once."""
 
-MAX_KEPT_CURSORS: Final = 8
-"""Iterators with a bound that a view keeps for later scans."""
+LIMIT_BYTES: Final = 256
+"""The length of the bounds of a view's iterators. No key may begin with so many bytes 0xff."""
 
 COUNTED_IN_STEP: Final = 256
 """Pairs that `View.count` passes in one go: some 0.1 ms."""
@@ -198,6 +199,21 @@ def _cursor(database: Rdict, bound: bytes | None, *, fills_cache: bool, max_skip
     return _Cursor(database.iter(options), bound)
 
 
+def _limit(upper: bytes) -> bytes:
+    """Return the first key of `LIMIT_BYTES` that is not below `upper`, or the last one."""
+    if len(upper) <= LIMIT_BYTES:
+        return upper.ljust(LIMIT_BYTES, b"\x00")
+    return min(int.from_bytes(upper[:LIMIT_BYTES]) + 1, 256**LIMIT_BYTES - 1).to_bytes(LIMIT_BYTES)
+
+
+def _overwrite(bound: bytes, limit: bytes) -> None:
+    """Change a bound in place, since its iterator has only its address. RocksDB allows that before a seek."""
+    ctypes.cast(ctypes.c_char_p(bound), _LimitPointer).contents.raw = limit
+
+
+_LimitPointer: Final = ctypes.POINTER(ctypes.c_char * LIMIT_BYTES)
+
+
 class Scan(Iterator[tuple[bytes, bytes]]):
     """The (key, value) pairs with lower <= key < upper, ascending, or descending if `backwards`.
 
@@ -223,7 +239,9 @@ class Scan(Iterator[tuple[bytes, bytes]]):
         # last one that the caller wants. An iterator without a key must not move: it would crash.
         moves = chain([None], iter(iterator.prev if backwards else iterator.next, False))
         keys: Iterator[bytes] = map(itemgetter(1), zip(moves, iter(iterator.key, None), strict=False))
-        self._keys = keys if cursor.bound else takewhile(lower.__le__ if backwards else upper.__gt__, keys)
+        if backwards:
+            keys = takewhile(lower.__le__, keys)
+        self._keys = keys if backwards or cursor.bound == upper else takewhile(upper.__gt__, keys)
         self._pairs: Iterator[tuple[bytes, bytes]] = zip(self._keys, iter(iterator.value, None), strict=False)
 
     def __next__(self) -> tuple[bytes, bytes]:
@@ -275,41 +293,27 @@ class Scan(Iterator[tuple[bytes, bytes]]):
 class View:
     """A database as it was when the view was made, for as many reads as belong together. For one thread.
 
-    An iterator gets its bound, and its instant, when it is made. So a scan has a bound if nothing was written since the
-    view was made, or if an earlier scan had the same. Else it takes a spare iterator without one.
+    An iterator gets its instant, and the length of its bound, when it is made. So a view makes all of them at once, and
+    a scan moves the bound of one to the end of its range, or just behind that.
     """
 
-    __slots__ = (
-        "__weakref__",
-        "_database",
-        "_fills_cache",
-        "_kept",
-        "_number",
-        "_on_scan",
-        "_path",
-        "_scans",
-        "_snapshot",
-        "_spare",
-    )
+    __slots__ = ("__weakref__", "_database", "_on_scan", "_path", "_scans", "_snapshot", "_spare")
 
     def __init__(self, path: Path, database: Rdict, on_scan: Callable[[], None], *, fills_cache: bool) -> None:
         """Use `Rocks.view`."""
         self._on_scan = on_scan
         self._path = path
         self._database = database
-        self._fills_cache = fills_cache
         self._scans: WeakSet[Scan] = WeakSet()
-        self._kept: dict[bytes, _Cursor] = {}
         while True:
-            self._number = database.latest_sequence_number()
+            number = database.latest_sequence_number()
             self._snapshot: Snapshot | None = database.snapshot()
-            self._spare = [_cursor(database, None, fills_cache=fills_cache) for _ in range(MAX_SCANS_OF_VIEW)]
+            self._spare = [
+                _cursor(database, bytes(LIMIT_BYTES), fills_cache=fills_cache) for _ in range(MAX_SCANS_OF_VIEW)
+            ]
             # Another thread may have written in between.
-            if self._is_latest():
+            if database.latest_sequence_number() == number:
                 return
-
-    def _is_latest(self) -> bool:
-        return self._database.latest_sequence_number() == self._number
 
     def get(self, key: bytes) -> bytes | None:
         """The value of `key`, None if there is none."""
@@ -332,13 +336,17 @@ class View:
         return [self.get(key) if value is None else value for key, value in zip(keys, values, strict=True)]
 
     def scan(self, lower: bytes, upper: bytes, *, backwards: bool = False) -> Scan:
-        """As `Rocks.scan`. May raise `InvariantViolation` if `MAX_SCANS_OF_VIEW` are open already."""
+        """As `Rocks.scan`. Raises `InvariantViolation` if `MAX_SCANS_OF_VIEW` are open already."""
         self._open()
+        ensure(bool(self._spare), "more than {} scans of a view at a time", MAX_SCANS_OF_VIEW)
+        cursor = self._spare.pop()
+        assert cursor.bound is not None
+        _overwrite(cursor.bound, _limit(upper))
         try:
-            scan = Scan(self._path, self._take(None if backwards else upper), lower, upper, backwards)
+            scan = Scan(self._path, cursor, lower, upper, backwards)
         except Exception as error:
             raise _classified(error, self._path) from error
-        scan.release = self._release
+        scan.release = self._spare.append
         self._on_scan()
         self._scans.add(scan)
         return scan
@@ -349,34 +357,22 @@ class View:
 
     def count(self, lower: bytes, upper: bytes, step: Callable[[], None] = lambda: None) -> int:
         """Return how many pairs there are with lower <= key < upper. Calls `step` after each `COUNTED_IN_STEP`."""
+        # Up to an iterator's own bound no key has to be compared, which saves a fifth of the time.
+        limit = _limit(upper)
+        return self._count(lower, limit, step) - self._count(upper, limit, step) if lower < upper else 0
+
+    def _count(self, lower: bytes, upper: bytes, step: Callable[[], None]) -> int:
         scan, count = self.scan(lower, upper), 0
         while (passed := scan.skip(COUNTED_IN_STEP)) == COUNTED_IN_STEP:
             count += passed
             step()
         return count + passed
 
-    def _take(self, bound: bytes | None) -> _Cursor:
-        if bound in self._kept:
-            return self._kept.pop(bound)
-        if bound is not None and self._is_latest():
-            cursor = _cursor(self._database, bound, fills_cache=self._fills_cache)
-            if self._is_latest():
-                return cursor
-        ensure(bool(self._spare), "more than {} scans of a view at a time", MAX_SCANS_OF_VIEW)
-        return self._spare.pop()
-
-    def _release(self, cursor: _Cursor) -> None:
-        if cursor.bound is None:
-            self._spare.append(cursor)
-        elif len(self._kept) < MAX_KEPT_CURSORS:
-            self._kept[cursor.bound] = cursor
-
     def close(self) -> None:
         """Let go of the database, and end the scans. Reading on raises `InvariantViolation`."""
         for scan in list(self._scans):
             scan.close()
         self._spare.clear()
-        self._kept.clear()
         self._snapshot = None
 
     def _open(self) -> Snapshot:

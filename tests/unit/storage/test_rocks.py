@@ -23,6 +23,7 @@ from meteora.storage.rocks import (
     CORRUPTION_ADVICE,
     INFO_LOGS_KEPT,
     KEY_VALUE,
+    LIMIT_BYTES,
     RAFT_LOG,
     Profile,
     Rocks,
@@ -278,10 +279,48 @@ def test_reads_pass_no_deleted_pairs_beyond_their_range(tmp_path: Path, monkeypa
         rocks.write(batch)
         bounds = b"", numbered_key(1)
         with closing(rocks.view()) as view:
-            assert len(view.page(*bounds, 5)) == len(list(rocks.scan(*bounds))) == 1
             fill(rocks, 1)
+            assert len(view.page(*bounds, 5)) == len(list(rocks.scan(*bounds))) == 1
             assert view.count(*bounds) == 1
         assert int(options.get_statistics().split("rocksdb.number.iter.skip COUNT : ")[1].split()[0]) < 10
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_scans_of_one_view_with_any_bounds_are_those_of_a_plain_model(rocks: Rocks, seed: int) -> None:
+    """They share iterators, whose bounds change. The pairs are in memory and in tables of several levels."""
+    chance, model = random.Random(seed), {}
+
+    def any_key() -> bytes:
+        start = chance.choice([b"a", b"b" * (LIMIT_BYTES - 3), b"c" * (LIMIT_BYTES + 1)])
+        return start + bytes(chance.choices(b"\x00\x01\x7f\xff", k=chance.randrange(7)))
+
+    for step in range(4):
+        batch, (lower, upper) = WriteBatch(), sorted([any_key(), any_key()])
+        batch.delete_range(lower, upper)
+        model = {key: value for key, value in model.items() if not lower <= key < upper}
+        for key in [any_key() for _ in range(1_500)]:
+            model[key] = chance.randbytes(200)
+            batch.put(key, model[key])
+        for key in chance.sample(sorted(model), 200):
+            del model[key]
+            batch.delete(key)
+        rocks.write(batch)
+        if step < 3:
+            rocks.flush()
+        if step == 0:
+            rocks.merge(*EVERYTHING)
+    pairs = sorted(model.items())
+    with closing(rocks.view()) as view:
+        batch = WriteBatch()
+        batch.delete_range(*EVERYTHING)
+        rocks.write(batch)
+        for _ in range(200):
+            lower, upper, count = any_key(), any_key(), chance.choice([1, 30, 10_000])
+            wanted = [pair for pair in pairs if lower <= pair[0] < upper]
+            assert view.page(lower, upper, count) == wanted[:count]
+            assert view.count(lower, upper) == len(wanted)
+            if chance.random() < 0.3:
+                assert view.scan(lower, upper, backwards=True).page(count) == wanted[::-1][:count]
 
 
 def test_view_has_a_fixed_value_that_is_deleted_since(rocks: Rocks) -> None:
