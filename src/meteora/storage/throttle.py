@@ -23,7 +23,11 @@ URGENT_SLICE_SECONDS: Final = 0.001
 URGENT_PAUSE_SECONDS: Final = 0.00005
 """The same for work that requests wait for: long enough for the loop to take the GIL."""
 
-URGENT_SWITCH_SECONDS: Final = 0.002
+MAX_URGENT_SLICE_SECONDS: Final = 0.004
+"""Beside a busy loop a pause takes longer than it should. The next slice is then twice that pause, up to this: else the
+work would get little of the time. Requests wait longer than this on such a node anyway."""
+
+URGENT_SWITCH_SECONDS: Final = 0.006
 """The least switch interval beside such work, so that it ends its slices by itself. With a node's usual interval a busy
 loop takes the GIL away at once, and the work spends most of its time waiting for a core."""
 
@@ -41,12 +45,14 @@ class Throttle:
     def __init__(self) -> None:
         self._abandoned = threading.Event()
         self._pause_at: float | None = None
-        self._slice_seconds, self._pause_seconds = SLICE_SECONDS, PAUSE_SECONDS
+        self._slice_seconds = self._max_slice_seconds = SLICE_SECONDS
+        self._pause_seconds = PAUSE_SECONDS
 
     @contextmanager
     def hurried(self) -> Iterator[None]:
         """Take more of the time, because requests wait for this work. Enter it on the loop, around the work."""
         self._slice_seconds, self._pause_seconds = URGENT_SLICE_SECONDS, URGENT_PAUSE_SECONDS
+        self._max_slice_seconds = MAX_URGENT_SLICE_SECONDS
         if not Throttle._urgent_count:
             Throttle._usual_switch_seconds = sys.getswitchinterval()
             sys.setswitchinterval(max(Throttle._usual_switch_seconds, URGENT_SWITCH_SECONDS))
@@ -71,8 +77,10 @@ class Throttle:
         """Let others run now, as after a part that took long. Raises `Abandoned`."""
         if self._abandoned.is_set():
             raise Abandoned
+        began_at = time.perf_counter()
         time.sleep(self._pause_seconds)
-        self._pause_at = time.perf_counter() + self._slice_seconds
+        now = time.perf_counter()
+        self._pause_at = now + min(max(2 * (now - began_at), self._slice_seconds), self._max_slice_seconds)
 
     def pause_while(self, holds: Callable[[], bool]) -> None:
         """Let others run until a condition does not hold. Raises `Abandoned`."""
