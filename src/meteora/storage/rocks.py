@@ -81,8 +81,9 @@ MAX_SKIPPED: Final = 100
 MAX_SCANS_OF_VIEW: Final = 6
 """Scans of one view that may be open at a time. Reads need up to three; a view makes an iterator for each at once."""
 
-LIMIT_BYTES: Final = 256
-"""The length of the bounds of a view's iterators. No key may begin with so many bytes 0xff."""
+LIMIT_BYTES: Final = 4_096
+"""The length of the bounds of a view's iterators. A scan passes the deleted keys behind its range that share so many
+bytes with its end. No key may begin with so many bytes 0xff."""
 
 COUNTED_IN_STEP: Final = 256
 """Pairs that `View.count` passes in one go: some 0.1 ms."""
@@ -203,7 +204,7 @@ def _limit(upper: bytes) -> bytes:
     """Return the first key of `LIMIT_BYTES` that is not below `upper`, or the last one."""
     if len(upper) <= LIMIT_BYTES:
         return upper.ljust(LIMIT_BYTES, b"\x00")
-    return min(int.from_bytes(upper[:LIMIT_BYTES]) + 1, 256**LIMIT_BYTES - 1).to_bytes(LIMIT_BYTES)
+    return min(int.from_bytes(upper[:LIMIT_BYTES]) + 1, (1 << 8 * LIMIT_BYTES) - 1).to_bytes(LIMIT_BYTES)
 
 
 def _overwrite(bound: bytes, limit: bytes) -> None:
@@ -358,7 +359,7 @@ class View:
     def count(self, lower: bytes, upper: bytes, step: Callable[[], None] = lambda: None) -> int:
         """Return how many pairs there are with lower <= key < upper. Calls `step` after each `COUNTED_IN_STEP`."""
         # Up to an iterator's own bound no key has to be compared, which saves a fifth of the time.
-        limit = _limit(upper)
+        limit = upper.ljust(LIMIT_BYTES, b"\x00")
         return self._count(lower, limit, step) - self._count(upper, limit, step) if lower < upper else 0
 
     def _count(self, lower: bytes, upper: bytes, step: Callable[[], None]) -> int:

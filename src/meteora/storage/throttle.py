@@ -24,8 +24,8 @@ URGENT_PAUSE_SECONDS: Final = 0.00005
 """The same for work that requests wait for: long enough for the loop to take the GIL."""
 
 MAX_URGENT_SLICE_SECONDS: Final = 0.004
-"""Beside a busy loop a pause takes longer than it should. The next slice is then twice that pause, up to this: else the
-work would get little of the time. Requests wait longer than this on such a node anyway."""
+"""Beside a busy loop a pause takes longer than it should. The next slice is then twice that pause: else the work would
+get little of the time. This is the limit for all urgent work together."""
 
 URGENT_SWITCH_SECONDS: Final = 0.006
 """The least switch interval beside such work, so that it ends its slices by itself. With a node's usual interval a busy
@@ -45,8 +45,8 @@ class Throttle:
     def __init__(self) -> None:
         self._abandoned = threading.Event()
         self._pause_at: float | None = None
-        self._slice_seconds = self._max_slice_seconds = SLICE_SECONDS
-        self._pause_seconds = PAUSE_SECONDS
+        self._slice_seconds, self._pause_seconds = SLICE_SECONDS, PAUSE_SECONDS
+        self._max_slice_seconds = 0.0
 
     @contextmanager
     def hurried(self) -> Iterator[None]:
@@ -80,7 +80,8 @@ class Throttle:
         began_at = time.perf_counter()
         time.sleep(self._pause_seconds)
         now = time.perf_counter()
-        self._pause_at = now + min(max(2 * (now - began_at), self._slice_seconds), self._max_slice_seconds)
+        longer_seconds = min(2 * (now - began_at), self._max_slice_seconds / max(Throttle._urgent_count, 1))
+        self._pause_at = now + max(self._slice_seconds, longer_seconds)
 
     def pause_while(self, holds: Callable[[], bool]) -> None:
         """Let others run until a condition does not hold. Raises `Abandoned`."""
