@@ -64,6 +64,9 @@ LEVEL_OF_TIMELINE: Final = 3
 LEVEL_OF_COUNTS: Final = 3
 """A compare of the number of keys in a range."""
 
+LEVEL_OF_ROUNDS: Final = 3
+"""Rounds change no format. The level tells clients that all members serve them."""
+
 LEVEL_OF_UNDO: Final = 3
 """A compare of the last change of a key, which may be its deletion."""
 

@@ -35,6 +35,7 @@ from meteora.pb.auth_pb2_grpc import add_AuthServiceServicer_to_server
 from meteora.pb.etcd.copy_pb2_grpc import add_CopyServiceServicer_to_server
 from meteora.pb.etcd.election_pb2_grpc import add_ElectionServicer_to_server
 from meteora.pb.etcd.lock_pb2_grpc import add_LockServicer_to_server
+from meteora.pb.etcd.round_pb2_grpc import add_RoundServiceServicer_to_server
 from meteora.pb.etcd.rpc_pb2_grpc import (
     add_AuthServicer_to_server,
     add_ClusterServicer_to_server,
@@ -91,6 +92,7 @@ from meteora.server.services.meteora.peer_service import PeerService
 from meteora.server.services.meteora.raft_service import RaftService
 from meteora.server.services.meteora.reflection import reflection_of
 from meteora.server.services.meteora.replies import Replies
+from meteora.server.services.meteora.round_service import RoundService
 from meteora.server.startup import (
     confirm_membership,
     ensure_member,
@@ -155,6 +157,7 @@ _OF_MAJORITY = (
     "v3lockpb.Lock",
     "v3electionpb.Election",
     "meteora.history.HistoryService",
+    "meteora.round.RoundService",
 )
 """Services that a node without a majority can't serve. Each of the others has a method that any node answers."""
 
@@ -504,7 +507,9 @@ class Server:
     def _register_etcd(self, port: PolicyServer, administration: Administration) -> None:
         node, cluster, cluster_id = self.node, self._cluster, self._cluster.cluster_id
         sizes = self._config.max_request_bytes, self._config.max_buffered_bytes
-        port.serve(add_KVServicer_to_server, EtcdKvService(node, cluster_id, *sizes))
+        kv = EtcdKvService(node, cluster_id, *sizes)
+        port.serve(add_KVServicer_to_server, kv)
+        port.serve(add_RoundServiceServicer_to_server, RoundService(kv))
         self._lease_service = LeaseService(node, cluster_id, self._lease_requests(), self._config.max_buffered_bytes)
         port.serve(add_LeaseServicer_to_server, self._lease_service)
         watch_service = WatchService(node, cluster_id)

@@ -13,6 +13,7 @@ from meteora.errors import NotApplied
 from meteora.node import Node
 from meteora.pb import peer_pb2
 from meteora.pb.auth_pb2_grpc import add_AuthServiceServicer_to_server
+from meteora.pb.etcd.round_pb2_grpc import add_RoundServiceServicer_to_server
 from meteora.pb.etcd.rpc_pb2_grpc import (
     add_AuthServicer_to_server,
     add_KVServicer_to_server,
@@ -39,6 +40,7 @@ from meteora.server.services.meteora.history_service import HistoryService
 from meteora.server.services.meteora.kv_service import KvService
 from meteora.server.services.meteora.raft_service import RaftService
 from meteora.server.services.meteora.replies import Replies
+from meteora.server.services.meteora.round_service import RoundService
 from meteora.testing.cluster import Cluster, Machine
 from meteora.testing.network import ConnectionRefused
 
@@ -126,7 +128,9 @@ class Api:
         port = PolicyServer(self, policy, takes_members=False)  # type: ignore[arg-type]  # it registers handlers alone
         port.serve(add_RaftServiceServicer_to_server, RaftService(node, machine.membership(), replies))
         port.serve(add_KvServiceServicer_to_server, KvService(node, replies))
-        port.serve(add_KVServicer_to_server, EtcdKvService(node, cluster.cluster_id, DEFAULT_MAX_REQUEST_BYTES))
+        kv = EtcdKvService(node, cluster.cluster_id, DEFAULT_MAX_REQUEST_BYTES)
+        port.serve(add_KVServicer_to_server, kv)
+        port.serve(add_RoundServiceServicer_to_server, RoundService(kv))
         port.serve(add_HistoryServiceServicer_to_server, HistoryService(node))
         port.serve(add_LeaseServicer_to_server, LeaseService(node, cluster.cluster_id, self.leases))
         port.serve(add_WatchServicer_to_server, WatchService(node, cluster.cluster_id))

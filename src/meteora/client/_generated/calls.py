@@ -109,18 +109,16 @@ class Calls:
     def write(
         self,
         method: Method[RequestT, AnswerT],
-        request: RequestT,
+        request: RequestT | Callable[[], RequestT],
         timeout_seconds: float | None = None,
-        adapt: Callable[[RequestT], RequestT] = lambda request: request,
     ) -> AnswerT:
         """Return the reply to a write by etcd's API. It is applied once, however often it is sent.
 
-        Each attempt sends what `adapt` makes of the request at that instant.
+        If `request` is a function, each attempt sends what that returns at its instant.
         """
+        make = request if callable(request) else lambda: request
         with self.request_ids.issue() as name:
-            return self.call(
-                method, lambda _: adapt(request), timeout_seconds, lambda retry: (request_id_header(name(retry)),)
-            )
+            return self.call(method, lambda _: make(), timeout_seconds, lambda retry: (request_id_header(name(retry)),))
 
     def call(
         self,

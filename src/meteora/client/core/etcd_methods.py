@@ -5,7 +5,7 @@ from typing import Final, TypeVar
 
 from meteora.client.core.methods import MemberReply, Method, ReplyT, RequestT, path_of
 from meteora.pb import history_pb2, maintenance_pb2
-from meteora.pb.etcd import copy_pb2, rpc_pb2
+from meteora.pb.etcd import copy_pb2, round_pb2, rpc_pb2
 
 EtcdResponse = (
     rpc_pb2.RangeResponse
@@ -21,7 +21,12 @@ EtcdResponse = (
 """Responses to single requests. The header of each has the node's term."""
 
 PlainReply = (
-    history_pb2.HistoryReply | history_pb2.PlanUndoReply | history_pb2.UndoReply | maintenance_pb2.RevisionTimesReply
+    history_pb2.HistoryReply
+    | history_pb2.PlanUndoReply
+    | history_pb2.UndoReply
+    | maintenance_pb2.RevisionTimesReply
+    | round_pb2.EnterReply
+    | round_pb2.LeaveReply
 )
 """Replies that tell nothing about the cluster."""
 
@@ -88,6 +93,18 @@ REVISION_TIMES: Final = Method(
     maintenance_pb2.RevisionTimesReply,
     needs_revisions=True,
 )
+
+
+def _of_rounds(
+    method: str, name: str, request: type[RequestT], reply: type[ReplyT], *, is_write: bool = False
+) -> Method[RequestT, ReplyT]:
+    path = path_of(round_pb2.DESCRIPTOR, "RoundService", method)
+    return Method(path, name, request, reply, is_write=is_write, needs_revisions=True)
+
+
+ENTER_ROUND: Final = _of_rounds("Enter", "wait for a round", round_pb2.EnterReq, round_pb2.EnterReply)
+ROUND_TRANSACTION: Final = _of_rounds("Commit", "transaction", round_pb2.CommitReq, rpc_pb2.TxnResponse, is_write=True)
+LEAVE_ROUND: Final = _of_rounds("Leave", "end of a round", round_pb2.Ticket, round_pb2.LeaveReply)
 COPY: Final = Method(
     path_of(copy_pb2.DESCRIPTOR, "CopyService", "Copy"),
     "copy",

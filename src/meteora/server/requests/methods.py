@@ -74,6 +74,8 @@ _OF_AUTH: Final = {
 }
 """The methods of both services of users and roles."""
 
+_OF_ROUNDS: Final = frozenset({"Enter", "Commit", "Leave"})
+
 SERVICES: Final[Mapping[str, Service]] = {
     "meteora.kv.KvService": Service(
         {"Get": Needs.KEYS, "Put": Needs.KEYS, "Delete": Needs.KEYS, "Batch": Needs.KEYS},
@@ -120,6 +122,7 @@ SERVICES: Final[Mapping[str, Service]] = {
         },
         encoded=frozenset({"RangeStream"}),
     )._replace(fast=frozenset({"Range", "Put", "DeleteRange", "Txn"})),
+    "meteora.round.RoundService": _of_etcd(dict.fromkeys(_OF_ROUNDS, Needs.KEYS))._replace(fast=_OF_ROUNDS),
     "etcdserverpb.Lease": _of_etcd(
         {
             "LeaseGrant": Needs.LOGIN,
@@ -164,7 +167,7 @@ SERVICES: Final[Mapping[str, Service]] = {
 _UNAUDITED: Final = frozenset(
     {"Get", "Range", "RangeStream", "Watch", "Leader", "Observe", "LeaseKeepAlive", "LeaseTimeToLive", "LeaseLeases"}
     | {"Status", "NodeStatus", "AuthStatus", "MemberList", "Meet", "Leases", "ServerReflectionInfo"}
-    | {"History", "PlanUndo", "RevisionTimes", "Usage"}
+    | {"History", "PlanUndo", "RevisionTimes", "Usage", "Enter", "Leave"}
 )
 """Methods that only read, or renew a lease, and are no administration. The audit log has all others."""
 

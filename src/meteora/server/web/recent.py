@@ -26,6 +26,7 @@ _REQUESTS: Final = (
     "/v3lockpb.Lock/Unlock",
     *(f"/v3electionpb.Election/{each}" for each in ("Proclaim", "Leader", "Resign")),
     "/meteora.copy.CopyService/",
+    "/meteora.round.RoundService/Commit",
 )
 """Beginnings of the paths of clients' requests. Calls that last or wait on purpose would distort the request time."""
 

@@ -1,0 +1,150 @@
+"""The rounds of one prefix: programs get its ticket one after another, and their transactions are proposed together.
+
+Rules:
+
+- A round only orders attempts. The compares of its transactions keep the keys right, with or without it.
+- A round ends when nobody waits, so a lone program never waits for company.
+- A round begins when the one before is applied. So its programs know all other writes from their watches.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Iterator
+from typing import Any, Final, NamedTuple
+
+from meteora.errors import NotApplied
+from meteora.pb.etcd import round_pb2, rpc_pb2
+from meteora.rpc.host import Step, Wait
+from meteora.state.result import WriteResult
+
+ROUND_SECONDS: Final = 0.02
+"""Seconds that a transaction waits for later ones at most."""
+
+ROUND_BYTES: Final = 64 << 10
+"""Bytes of transactions from which a round ends: each later program would get all of them."""
+
+TICKET_SECONDS: Final = 0.2
+"""Seconds after which a program loses the ticket, and after which a prefix without programs is forgotten."""
+
+
+class _Waiter(NamedTuple):
+    reply: "asyncio.Future[round_pb2.EnterReply]"
+    is_alone: bool
+
+
+class _Held(NamedTuple):
+    transaction: rpc_pb2.TxnRequest
+    propose: Callable[[], Step]
+    proposed: "asyncio.Future[Step]"
+
+
+class Rounds:
+    """The programs that wait for one prefix, and the transactions of its present round."""
+
+    def __init__(self, prefix: bytes, numbers: Iterator[int], forget: Callable[[], object]) -> None:
+        """`numbers` are those of tickets, and never 0. `forget` is called when this object is no longer in use."""
+        self._prefix = prefix
+        self._numbers = numbers
+        self._forget = forget
+        self._loop = asyncio.get_running_loop()
+        self._waiting: deque[_Waiter] = deque()
+        self._ticket = 0
+        """The number that a program holds; 0 if none does."""
+        self._is_alone = False
+        """Whether the program that got the last ticket needs a round of its own."""
+        self._held: list[_Held] = []
+        self._held_bytes = 0
+        self._unapplied = 0
+        """Transactions that were proposed, and have no result yet."""
+        self._revision = 0
+        self._round_timer: asyncio.TimerHandle | None = None
+        self._ticket_timer: asyncio.TimerHandle | None = None
+
+    def enter(self, deadline: float, *, is_alone: bool) -> "asyncio.Future[round_pb2.EnterReply]":
+        """Queue a program for the ticket. The future raises `NotApplied` at the deadline, in the loop's time."""
+        reply: asyncio.Future[round_pb2.EnterReply] = self._loop.create_future()
+        self._waiting.append(_Waiter(reply, is_alone))
+        self._advance()
+        if not reply.done():
+            timer = self._loop.call_at(deadline, _give_up, reply)
+            reply.add_done_callback(lambda _: timer.cancel())
+        return reply
+
+    def is_held_by(self, number: int) -> bool:
+        """Return whether a ticket is still valid."""
+        return number == self._ticket != 0
+
+    def hold(self, transaction: rpc_pb2.TxnRequest, propose: Callable[[], Step]) -> Step:
+        """Take the transaction of the ticket's holder, and call `propose` at the end of the round."""
+        proposed: asyncio.Future[Step] = self._loop.create_future()
+        self._held.append(_Held(transaction, propose, proposed))
+        self._held_bytes += transaction.ByteSize()
+        self.pass_on()
+        if self._held and self._round_timer is None:
+            self._round_timer = self._loop.call_later(ROUND_SECONDS, self._expire_round)
+        return Wait(proposed, lambda step: step)
+
+    def pass_on(self) -> None:
+        """End the ticket of its holder."""
+        self._ticket = 0
+        self._advance()
+
+    def _advance(self) -> None:
+        waiting = self._waiting
+        while waiting and waiting[0].reply.done():
+            waiting.popleft()
+        if self._ticket or self._unapplied:
+            return
+        self._time_ticket()
+        if self._held and (not waiting or waiting[0].is_alone or self._is_alone or self._held_bytes >= ROUND_BYTES):
+            self._end_round()
+        if waiting and not self._unapplied:
+            reply, self._is_alone = waiting.popleft()
+            self._ticket = next(self._numbers)
+            ticket = round_pb2.Ticket(prefix=self._prefix, number=self._ticket)
+            earlier = [each.transaction for each in self._held]
+            reply.set_result(round_pb2.EnterReply(ticket=ticket, revision=self._revision, earlier=earlier))
+
+    def _time_ticket(self) -> None:
+        if self._ticket_timer is not None:
+            self._ticket_timer.cancel()
+        self._ticket_timer = self._loop.call_later(TICKET_SECONDS, self._expire_ticket)
+
+    def _expire_ticket(self) -> None:
+        if self._ticket or self._unapplied or self._held:
+            self.pass_on()
+        else:
+            self._forget()
+
+    def _expire_round(self) -> None:
+        self._end_round()
+        self._advance()
+
+    def _end_round(self) -> None:
+        if self._round_timer is not None:
+            self._round_timer.cancel()
+        held, self._held, self._held_bytes, self._round_timer = self._held, [], 0, None
+        for _, propose, proposed in held:
+            if proposed.cancelled():
+                continue
+            try:
+                step = propose()
+            except Exception as error:  # noqa: BLE001  its call ends with it
+                proposed.set_exception(error)
+                continue
+            proposed.set_result(step)
+            if isinstance(step, Wait):
+                self._unapplied += 1
+                step.future.add_done_callback(self._note_result)
+
+    def _note_result(self, written: "asyncio.Future[Any]") -> None:
+        result = None if written.cancelled() or written.exception() else written.result()
+        if isinstance(result, WriteResult):
+            self._revision = max(self._revision, result.revision)
+        self._unapplied -= 1
+        self._advance()
+
+
+def _give_up(reply: "asyncio.Future[Any]") -> None:
+    if not reply.done():
+        reply.set_exception(NotApplied("other programs had the ticket until the deadline"))
