@@ -5,8 +5,11 @@ import asyncio
 import pytest
 
 from meteora.client import AsyncClient, Client, LeaseLost, Permission, Put
+from meteora.client.core.etcd_methods import ENTER_ROUND, LEAVE_ROUND
 from meteora.errors import PermissionDenied, Unauthenticated
+from meteora.pb.etcd import round_pb2
 from tests.client.conftest import PATIENT_SECONDS
+from tests.client.test_shared import add
 from tests.server.served import served_cluster
 
 
@@ -113,6 +116,40 @@ def test_past_needs_to_read_the_whole_prefix(endpoint):
             next(her.history(prefix="c"))
         with pytest.raises(PermissionDenied):
             her.plan_undo(prefix="c", to=revision)
+
+
+def test_user_with_some_keys_of_a_prefix_shares_them_without_rounds(as_alice, endpoint):
+    async def scenario(her):
+        async def count():
+            async with her.shared("e/", timeout_seconds=PATIENT_SECONDS) as shared:
+                return max([await shared.run(add) for _ in range(5)])
+
+        async with AsyncClient(endpoint, username="root", password="root's") as root:
+            await root.grant_permission("hers", Permission("read", b"e/", b"e0"))
+            await root.grant_permission("hers", Permission("write", b"e/count"))
+        with pytest.raises(PermissionDenied):
+            await her._calls.ask(ENTER_ROUND, round_pb2.EnterReq(prefix=b"e/"))
+        assert max(await asyncio.gather(count(), count(), count())) == 15
+
+    as_alice(scenario)
+
+
+def test_user_that_loses_a_prefix_while_waiting_gets_no_ticket(as_alice, endpoint, monkeypatch):
+    monkeypatch.setattr("meteora.server.services.meteora.rounds.TICKET_SECONDS", PATIENT_SECONDS)
+    request, permission = round_pb2.EnterReq(prefix=b"f/"), Permission("readwrite", b"f/", b"f0")
+
+    async def scenario(her):
+        async with AsyncClient(endpoint, username="root", password="root's") as root:
+            await root.grant_permission("hers", permission)
+            held = await her._calls.ask(ENTER_ROUND, request)
+            waiting = asyncio.ensure_future(her._calls.ask(ENTER_ROUND, request))
+            await her.get("a")
+            await root.revoke_permission("hers", b"f/", b"f0")
+            await root._calls.ask(LEAVE_ROUND, held.ticket)
+            with pytest.raises(PermissionDenied):
+                await waiting
+
+    as_alice(scenario)
 
 
 def test_role_for_a_prefix_covers_shared_state_and_its_turns(as_alice, monkeypatch):

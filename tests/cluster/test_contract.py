@@ -35,6 +35,7 @@ KV_SERVICES = {
     "meteora.history.HistoryService",
     "meteora.kv.KvService",
     "meteora.maintenance.MaintenanceService",
+    "meteora.round.RoundService",
     *(f"etcdserverpb.{name}" for name in ("KV", "Watch", "Lease", "Cluster", "Maintenance", "Auth")),
     "v3lockpb.Lock",
     "v3electionpb.Election",

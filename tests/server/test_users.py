@@ -20,7 +20,7 @@ from meteora.descriptors import POOL
 from meteora.errors import ChangeRefused, JoinRefused, PermissionDenied, Unauthenticated
 from meteora.pb import auth_pb2, common_pb2, history_pb2, kv_pb2
 from meteora.pb.auth_pb2_grpc import AuthServiceStub
-from meteora.pb.etcd import election_pb2, lock_pb2, rpc_pb2
+from meteora.pb.etcd import election_pb2, lock_pb2, round_pb2, rpc_pb2
 from meteora.pb.etcd.rpc_pb2_grpc import KVStub, LeaseStub
 from tests.server.served import CALL_SECONDS, LoopThread, ServedNode, config_of, served_node, wait_until
 
@@ -123,6 +123,7 @@ LEADER = election_pb2.LeaderKey(name=b"theirs", key=b"theirs", rev=1, lease=LEAS
 REQUESTS: dict[str, Message] = {
     "meteora.history.HistoryService.PlanUndo": history_pb2.UndoReq(prefix=b"theirs", to_revision=1),
     "meteora.history.HistoryService.Undo": history_pb2.UndoReq(prefix=b"theirs", to_revision=1, planned_at=1),
+    "meteora.round.RoundService.Enter": round_pb2.EnterReq(prefix=b"theirs"),
     "meteora.kv.KvService.Get": kv_pb2.GetReq(key=b"theirs"),
     "meteora.kv.KvService.Put": kv_pb2.PutReq(key=b"theirs"),
     "meteora.kv.KvService.Delete": kv_pb2.DeleteReq(key=b"theirs"),
@@ -149,7 +150,7 @@ REQUESTS: dict[str, Message] = {
 
 def is_of_etcd(method: MethodDescriptor) -> bool:
     """Whether the clients of a method expect etcd's status when they send no token."""
-    return method.full_name.startswith(("etcdserverpb.", "v3"))
+    return method.full_name.startswith(("etcdserverpb.", "v3", "meteora.round."))
 
 
 @pytest.fixture(params=["kv", "raft"])

@@ -26,6 +26,9 @@ from meteora.pb.etcd import round_pb2, rpc_pb2
 RIVALRY_SECONDS: Final = 0.1
 """Seconds for which another writer of the same keys counts as a rival. Without rivals, a round is a wasted request."""
 
+TICKET_SECONDS: Final = 0.2
+"""Seconds after which a node takes its ticket back."""
+
 REFUSED_SECONDS: Final = 60.0
 """Seconds without rounds after a refusal, as for a user that may write only some keys of the prefix."""
 
@@ -63,7 +66,7 @@ class Rounds:
     async def leave(self, ticket: round_pb2.Ticket) -> None:
         """Pass the ticket on without a transaction. After an error, the node soon takes it back."""
         with suppress(RequestError):
-            await self._calls.ask(LEAVE_ROUND, ticket)
+            await self._calls.ask(LEAVE_ROUND, ticket, TICKET_SECONDS)
 
 
 def expected_writes(snapshot: Snapshot, prefix: bytes, transactions: Iterable[rpc_pb2.TxnRequest]) -> Writes:

@@ -31,7 +31,8 @@ class RoundServiceStub:
     transactions before its own, and builds on their writes. The node then proposes all of them together, in that order.
 
     A round promises nothing: it is in the memory of one node, and any of its transactions may fail. So each transaction
-    must compare all that it relies on. All methods need read and write access to the whole prefix.
+    must compare all that it relies on. All methods need read and write access to the whole prefix, and end with
+    the statuses of etcd's API.
     """
 
     def __init__(self, channel):
@@ -62,7 +63,8 @@ class RoundServiceServicer:
     transactions before its own, and builds on their writes. The node then proposes all of them together, in that order.
 
     A round promises nothing: it is in the memory of one node, and any of its transactions may fail. So each transaction
-    must compare all that it relies on. All methods need read and write access to the whole prefix.
+    must compare all that it relies on. All methods need read and write access to the whole prefix, and end with
+    the statuses of etcd's API.
     """
 
     def Enter(self, request, context):
@@ -117,7 +119,8 @@ class RoundService:
     transactions before its own, and builds on their writes. The node then proposes all of them together, in that order.
 
     A round promises nothing: it is in the memory of one node, and any of its transactions may fail. So each transaction
-    must compare all that it relies on. All methods need read and write access to the whole prefix.
+    must compare all that it relies on. All methods need read and write access to the whole prefix, and end with
+    the statuses of etcd's API.
     """
 
     @staticmethod

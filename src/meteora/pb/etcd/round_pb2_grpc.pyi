@@ -32,7 +32,8 @@ class RoundServiceStub:
     transactions before its own, and builds on their writes. The node then proposes all of them together, in that order.
 
     A round promises nothing: it is in the memory of one node, and any of its transactions may fail. So each transaction
-    must compare all that it relies on. All methods need read and write access to the whole prefix.
+    must compare all that it relies on. All methods need read and write access to the whole prefix, and end with
+    the statuses of etcd's API.
     """
 
     @_typing.overload
@@ -52,7 +53,8 @@ class RoundServiceAsyncStub(RoundServiceStub):
     transactions before its own, and builds on their writes. The node then proposes all of them together, in that order.
 
     A round promises nothing: it is in the memory of one node, and any of its transactions may fail. So each transaction
-    must compare all that it relies on. All methods need read and write access to the whole prefix.
+    must compare all that it relies on. All methods need read and write access to the whole prefix, and end with
+    the statuses of etcd's API.
     """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
@@ -68,7 +70,8 @@ class RoundServiceServicer(metaclass=_abc_1.ABCMeta):
     transactions before its own, and builds on their writes. The node then proposes all of them together, in that order.
 
     A round promises nothing: it is in the memory of one node, and any of its transactions may fail. So each transaction
-    must compare all that it relies on. All methods need read and write access to the whole prefix.
+    must compare all that it relies on. All methods need read and write access to the whole prefix, and end with
+    the statuses of etcd's API.
     """
 
     @_abc_1.abstractmethod
