@@ -179,20 +179,29 @@ def test_function_builds_on_an_uncommitted_write_and_keeps_the_lease(tell, prefi
     tell(use)
 
 
-def take_if_free(state):
-    is_free = "count" not in state
-    state.setdefault("count", 1)
-    return is_free
+def add_below_five(state):
+    return add(state) if state["count"] < 5 else "full"
 
 
-@pytest.mark.parametrize(
-    ("function", "result"), [(add, 1), (take_if_free, True), (lambda state: add(state) + len(state), 2)]
-)
-def test_no_result_comes_from_a_write_that_failed(tell, prefix, function, result):
+def add_and_list_at_five(state):
+    return (state["count"] == 5 and len(state), add(state))[1]
+
+
+@pytest.mark.parametrize("has_lost", [False, True])
+@pytest.mark.parametrize("function", [add, add_below_five, add_and_list_at_five])
+def test_no_result_comes_from_a_write_that_failed(tell, prefix, function, has_lost):
+    async def as_after_a_conflict(shared):
+        for call in shared._committer._waiting:
+            call.is_fresh = has_lost
+
     async def use(client):
-        twice = [Put(prefix + "count", "5")] * 2
-        async with second_in_a_round(client, prefix, function, *twice) as (shared, call):
-            assert (await call, shared["count"]) == (result, 1)
+        await client.put(prefix + "count", "1")
+        refused = [Put(prefix + "count", "5")] * 2
+        async with second_in_a_round(client, prefix, function, *refused, meanwhile=as_after_a_conflict) as (
+            state,
+            call,
+        ):
+            assert (await call, state["count"]) == (2, 2)
 
     tell(use)
 
@@ -233,9 +242,9 @@ def test_local_read_shows_no_write_without_those_before_it(tell, prefix):
     tell(use)
 
 
-def test_longest_value_fits_after_another_transaction(tell, prefix):
+def test_longest_call_fits_after_another_transaction(tell, prefix):
     def grow(state):
-        state["text"] = "x" * 1_570_000
+        state.update(text="x" * 1_570_000, more=1)
 
     async def use(client):
         earlier = Put(prefix + "text", '"' + "y" * (ROUND_BYTES - 1000) + '"')
