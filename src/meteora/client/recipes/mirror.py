@@ -218,6 +218,7 @@ class Follower(AsyncMirror):
                 try:
                     events = await self._changes.next_batch()
                     self._show(await self._changed_by(self._entries, map(change_of, events)), self._changes.revision)
+                    await self._rest()
                 except HistoryGone:
                     # If the listing is compacted, too, the old watch fails again.
                     with suppress(HistoryGone):
@@ -227,6 +228,9 @@ class Follower(AsyncMirror):
             self._wake()
         finally:
             self._changes.close()
+
+    async def _rest(self) -> None:
+        """Let a subclass pause between two states."""
 
     async def _changed_by(self, state: MirrorState, changes: Iterator[Change]) -> MirrorState:
         """Return the state after all `changes`. Other tasks run between the parts."""

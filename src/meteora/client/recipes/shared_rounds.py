@@ -9,14 +9,14 @@ Rules:
 - Functions see a consistent state even then: the process expects only transactions whose compares hold for its mirror.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from math import inf
 from typing import Final
 
 from meteora.client.aio.calls import AsyncCalls
 from meteora.client.core.arguments import key_text
-from meteora.client.core.etcd_methods import ENTER_ROUND, LEAVE_ROUND
+from meteora.client.core.etcd_methods import ENTER_ROUND, LEAVE_ROUND, ROUND_TRANSACTION
 from meteora.client.core.retry import TRANSIENT
 from meteora.client.recipes.shared_state import Snapshot, Writes
 from meteora.errors import RequestError
@@ -54,14 +54,23 @@ class Rounds:
         return self._calls.clock() < self.rival_seen_at + RIVALRY_SECONDS and self.are_possible
 
     async def enter(self, timeout_seconds: float, *, is_alone: bool) -> round_pb2.EnterReply | None:
-        """Wait for the ticket. Return None if there is none: the commit then finds out what is wrong."""
+        """Wait for the ticket. Return None after an error: the next commit is a plain one, and finds out the cause."""
         request = round_pb2.EnterReq(prefix=self._prefix, alone=is_alone)
         try:
             return await self._calls.ask(ENTER_ROUND, request, timeout_seconds)
         except RequestError as error:
+            self.rival_seen_at = -inf
             if not isinstance(error, TRANSIENT):
                 self._refused_at = self._calls.clock()
             return None
+
+    async def commit(
+        self, ticket: round_pb2.Ticket, transaction: Callable[[], rpc_pb2.TxnRequest], timeout_seconds: float
+    ) -> rpc_pb2.TxnResponse:
+        """Add a transaction to the round, as `AsyncCalls.write` sends it."""
+        return await self._calls.write(
+            ROUND_TRANSACTION, lambda: round_pb2.CommitReq(ticket=ticket, transaction=transaction()), timeout_seconds
+        )
 
     async def leave(self, ticket: round_pb2.Ticket) -> None:
         """Pass the ticket on without a transaction. After an error, the node soon takes it back."""
@@ -74,9 +83,13 @@ def expected_writes(snapshot: Snapshot, prefix: bytes, transactions: Iterable[rp
     writes: Writes = {}
 
     def holds(compare: rpc_pb2.Compare) -> bool:
+        if compare.result != rpc_pb2.Compare.EQUAL or compare.range_end:
+            return False
         name = key_text(compare.key[len(prefix) :])
         if compare.target == rpc_pb2.Compare.VALUE:
             return compare.value == (writes[name] if name in writes else snapshot.raw(name))
+        if compare.target != rpc_pb2.Compare.MOD:
+            return False
         if name in writes:
             return writes[name] is None and not compare.mod_revision
         entry = snapshot.entries.get(name)

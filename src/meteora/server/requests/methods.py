@@ -171,11 +171,14 @@ _UNAUDITED: Final = frozenset(
 )
 """Methods that only read, or renew a lease, and are no administration. The audit log has all others."""
 
+_WAITING: Final = frozenset({*SHARES, "Enter"})
+"""Methods that wait on purpose."""
+
 
 def rpc_of(service_name: str, method: str, *, is_stream: bool = False) -> Rpc:
     """Return what the records of a method's requests know of it."""
     service = SERVICES[service_name]
-    is_brief = service.methods[method] in (Needs.KEYS, Needs.LOGIN) and not is_stream and method not in SHARES
+    is_brief = service.methods[method] in (Needs.KEYS, Needs.LOGIN) and not is_stream and method not in _WAITING
     return Rpc(
         service_name,
         method,

@@ -29,7 +29,7 @@ _TYPES: Final = {
     (True, True): "bidi_stream",
 }
 
-_WAITING: Final = frozenset({"Lock", "Campaign"})
+_WAITING: Final = frozenset({"Lock", "Campaign", "Enter"})
 """Unary methods that wait for other clients: their time would raise the alert for slow requests."""
 
 

@@ -69,6 +69,6 @@ def _ensure_may(request: Request, prefix: bytes) -> None:
 
 
 def _admitted(request: Request, reply: round_pb2.EnterReply) -> Step:
-    if request.have_users_changed:
+    if request.have_users_changed and reply.HasField("ticket"):
         _ensure_may(request, reply.ticket.prefix)
     return reply.SerializeToString()

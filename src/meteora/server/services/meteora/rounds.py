@@ -12,7 +12,6 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple
 
-from meteora.errors import NotApplied
 from meteora.pb.etcd import round_pb2, rpc_pb2
 from meteora.rpc.host import Step, Wait
 from meteora.state.result import WriteResult
@@ -61,7 +60,7 @@ class Rounds:
         self._ticket_timer: asyncio.TimerHandle | None = None
 
     def enter(self, deadline: float, *, is_alone: bool) -> "asyncio.Future[round_pb2.EnterReply]":
-        """Queue a program for the ticket. The future raises `NotApplied` at the deadline, in the loop's time."""
+        """Queue a program for the ticket. At the deadline, in the loop's time, it gets a reply without one."""
         reply: asyncio.Future[round_pb2.EnterReply] = self._loop.create_future()
         self._waiting.append(_Waiter(reply, is_alone))
         self._advance()
@@ -145,6 +144,6 @@ class Rounds:
         self._advance()
 
 
-def _give_up(reply: "asyncio.Future[Any]") -> None:
+def _give_up(reply: "asyncio.Future[round_pb2.EnterReply]") -> None:
     if not reply.done():
-        reply.set_exception(NotApplied("other programs had the ticket until the deadline"))
+        reply.set_result(round_pb2.EnterReply())

@@ -1,0 +1,80 @@
+"""The mirror of shared state: it makes the snapshots that functions run on."""
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from meteora.client.aio.calls import AsyncCalls
+from meteora.client.recipes.mirror import Follower
+from meteora.client.recipes.mirror_state import MirrorState
+from meteora.client.recipes.shared_state import TURNS_FOLDER, Snapshot, is_turn
+from meteora.client.recipes.shared_turns import CYCLE_SECONDS, Turns
+from meteora.client.recipes.watch import watching
+from meteora.errors import RequestError
+
+_EMPTY: Final = Snapshot(MirrorState(), frozenset(), 0)
+
+
+class SharedMirror(Follower):
+    """A mirror that knows the queue of turns among its entries."""
+
+    def __init__(self, calls: AsyncCalls, prefix: bytes, turns: Turns, on_free: Callable[[], object]) -> None:
+        """`on_free` is called when the queue no longer holds this process up, and when the mirror stops."""
+        super().__init__(calls, prefix)
+        self._turns = turns
+        self._on_free = on_free
+        self._places: set[str] = set()
+        """The keys of the queue in the last state, and those that have changed since."""
+        self._before_turns: set[str] = set()
+        """The keys that sort before the queue, and may have changed since the last state."""
+        self._snapshot = _EMPTY
+        self._counted = _EMPTY
+        """The state that they are counted against: the last one, or none during a listing."""
+        self.cluster_id = 0
+        """The cluster that the snapshot is from."""
+        self.changed_at = 0.0
+        """The time of the last change, by the calls' clock."""
+
+    @property
+    def snapshot(self) -> Snapshot:
+        """Return the latest values. Raise the `RequestError` that has stopped the mirror."""
+        if self._error is not None:
+            raise self._error
+        return self._snapshot
+
+    async def _load(self) -> None:
+        self._counted = _EMPTY
+        await super()._load()
+        self.cluster_id = self._calls.routes.cluster_id
+
+    def _name(self, key: str) -> str:
+        name = super()._name(key)
+        if is_turn(name):
+            self._places.add(name)
+        if name < TURNS_FOLDER:
+            self._before_turns.add(name)
+        return name
+
+    def _show(self, entries: MirrorState, revision: int) -> None:
+        self._places = {name for name in self._places if name in entries}
+        before, counted = self._snapshot, self._counted
+        added = sum((name in entries) - (name in counted.entries) for name in self._before_turns)
+        self._before_turns.clear()
+        self._snapshot = self._counted = Snapshot(entries, frozenset(self._places), counted.count_before_turns + added)
+        super()._show(entries, revision)
+        self.changed_at = self._calls.clock()
+        if before.turns and not self._turns.is_blocked(self._snapshot):
+            self._on_free()
+
+    def _wake(self) -> None:
+        super()._wake()
+        if self._error is not None:
+            self._on_free()
+
+    async def _rest(self) -> None:
+        """Skip the events of other turns, and read them at once later: else each commit would wake every process."""
+        if (key := self._turns.key_to_await(self._snapshot)) is not None:
+            self._changes.close()
+            with suppress(RequestError):
+                async with watching(self._calls, key, after=self._revision, wait_seconds=CYCLE_SECONDS) as changes:
+                    await changes.receive()
