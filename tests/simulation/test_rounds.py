@@ -2,10 +2,11 @@
 
 import asyncio
 from contextlib import asynccontextmanager
+from functools import partial
 
 import pytest
 
-from meteora.client import Put
+from meteora.client import OutcomeUnknown, Put
 from meteora.client.core.etcd_methods import ENTER_ROUND, LEAVE_ROUND, ROUND_TRANSACTION, TRANSACTION
 from meteora.client.entries import transaction_of
 from meteora.pb.etcd import round_pb2
@@ -222,22 +223,33 @@ def test_function_sees_no_write_that_its_mirror_rules_out(tell, prefix):
     tell(use)
 
 
+async def delay_events(seconds, shared):
+    mirror = shared._committer.mirror
+    changed_by = mirror._changed_by
+
+    async def late(*arguments):
+        await asyncio.sleep(seconds)
+        return await changed_by(*arguments)
+
+    mirror._changed_by = late
+
+
 def test_local_read_shows_no_write_without_those_before_it(tell, prefix):
     async def use(client):
-        async def delay_events(shared):
-            mirror = shared._committer.mirror
-            changed_by = mirror._changed_by
-
-            async def late(*arguments):
-                await asyncio.sleep(1)
-                return await changed_by(*arguments)
-
-            mirror._changed_by = late
-
         writes = Put(prefix + "count", "5"), Put(prefix + "other", "-5")
-        async with second_in_a_round(client, prefix, add, *writes, meanwhile=delay_events) as (shared, call):
+        async with second_in_a_round(client, prefix, add, *writes, meanwhile=partial(delay_events, 1)) as (state, call):
             await call
-            assert dict(shared) == {"count": 6, "other": -5}
+            assert dict(state) == {"count": 6, "other": -5}
+
+    tell(use)
+
+
+def test_call_says_that_its_writes_were_applied_if_the_mirror_stalls(tell, prefix):
+    async def use(client):
+        write = Put(prefix + "count", "5")
+        async with second_in_a_round(client, prefix, add, write, meanwhile=partial(delay_events, 60)) as (_, call):
+            with pytest.raises(OutcomeUnknown, match="writes were applied"):
+                await call
 
     tell(use)
 

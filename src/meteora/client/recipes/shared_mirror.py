@@ -44,7 +44,10 @@ class SharedMirror(Follower):
 
     async def _load(self) -> None:
         self._counted = _EMPTY
-        await super()._load()
+        try:
+            await super()._load()
+        finally:
+            self._counted = self._snapshot
         self.cluster_id = self._calls.routes.cluster_id
 
     def _name(self, key: str) -> str:
