@@ -48,7 +48,7 @@ class BidiStream(Generic[RequestT, ReplyT]):
             is_late = True
             self._progress.set()
 
-        timer = None
+        timer = None if timeout_seconds == inf else asyncio.get_running_loop().call_later(timeout_seconds, give_up)
         try:
             while True:
                 self._progress.clear()
@@ -59,8 +59,6 @@ class BidiStream(Generic[RequestT, ReplyT]):
                     return self._ending()
                 if is_late or self._call.announced_bytes > max_bytes:
                     return None
-                if timer is None and timeout_seconds != inf:
-                    timer = asyncio.get_running_loop().call_later(timeout_seconds, give_up)
                 await self._progress.wait()
         finally:
             if timer is not None:
