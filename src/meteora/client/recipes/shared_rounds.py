@@ -17,7 +17,7 @@ from typing import Final
 from meteora.client.aio.calls import AsyncCalls
 from meteora.client.core.arguments import key_text
 from meteora.client.core.etcd_methods import ENTER_ROUND, LEAVE_ROUND, ROUND_TRANSACTION
-from meteora.client.core.retry import TRANSIENT
+from meteora.client.core.retry import RETRY_SECONDS, TRANSIENT
 from meteora.client.recipes.shared_state import Snapshot, Writes
 from meteora.errors import RequestError
 from meteora.features import LEVEL_OF_ROUNDS
@@ -41,12 +41,12 @@ class Rounds:
         self._prefix = prefix
         self.rival_seen_at = -inf
         """The last time at which another process wrote the same keys, by the calls' clock."""
-        self._refused_at = -inf
+        self._paused_until = -inf
 
     @property
     def are_possible(self) -> bool:
         """Return whether the cluster serves rounds to this process."""
-        return self._calls.routes.level >= LEVEL_OF_ROUNDS and self._calls.clock() > self._refused_at + REFUSED_SECONDS
+        return self._calls.routes.level >= LEVEL_OF_ROUNDS and self._calls.clock() > self._paused_until
 
     @property
     def are_wanted(self) -> bool:
@@ -54,14 +54,13 @@ class Rounds:
         return self._calls.clock() < self.rival_seen_at + RIVALRY_SECONDS and self.are_possible
 
     async def enter(self, timeout_seconds: float, *, is_alone: bool) -> round_pb2.EnterReply | None:
-        """Wait for the ticket. Return None after an error: the next commit is a plain one, and finds out the cause."""
+        """Wait for the ticket. After an error, return None and pause rounds: a plain commit finds out the cause."""
         request = round_pb2.EnterReq(prefix=self._prefix, alone=is_alone)
         try:
             return await self._calls.ask(ENTER_ROUND, request, timeout_seconds)
         except RequestError as error:
-            self.rival_seen_at = -inf
-            if not isinstance(error, TRANSIENT):
-                self._refused_at = self._calls.clock()
+            seconds = RETRY_SECONDS if isinstance(error, TRANSIENT) else REFUSED_SECONDS
+            self._paused_until = self._calls.clock() + seconds
             return None
 
     async def commit(
