@@ -30,11 +30,11 @@ from meteora.storage.entry_cache import EntryCache
 from meteora.storage.fsyncs import Ended, Fsyncs, aio_for
 from meteora.storage.log_frames import Base, Malformed
 from meteora.storage.log_writer import BATCH_BYTES, LogWriter
+from meteora.storage.mutex import Mutex
 from meteora.storage.rocks import CORRUPTION_ADVICE
 from meteora.storage.segment_files import SegmentFolder, has_segments
 from meteora.storage.segments import Segments, read_last_state
 from meteora.storage.term_runs import TermRuns
-from meteora.storage.turn import Turn
 from meteora.storage.watermark import Watermark
 
 DEFAULT_CACHE_BYTES: Final = 32 * 1024 * 1024
@@ -59,7 +59,7 @@ class RaftLog:
         self._cache = EntryCache(0, 0, 0)
         self._failure: StorageError | None = None
         # First come, first served: a fetch gets in between two appends, and sees the log as the one before left it.
-        self._turn = Turn()
+        self._mutex = Mutex()
 
     @classmethod
     def open(
@@ -145,7 +145,7 @@ class RaftLog:
         The log may have been cut back since they were asked for: then those that are left, or none. Raises `Compacted`
         as `entries` does; `Corruption` or `DiskFailure`, and then ever after.
         """
-        async with self._turn:
+        async with self._mutex:
             self._refuse_after_failure()
             high = min(high, self.last_index() + 1)
             if low >= high:
@@ -160,7 +160,7 @@ class RaftLog:
         invariant of this class; `DiskFull` or `DiskFailure`, and from then on always. Cancelled on the way, it is a
         `DiskFailure`, too: what is on disk is not known.
         """
-        async with self._turn:
+        async with self._mutex:
             self._refuse_after_failure()
             state = self._checked(entries, self._hard_state if hard_state is None else hard_state)
             if not entries and state == self._hard_state:
@@ -176,7 +176,7 @@ class RaftLog:
         `append`. Else the system has the entries when this returns.
         """
         size_bytes = sum([entry.size_bytes() for entry in entries])
-        if self._failure is not None or size_bytes >= BATCH_BYTES or not self._turn.try_take():
+        if self._failure is not None or size_bytes >= BATCH_BYTES or not self._mutex.try_take():
             return False
         has_begun = False
         try:
@@ -185,7 +185,7 @@ class RaftLog:
                 has_begun = self._begin_persist(entries, state, partial(self._end_append, entries, state, ended))
         finally:
             if not has_begun:
-                self._turn.release()
+                self._mutex.release()
         return has_begun
 
     # These two need no `_failing_for_good`: a context manager is slow, and each write comes through here.
@@ -207,7 +207,7 @@ class RaftLog:
                 error = failure
         if error is not None:
             self._fail_for_good(error)
-        self._turn.release()
+        self._mutex.release()
         ended(error)
 
     async def compact(self, index: int) -> None:
@@ -217,7 +217,7 @@ class RaftLog:
         they led to is durable: nothing brings them back. Raises `InvariantViolation` if they are not released;
         otherwise as `append`.
         """
-        async with self._turn:
+        async with self._mutex:
             self._refuse_after_failure()
             if index <= self._terms.base_index:
                 return
@@ -237,7 +237,7 @@ class RaftLog:
         it is) comes with it, and commit is at least `index` from now on. Raises `InvariantViolation` if something
         committed would be lost; otherwise as `append`.
         """
-        async with self._turn:
+        async with self._mutex:
             self._refuse_after_failure()
             base = Base(index, term)
             is_here = self._terms.base_index <= index <= self.last_index() and self._terms.term(index) == term

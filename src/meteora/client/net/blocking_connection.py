@@ -63,7 +63,7 @@ class Timer:
         self.is_cancelled = True
 
 
-class Turns:
+class CallbackQueue:
     """The part of an event loop that an HTTP/2 connection uses. It runs nothing by itself."""
 
     def __init__(self) -> None:
@@ -113,13 +113,13 @@ class Turns:
 class SocketTransport(asyncio.Transport):
     """A non-blocking socket as the transport of an HTTP/2 connection."""
 
-    def __init__(self, sock: socket.socket, protocol: asyncio.Protocol, turns: Turns) -> None:
+    def __init__(self, sock: socket.socket, protocol: asyncio.Protocol, callbacks: CallbackQueue) -> None:
         super().__init__()
         self._socket = sock
         self._pending: Callable[[], int] = getattr(sock, "pending", int)
         """Returns the bytes that TLS has decrypted and nobody has read. The socket does not report them."""
         self._protocol = protocol
-        self._turns = turns
+        self._callbacks = callbacks
         self._unsent: deque[memoryview] = deque()
         self._unsent_bytes = 0
         self._is_paused = self._is_closing = False
@@ -197,7 +197,7 @@ class SocketTransport(asyncio.Transport):
             self._unsent.clear()
             self._unsent_bytes = 0
             # Called later, as by an event loop: not from within a call of the protocol.
-            self._turns.call_soon(self._protocol.connection_lost, error)
+            self._callbacks.call_soon(self._protocol.connection_lost, error)
 
 
 class Watch:
@@ -258,9 +258,9 @@ class BlockingConnection:
         self._lock = threading.RLock()
         self._owner_id: int | None = None
         """The thread that runs `_do`."""
-        self._turns = Turns()
-        self._http2 = NodeConnection(scheme, cast(asyncio.AbstractEventLoop, self._turns))
-        self._transport = SocketTransport(sock, self._http2, self._turns)
+        self._callbacks = CallbackQueue()
+        self._http2 = NodeConnection(scheme, cast(asyncio.AbstractEventLoop, self._callbacks))
+        self._transport = SocketTransport(sock, self._http2, self._callbacks)
         self._watch = Watch(sock)
         self._reader: Caller | None = None
         self._callers: set[Caller] = set()
@@ -270,7 +270,7 @@ class BlockingConnection:
         self._is_retired = False
         self._http2.connection_made(self._transport)
         self._http2.ping_after(KEEPALIVE_SECONDS)
-        self._turns.run()
+        self._callbacks.run()
 
     def is_ready_within(self, seconds: float) -> bool:
         """Wait until the node has shown that it speaks HTTP/2. Raise `OSError` if it ends the connection."""
@@ -304,7 +304,7 @@ class BlockingConnection:
         if self._reader is None:
             # No thread has read since the last call.
             self._transport.receive()
-            self._turns.run()
+            self._callbacks.run()
         if not self._http2.is_open or now_seconds - self._http2.heard_seconds < TRUSTED_SECONDS:
             return self._http2.is_open
         self._http2.ping()
@@ -360,7 +360,7 @@ class BlockingConnection:
             self._owner_id = thread_id
             try:
                 result = work()
-                self._turns.run()
+                self._callbacks.run()
             except StreamEnded:
                 # Nothing was begun.
                 raise
@@ -377,7 +377,7 @@ class BlockingConnection:
         Signal handlers close clients, and the garbage collector ends streams.
         """
         if self.is_interrupted:
-            self._turns.call_soon(work)
+            self._callbacks.call_soon(work)
         else:
             self._do(work)
 
@@ -421,7 +421,7 @@ class BlockingConnection:
         """Read in place of a reader that has not read the available data."""
         heard_seconds = self._http2.heard_seconds
         self._transport.receive()
-        self._turns.run_timers()
+        self._callbacks.run_timers()
         if self._http2.heard_seconds != heard_seconds and self._reader is not caller:
             self._replace_reader(caller)
 
@@ -444,7 +444,7 @@ class BlockingConnection:
         """Wait for the socket, and process its events."""
         assert reader.watch is not None
         events = selectors.EVENT_READ | (selectors.EVENT_WRITE if self._transport.has_unsent else 0)
-        ready = reader.watch.wait(events, min(seconds, self._turns.seconds_left()))
+        ready = reader.watch.wait(events, min(seconds, self._callbacks.seconds_left()))
         self._do(partial(self._go_on, reader, ready))
 
     def _go_on(self, reader: Caller, ready: int) -> None:
@@ -457,8 +457,8 @@ class BlockingConnection:
             self._transport.receive()
             for caller in self._asking:
                 caller.wake()
-        self._turns.run()
-        self._turns.run_timers()
+        self._callbacks.run()
+        self._callbacks.run_timers()
 
     def _write(self, seconds: float) -> None:
         """Wait until the socket accepts more data, and send it: the reader does not know about this data."""

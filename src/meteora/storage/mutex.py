@@ -1,30 +1,30 @@
-"""Whose turn it is: a lock for the event loop, first come, first served, that can also be had without waiting."""
+"""A mutex for the event loop. Unlike `asyncio.Lock`, code without a task can take it."""
 
 import asyncio
 from collections import deque
 from types import TracebackType
 
 
-class Turn:
-    """A mutex. `async with` waits for it; who must not wait tries `try_take`, and calls `release` in the end."""
+class Mutex:
+    """A fair mutex. `async with` waits for it; a caller that must not wait uses `try_take` and `release`."""
 
     def __init__(self) -> None:
         self._is_taken = False
         self._waiting: deque[asyncio.Future[None]] = deque()
 
     def try_take(self) -> bool:
-        """Takes the turn if it is free and nobody waits for it."""
+        """Take the mutex if it is free, and return whether it was."""
         if self._is_taken:
             return False
         self._is_taken = True
         return True
 
     def release(self) -> None:
-        """Gives it to the one who has waited longest."""
+        """Pass the mutex to the task that has waited longest."""
         while self._waiting:
             waiter = self._waiting.popleft()
             if not waiter.done():
-                # It stays taken: who comes in between is not first.
+                # The mutex stays taken, so a later caller cannot overtake the waiter.
                 waiter.set_result(None)
                 return
         self._is_taken = False
@@ -38,7 +38,7 @@ class Turn:
             await waiter
         except asyncio.CancelledError:
             if waiter.done() and not waiter.cancelled():
-                # It was given, and won't be used.
+                # This task got the mutex, and won't use it.
                 self.release()
             raise
 
