@@ -19,15 +19,13 @@ side_by_side := --numprocesses 4 --dist loadgroup
 compiled_tests := $(core_tests) tests/properties tests/unit/http2 tests/rpc
 compiled_tests += tests/unit/cli/test_cli.py tests/unit/testing/test_sources.py
 compiled_tests += tests/unit/state/keyspace/test_pairs.py tests/unit/state/keyspace/cache/test_ranges.py
-compiled_tests += tests/unit/server/services/etcd/test_requests.py tests/etcd/test_fast_path.py tests/etcd/test_same_as_etcd.py
+compiled_tests += tests/unit/server/services/etcd/test_requests.py tests/etcd/test_same_as_etcd.py
 compiled_tests += tests/unit/state/keyspace/test_counts.py::test_count_of_a_few_last_keys_does_not_pass_those_before
 compiled_tests += tests/unit/state/keyspace/test_counts.py::test_lists_at_one_revision_keep_their_own_counts
 compiled_tests += tests/unit/server/services/test_fields.py tests/etcd/test_watch.py
 
 # The tests of what depends on the releases of libraries.
 lowest_tests := tests/rpc tests/server tests/unit/cli tests/etcd/test_gateway.py tests/etcd/test_same_as_etcd.py tests/client
-# A few files are enough for the host on grpcio.
-lowest_tests += -k "not grpcio or test_calls or test_streams or test_statuses"
 
 compiled := build/compiled
 compiled_ready := $(compiled)/.ready

@@ -17,7 +17,7 @@ END = "<!-- end of metrics -->\n"
 ETCD_LEAD = (
     "With `--etcd-metrics`, or under `meteora etcd`, a node also exports the metrics that the alerts and the dashboard "
     "of etcd-mixin use. They have etcd's labels, and their help texts say where they differ. "
-    "`--rpc-server grpcio` counts no calls. The metrics are:"
+    "The metrics are:"
 )
 
 

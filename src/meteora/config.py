@@ -353,7 +353,10 @@ class NodeConfig:
         meaning="Allowed suites of TLS 1.2, by IANA's names. Only ECDHE with AES-GCM or ChaCha20 is ever used.",
     )
     rpc_server: RpcServerKind = setting(
-        "http2", "--rpc-server", kind=Choice(get_args(RpcServerKind)), meaning="Server for gRPC clients."
+        "http2",
+        "--rpc-server",
+        kind=Choice(get_args(RpcServerKind)),
+        meaning="No effect: both values select Meteora's own gRPC server.",
     )
     log_format: LogFormat = setting(
         "text", "--log-format", kind=Choice(get_args(LogFormat)), meaning="Log lines for people, or for programs."

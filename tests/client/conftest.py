@@ -17,7 +17,7 @@ Scenario = Callable[[AsyncClient], Awaitable[None]]
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory, free_port: Callable[[], int]) -> Iterator[ServedCluster]:
     """Three nodes."""
-    with served_cluster(tmp_path_factory.mktemp("client"), free_port, 3, "http2") as cluster:
+    with served_cluster(tmp_path_factory.mktemp("client"), free_port, 3) as cluster:
         yield cluster
 
 

@@ -145,7 +145,7 @@ def test_blocking_client_does_the_same(endpoints):
 def test_cluster_without_revisions_says_what_is_missing(tmp_path, free_port, monkeypatch):
     monkeypatch.setattr(startup, "SUPPORTED_LEVEL", LEVEL_OF_USERS)
     monkeypatch.setattr(assembly, "OWN_RELEASE", Release(LEVEL_OF_USERS, "0.2.0"))
-    with served_cluster(tmp_path, free_port, 1, "http2") as cluster, Client(cluster.nodes[0].config.kv_address) as old:
+    with served_cluster(tmp_path, free_port, 1) as cluster, Client(cluster.nodes[0].config.kv_address) as old:
         assert old.put("a", "1") == 0
         with pytest.raises(NotSupported, match="does not have: all members must run release 0"):
             old.entry("a")

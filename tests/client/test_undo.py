@@ -275,5 +275,5 @@ def test_undo_takes_10000_keys_and_16_mib(tmp_path, free_port):
             assert await client.undo(await client.plan_undo(revision + 1)) == revision + 2
             assert {entry.key: entry.value for entry in await client.entries("many/")} == before
 
-    with served_cluster(tmp_path, free_port, 1, "http2") as cluster:
+    with served_cluster(tmp_path, free_port, 1) as cluster:
         asyncio.run(scenario(cluster.nodes[0].config.kv_address))

@@ -16,7 +16,7 @@ from tests.server.served import served_cluster
 @pytest.fixture(scope="module")
 def endpoint(tmp_path_factory, free_port):
     """A node that knows alice, who may read and write what begins with a, read the key c, and write the key d."""
-    with served_cluster(tmp_path_factory.mktemp("users"), free_port, 1, "http2") as cluster:
+    with served_cluster(tmp_path_factory.mktemp("users"), free_port, 1) as cluster:
         (node,) = cluster.nodes
         with Client(node.config.kv_address) as anybody:
             for name in ("root", "alice"):

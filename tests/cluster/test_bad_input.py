@@ -13,12 +13,11 @@ import zlib
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, get_args
+from typing import Any
 
 import grpc
 import pytest
 
-from meteora.config import RpcServerKind
 from meteora.pb import kv_pb2
 from meteora.pb.kv_pb2_grpc import KvServiceStub
 from tests.cluster import forks
@@ -116,12 +115,11 @@ def taken(port: int, host: str) -> Iterator[None]:
         yield
 
 
-@pytest.mark.parametrize("kind", get_args(RpcServerKind))
 @pytest.mark.parametrize("which", [0, 1], ids=["raft", "kv"])
-def test_a_port_in_use_is_named_and_nothing_is_changed(data: Path, ports: Ports, which: int, kind: str) -> None:
+def test_a_port_in_use_is_named_and_nothing_is_changed(data: Path, ports: Ports, which: int) -> None:
     before = contents(data)
     with taken(ports[which], "127.0.0.1"):
-        assert complaint(options(ports, data, "--rpc-server", kind)) == (
+        assert complaint(options(ports, data)) == (
             f"can't listen on 127.0.0.1:{ports[which]}: it is in use by another process; stop that one, or choose "
             "another port"
         )

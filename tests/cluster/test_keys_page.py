@@ -63,7 +63,7 @@ class Page:
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory, free_port: Callable[[], int]) -> Iterator[ServedNode]:
-    with served_cluster(tmp_path_factory.mktemp("keys"), free_port, 1, "http2") as cluster:
+    with served_cluster(tmp_path_factory.mktemp("keys"), free_port, 1) as cluster:
         puts = [kv_pb2.Operation(put=kv_pb2.PutReq(key=b"tree/" + key)) for key in tree()]
         for start in range(0, len(puts), 1000):
             cluster.leader.kv.Batch(kv_pb2.BatchReq(operations=puts[start : start + 1000]))

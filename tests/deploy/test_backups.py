@@ -30,7 +30,7 @@ SCRIPTS = {"timer": script_of_unit(), "cronjob": POD["spec"]["containers"][0]["a
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory, free_port: Callable[[], int]) -> Iterator[ServedNode]:
-    with served_cluster(tmp_path_factory.mktemp("node"), free_port, 1, "http2") as cluster:
+    with served_cluster(tmp_path_factory.mktemp("node"), free_port, 1) as cluster:
         yield cluster.nodes[0]
 
 

@@ -46,7 +46,7 @@ class Caller:
 
 @pytest.fixture
 def node(tmp_path, free_port):
-    with served_cluster(tmp_path, free_port, 1, "http2") as cluster:
+    with served_cluster(tmp_path, free_port, 1) as cluster:
         (node,) = cluster.nodes
         yield node
 
@@ -141,7 +141,7 @@ def test_a5_only_root_administers(alice_of_all_tests, method, fields):
 @pytest.fixture(scope="module")
 def alice_of_all_tests(tmp_path_factory, free_port):
     """A user without the role root. No test changes anything here."""
-    with served_cluster(tmp_path_factory.mktemp("auth"), free_port, 1, "http2") as cluster:
+    with served_cluster(tmp_path_factory.mktemp("auth"), free_port, 1) as cluster:
         (node,) = cluster.nodes
         with Client(node.config.kv_address) as anybody:
             for name in ("root", "alice"):
@@ -231,7 +231,7 @@ def test_g10_token_comes_in_the_authorization_header(node, root):
 
 def test_copy_logs_in_at_its_source(node, root, tmp_path, free_port):
     root.ask("Put", key=b"a")
-    with served_cluster(tmp_path / "copy", free_port, 1, "http2") as copy:
+    with served_cluster(tmp_path / "copy", free_port, 1) as copy:
         address = copy.nodes[0].config.kv_address
         copied(node.config.kv_address, address, MeteoraTarget, login=("root", "root's"))
         assert Caller(copy.nodes[0]).ask("Range", key=b"a").count == 1

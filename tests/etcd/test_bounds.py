@@ -24,7 +24,7 @@ KEYS = [b"%02d" % number for number in range(40)]
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory, free_port):
     folder = tmp_path_factory.mktemp("bounds")
-    with served_cluster(folder, free_port, 1, "http2", max_buffered_bytes=BUFFERED_BYTES) as cluster:
+    with served_cluster(folder, free_port, 1, max_buffered_bytes=BUFFERED_BYTES) as cluster:
         yield cluster
 
 

@@ -66,7 +66,7 @@ def test_m1_members_are_listed_where_clients_reach_them(members, cluster):
 
 @pytest.mark.parametrize("address", ["0.0.0.0", "[::]"])
 def test_m1_no_member_is_listed_at_a_wildcard_address(tmp_path, free_port, address):
-    with served_cluster(tmp_path, free_port, 1, "http2", advertise_address=address) as cluster:
+    with served_cluster(tmp_path, free_port, 1, advertise_address=address) as cluster:
         (node,) = cluster.nodes
         port = node.config.kv_port
         with grpc.insecure_channel(f"localhost:{port}") as channel:
@@ -92,7 +92,7 @@ def test_m7_added_member_is_announced_until_it_starts(members):
 
 
 def test_m7_added_node_joins_under_its_id(members, cluster, tmp_path, free_port):
-    config = config_of(tmp_path, free_port, 4, "http2", peer_raft_address=cluster.leader.config.raft_address)
+    config = config_of(tmp_path, free_port, 4, peer_raft_address=cluster.leader.config.raft_address)
     assert config.node_id == members.add(f"http://{config.raft_address}").member.ID
     with served_node(cluster.nodes[0].thread, config):
         wait_until(lambda: config.node_id in cluster.leader.node.members.configuration.voters, "it votes")
@@ -159,7 +159,7 @@ def test_started_member_is_a_learner_until_it_votes(members, silent):
 
 
 def test_promotion_is_answered_once_the_member_votes(members, cluster, tmp_path, free_port):
-    config = config_of(tmp_path, free_port, 4, "http2", peer_raft_address=cluster.leader.config.raft_address)
+    config = config_of(tmp_path, free_port, 4, peer_raft_address=cluster.leader.config.raft_address)
     node_id = members.add(f"http://{config.raft_address}", isLearner=True).member.ID
     with served_node(cluster.nodes[0].thread, replace(config, node_id=node_id)):
         assert not any(each.isLearner for each in members.promote(node_id).members)
@@ -168,7 +168,7 @@ def test_promotion_is_answered_once_the_member_votes(members, cluster, tmp_path,
 
 
 def test_node_at_an_announced_address_is_told_its_id(members, cluster, tmp_path, free_port):
-    config = config_of(tmp_path, free_port, 77, "http2", peer_raft_address=cluster.leader.config.raft_address)
+    config = config_of(tmp_path, free_port, 77, peer_raft_address=cluster.leader.config.raft_address)
     node_id = members.add(f"http://{config.raft_address}").member.ID
     with pytest.raises(JoinRefused, match=f"with -i {node_id}"), served_node(cluster.nodes[0].thread, config):
         pass
@@ -192,7 +192,7 @@ def test_address_of_a_member_that_is_down_can_change(members, silent, free_port)
 
 
 def test_last_member_stays(tmp_path, free_port):
-    with served_cluster(tmp_path, free_port, 1, "http2") as cluster:
+    with served_cluster(tmp_path, free_port, 1) as cluster:
         (node,) = cluster.nodes
         assert refusal(Members(node).remove, 1) == (
             "FAILED_PRECONDITION",

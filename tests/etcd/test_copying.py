@@ -56,7 +56,7 @@ def store_at(address: str):
 @pytest.fixture
 def new_meteora(tmp_path, free_port):
     """The address of a new cluster."""
-    with served_cluster(tmp_path / "new", free_port, 1, "http2") as cluster:
+    with served_cluster(tmp_path / "new", free_port, 1) as cluster:
         yield cluster.nodes[0].config.kv_address
 
 
@@ -66,7 +66,7 @@ def source_address(request, tmp_path, free_port):
         with running_etcd(tmp_path, free_port) as address:
             yield address
     else:
-        with served_cluster(tmp_path / "source", free_port, 1, "http2") as cluster:
+        with served_cluster(tmp_path / "source", free_port, 1) as cluster:
             yield cluster.nodes[0].config.kv_address
 
 
@@ -400,7 +400,7 @@ def test_new_watch_logs_in_first(etcd, etcd_address):
 
 
 def test_import_goes_on_with_another_member(tmp_path, free_port, new_meteora):
-    with served_cluster(tmp_path / "source", free_port, 3, "http2") as source:
+    with served_cluster(tmp_path / "source", free_port, 3) as source:
         first, second = source.followers[0], source.leader
         store, addresses = Store(second.channel), f"{first.config.kv_address},{second.config.kv_address}"
         last = copied(addresses, new_meteora, MeteoraTarget, lambda: (store.put(b"a"), first.end(), store.put(b"b")))

@@ -174,7 +174,7 @@ def test_etcdctl_prints_what_it_prints_of_etcd(tmp_path, free_port):
         each.mkdir()
     with (
         running_etcd(folders[0], free_port) as address,
-        served_cluster(folders[1], free_port, 1, "http2") as cluster,
+        served_cluster(folders[1], free_port, 1) as cluster,
     ):
         (served,) = cluster.nodes
         terminals = Terminal(address, folders[0]), Terminal(served.config.kv_address, folders[1])

@@ -156,7 +156,7 @@ def test_g10_other_sites_pages_can_not_use_the_store(web):
 
 def test_g10_pages_of_a_named_origin_can(tmp_path, free_port):
     origin = "https://ours.example"
-    with served_cluster(tmp_path, free_port, 1, "http2", cors=(origin,)) as cluster:
+    with served_cluster(tmp_path, free_port, 1, cors=(origin,)) as cluster:
         (served,) = cluster.nodes
         wait_until(lambda: served.node.feature_level.current >= 2, "the feature level")
         web = Http(served.config.kv_address)
@@ -193,10 +193,9 @@ def test_x8_excluded_checks_are_not_made(web):
     assert "disk" not in web.text("/livez?verbose&exclude=disk", method="GET")[1]
 
 
-@pytest.mark.parametrize("kind", ["http2", "grpcio"])
-def test_x1_second_port_serves_the_same(tmp_path, free_port, kind):
+def test_x1_second_port_serves_the_same(tmp_path, free_port):
     port = free_port()
-    with served_cluster(tmp_path, free_port, 1, kind, etcd_port=port) as cluster:
+    with served_cluster(tmp_path, free_port, 1, etcd_port=port) as cluster:
         (served,) = cluster.nodes
         with Protection.current.channel(f"127.0.0.1:{port}") as channel:
             KvServiceStub(channel).Put(kv_pb2.PutReq(key=b"a", value=b"1"), timeout=CALL_SECONDS)

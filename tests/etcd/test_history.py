@@ -15,7 +15,7 @@ QUOTA_BYTES = 16 << 20
 
 def test_history_is_cut_while_it_takes_a_quarter_of_the_quota(tmp_path, free_port, monkeypatch, caplog):
     monkeypatch.setattr(history, "COMPACTION_SECONDS", 0.1)
-    with served_cluster(tmp_path, free_port, 1, "http2", quota_bytes=QUOTA_BYTES) as cluster:
+    with served_cluster(tmp_path, free_port, 1, quota_bytes=QUOTA_BYTES) as cluster:
         node = cluster.leader.node
         store = Store(cluster.leader.channel)
         for _ in range(QUOTA_BYTES // 3 // 100_000):
@@ -28,7 +28,7 @@ def test_history_is_cut_while_it_takes_a_quarter_of_the_quota(tmp_path, free_por
 
 def test_number_of_revisions_is_kept(tmp_path, free_port, monkeypatch):
     monkeypatch.setattr(history, "COMPACTION_SECONDS", 0.1)
-    with served_cluster(tmp_path, free_port, 1, "http2", history="3rev") as cluster:
+    with served_cluster(tmp_path, free_port, 1, history="3rev") as cluster:
         store = Store(cluster.leader.channel)
         latest = max(store.put(b"a", b"%d" % number).header.revision for number in range(10))
         revisions = cluster.leader.node._state_machine.revisions
@@ -36,7 +36,7 @@ def test_number_of_revisions_is_kept(tmp_path, free_port, monkeypatch):
 
 
 def test_client_gets_the_time_of_a_revision(tmp_path, free_port):
-    with served_cluster(tmp_path, free_port, 1, "http2") as cluster:
+    with served_cluster(tmp_path, free_port, 1) as cluster:
         began_ms = int(time.time() * 1000)
         revision = Store(cluster.leader.channel).put(b"a", b"1").header.revision
         wait_until(lambda: cluster.leader.node.revision_times.timeline.marks[-1:] > [(revision,)], "it is marked")

@@ -123,7 +123,7 @@ def test_l6_new_leader_gives_leases_their_whole_time(store, cluster):
 
 
 def test_l6_keepalives_fail_without_a_leader(tmp_path, free_port):
-    with served_cluster(tmp_path, free_port, 2, "http2", request_timeout_seconds=1.0) as two:
+    with served_cluster(tmp_path, free_port, 2, request_timeout_seconds=1.0) as two:
         alone = Store(two.nodes[0].channel)
         lease = alone.grant(100).ID
         two.nodes[1].end()

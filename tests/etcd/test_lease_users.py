@@ -20,7 +20,7 @@ NO_USER = ("INVALID_ARGUMENT", "etcdserver: user name is empty")
 @pytest.fixture(scope="module")
 def follower(tmp_path_factory, free_port):
     """A node that does not lead. Alice may read and write what begins with a."""
-    with served_cluster(tmp_path_factory.mktemp("users"), free_port, 2, "http2") as cluster:
+    with served_cluster(tmp_path_factory.mktemp("users"), free_port, 2) as cluster:
         with Client(cluster.leader.config.kv_address) as anybody:
             for name in ("root", "alice"):
                 anybody.add_user(name, f"{name}'s")

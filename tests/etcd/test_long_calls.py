@@ -22,11 +22,11 @@ def can_watch(channel):
     return False
 
 
-@pytest.mark.parametrize(("kind", "scope"), [("http2", "connection"), ("http2", "node"), ("grpcio", "node")])
-def test_watches_leave_places_by_grpc(tmp_path, free_port, monkeypatch, kind, scope):
+@pytest.mark.parametrize("scope", ["connection", "node"])
+def test_watches_leave_places_by_grpc(tmp_path, free_port, monkeypatch, scope):
     monkeypatch.setattr(places, "MAX_STREAMS", PLACES)
     requests = PLACES if scope == "node" else 2 * PLACES
-    with served_cluster(tmp_path, free_port, 1, kind, max_concurrent_requests=requests) as cluster:
+    with served_cluster(tmp_path, free_port, 1, max_concurrent_requests=requests) as cluster:
         channel = cluster.nodes[0].channel
         store = Store(channel)
         with ExitStack() as stack:
@@ -61,6 +61,6 @@ def test_watches_and_locks_leave_places_by_http(cluster, store, monkeypatch):
 
 
 def test_watches_by_http_leave_some_of_few_connections(tmp_path, free_port):
-    with served_cluster(tmp_path, free_port, 1, "http2", max_connections=PLACES) as cluster, ExitStack() as stack:
+    with served_cluster(tmp_path, free_port, 1, max_connections=PLACES) as cluster, ExitStack() as stack:
         watches = [begin(stack, cluster, "/v3/watch", WATCH).getresponse() for _ in range(WATCHES + 1)]
         assert [each.status for each in watches] == [200] * WATCHES + [429]

@@ -47,7 +47,7 @@ def watch_by_http(stack, node, fields):
 
 @pytest.mark.parametrize("watch", [watch_by_grpc, watch_by_http])
 def test_idle_watch_keeps_no_sent_events(tmp_path, free_port, watch):
-    with served_cluster(tmp_path, free_port, 1, "http2") as cluster, ExitStack() as stack:
+    with served_cluster(tmp_path, free_port, 1) as cluster, ExitStack() as stack:
         fields = long_delete(Store(cluster.nodes[0].channel), 3)
         tracemalloc.start()
         stack.callback(tracemalloc.stop)
@@ -61,7 +61,7 @@ def tight(tmp_path, free_port, monkeypatch):
     """A node with memory for one watcher of a long revision, and the fields of a watch that takes it in fragments."""
     monkeypatch.setattr(long_events, "MAX_BYTES", 60 * len(VALUE))
     monkeypatch.setattr("meteora.http2.bounds.STALE_SECONDS", 0)
-    with served_cluster(tmp_path, free_port, 1, "http2") as cluster:
+    with served_cluster(tmp_path, free_port, 1) as cluster:
         node = cluster.nodes[0]
         yield node, {"fragment": True, **long_delete(Store(node.channel), EVENTS)}
 

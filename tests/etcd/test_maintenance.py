@@ -50,7 +50,7 @@ def test_x7_version_is_numbers_and_dots(nodes):
 
 
 def test_m3_alarm_of_a_full_node_is_listed_and_refuses_puts(tmp_path, free_port):
-    with served_cluster(tmp_path, free_port, 1, "http2", min_free_bytes=1 << 60) as cluster:
+    with served_cluster(tmp_path, free_port, 1, min_free_bytes=1 << 60) as cluster:
         (node,) = cluster.nodes
         wait_until(lambda: node.node.disk_space.alarms, "the alarm")
         maintenance, store = Maintenance(node), Store(node.channel)

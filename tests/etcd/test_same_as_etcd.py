@@ -71,7 +71,7 @@ def etcd(tmp_path, free_port):
 @pytest.fixture
 def meteora(tmp_path, free_port):
     """A new node of Meteora."""
-    with served_cluster(tmp_path / "meteora", free_port, 1, "http2") as cluster:
+    with served_cluster(tmp_path / "meteora", free_port, 1) as cluster:
         (served,) = cluster.nodes
         yield Subject(served.channel)
 

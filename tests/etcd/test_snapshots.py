@@ -77,7 +77,7 @@ def restored(etcd, tmp_path_factory, free_port):
     parts = MaintenanceStub(etcd.channel).Snapshot(pb.SnapshotRequest(), timeout=CALL_SECONDS, metadata=login)
     (folder / "etcd.db").write_bytes(b"".join(part.blob for part in parts))
     assert run(["restore", str(folder / "etcd.db"), "-d", str(folder / "1")]) == 0
-    with served_cluster(folder, free_port, 1, "http2") as cluster:
+    with served_cluster(folder, free_port, 1) as cluster:
         yield cluster.nodes[0]
 
 

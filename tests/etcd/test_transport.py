@@ -77,7 +77,7 @@ def test_x4_request_of_more_than_two_mebibytes_is_not_read(store):
 
 
 def test_x5_node_without_a_leader_refuses_calls_that_ask_for_one(tmp_path, free_port):
-    with served_cluster(tmp_path, free_port, 2, "http2") as two:
+    with served_cluster(tmp_path, free_port, 2) as two:
         node = two.nodes[0]
         kv, request = KVStub(node.channel), pb.RangeRequest(key=b"a", serializable=True)
         kv.Range(request, metadata=NEEDS_LEADER, timeout=CALL_SECONDS)
@@ -93,7 +93,7 @@ def test_x5_node_without_a_leader_refuses_calls_that_ask_for_one(tmp_path, free_
 
 
 def test_x5_idle_streams_that_need_a_leader_end_without_one(tmp_path, free_port):
-    with served_cluster(tmp_path, free_port, 2, "http2") as cluster, ExitStack() as parts:
+    with served_cluster(tmp_path, free_port, 2) as cluster, ExitStack() as parts:
         node, other = cluster.nodes
         Store(node.channel).put(b"office/1")
         requests = queue.SimpleQueue()
@@ -109,7 +109,7 @@ def test_x5_idle_streams_that_need_a_leader_end_without_one(tmp_path, free_port)
 
 
 def test_x4_long_transactions_are_refused_as_long_puts_are(tmp_path, free_port):
-    with served_cluster(tmp_path, free_port, 1, "http2", max_request_bytes=1_000) as cluster:
+    with served_cluster(tmp_path, free_port, 1, max_request_bytes=1_000) as cluster:
         kv = KVStub(cluster.nodes[0].channel)
         put = pb.PutRequest(key=b"a", value=b"1" * 2_000)
         transaction = pb.TxnRequest(success=[pb.RequestOp(request_put=put)])

@@ -25,7 +25,7 @@ def parts():
 @pytest.fixture
 def node(tmp_path, free_port, parts):
     """A node of its own."""
-    (node,) = parts.enter_context(served_cluster(tmp_path, free_port, 1, "http2")).nodes
+    (node,) = parts.enter_context(served_cluster(tmp_path, free_port, 1)).nodes
     return node
 
 

@@ -36,7 +36,7 @@ from meteora.pb.kv_pb2_grpc import add_KvServiceServicer_to_server
 from meteora.pb.maintenance_pb2_grpc import add_MaintenanceServiceServicer_to_server
 from meteora.pb.peer_pb2_grpc import add_PeerServiceServicer_to_server
 from meteora.pb.raft_pb2_grpc import add_RaftServiceServicer_to_server
-from meteora.rpc.host.http2_host import Http2Server
+from meteora.rpc.host import RpcServer
 from meteora.rpc.host.json.connect import add_connect_methods
 from meteora.server.access.administration import Administration
 from meteora.server.access.passwords import Passwords
@@ -244,7 +244,7 @@ class Served:
         # As little work as argon2 does: what is checked here is not how hard passwords are to guess.
         self.passwords._hasher = PasswordHasher(time_cost=1, memory_cost=8, parallelism=1)
         administration = Administration(node, self.passwords, token_ttl_seconds=60.0)
-        self.server = Http2Server("127.0.0.1", 0, MAX_MESSAGE_BYTES, refusal_metadata=NOT_APPLIED_METADATA)
+        self.server = RpcServer("127.0.0.1", 0, MAX_MESSAGE_BYTES, refusal_metadata=NOT_APPLIED_METADATA)
         policy = Policy(node, gate, Limits(MAX_VALUE_BYTES), timeout_seconds=CALL_SECONDS, forwards=True)
         port = PolicyServer(self.server, policy, takes_members=False)
         kv_service = KvService(node, replies)
@@ -259,7 +259,7 @@ class Served:
         self._connect()
 
     def _connect(self) -> None:
-        """Do the same as `Http2Server.start` without a socket, and open a connection."""
+        """Do the same as `RpcServer.start` without a socket, and open a connection."""
         self.web = WebApplication(MAX_MESSAGE_BYTES * 2)
         self.server.serve_web(self.web)
         application = self.server._application

@@ -1,4 +1,4 @@
-"""Parts for the tests of this folder: a test method, served by either host, and its caller."""
+"""Parts for the tests of this folder: a test method, its server, and its caller."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
@@ -8,10 +8,7 @@ from typing import Any
 import grpc
 import uvloop
 
-from meteora.config import RpcServerKind
-from meteora.rpc.host import RpcServer, create_rpc_server
-
-KINDS: tuple[RpcServerKind, ...] = ("http2", "grpcio")
+from meteora.rpc.host import RpcServer
 
 SERVICE, NAME = "test.Probe", "Call"
 METHOD = f"/{SERVICE}/{NAME}"
@@ -59,22 +56,18 @@ async def running(server: RpcServer) -> AsyncIterator[str]:
 
 
 @asynccontextmanager
-async def serving(
-    kind: RpcServerKind, handler: Handler, max_message_bytes: int = MAX_MESSAGE_BYTES
-) -> AsyncIterator[str]:
+async def serving(handler: Handler, max_message_bytes: int = MAX_MESSAGE_BYTES) -> AsyncIterator[str]:
     """The address at which `METHOD` is served."""
-    server = create_rpc_server(kind, "127.0.0.1", 0, max_message_bytes=max_message_bytes)
+    server = RpcServer("127.0.0.1", 0, max_message_bytes=max_message_bytes)
     register(server, handler)
     async with running(server) as address:
         yield address
 
 
 @asynccontextmanager
-async def calling(
-    kind: RpcServerKind, handler: Handler, max_message_bytes: int = MAX_MESSAGE_BYTES
-) -> AsyncIterator[grpc.aio.Channel]:
+async def calling(handler: Handler, max_message_bytes: int = MAX_MESSAGE_BYTES) -> AsyncIterator[grpc.aio.Channel]:
     """A grpcio client of a server on which `METHOD` is served."""
-    async with serving(kind, handler, max_message_bytes) as address, channel_to(address) as channel:
+    async with serving(handler, max_message_bytes) as address, channel_to(address) as channel:
         yield channel
 
 

@@ -1,4 +1,4 @@
-"""Calls from this end, to servers of both kinds."""
+"""Calls from this end."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -7,7 +7,6 @@ from contextlib import asynccontextmanager
 import grpc
 import pytest
 
-from meteora.config import RpcServerKind
 from meteora.http2 import ClientConnection, Headers, connect, encode_headers
 from meteora.http2.frames import DATA, END_HEADERS, END_STREAM, HEADERS, RST_STREAM, ErrorCode, frame
 from meteora.rpc.client.call import Call, request_headers
@@ -38,8 +37,8 @@ def begin(connection: ClientConnection, path: str = METHOD, **metadata: str) -> 
 
 
 @asynccontextmanager
-async def calling(kind: RpcServerKind, handler: Handler, path: str = METHOD, **metadata: str) -> AsyncIterator[Call]:
-    async with serving(kind, handler) as address:
+async def calling(handler: Handler, path: str = METHOD, **metadata: str) -> AsyncIterator[Call]:
+    async with serving(handler) as address:
         host, _, port = address.rpartition(":")
         connection = await connect(host, int(port))
         try:
@@ -62,10 +61,10 @@ async def ended(call: Call) -> CallFailed:
     return failure
 
 
-def test_messages_come_back_in_order_whatever_their_length(kind: RpcServerKind) -> None:
+def test_messages_come_back_in_order_whatever_their_length() -> None:
     async def story() -> None:
         sent = [b"", b"short", LARGE, b"short again", LARGE]
-        async with calling(kind, stream_stream(echo_each)) as call:
+        async with calling(stream_stream(echo_each)) as call:
             for message in sent:
                 call.send(message, has_more=True)
             assert [await call.read() for _ in sent] == sent
@@ -73,9 +72,9 @@ def test_messages_come_back_in_order_whatever_their_length(kind: RpcServerKind) 
     run(story())
 
 
-def test_the_end_of_the_requests_ends_a_call_that_was_waiting_for_more(kind: RpcServerKind) -> None:
+def test_the_end_of_the_requests_ends_a_call_that_was_waiting_for_more() -> None:
     async def story() -> None:
-        async with calling(kind, stream_stream(echo_each)) as call:
+        async with calling(stream_stream(echo_each)) as call:
             call.send(b"one", has_more=True)
             call.stream.send(b"", is_end=True)
             assert [await call.read(), await call.read(), call.failure()] == [b"one", None, None]
@@ -84,13 +83,13 @@ def test_the_end_of_the_requests_ends_a_call_that_was_waiting_for_more(kind: Rpc
     run(story())
 
 
-def test_a_status_comes_with_its_details_and_metadata(kind: RpcServerKind) -> None:
+def test_a_status_comes_with_its_details_and_metadata() -> None:
     async def refuse(requests: AsyncIterator[bytes], context: Context) -> AsyncIterator[bytes]:
         await context.abort(grpc.StatusCode.FAILED_PRECONDITION, "100 % zu spät", (("why", "because"),))
         yield b""
 
     async def story() -> None:
-        async with calling(kind, stream_stream(refuse)) as call:
+        async with calling(stream_stream(refuse)) as call:
             ending = await ended(call)
             assert (ending.code, ending.details) == (StatusCode.FAILED_PRECONDITION, "100 % zu spät")
             assert ("why", "because") in ending.metadata
@@ -98,32 +97,32 @@ def test_a_status_comes_with_its_details_and_metadata(kind: RpcServerKind) -> No
     run(story())
 
 
-def test_the_metadata_of_a_call_arrives(kind: RpcServerKind) -> None:
+def test_the_metadata_of_a_call_arrives() -> None:
     async def tell(request: bytes, context: Context) -> bytes:
         return str(dict(context.invocation_metadata())["who"]).encode()
 
     async def story() -> None:
-        async with calling(kind, unary_unary(tell), who="n1") as call:
+        async with calling(unary_unary(tell), who="n1") as call:
             call.stream.send(framed(b""), is_end=True)
             assert await call.read() == b"n1"
 
     run(story())
 
 
-def test_a_method_that_is_not_there_is_unimplemented(kind: RpcServerKind) -> None:
+def test_a_method_that_is_not_there_is_unimplemented() -> None:
     async def story() -> None:
-        async with calling(kind, unary_unary(Hanging().handle), path="/no.Such/Method") as call:
+        async with calling(unary_unary(Hanging().handle), path="/no.Such/Method") as call:
             call.stream.send(framed(b""), is_end=True)
             assert (await ended(call)).code is StatusCode.UNIMPLEMENTED
 
     run(story())
 
 
-def test_a_connection_that_breaks_is_told_as_unavailable(kind: RpcServerKind) -> None:
+def test_a_connection_that_breaks_is_told_as_unavailable() -> None:
     handler = Hanging()
 
     async def story() -> None:
-        async with calling(kind, stream_stream(handler.handle)) as call:
+        async with calling(stream_stream(handler.handle)) as call:
             await until(lambda: handler.started)
             call.connection.abort()
             assert await call.read() is None

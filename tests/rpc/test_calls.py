@@ -5,15 +5,14 @@ from collections.abc import AsyncIterator
 
 import grpc
 
-from meteora.config import RpcServerKind
 from tests.rpc.probe import (
     METHOD,
     NAME,
     SERVICE,
     Context,
+    RpcServer,
     calling,
     channel_to,
-    create_rpc_server,
     echo,
     failure_of,
     run,
@@ -59,69 +58,69 @@ async def read_and_write_each(requests: AsyncIterator[bytes], context: Context) 
         await context.write(request)
 
 
-def test_a_unary_call_is_answered(kind: RpcServerKind) -> None:
+def test_a_unary_call_is_answered() -> None:
     async def story() -> None:
-        async with calling(kind, unary_unary(echo)) as channel:
+        async with calling(unary_unary(echo)) as channel:
             assert await channel.unary_unary(METHOD)(b"hello") == b"hello"
 
     run(story())
 
 
-def test_an_empty_message_is_a_message(kind: RpcServerKind) -> None:
+def test_an_empty_message_is_a_message() -> None:
     async def story() -> None:
-        async with calling(kind, unary_unary(echo)) as channel:
+        async with calling(unary_unary(echo)) as channel:
             assert await channel.unary_unary(METHOD)(b"") == b""
 
     run(story())
 
 
-def test_a_message_of_many_frames_comes_whole(kind: RpcServerKind) -> None:
+def test_a_message_of_many_frames_comes_whole() -> None:
     message = bytes(range(256)) * 4_000
 
     async def story() -> None:
-        async with calling(kind, unary_unary(echo)) as channel:
+        async with calling(unary_unary(echo)) as channel:
             assert await channel.unary_unary(METHOD)(message) == message
 
     run(story())
 
 
-def test_many_calls_on_one_connection_get_their_own_answers(kind: RpcServerKind) -> None:
+def test_many_calls_on_one_connection_get_their_own_answers() -> None:
     requests = [b"%d" % number for number in range(MANY_CALLS)]
 
     async def story() -> None:
-        async with calling(kind, unary_unary(echo)) as channel:
+        async with calling(unary_unary(echo)) as channel:
             call = channel.unary_unary(METHOD)
             assert await asyncio.gather(*[call(request) for request in requests]) == requests
 
     run(story())
 
 
-def test_a_blocking_client_is_answered(kind: RpcServerKind) -> None:
+def test_a_blocking_client_is_answered() -> None:
     def call(address: str) -> bytes:
         with grpc.insecure_channel(address) as channel:
             return channel.unary_unary(METHOD)(b"hello")
 
     async def story() -> None:
-        async with serving(kind, unary_unary(echo)) as address:
+        async with serving(unary_unary(echo)) as address:
             assert await asyncio.to_thread(call, address) == b"hello"
 
     run(story())
 
 
-def test_a_handler_may_be_a_plain_function(kind: RpcServerKind) -> None:
+def test_a_handler_may_be_a_plain_function() -> None:
     def shout(request: bytes, context: Context) -> bytes:
         return request.upper()
 
     async def story() -> None:
-        async with calling(kind, unary_unary(shout)) as channel:
+        async with calling(unary_unary(shout)) as channel:
             assert await channel.unary_unary(METHOD)(b"hello") == b"HELLO"
 
     run(story())
 
 
-def test_a_handler_may_be_generic(kind: RpcServerKind) -> None:
+def test_a_handler_may_be_generic() -> None:
     async def story() -> None:
-        server = create_rpc_server(kind, "127.0.0.1", 0, max_message_bytes=100)
+        server = RpcServer("127.0.0.1", 0, max_message_bytes=100)
         handler = grpc.method_handlers_generic_handler(SERVICE, {NAME: unary_unary(echo)})
         server.add_generic_rpc_handlers((handler,))
         async with running(server) as address, channel_to(address) as channel:
@@ -130,27 +129,27 @@ def test_a_handler_may_be_generic(kind: RpcServerKind) -> None:
     run(story())
 
 
-def test_a_method_that_nobody_registered_is_unimplemented(kind: RpcServerKind) -> None:
+def test_a_method_that_nobody_registered_is_unimplemented() -> None:
     async def story() -> None:
-        async with calling(kind, unary_unary(echo)) as channel:
+        async with calling(unary_unary(echo)) as channel:
             error = await failure_of(channel.unary_unary(f"/{SERVICE}/Other")(b""))
             assert (error.code(), error.details()) == (grpc.StatusCode.UNIMPLEMENTED, "Method not found!")
 
     run(story())
 
 
-def test_responses_stream_in_order(kind: RpcServerKind) -> None:
+def test_responses_stream_in_order() -> None:
     async def story() -> None:
-        async with calling(kind, unary_stream(count)) as channel:
+        async with calling(unary_stream(count)) as channel:
             responses = [response async for response in channel.unary_stream(METHOD)(b"100")]
             assert responses == [b"%d" % number for number in range(100)]
 
     run(story())
 
 
-def test_a_stream_may_have_no_responses(kind: RpcServerKind) -> None:
+def test_a_stream_may_have_no_responses() -> None:
     async def story() -> None:
-        async with calling(kind, unary_stream(count)) as channel:
+        async with calling(unary_stream(count)) as channel:
             call = channel.unary_stream(METHOD)(b"0")
             assert [response async for response in call] == []
             assert await call.code() is grpc.StatusCode.OK
@@ -158,41 +157,41 @@ def test_a_stream_may_have_no_responses(kind: RpcServerKind) -> None:
     run(story())
 
 
-def test_responses_may_be_written(kind: RpcServerKind) -> None:
+def test_responses_may_be_written() -> None:
     async def story() -> None:
-        async with calling(kind, unary_stream(write_count)) as channel:
+        async with calling(unary_stream(write_count)) as channel:
             assert [response async for response in channel.unary_stream(METHOD)(b"3")] == [b"0", b"1", b"2"]
 
     run(story())
 
 
-def test_requests_stream_in_order(kind: RpcServerKind) -> None:
+def test_requests_stream_in_order() -> None:
     async def story() -> None:
-        async with calling(kind, stream_unary(join)) as channel:
+        async with calling(stream_unary(join)) as channel:
             assert await channel.stream_unary(METHOD)(iter([b"a", b"", b"c"])) == b"a,,c"
 
     run(story())
 
 
-def test_a_stream_may_have_no_requests(kind: RpcServerKind) -> None:
+def test_a_stream_may_have_no_requests() -> None:
     async def story() -> None:
-        async with calling(kind, stream_unary(join)) as channel:
+        async with calling(stream_unary(join)) as channel:
             assert await channel.stream_unary(METHOD)(iter([])) == b""
 
     run(story())
 
 
-def test_requests_may_be_read(kind: RpcServerKind) -> None:
+def test_requests_may_be_read() -> None:
     async def story() -> None:
-        async with calling(kind, stream_unary(read_and_join)) as channel:
+        async with calling(stream_unary(read_and_join)) as channel:
             assert await channel.stream_unary(METHOD)(iter([b"a", b"b"])) == b"a,b"
 
     run(story())
 
 
-def test_both_directions_stream_at_once(kind: RpcServerKind) -> None:
+def test_both_directions_stream_at_once() -> None:
     async def story() -> None:
-        async with calling(kind, stream_stream(echo_each)) as channel:
+        async with calling(stream_stream(echo_each)) as channel:
             call = channel.stream_stream(METHOD)()
             for message in (b"a", b"b"):
                 await call.write(message)
@@ -203,21 +202,21 @@ def test_both_directions_stream_at_once(kind: RpcServerKind) -> None:
     run(story())
 
 
-def test_both_directions_may_be_read_and_written(kind: RpcServerKind) -> None:
+def test_both_directions_may_be_read_and_written() -> None:
     async def story() -> None:
-        async with calling(kind, stream_stream(read_and_write_each)) as channel:
+        async with calling(stream_stream(read_and_write_each)) as channel:
             responses = [response async for response in channel.stream_stream(METHOD)(iter([b"a", b"b"]))]
             assert responses == [b"a", b"b"]
 
     run(story())
 
 
-def test_a_handler_may_end_a_stream_that_the_client_has_not_ended(kind: RpcServerKind) -> None:
+def test_a_handler_may_end_a_stream_that_the_client_has_not_ended() -> None:
     async def echo_first(requests: AsyncIterator[bytes], context: Context) -> AsyncIterator[bytes]:
         yield await anext(aiter(requests))
 
     async def story() -> None:
-        async with calling(kind, stream_stream(echo_first)) as channel:
+        async with calling(stream_stream(echo_first)) as channel:
             call = channel.stream_stream(METHOD)()
             await call.write(b"first")
             assert await call.read() == b"first"

@@ -9,12 +9,11 @@ import grpc
 import pytest
 
 from meteora.client import AsyncClient
-from meteora.config import RpcServerKind
 from meteora.http2 import server as http2_server
 from meteora.pb import common_pb2, kv_pb2, raft_pb2
 from meteora.pb.kv_pb2_grpc import KvServiceServicer, add_KvServiceServicer_to_server
 from meteora.pb.raft_pb2_grpc import RaftServiceServicer, add_RaftServiceServicer_to_server
-from meteora.rpc.host import create_rpc_server
+from meteora.rpc.host import RpcServer
 from meteora.rpc.host.call import Call
 from tests.rpc.http2_client import framed, http2_client
 from tests.rpc.probe import (
@@ -43,7 +42,7 @@ SHORT_SECONDS = 0.2
 LONG_SECONDS = 3600.0
 
 
-def test_without_a_deadline_there_is_no_time_remaining(kind: RpcServerKind) -> None:
+def test_without_a_deadline_there_is_no_time_remaining() -> None:
     seen = []
 
     async def note(request: bytes, context: Context) -> bytes:
@@ -51,14 +50,14 @@ def test_without_a_deadline_there_is_no_time_remaining(kind: RpcServerKind) -> N
         return b""
 
     async def story() -> None:
-        async with calling(kind, unary_unary(note)) as channel:
+        async with calling(unary_unary(note)) as channel:
             await channel.unary_unary(METHOD)(b"")
             assert seen == [None]
 
     run(story())
 
 
-def test_a_handler_knows_the_time_remaining(kind: RpcServerKind) -> None:
+def test_a_handler_knows_the_time_remaining() -> None:
     seen = []
 
     async def note(request: bytes, context: Context) -> bytes:
@@ -66,7 +65,7 @@ def test_a_handler_knows_the_time_remaining(kind: RpcServerKind) -> None:
         return b""
 
     async def story() -> None:
-        async with calling(kind, unary_unary(note)) as channel:
+        async with calling(unary_unary(note)) as channel:
             await channel.unary_unary(METHOD)(b"", timeout=LONG_SECONDS)
             # The client may round its deadline up.
             assert LONG_SECONDS / 2 < seen[0] < LONG_SECONDS * 1.01
@@ -74,20 +73,20 @@ def test_a_handler_knows_the_time_remaining(kind: RpcServerKind) -> None:
     run(story())
 
 
-def test_a_call_ends_at_its_deadline(kind: RpcServerKind) -> None:
+def test_a_call_ends_at_its_deadline() -> None:
     async def story() -> None:
-        async with calling(kind, unary_unary(Hanging().handle)) as channel:
+        async with calling(unary_unary(Hanging().handle)) as channel:
             error = await failure_of(channel.unary_unary(METHOD)(b"", timeout=SHORT_SECONDS))
             assert error.code() is grpc.StatusCode.DEADLINE_EXCEEDED
 
     run(story())
 
 
-def test_the_handler_is_cancelled_at_the_deadline(kind: RpcServerKind) -> None:
+def test_the_handler_is_cancelled_at_the_deadline() -> None:
     handler = Hanging()
 
     async def story() -> None:
-        async with calling(kind, unary_unary(handler.handle)) as channel:
+        async with calling(unary_unary(handler.handle)) as channel:
             await failure_of(channel.unary_unary(METHOD)(b"", timeout=SHORT_SECONDS))
             await until(lambda: handler.cancelled)
 
@@ -96,7 +95,7 @@ def test_the_handler_is_cancelled_at_the_deadline(kind: RpcServerKind) -> None:
 
 def test_the_server_itself_answers_at_the_deadline() -> None:
     async def story() -> None:
-        async with serving("http2", unary_unary(Hanging().handle)) as address, http2_client(address) as client:
+        async with serving(unary_unary(Hanging().handle)) as address, http2_client(address) as client:
             response = await client.request(framed(b""), grpc_timeout="50m")
             assert (response.grpc_status, response.grpc_message) == (4, "Deadline Exceeded")
 
@@ -107,7 +106,7 @@ def test_a_deadline_that_has_passed_is_answered_without_the_handler() -> None:
     handler = Hanging()
 
     async def story() -> None:
-        async with serving("http2", unary_unary(handler.handle)) as address, http2_client(address) as client:
+        async with serving(unary_unary(handler.handle)) as address, http2_client(address) as client:
             assert (await client.request(framed(b""), grpc_timeout="0n")).grpc_status == 4
             assert handler.started == 0
 
@@ -122,7 +121,7 @@ def test_a_handler_that_won_t_be_cancelled_doesn_t_answer_after_the_deadline() -
             return b"late"
 
     async def story() -> None:
-        async with serving("http2", unary_unary(insist)) as address, http2_client(address) as client:
+        async with serving(unary_unary(insist)) as address, http2_client(address) as client:
             response = await client.request(framed(b""), grpc_timeout="50m")
             assert (response.grpc_status, response.body) == (4, b"")
 
@@ -135,7 +134,7 @@ def test_a_stream_ends_at_its_deadline_after_what_was_sent() -> None:
         await asyncio.Event().wait()
 
     async def story() -> None:
-        async with serving("http2", unary_stream(one_and_wait)) as address, http2_client(address) as client:
+        async with serving(unary_stream(one_and_wait)) as address, http2_client(address) as client:
             response = await client.request(framed(b""), grpc_timeout="50m")
             assert (response.body, response.grpc_status) == (framed(b"one"), 4)
 
@@ -150,7 +149,7 @@ def test_a_call_that_was_answered_in_time_leaves_no_timer(no_leaked_tasks: NoLea
         return b""
 
     async def story() -> None:
-        async with calling("http2", unary_unary(note)) as channel:
+        async with calling(unary_unary(note)) as channel:
             await channel.unary_unary(METHOD)(b"", timeout=LONG_SECONDS)
             await until(lambda: seen)
             assert seen[0]._timer.cancelled()
@@ -158,11 +157,11 @@ def test_a_call_that_was_answered_in_time_leaves_no_timer(no_leaked_tasks: NoLea
     run(story())
 
 
-def test_the_handler_is_cancelled_when_the_client_cancels(kind: RpcServerKind) -> None:
+def test_the_handler_is_cancelled_when_the_client_cancels() -> None:
     handler = Hanging()
 
     async def story() -> None:
-        async with calling(kind, unary_unary(handler.handle)) as channel:
+        async with calling(unary_unary(handler.handle)) as channel:
             call = channel.unary_unary(METHOD)(b"")
             await until(lambda: handler.started)
             call.cancel()
@@ -172,7 +171,6 @@ def test_the_handler_is_cancelled_when_the_client_cancels(kind: RpcServerKind) -
 
 
 def test_requests_that_break_off_don_t_look_complete() -> None:
-    # On grpcio they do: there, a handler sees the same end of the requests when the client cancels.
     fates: list[object] = []
 
     async def collect(requests: AsyncIterator[bytes], context: Context) -> bytes:
@@ -185,7 +183,7 @@ def test_requests_that_break_off_don_t_look_complete() -> None:
         return b""
 
     async def story() -> None:
-        async with calling("http2", stream_unary(collect)) as channel:
+        async with calling(stream_unary(collect)) as channel:
             call = channel.stream_unary(METHOD)()
             await call.write(b"request")
             await until(lambda: fates)
@@ -196,7 +194,7 @@ def test_requests_that_break_off_don_t_look_complete() -> None:
     run(story())
 
 
-def test_a_generator_is_closed_when_the_client_cancels(kind: RpcServerKind) -> None:
+def test_a_generator_is_closed_when_the_client_cancels() -> None:
     fates = []
 
     async def flood(request: bytes, context: Context) -> AsyncIterator[bytes]:
@@ -207,7 +205,7 @@ def test_a_generator_is_closed_when_the_client_cancels(kind: RpcServerKind) -> N
             fates.append("closed")
 
     async def story() -> None:
-        async with calling(kind, unary_stream(flood)) as channel:
+        async with calling(unary_stream(flood)) as channel:
             call = channel.unary_stream(METHOD)(b"")
             await call.read()
             call.cancel()
@@ -216,11 +214,11 @@ def test_a_generator_is_closed_when_the_client_cancels(kind: RpcServerKind) -> N
     run(story())
 
 
-def test_the_handler_is_cancelled_when_the_connection_breaks(kind: RpcServerKind) -> None:
+def test_the_handler_is_cancelled_when_the_connection_breaks() -> None:
     handler = Hanging()
 
     async def story() -> None:
-        async with serving(kind, unary_unary(handler.handle)) as address:
+        async with serving(unary_unary(handler.handle)) as address:
             async with http2_client(address) as client:
                 client.send(framed(b""))
                 await until(lambda: handler.started)
@@ -229,11 +227,11 @@ def test_the_handler_is_cancelled_when_the_connection_breaks(kind: RpcServerKind
     run(story())
 
 
-def test_half_a_request_is_dropped_with_its_connection(kind: RpcServerKind, no_leaked_tasks: NoLeakedTasks) -> None:
+def test_half_a_request_is_dropped_with_its_connection(no_leaked_tasks: NoLeakedTasks) -> None:
     handler = Hanging()
 
     async def story() -> None:
-        async with no_leaked_tasks(), serving(kind, unary_unary(handler.handle)) as address:
+        async with no_leaked_tasks(), serving(unary_unary(handler.handle)) as address:
             async with http2_client(address) as client:
                 client.send(framed(b"message")[:-1], is_whole=False)
             async with channel_to(address) as channel:
@@ -243,11 +241,11 @@ def test_half_a_request_is_dropped_with_its_connection(kind: RpcServerKind, no_l
     run(story())
 
 
-def test_cancelled_calls_leave_no_task(kind: RpcServerKind, no_leaked_tasks: NoLeakedTasks) -> None:
+def test_cancelled_calls_leave_no_task(no_leaked_tasks: NoLeakedTasks) -> None:
     handler = Hanging()
 
     async def story() -> None:
-        async with no_leaked_tasks(), calling(kind, stream_stream(handler.handle)) as channel:
+        async with no_leaked_tasks(), calling(stream_stream(handler.handle)) as channel:
             calls = [channel.stream_stream(METHOD)() for _ in range(20)]
             await until(lambda: handler.started == len(calls))
             for call in calls:
@@ -257,14 +255,14 @@ def test_cancelled_calls_leave_no_task(kind: RpcServerKind, no_leaked_tasks: NoL
     run(story())
 
 
-def test_the_connection_lives_on_after_a_cancelled_call(kind: RpcServerKind) -> None:
+def test_the_connection_lives_on_after_a_cancelled_call() -> None:
     async def hang_on_demand(request: bytes, context: Context) -> bytes:
         if request == b"hang":
             await asyncio.Event().wait()
         return context.peer().encode()
 
     async def story() -> None:
-        async with calling(kind, unary_unary(hang_on_demand)) as channel:
+        async with calling(unary_unary(hang_on_demand)) as channel:
             call = channel.unary_unary(METHOD)
             before = await call(b"")
             await failure_of(call(b"hang", timeout=SHORT_SECONDS))
@@ -291,7 +289,7 @@ def test_a_connection_stands_so_many_calls_cancelled_at_once_and_no_more(
         return request
 
     async def story() -> None:
-        async with calling("http2", unary_unary(hang_on_demand)) as channel:
+        async with calling(unary_unary(hang_on_demand)) as channel:
             call = channel.unary_unary(METHOD)
             other = call(b"other")
             calls = [call(b"hang") for _ in range(burst)]
@@ -335,7 +333,7 @@ def test_our_client_gets_a_write_through_although_its_connection_is_closed_for_w
     burst = MAX_RESETS + 50
 
     async def story() -> None:
-        node, server = HangingNode(), create_rpc_server("http2", "127.0.0.1", 0, max_message_bytes=MAX_MESSAGE_BYTES)
+        node, server = HangingNode(), RpcServer("127.0.0.1", 0, max_message_bytes=MAX_MESSAGE_BYTES)
         add_KvServiceServicer_to_server(node, server)
         add_RaftServiceServicer_to_server(node, server)
         async with running(server) as address, AsyncClient(address, timeout_seconds=PATIENCE_SECONDS) as client:
@@ -354,7 +352,7 @@ def test_our_client_gets_a_write_through_although_its_connection_is_closed_for_w
 
 
 @pytest.mark.parametrize("outcome", ["answered", "failed", "cancelled"])
-def test_done_callbacks_are_told_of_the_end(kind: RpcServerKind, outcome: str) -> None:
+def test_done_callbacks_are_told_of_the_end(outcome: str) -> None:
     done = []
 
     async def handle(request: bytes, context: Context) -> bytes:
@@ -366,7 +364,7 @@ def test_done_callbacks_are_told_of_the_end(kind: RpcServerKind, outcome: str) -
         return b""
 
     async def story() -> None:
-        async with calling(kind, unary_unary(handle)) as channel:
+        async with calling(unary_unary(handle)) as channel:
             await asyncio.wait([asyncio.ensure_future(channel.unary_unary(METHOD)(b"", timeout=SHORT_SECONDS))])
             await until(lambda: done)
 
@@ -385,7 +383,7 @@ def test_a_context_knows_whether_the_client_cancelled(cancels: bool, expected: b
         return b""
 
     async def story() -> None:
-        async with calling("http2", unary_unary(handle)) as channel:
+        async with calling(unary_unary(handle)) as channel:
             call = channel.unary_unary(METHOD)(b"")
             await started.wait()
             if cancels:
@@ -405,7 +403,7 @@ def test_a_done_callback_that_fails_keeps_nobody_from_being_told() -> None:
         return await echo(request, context)
 
     async def story() -> None:
-        async with calling("http2", unary_unary(handle)) as channel:
+        async with calling(unary_unary(handle)) as channel:
             await channel.unary_unary(METHOD)(b"")
             await until(lambda: done)
 
@@ -420,7 +418,7 @@ def test_an_error_of_a_handler_that_was_cancelled_is_logged(caplog: pytest.LogCa
             raise ValueError("cleanup failed")
 
     async def story() -> None:
-        async with serving("http2", unary_unary(fail_late)) as address, http2_client(address) as client:
+        async with serving(unary_unary(fail_late)) as address, http2_client(address) as client:
             assert (await client.request(framed(b""), grpc_timeout="50m")).grpc_status == 4
 
     run(story())
@@ -447,7 +445,7 @@ def test_a_call_that_did_not_end_well_is_out_of_memory_without_the_garbage_colle
             await failure_of(call)
 
     async def story() -> None:
-        async with calling("http2", unary_unary(handle)) as channel:
+        async with calling(unary_unary(handle)) as channel:
             await end_badly(channel)
             await until(lambda: not calls_in_memory())
 

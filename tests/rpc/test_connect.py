@@ -23,7 +23,7 @@ from grpc_health.v1.health_pb2_grpc import add_HealthServicer_to_server
 from meteora.http2 import connect
 from meteora.pb import common_pb2, kv_pb2
 from meteora.pb.kv_pb2_grpc import KvServiceServicer, add_KvServiceServicer_to_server
-from meteora.rpc.host import Parts, RpcServer, admission, create_rpc_server, longest_body_bytes
+from meteora.rpc.host import Parts, RpcServer, admission, longest_body_bytes
 from meteora.rpc.host.json.plain_call import MAX_OBJECTS, THREAD_BYTES
 from meteora.tls import Certificates, IncomingTls, OutgoingTls
 from meteora.web import WebApplication
@@ -71,8 +71,7 @@ async def serving(service: Service, tls: IncomingTls | None = None) -> AsyncIter
 
 @asynccontextmanager
 async def running(service: Service, tls: IncomingTls | None = None) -> AsyncIterator[RpcServer]:
-    server = create_rpc_server(
-        "http2",
+    server = RpcServer(
         "127.0.0.1",
         0,
         max_message_bytes=MAX_MESSAGE_BYTES,
@@ -317,7 +316,7 @@ def test_a_service_of_grpc_itself_is_served_as_well() -> None:
     answers: list[Answer] = []
 
     async def story() -> None:
-        server = create_rpc_server("http2", "127.0.0.1", 0, max_message_bytes=MAX_MESSAGE_BYTES)
+        server = RpcServer("127.0.0.1", 0, max_message_bytes=MAX_MESSAGE_BYTES)
         add_HealthServicer_to_server(health.aio.HealthServicer(), server)
         server.serve_web(WebApplication(longest_body_bytes(MAX_MESSAGE_BYTES)))
         try:

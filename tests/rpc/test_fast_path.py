@@ -8,7 +8,7 @@ from typing import Any
 import grpc
 import pytest
 
-from meteora.rpc.host import FastMethod, Parts, RpcServer, Step, Wait, admission, create_rpc_server
+from meteora.rpc.host import FastMethod, Parts, RpcServer, Step, Wait, admission
 from tests.rpc.http2_client import framed, http2_client
 from tests.rpc.probe import (
     MAX_MESSAGE_BYTES,
@@ -61,7 +61,7 @@ class Probe:
         return b"direct " + outcome
 
     def server(self) -> RpcServer:
-        server = create_rpc_server("http2", "127.0.0.1", 0, max_message_bytes=MAX_MESSAGE_BYTES)
+        server = RpcServer("127.0.0.1", 0, max_message_bytes=MAX_MESSAGE_BYTES)
         register(server, unary_unary(handle))
         server.add_fast_methods(SERVICE, {NAME: FastMethod(self.begin, explain)})
         return server
@@ -126,7 +126,7 @@ def test_response_may_need_several_futures() -> None:
 
 def test_method_gets_its_headers_and_may_answer_at_once() -> None:
     async def story() -> None:
-        server = create_rpc_server("http2", "127.0.0.1", 0, max_message_bytes=MAX_MESSAGE_BYTES)
+        server = RpcServer("127.0.0.1", 0, max_message_bytes=MAX_MESSAGE_BYTES)
         register(server, unary_unary(handle))
         method = FastMethod(lambda message, headers, *_: message + headers.get(b"id", b""), explain)
         server.add_fast_methods(SERVICE, {NAME: method})

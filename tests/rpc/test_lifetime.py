@@ -10,11 +10,9 @@ from pathlib import Path
 import grpc
 import pytest
 
-from meteora.config import RpcServerKind
 from meteora.errors import AddressInUse
-from meteora.rpc.host import RpcServer, create_rpc_server
+from meteora.rpc.host import RpcServer
 from tests.rpc.probe import (
-    KINDS,
     METHOD,
     Context,
     Handler,
@@ -41,8 +39,8 @@ SHORT_SECONDS = 0.1
 ECHO = unary_unary(echo)
 
 
-def server_of(kind: RpcServerKind, handler: Handler = ECHO, port: int = 0) -> RpcServer:
-    server = create_rpc_server(kind, HOST, port, max_message_bytes=1_000)
+def server_of(handler: Handler = ECHO, port: int = 0) -> RpcServer:
+    server = RpcServer(HOST, port, max_message_bytes=1_000)
     register(server, handler)
     return server
 
@@ -54,28 +52,28 @@ def native_threads() -> int:
 # Start
 
 
-def test_a_server_knows_its_real_port(kind: RpcServerKind) -> None:
+def test_a_server_knows_its_real_port() -> None:
     async def story() -> None:
-        async with running(server_of(kind)) as address, channel_to(address) as channel:
+        async with running(server_of()) as address, channel_to(address) as channel:
             assert not address.endswith(":0")
             assert await channel.unary_unary(METHOD)(b"hello") == b"hello"
 
     run(story())
 
 
-def test_a_server_listens_on_the_port_that_was_asked_for(kind: RpcServerKind, free_port: Callable[[], int]) -> None:
+def test_a_server_listens_on_the_port_that_was_asked_for(free_port: Callable[[], int]) -> None:
     port = free_port()
 
     async def story() -> None:
-        async with running(server_of(kind, port=port)), channel_to(f"{HOST}:{port}") as channel:
+        async with running(server_of(port=port)), channel_to(f"{HOST}:{port}") as channel:
             assert await channel.unary_unary(METHOD)(b"hello") == b"hello"
 
     run(story())
 
 
-def test_a_bound_port_stays_the_same_from_then_on(kind: RpcServerKind) -> None:
+def test_a_bound_port_stays_the_same_from_then_on() -> None:
     async def story() -> None:
-        server = server_of(kind)
+        server = server_of()
         server.bind()
         port = server.port
         async with running(server) as address:
@@ -84,9 +82,9 @@ def test_a_bound_port_stays_the_same_from_then_on(kind: RpcServerKind) -> None:
     run(story())
 
 
-def test_nobody_can_connect_to_a_port_that_is_only_bound(kind: RpcServerKind) -> None:
+def test_nobody_can_connect_to_a_port_that_is_only_bound() -> None:
     async def story() -> None:
-        server = server_of(kind)
+        server = server_of()
         server.bind()
         with pytest.raises(ConnectionRefusedError):
             await asyncio.open_connection(HOST, server.port)
@@ -95,11 +93,11 @@ def test_nobody_can_connect_to_a_port_that_is_only_bound(kind: RpcServerKind) ->
     run(story())
 
 
-def test_two_servers_run_in_one_event_loop(kind: RpcServerKind) -> None:
+def test_two_servers_run_in_one_event_loop() -> None:
     async def story() -> None:
         async with (
-            running(server_of(kind)) as one,
-            running(server_of(kind)) as other,
+            running(server_of()) as one,
+            running(server_of()) as other,
             channel_to(one) as first,
             channel_to(other) as second,
         ):
@@ -109,7 +107,7 @@ def test_two_servers_run_in_one_event_loop(kind: RpcServerKind) -> None:
     run(story())
 
 
-def test_a_server_answers_at_all_addresses_of_its_host(kind: RpcServerKind, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_server_answers_at_all_addresses_of_its_host(monkeypatch: pytest.MonkeyPatch) -> None:
     hosts = ["127.0.0.1", "127.0.0.2"]
 
     def getaddrinfo(_host: str, port: int, **_options: object) -> list[object]:
@@ -118,7 +116,7 @@ def test_a_server_answers_at_all_addresses_of_its_host(kind: RpcServerKind, monk
     async def story() -> None:
         with monkeypatch.context() as names:
             names.setattr(socket, "getaddrinfo", getaddrinfo)
-            server = create_rpc_server(kind, "node-1", 0, max_message_bytes=1_000)
+            server = RpcServer("node-1", 0, max_message_bytes=1_000)
             server.bind()
         register(server, ECHO)
         async with running(server):
@@ -129,12 +127,12 @@ def test_a_server_answers_at_all_addresses_of_its_host(kind: RpcServerKind, monk
     run(story())
 
 
-def test_a_server_listens_on_an_ipv6_address(kind: RpcServerKind) -> None:
+def test_a_server_listens_on_an_ipv6_address() -> None:
     async def whoami(request: bytes, context: Context) -> bytes:
         return context.peer().encode()
 
     async def story() -> None:
-        server = create_rpc_server(kind, "::1", 0, max_message_bytes=1_000)
+        server = RpcServer("::1", 0, max_message_bytes=1_000)
         register(server, unary_unary(whoami))
         async with running(server), channel_to(f"[::1]:{server.port}") as channel:
             assert (await channel.unary_unary(METHOD)(b"")).startswith(b"ipv6:%5B::1%5D:")
@@ -142,10 +140,10 @@ def test_a_server_listens_on_an_ipv6_address(kind: RpcServerKind) -> None:
     run(story())
 
 
-def test_a_server_leaves_signals_alone(kind: RpcServerKind) -> None:
+def test_a_server_leaves_signals_alone() -> None:
     async def story() -> None:
         before = {number: signal.getsignal(number) for number in signal.valid_signals()}
-        async with running(server_of(kind)):
+        async with running(server_of()):
             assert {number: signal.getsignal(number) for number in before} == before
 
     run(story())
@@ -153,7 +151,7 @@ def test_a_server_leaves_signals_alone(kind: RpcServerKind) -> None:
 
 def test_a_server_prints_nothing(capfd: pytest.CaptureFixture[str]) -> None:
     async def story() -> None:
-        async with running(server_of("http2")) as address, channel_to(address) as channel:
+        async with running(server_of()) as address, channel_to(address) as channel:
             await channel.unary_unary(METHOD)(b"hello")
 
     run(story())
@@ -163,11 +161,10 @@ def test_a_server_prints_nothing(capfd: pytest.CaptureFixture[str]) -> None:
 # The port
 
 
-@pytest.mark.parametrize("other", KINDS)
-def test_a_port_that_another_server_listens_on_is_an_error(kind: RpcServerKind, other: RpcServerKind) -> None:
+def test_a_port_that_another_server_listens_on_is_an_error() -> None:
     async def story() -> None:
-        async with running(server_of(other)) as address:
-            server = server_of(kind, port=int(address.rpartition(":")[2]))
+        async with running(server_of()) as address:
+            server = server_of(port=int(address.rpartition(":")[2]))
             with pytest.raises(AddressInUse, match=f"{address}: it is in use .* choose another port"):
                 await server.start()
             await server.stop(0)
@@ -175,20 +172,20 @@ def test_a_port_that_another_server_listens_on_is_an_error(kind: RpcServerKind, 
     run(story())
 
 
-def test_a_port_that_another_server_listens_on_can_t_be_bound(kind: RpcServerKind) -> None:
+def test_a_port_that_another_server_listens_on_can_t_be_bound() -> None:
     async def story() -> None:
-        async with running(server_of(kind)) as address:
+        async with running(server_of()) as address:
             with pytest.raises(AddressInUse):
-                server_of(kind, port=int(address.rpartition(":")[2])).bind()
+                server_of(port=int(address.rpartition(":")[2])).bind()
 
     run(story())
 
 
-def test_of_two_servers_that_bound_one_port_the_second_can_t_start(kind: RpcServerKind) -> None:
+def test_of_two_servers_that_bound_one_port_the_second_can_t_start() -> None:
     async def story() -> None:
-        first = server_of(kind)
+        first = server_of()
         first.bind()
-        second = server_of(kind, port=first.port)
+        second = server_of(port=first.port)
         second.bind()
         async with running(first):
             with pytest.raises(AddressInUse):
@@ -198,29 +195,29 @@ def test_of_two_servers_that_bound_one_port_the_second_can_t_start(kind: RpcServ
     run(story())
 
 
-def test_a_port_on_all_addresses_of_the_host_is_taken_on_each_of_them(kind: RpcServerKind) -> None:
+def test_a_port_on_all_addresses_of_the_host_is_taken_on_each_of_them() -> None:
     async def story() -> None:
-        server = create_rpc_server(kind, "0.0.0.0", 0, max_message_bytes=1_000)
+        server = RpcServer("0.0.0.0", 0, max_message_bytes=1_000)
         async with running(server):
             with pytest.raises(AddressInUse):
-                server_of(kind, port=server.port).bind()
+                server_of(port=server.port).bind()
 
     run(story())
 
 
-def test_what_listens_without_grpc_is_in_the_way_too(kind: RpcServerKind) -> None:
+def test_what_listens_without_grpc_is_in_the_way_too() -> None:
     async def story() -> None:
         with socket.create_server((HOST, 0)) as listener, pytest.raises(AddressInUse):
-            await server_of(kind, port=listener.getsockname()[1]).start()
+            await server_of(port=listener.getsockname()[1]).start()
 
     run(story())
 
 
-def test_a_port_can_be_used_again_at_once(kind: RpcServerKind) -> None:
+def test_a_port_can_be_used_again_at_once() -> None:
     async def story() -> None:
         port = 0
         for _ in range(3):
-            server = server_of(kind, port=port)
+            server = server_of(port=port)
             async with running(server) as address, channel_to(address) as channel:
                 assert await channel.unary_unary(METHOD)(b"hello") == b"hello"
             port = server.port
@@ -229,9 +226,9 @@ def test_a_port_can_be_used_again_at_once(kind: RpcServerKind) -> None:
 
 
 @pytest.mark.parametrize("host", ["203.0.113.1", "no-such-host.invalid"])
-def test_an_address_of_another_host_is_an_error(kind: RpcServerKind, host: str) -> None:
+def test_an_address_of_another_host_is_an_error(host: str) -> None:
     async def story() -> None:
-        server = create_rpc_server(kind, host, 0, max_message_bytes=1_000)
+        server = RpcServer(host, 0, max_message_bytes=1_000)
         with pytest.raises(AddressInUse, match=f"{host}:0: it is not an address of this host"):
             await server.start()
 
@@ -241,9 +238,9 @@ def test_an_address_of_another_host_is_an_error(kind: RpcServerKind, host: str) 
 # Stop
 
 
-def test_nobody_can_connect_to_a_stopped_server(kind: RpcServerKind) -> None:
+def test_nobody_can_connect_to_a_stopped_server() -> None:
     async def story() -> None:
-        async with running(server_of(kind)) as address:
+        async with running(server_of()) as address:
             pass
         with pytest.raises(ConnectionRefusedError):
             await asyncio.open_connection(HOST, int(address.rpartition(":")[2]))
@@ -251,35 +248,35 @@ def test_nobody_can_connect_to_a_stopped_server(kind: RpcServerKind) -> None:
     run(story())
 
 
-def test_a_server_may_be_stopped_again(kind: RpcServerKind) -> None:
+def test_a_server_may_be_stopped_again() -> None:
     async def story() -> None:
-        server = server_of(kind)
+        server = server_of()
         async with running(server):
             await server.stop(0)
 
     run(story())
 
 
-def test_a_server_may_be_stopped_twice_at_once(kind: RpcServerKind) -> None:
+def test_a_server_may_be_stopped_twice_at_once() -> None:
     async def story() -> None:
-        server = server_of(kind)
+        server = server_of()
         await server.start()
         await asyncio.gather(server.stop(0), server.stop(LONG_SECONDS))
 
     run(story())
 
 
-def test_a_server_that_was_never_started_can_be_stopped(kind: RpcServerKind, no_leaks: None) -> None:
+def test_a_server_that_was_never_started_can_be_stopped(no_leaks: None) -> None:
     async def story() -> None:
-        await server_of(kind).stop(0)
-        bound = server_of(kind)
+        await server_of().stop(0)
+        bound = server_of()
         bound.bind()
         await bound.stop(0)
 
     run(story())
 
 
-def test_calls_may_end_within_the_grace(kind: RpcServerKind) -> None:
+def test_calls_may_end_within_the_grace() -> None:
     has_started, may_end = asyncio.Event(), asyncio.Event()
 
     async def wait(request: bytes, context: Context) -> bytes:
@@ -288,7 +285,7 @@ def test_calls_may_end_within_the_grace(kind: RpcServerKind) -> None:
         return b"done"
 
     async def story() -> None:
-        server = server_of(kind, unary_unary(wait))
+        server = server_of(unary_unary(wait))
         async with running(server) as address, channel_to(address) as channel:
             call = asyncio.ensure_future(channel.unary_unary(METHOD)(b""))
             await has_started.wait()
@@ -302,11 +299,11 @@ def test_calls_may_end_within_the_grace(kind: RpcServerKind) -> None:
     run(story())
 
 
-def test_calls_are_cancelled_after_the_grace(kind: RpcServerKind) -> None:
+def test_calls_are_cancelled_after_the_grace() -> None:
     handler = Hanging()
 
     async def story() -> None:
-        server = server_of(kind, unary_unary(handler.handle))
+        server = server_of(unary_unary(handler.handle))
         async with running(server) as address, channel_to(address) as channel:
             call = asyncio.ensure_future(channel.unary_unary(METHOD)(b""))
             await until(lambda: handler.started)
@@ -317,11 +314,11 @@ def test_calls_are_cancelled_after_the_grace(kind: RpcServerKind) -> None:
     run(story())
 
 
-def test_no_more_calls_are_taken_within_the_grace(kind: RpcServerKind) -> None:
+def test_no_more_calls_are_taken_within_the_grace() -> None:
     handler = Hanging()
 
     async def story() -> None:
-        server = server_of(kind, unary_unary(handler.handle))
+        server = server_of(unary_unary(handler.handle))
         async with running(server) as address, channel_to(address) as channel:
             running_call = asyncio.ensure_future(channel.unary_unary(METHOD)(b""))
             await until(lambda: handler.started)
@@ -335,14 +332,12 @@ def test_no_more_calls_are_taken_within_the_grace(kind: RpcServerKind) -> None:
     run(story())
 
 
-def test_a_stopped_server_leaves_nothing_behind(
-    kind: RpcServerKind, no_leaks: None, no_leaked_tasks: NoLeakedTasks
-) -> None:
+def test_a_stopped_server_leaves_nothing_behind(no_leaks: None, no_leaked_tasks: NoLeakedTasks) -> None:
     handler = Hanging()
 
     async def story() -> None:
         async with no_leaked_tasks():
-            async with serving(kind, stream_stream(handler.handle)) as address, channel_to(address) as channel:
+            async with serving(stream_stream(handler.handle)) as address, channel_to(address) as channel:
                 calls = [channel.stream_stream(METHOD)() for _ in range(10)]
                 await until(lambda: handler.started == len(calls))
             # Those of the client's library end by themselves, but not always sooner than the server stops.
@@ -351,37 +346,35 @@ def test_a_stopped_server_leaves_nothing_behind(
     run(story())
 
 
-def test_a_server_that_could_not_start_leaves_nothing_behind(
-    kind: RpcServerKind, no_leaks: None, no_leaked_tasks: NoLeakedTasks
-) -> None:
+def test_a_server_that_could_not_start_leaves_nothing_behind(no_leaks: None, no_leaked_tasks: NoLeakedTasks) -> None:
     async def story() -> None:
         with socket.create_server((HOST, 0)) as listener:
             async with no_leaked_tasks():
                 with pytest.raises(AddressInUse):
-                    await server_of(kind, port=listener.getsockname()[1]).start()
+                    await server_of(port=listener.getsockname()[1]).start()
 
     run(story())
 
 
 def test_servers_don_t_pile_up_native_threads() -> None:
     async def story() -> None:
-        async with running(server_of("http2")):
+        async with running(server_of()):
             threads = native_threads()
         for _ in range(5):
-            async with running(server_of("http2")):
+            async with running(server_of()):
                 pass
         assert native_threads() <= threads
 
     run(story())
 
 
-def test_a_client_that_doesn_t_read_doesn_t_keep_a_server_from_stopping(kind: RpcServerKind) -> None:
+def test_a_client_that_doesn_t_read_doesn_t_keep_a_server_from_stopping() -> None:
     async def flood(requests: object, context: Context) -> None:
         while True:
             await context.write(bytes(100_000))
 
     async def story() -> None:
-        server = server_of(kind, stream_stream(flood))
+        server = server_of(stream_stream(flood))
         async with running(server) as address, channel_to(address) as channel:
             call = channel.stream_stream(METHOD)()
             await call.read()

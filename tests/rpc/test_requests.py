@@ -6,7 +6,7 @@ import grpc
 import pytest
 
 from meteora.http2 import Bounds
-from meteora.rpc.host import create_rpc_server
+from meteora.rpc.host import RpcServer
 from tests.rpc.http2_client import CHUNK_BYTES, Response, framed, http2_client
 from tests.rpc.probe import (
     MAX_MESSAGE_BYTES,
@@ -26,7 +26,7 @@ MESSAGE = framed(b"message")
 
 async def answer_to(**headers: str | None) -> Response:
     """How a request with these headers is answered. Fails if its connection doesn't serve the next one."""
-    async with serving("http2", unary_unary(echo)) as address, http2_client(address) as client:
+    async with serving(unary_unary(echo)) as address, http2_client(address) as client:
         response = await client.request(MESSAGE, **headers)
         assert (await client.request(MESSAGE)).body == MESSAGE
         return response
@@ -83,7 +83,7 @@ def test_base64_that_is_none_is_an_error_once_it_is_asked_for() -> None:
         return b""
 
     async def story() -> None:
-        async with serving("http2", unary_unary(look)) as address, http2_client(address) as client:
+        async with serving(unary_unary(look)) as address, http2_client(address) as client:
             response = await client.request(MESSAGE, key_bin="!")
             assert response.grpc_status == grpc.StatusCode.INTERNAL.value[0]
             assert "key-bin" in response.grpc_message
@@ -94,7 +94,7 @@ def test_base64_that_is_none_is_an_error_once_it_is_asked_for() -> None:
 @pytest.mark.parametrize("path", ["/", "/test.Probe", "/test.Probe/", "/test.Probe/call", "/test.Probe/Call/"])
 def test_another_path_is_unimplemented(path: str) -> None:
     async def story() -> None:
-        async with serving("http2", unary_unary(echo)) as address, http2_client(address) as client:
+        async with serving(unary_unary(echo)) as address, http2_client(address) as client:
             response = await client.request(MESSAGE, path=path)
             assert response.grpc_status == grpc.StatusCode.UNIMPLEMENTED.value[0]
 
@@ -114,7 +114,7 @@ async def http1(address: str, request: bytes) -> bytes:
 
 def test_a_request_in_http_1_is_told_what_this_port_speaks() -> None:
     async def story() -> None:
-        async with serving("http2", unary_unary(echo)) as address:
+        async with serving(unary_unary(echo)) as address:
             answer = await http1(address, b"GET / HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n")
             assert answer.startswith(b"HTTP/1.1 505 ")
             assert b"gRPC" in answer
@@ -125,8 +125,8 @@ def test_a_request_in_http_1_is_told_what_this_port_speaks() -> None:
 def test_a_request_that_is_being_served_is_not_refused_as_if_nothing_was_done() -> None:
     async def story() -> None:
         hanging = Hanging()
-        server = create_rpc_server(
-            "http2", "127.0.0.1", 0, max_message_bytes=MAX_MESSAGE_BYTES, bounds=Bounds(max_held_bytes=CHUNK_BYTES - 1)
+        server = RpcServer(
+            "127.0.0.1", 0, max_message_bytes=MAX_MESSAGE_BYTES, bounds=Bounds(max_held_bytes=CHUNK_BYTES - 1)
         )
         register(server, unary_unary(hanging.handle))
         async with running(server) as address, http2_client(address) as client:

@@ -16,10 +16,9 @@ from grpc_health.v1.health_pb2_grpc import HealthStub, add_HealthServicer_to_ser
 from grpc_reflection.v1alpha import reflection
 from grpc_reflection.v1alpha.reflection_pb2_grpc import add_ServerReflectionServicer_to_server
 
-from meteora.config import RpcServerKind
 from meteora.pb import common_pb2, kv_pb2
 from meteora.pb.kv_pb2_grpc import KvServiceServicer, add_KvServiceServicer_to_server
-from meteora.rpc.host import create_rpc_server
+from meteora.rpc.host import RpcServer
 from meteora.server.services.meteora.reflection import reflection_of
 from meteora.web import WebApplication
 from tests.rpc.probe import MAX_MESSAGE_BYTES, PATIENCE_SECONDS, Context, channel_to, failure_of, run, running
@@ -41,8 +40,8 @@ class KvService(KvServiceServicer):
 
 
 @asynccontextmanager
-async def standard_services(kind: RpcServerKind, health_servicer: health.aio.HealthServicer) -> AsyncIterator[str]:
-    server = create_rpc_server(kind, "127.0.0.1", 0, max_message_bytes=MAX_MESSAGE_BYTES)
+async def standard_services(health_servicer: health.aio.HealthServicer) -> AsyncIterator[str]:
+    server = RpcServer("127.0.0.1", 0, max_message_bytes=MAX_MESSAGE_BYTES)
     add_KvServiceServicer_to_server(KvService(), server)
     add_HealthServicer_to_server(health_servicer, server)
     add_ServerReflectionServicer_to_server(reflection_of([KV]), server)
@@ -60,27 +59,27 @@ async def grpcurl(*arguments: str) -> tuple[str, str]:
     return output.decode(), complaints.decode()
 
 
-def test_grpcurl_lists_the_services(kind: RpcServerKind) -> None:
+def test_grpcurl_lists_the_services() -> None:
     async def story() -> None:
-        async with standard_services(kind, health.aio.HealthServicer()) as address:
+        async with standard_services(health.aio.HealthServicer()) as address:
             output, _ = await grpcurl(address, "list")
             assert sorted(output.split()) == sorted([KV, health.SERVICE_NAME, reflection.SERVICE_NAME])
 
     run(story())
 
 
-def test_grpcurl_lists_the_methods_of_a_service(kind: RpcServerKind) -> None:
+def test_grpcurl_lists_the_methods_of_a_service() -> None:
     async def story() -> None:
-        async with standard_services(kind, health.aio.HealthServicer()) as address:
+        async with standard_services(health.aio.HealthServicer()) as address:
             output, _ = await grpcurl(address, "list", KV)
             assert output.split() == [f"{KV}.{method}" for method in ("Batch", "Delete", "Get", "Put")]
 
     run(story())
 
 
-def test_grpcurl_describes_every_service(kind: RpcServerKind) -> None:
+def test_grpcurl_describes_every_service() -> None:
     async def story() -> None:
-        async with standard_services(kind, health.aio.HealthServicer()) as address:
+        async with standard_services(health.aio.HealthServicer()) as address:
             output, complaints = await grpcurl(address, "describe")
             assert complaints == ""
             described = re.findall(r"^(\S+) is a service:$", output, re.MULTILINE)
@@ -89,9 +88,9 @@ def test_grpcurl_describes_every_service(kind: RpcServerKind) -> None:
     run(story())
 
 
-def test_grpcurl_describes_a_method_by_its_name(kind: RpcServerKind) -> None:
+def test_grpcurl_describes_a_method_by_its_name() -> None:
     async def story() -> None:
-        async with standard_services(kind, health.aio.HealthServicer()) as address:
+        async with standard_services(health.aio.HealthServicer()) as address:
             output, _ = await grpcurl(address, "describe", f"{KV}.Get")
             assert "rpc Get ( .meteora.kv.GetReq ) returns ( .meteora.kv.GetReply );" in output
             _, complaints = await grpcurl(address, "describe", f"{KV}.Steal")
@@ -100,20 +99,20 @@ def test_grpcurl_describes_a_method_by_its_name(kind: RpcServerKind) -> None:
     run(story())
 
 
-def test_grpcurl_calls_a_method_that_it_knows_by_reflection(kind: RpcServerKind) -> None:
+def test_grpcurl_calls_a_method_that_it_knows_by_reflection() -> None:
     async def story() -> None:
-        async with standard_services(kind, health.aio.HealthServicer()) as address:
+        async with standard_services(health.aio.HealthServicer()) as address:
             output, _ = await grpcurl("-d", '{"key": "aw=="}', address, f"{KV}/Put")
             assert json.loads(output)["state"] == "OK"
 
     run(story())
 
 
-def test_grpcurl_calls_a_method_that_it_knows_from_a_file(kind: RpcServerKind) -> None:
+def test_grpcurl_calls_a_method_that_it_knows_from_a_file() -> None:
     files = ("-import-path", str(PROTO), "-proto", str(PROTO / "kv.proto"))
 
     async def story() -> None:
-        async with standard_services(kind, health.aio.HealthServicer()) as address:
+        async with standard_services(health.aio.HealthServicer()) as address:
             output, _ = await grpcurl(*files, "-d", '{"key": "aw==", "value": "dg=="}', address, f"{KV}/Put")
             assert json.loads(output) == {
                 "state": "OK",
@@ -124,9 +123,9 @@ def test_grpcurl_calls_a_method_that_it_knows_from_a_file(kind: RpcServerKind) -
     run(story())
 
 
-def test_grpcurl_shows_code_and_message_of_an_error(kind: RpcServerKind) -> None:
+def test_grpcurl_shows_code_and_message_of_an_error() -> None:
     async def story() -> None:
-        async with standard_services(kind, health.aio.HealthServicer()) as address:
+        async with standard_services(health.aio.HealthServicer()) as address:
             _, complaints = await grpcurl(address, f"{KV}/Get")
             assert "Code: Unavailable" in complaints
             assert "Message: kein Anführer" in complaints
@@ -134,9 +133,9 @@ def test_grpcurl_shows_code_and_message_of_an_error(kind: RpcServerKind) -> None
     run(story())
 
 
-def test_grpcurl_checks_the_health(kind: RpcServerKind) -> None:
+def test_grpcurl_checks_the_health() -> None:
     async def story() -> None:
-        async with standard_services(kind, health.aio.HealthServicer()) as address:
+        async with standard_services(health.aio.HealthServicer()) as address:
             output, _ = await grpcurl(address, f"{health.SERVICE_NAME}/Check")
             assert json.loads(output) == {"status": "SERVING"}
 
@@ -150,7 +149,7 @@ def test_curl_checks_the_health_in_json() -> None:
             return response.read()
 
     async def story() -> None:
-        server = create_rpc_server("http2", "127.0.0.1", 0, max_message_bytes=MAX_MESSAGE_BYTES)
+        server = RpcServer("127.0.0.1", 0, max_message_bytes=MAX_MESSAGE_BYTES)
         add_HealthServicer_to_server(health.aio.HealthServicer(), server)
         add_ServerReflectionServicer_to_server(reflection_of([]), server)
         server.serve_web(WebApplication(MAX_MESSAGE_BYTES))
@@ -160,20 +159,20 @@ def test_curl_checks_the_health_in_json() -> None:
     run(story())
 
 
-def test_the_health_of_an_unknown_service_is_not_found(kind: RpcServerKind) -> None:
+def test_the_health_of_an_unknown_service_is_not_found() -> None:
     async def story() -> None:
-        async with standard_services(kind, health.aio.HealthServicer()) as address, channel_to(address) as channel:
+        async with standard_services(health.aio.HealthServicer()) as address, channel_to(address) as channel:
             error = await failure_of(HealthStub(channel).Check(health_pb2.HealthCheckRequest(service="other")))
             assert error.code() is grpc.StatusCode.NOT_FOUND
 
     run(story())
 
 
-def test_who_watches_the_health_is_told_of_a_change(kind: RpcServerKind) -> None:
+def test_who_watches_the_health_is_told_of_a_change() -> None:
     servicer = health.aio.HealthServicer()
 
     async def story() -> None:
-        async with standard_services(kind, servicer) as address, channel_to(address) as channel:
+        async with standard_services(servicer) as address, channel_to(address) as channel:
             call = HealthStub(channel).Watch(health_pb2.HealthCheckRequest())
             assert (await call.read()).status == health_pb2.HealthCheckResponse.SERVING
             await servicer.enter_graceful_shutdown()
@@ -182,13 +181,13 @@ def test_who_watches_the_health_is_told_of_a_change(kind: RpcServerKind) -> None
     run(story())
 
 
-def test_who_no_longer_watches_the_health_is_forgotten(kind: RpcServerKind) -> None:
+def test_who_no_longer_watches_the_health_is_forgotten() -> None:
     servicer = health.aio.HealthServicer()
     if not hasattr(servicer, "_watcher_count_by_service"):
         pytest.skip("this release of the library does not count its watchers")
 
     async def story() -> None:
-        async with standard_services(kind, servicer) as address, channel_to(address) as channel:
+        async with standard_services(servicer) as address, channel_to(address) as channel:
             call = HealthStub(channel).Watch(health_pb2.HealthCheckRequest())
             await call.read()
             assert servicer._watcher_count_by_service == {"": 1}

@@ -5,7 +5,6 @@ from collections.abc import AsyncIterator
 
 import grpc
 
-from meteora.config import RpcServerKind
 from meteora.http2.connection import CONNECTION_WINDOW_BYTES
 from tests.rpc.probe import (
     MAX_MESSAGE_BYTES,
@@ -56,20 +55,20 @@ def test_a_stream_may_carry_more_than_a_gigabyte() -> None:
         return b"%d" % sum([len(request) async for request in requests])
 
     async def story() -> None:
-        async with calling("http2", stream_unary(measure)) as channel:
+        async with calling(stream_unary(measure)) as channel:
             piece = bytes(MAX_MESSAGE_BYTES)
             assert int(await channel.stream_unary(METHOD)(piece for _ in range(pieces))) == pieces * MAX_MESSAGE_BYTES
 
     run(story())
 
 
-def test_a_client_may_ping_as_often_as_it_likes(kind: RpcServerKind) -> None:
+def test_a_client_may_ping_as_often_as_it_likes() -> None:
     milliseconds = {"grpc.keepalive_time_ms": 20, "grpc.keepalive_timeout_ms": 10_000}
     options = (*milliseconds.items(), ("grpc.http2.max_pings_without_data", 0))
 
     async def story() -> None:
         async with (
-            serving(kind, stream_stream(echo_each)) as address,
+            serving(stream_stream(echo_each)) as address,
             channel_to(address, *options) as channel,
         ):
             call = channel.stream_stream(METHOD)()
@@ -81,7 +80,7 @@ def test_a_client_may_ping_as_often_as_it_likes(kind: RpcServerKind) -> None:
     run(story())
 
 
-def test_a_handler_waits_for_a_client_that_doesn_t_read(kind: RpcServerKind) -> None:
+def test_a_handler_waits_for_a_client_that_doesn_t_read() -> None:
     sent: list[int] = []
 
     async def flood(request: bytes, context: Context) -> AsyncIterator[bytes]:
@@ -90,7 +89,7 @@ def test_a_handler_waits_for_a_client_that_doesn_t_read(kind: RpcServerKind) -> 
             yield bytes(LARGE_BYTES)
 
     async def story() -> None:
-        async with calling(kind, unary_stream(flood)) as channel:
+        async with calling(unary_stream(flood)) as channel:
             call = channel.unary_stream(METHOD)(b"")
             await call.read()
             assert await settled(sent) * LARGE_BYTES < MOST_HELD_BYTES
@@ -101,7 +100,7 @@ def test_a_handler_waits_for_a_client_that_doesn_t_read(kind: RpcServerKind) -> 
     run(story())
 
 
-def test_a_client_waits_for_a_handler_that_doesn_t_read(kind: RpcServerKind) -> None:
+def test_a_client_waits_for_a_handler_that_doesn_t_read() -> None:
     sent: list[int] = []
     may_read = asyncio.Event()
 
@@ -116,7 +115,7 @@ def test_a_client_waits_for_a_handler_that_doesn_t_read(kind: RpcServerKind) -> 
         await call.done_writing()
 
     async def story() -> None:
-        async with calling(kind, stream_unary(count)) as channel:
+        async with calling(stream_unary(count)) as channel:
             call = channel.stream_unary(METHOD)()
             sending = asyncio.create_task(send_all(call))
             assert await settled(sent) * LARGE_BYTES < MOST_HELD_BYTES
@@ -144,7 +143,7 @@ def test_a_stream_that_nobody_reads_leaves_its_connection_to_others() -> None:
             await call.write(bytes(LARGE_BYTES))
 
     async def story() -> None:
-        async with calling("http2", stream_stream(wait_or_echo)) as channel:
+        async with calling(stream_stream(wait_or_echo)) as channel:
             stuck = channel.stream_stream(METHOD)()
             flooding = asyncio.create_task(flood(stuck))
             await until(lambda: received)

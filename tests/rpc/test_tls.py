@@ -1,4 +1,4 @@
-"""TLS on servers of both kinds, with grpcio's own client."""
+"""TLS on a server, with grpcio's own client."""
 
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
@@ -7,8 +7,7 @@ from pathlib import Path
 import grpc
 import pytest
 
-from meteora.config import RpcServerKind
-from meteora.rpc.host import create_rpc_server
+from meteora.rpc.host import RpcServer
 from meteora.tls import Certificates, IncomingTls, Refusal
 from tests.certificates import LONG_AGO, UNREADABLE_NAMES, YESTERDAY, Authority, Pair, self_signed
 from tests.rpc.probe import MAX_MESSAGE_BYTES, METHOD, Context, Handler, echo, failure_of, register, run, unary_unary
@@ -22,8 +21,8 @@ def authority(tmp_path: Path) -> Authority:
 
 
 @asynccontextmanager
-async def serving(kind: RpcServerKind, tls: IncomingTls, handler: Handler) -> AsyncIterator[str]:
-    server = create_rpc_server(kind, "127.0.0.1", 0, max_message_bytes=MAX_MESSAGE_BYTES, tls=tls)
+async def serving(tls: IncomingTls, handler: Handler) -> AsyncIterator[str]:
+    server = RpcServer("127.0.0.1", 0, max_message_bytes=MAX_MESSAGE_BYTES, tls=tls)
     register(server, handler)
     try:
         await server.start()
@@ -53,9 +52,9 @@ async def is_refused(address: str, authority: Authority, pair: Pair | None) -> b
     return (await failure_of(call(address, authority, pair))).code() is grpc.StatusCode.UNAVAILABLE
 
 
-def test_who_is_let_in_is_served(kind: RpcServerKind, authority: Authority) -> None:
+def test_who_is_let_in_is_served(authority: Authority) -> None:
     async def story() -> None:
-        async with serving(kind, incoming(authority), unary_unary(echo)) as address:
+        async with serving(incoming(authority), unary_unary(echo)) as address:
             assert await call(address, authority, authority.issue("client"), bytes(MAX_MESSAGE_BYTES)) == bytes(
                 MAX_MESSAGE_BYTES
             )
@@ -63,45 +62,43 @@ def test_who_is_let_in_is_served(kind: RpcServerKind, authority: Authority) -> N
     run(story())
 
 
-def test_without_an_authority_of_clients_everybody_is_served(kind: RpcServerKind, authority: Authority) -> None:
+def test_without_an_authority_of_clients_everybody_is_served(authority: Authority) -> None:
     async def story() -> None:
-        async with serving(kind, incoming(authority, asks=False), unary_unary(echo)) as address:
+        async with serving(incoming(authority, asks=False), unary_unary(echo)) as address:
             assert await call(address, authority, None) == b"hello"
 
     run(story())
 
 
-def test_who_has_no_certificate_is_refused(kind: RpcServerKind, authority: Authority) -> None:
+def test_who_has_no_certificate_is_refused(authority: Authority) -> None:
     async def story() -> None:
-        async with serving(kind, incoming(authority), unary_unary(echo)) as address:
+        async with serving(incoming(authority), unary_unary(echo)) as address:
             assert await is_refused(address, authority, None)
 
     run(story())
 
 
-def test_who_has_one_of_another_authority_is_refused(kind: RpcServerKind, authority: Authority, tmp_path: Path) -> None:
+def test_who_has_one_of_another_authority_is_refused(authority: Authority, tmp_path: Path) -> None:
     async def story() -> None:
-        async with serving(kind, incoming(authority), unary_unary(echo)) as address:
+        async with serving(incoming(authority), unary_unary(echo)) as address:
             assert await is_refused(address, authority, Authority(tmp_path / "other").issue("client"))
 
     run(story())
 
 
-def test_who_has_one_that_has_expired_is_refused(kind: RpcServerKind, authority: Authority) -> None:
+def test_who_has_one_that_has_expired_is_refused(authority: Authority) -> None:
     async def story() -> None:
-        async with serving(kind, incoming(authority), unary_unary(echo)) as address:
+        async with serving(incoming(authority), unary_unary(echo)) as address:
             pair = authority.issue("client", not_before=LONG_AGO, not_after=YESTERDAY)
             assert await is_refused(address, authority, pair)
 
     run(story())
 
 
-def test_who_is_not_on_the_list_gets_no_further(
-    kind: RpcServerKind, authority: Authority, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_who_is_not_on_the_list_gets_no_further(authority: Authority, caplog: pytest.LogCaptureFixture) -> None:
     async def story() -> None:
         tls = incoming(authority, "node1")
-        async with serving(kind, tls, unary_unary(echo)) as address:
+        async with serving(tls, unary_unary(echo)) as address:
             failure = await failure_of(call(address, authority, authority.issue("client", "node9")))
             assert failure.code() is grpc.StatusCode.UNAVAILABLE
             # Once: it does not try again and again.
@@ -111,41 +108,27 @@ def test_who_is_not_on_the_list_gets_no_further(
     assert "host=127.0.0.1 reason=name-not-allowed" in caplog.records[0].getMessage()
 
 
-def test_who_has_names_that_can_not_be_read_is_refused(
-    kind: RpcServerKind, authority: Authority, tmp_path: Path
-) -> None:
+def test_who_has_names_that_can_not_be_read_is_refused(authority: Authority, tmp_path: Path) -> None:
     async def story() -> None:
         pair = self_signed(tmp_path, UNREADABLE_NAMES)
         files = authority.files("server")._replace(ca=pair.cert)
         tls = IncomingTls(Certificates(files), service="test", allowed_names=("node1",))
-        async with serving(kind, tls, unary_unary(echo)) as address:
+        async with serving(tls, unary_unary(echo)) as address:
             assert await is_refused(address, authority, pair)
             assert tls.counters.refused.total() > 0
 
     run(story())
 
 
-def test_who_is_on_the_list_is_served(kind: RpcServerKind, authority: Authority) -> None:
+def test_who_is_on_the_list_is_served(authority: Authority) -> None:
     async def story() -> None:
-        async with serving(kind, incoming(authority, "node1"), unary_unary(echo)) as address:
+        async with serving(incoming(authority, "node1"), unary_unary(echo)) as address:
             assert await call(address, authority, authority.issue("client", "node1")) == b"hello"
 
     run(story())
 
 
-def test_on_grpcio_a_method_that_nobody_implemented_is_behind_the_list_too(authority: Authority) -> None:
-    def not_implemented(request: bytes, context: Context) -> bytes:
-        raise AssertionError("it was called")
-
-    async def story() -> None:
-        async with serving("grpcio", incoming(authority, "node1"), unary_unary(not_implemented)) as address:
-            failure = await failure_of(call(address, authority, authority.issue("client", "node9")))
-            assert failure.code() is grpc.StatusCode.UNAVAILABLE
-
-    run(story())
-
-
-def test_a_handler_knows_who_calls(kind: RpcServerKind, authority: Authority) -> None:
+def test_a_handler_knows_who_calls(authority: Authority) -> None:
     def plain(values: Iterable[bytes] | None) -> list[bytes]:
         return list(values or ())
 
@@ -160,14 +143,14 @@ def test_a_handler_knows_who_calls(kind: RpcServerKind, authority: Authority) ->
         return b""
 
     async def story() -> None:
-        async with serving(kind, incoming(authority), unary_unary(look)) as address:
+        async with serving(incoming(authority), unary_unary(look)) as address:
             await call(address, authority, authority.issue("client", "a.example", common_name="alice"))
 
     run(story())
     assert seen == [[b"alice"], [b"a.example"], "x509_subject_alternative_name", [b"a.example"]]
 
 
-def test_a_handler_knows_nobody_who_has_shown_nothing(kind: RpcServerKind, authority: Authority) -> None:
+def test_a_handler_knows_nobody_who_has_shown_nothing(authority: Authority) -> None:
     seen: list[object] = []
 
     async def look(request: bytes, context: Context) -> bytes:
@@ -175,21 +158,19 @@ def test_a_handler_knows_nobody_who_has_shown_nothing(kind: RpcServerKind, autho
         return b""
 
     async def story() -> None:
-        async with serving(kind, incoming(authority, asks=False), unary_unary(look)) as address:
+        async with serving(incoming(authority, asks=False), unary_unary(look)) as address:
             await call(address, authority, None)
 
     run(story())
     assert seen == [None]
 
 
-def test_new_certificates_are_for_new_connections_and_the_old_one_goes_on(
-    kind: RpcServerKind, authority: Authority, tmp_path: Path
-) -> None:
+def test_new_certificates_are_for_new_connections_and_the_old_one_goes_on(authority: Authority, tmp_path: Path) -> None:
     async def story() -> None:
         other = Authority(tmp_path / "other")
         tls = incoming(authority)
         async with (
-            serving(kind, tls, unary_unary(echo)) as address,
+            serving(tls, unary_unary(echo)) as address,
             channel_to(address, authority, authority.issue("client")) as before,
         ):
             assert await before.unary_unary(METHOD)(b"1", timeout=CALL_SECONDS) == b"1"

@@ -29,7 +29,6 @@ AS_ROOT = (
     "etcd/test_maintenance.py",
     "etcd/test_retries.py::test_retry_whose_history_is_gone",
     "etcd/test_same_as_etcd.py",
-    "etcd/test_fast_path.py",
     "etcd/test_watch.py::test_w[58]",
 )
 """These compact the history, or administer the cluster."""
@@ -46,7 +45,6 @@ WITH_WHOLE_HISTORY = (
     "etcd/test_kv.py::test_r7",
     "etcd/test_retries.py",
     "etcd/test_same_as_etcd.py",
-    "etcd/test_fast_path.py",
     "etcd/test_watch.py::test_w[589]",
     "etcd/test_watch.py::test_w15",
 )

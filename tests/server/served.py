@@ -16,7 +16,7 @@ import grpc
 import uvloop
 
 from meteora.client import TlsConfig
-from meteora.config import NodeConfig, RpcServerKind
+from meteora.config import NodeConfig
 from meteora.node import Member, Node
 from meteora.node.cluster.members import encode_context
 from meteora.pb import common_pb2, kv_pb2, raft_pb2
@@ -254,16 +254,14 @@ def served_node(thread: LoopThread, config: NodeConfig) -> Iterator[ServedNode]:
 
 
 @contextmanager
-def served_cluster(
-    folder: Path, free_port: Callable[[], int], count: int, kind: RpcServerKind, **settings: Any
-) -> Iterator[ServedCluster]:
+def served_cluster(folder: Path, free_port: Callable[[], int], count: int, **settings: Any) -> Iterator[ServedCluster]:
     """Nodes that run, once all of them are voters and know their leader."""
     peer: str | None = None
     with LoopThread() as thread:
         nodes: list[ServedNode] = []
         try:
             for node_id in range(1, count + 1):
-                config = config_of(folder, free_port, node_id, kind, peer_raft_address=peer, **settings)
+                config = config_of(folder, free_port, node_id, peer_raft_address=peer, **settings)
                 nodes.append(ServedNode(thread, config))
                 nodes[-1].start()
                 peer = config.raft_address
@@ -276,16 +274,13 @@ def served_cluster(
                 node.end()
 
 
-def config_of(
-    folder: Path, free_port: Callable[[], int], node_id: int, kind: RpcServerKind, **settings: Any
-) -> NodeConfig:
+def config_of(folder: Path, free_port: Callable[[], int], node_id: int, **settings: Any) -> NodeConfig:
     return NodeConfig(
         node_id=node_id,
         address="127.0.0.1",
         raft_port=free_port(),
         kv_port=free_port(),
         data_directory=folder / str(node_id),
-        rpc_server=kind,
         **{"tick_seconds": TICK_SECONDS, **Protection.current.settings, **settings},
     )
 

@@ -57,9 +57,9 @@ class Audited:
 
 
 @pytest.fixture(scope="module")
-def audited(tmp_path_factory, free_port, kind):
+def audited(tmp_path_factory, free_port):
     folder = tmp_path_factory.mktemp("audited")
-    with served_cluster(folder, free_port, 1, kind, audit_log=folder / "audit.jsonl") as cluster:
+    with served_cluster(folder, free_port, 1, audit_log=folder / "audit.jsonl") as cluster:
         wait_until(lambda: cluster.nodes[0].node.revision, "there are revisions")
         yield Audited(cluster.nodes[0])
 
@@ -160,9 +160,7 @@ def test_key_cannot_forge_a_line(log):
     assert log.lines("keys") == [*(([put(text)],) for text in texts), ([{"op": "put", "key_base64": "Yf8="}],)]
 
 
-def test_json_requests_have_lines(log, kind):
-    if kind == "grpcio":
-        pytest.skip("grpcio serves no JSON")
+def test_json_requests_have_lines(log):
     http = Http(log.node.config.kv_address)
     for path in ("/v3/kv/put", "/meteora.kv.KvService/Put"):
         headers = {"authorization": log.token, "content-type": "application/json"}
@@ -231,9 +229,7 @@ def test_streams_of_all_data_have_lines(log):
 
 
 def test_forwarded_calls_name_the_caller_where_they_arrive(tmp_path, free_port, loop_thread):
-    first, second = (
-        config_of(tmp_path, free_port, each, "http2", audit_log=tmp_path / f"{each}.jsonl") for each in (1, 2)
-    )
+    first, second = (config_of(tmp_path, free_port, each, audit_log=tmp_path / f"{each}.jsonl") for each in (1, 2))
     second = replace(second, peer_raft_address=first.raft_address)
     with served_node(loop_thread, first) as one, served_node(loop_thread, second) as two:
         cluster = ServedCluster([one, two])

@@ -1,4 +1,4 @@
-"""Batches, on either server: each operation ends as its own call would, whatever becomes of the others."""
+"""Batches: each operation ends as its own call would, whatever becomes of the others."""
 
 import itertools
 

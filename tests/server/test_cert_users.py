@@ -14,7 +14,6 @@ import grpc
 import pytest
 
 from meteora.client import Client, Permission, TlsConfig
-from meteora.config import RpcServerKind
 from meteora.errors import PermissionDenied, Unauthenticated
 from meteora.features import SUPPORTED_LEVEL
 from meteora.pb import common_pb2, kv_pb2
@@ -88,12 +87,10 @@ class Secured:
 
 
 @pytest.fixture(scope="module")
-def secured(
-    tmp_path_factory: pytest.TempPathFactory, free_port: Callable[[], int], kind: RpcServerKind
-) -> Iterator[Secured]:
+def secured(tmp_path_factory: pytest.TempPathFactory, free_port: Callable[[], int]) -> Iterator[Secured]:
     authority = Authority(tmp_path_factory.mktemp("authority"))
     options = settings(authority) | {"cert_users": True, "cors": ("*",)}
-    with served_cluster(tmp_path_factory.mktemp("two"), free_port, 2, kind, **options) as cluster:
+    with served_cluster(tmp_path_factory.mktemp("two"), free_port, 2, **options) as cluster:
         secured = Secured(cluster, authority)
         secured.enable_auth()
         yield secured
@@ -175,8 +172,6 @@ def test_certificate_names_nobody_on_the_raft_port(secured: Secured) -> None:
 
 @pytest.mark.parametrize("path", ["/v3/kv/put", "/meteora.kv.KvService/Put"])
 def test_json_has_the_user_but_not_for_other_pages(secured: Secured, path: str) -> None:
-    if secured.config.rpc_server == "grpcio":
-        pytest.skip("grpcio serves no plain HTTP")
     own_page = {"origin": f"https://{secured.config.kv_address}", "sec-fetch-site": "same-origin"}
     page = {
         "origin": "https://a.example",
@@ -190,7 +185,7 @@ def test_json_has_the_user_but_not_for_other_pages(secured: Secured, path: str) 
 
 def test_certificate_names_nobody_by_default(tmp_path: Path, free_port: Callable[[], int]) -> None:
     authority = Authority(tmp_path)
-    with served_cluster(tmp_path, free_port, 1, "http2", **settings(authority)) as cluster:
+    with served_cluster(tmp_path, free_port, 1, **settings(authority)) as cluster:
         secured = Secured(cluster, authority)
         secured.enable_auth("secret")
         with secured.client("root") as client, pytest.raises(Unauthenticated):

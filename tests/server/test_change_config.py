@@ -1,4 +1,4 @@
-"""`ChangeConfig`, on either server: members come, are promoted and go, and what makes no sense is refused."""
+"""`ChangeConfig`: members come, are promoted and go, and what makes no sense is refused."""
 
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -6,7 +6,6 @@ from pathlib import Path
 import grpc
 import pytest
 
-from meteora.config import RpcServerKind
 from meteora.node import Removal
 from meteora.pb import common_pb2, raft_pb2
 from meteora.server.membership import cluster
@@ -26,11 +25,9 @@ NOWHERE = common_pb2.NodeAddress(kv_address="127.0.0.1:1", raft_address="127.0.0
 
 
 @pytest.fixture
-def founder(
-    tmp_path: Path, free_port: Callable[[], int], kind: RpcServerKind, loop_thread: LoopThread
-) -> Iterator[ServedNode]:
+def founder(tmp_path: Path, free_port: Callable[[], int], loop_thread: LoopThread) -> Iterator[ServedNode]:
     """A node that is a cluster by itself, for one test."""
-    with served_node(loop_thread, config_of(tmp_path, free_port, 1, kind)) as node:
+    with served_node(loop_thread, config_of(tmp_path, free_port, 1)) as node:
         yield node
 
 
@@ -56,7 +53,7 @@ def test_a_node_that_was_added_before_it_was_started_joins_and_becomes_a_voter(
     founder: ServedNode, tmp_path: Path, free_port: Callable[[], int], loop_thread: LoopThread
 ) -> None:
     peer = founder.config.raft_address
-    config = config_of(tmp_path, free_port, 2, founder.config.rpc_server, peer_raft_address=peer)
+    config = config_of(tmp_path, free_port, 2, peer_raft_address=peer)
     address = common_pb2.NodeAddress(kv_address=config.kv_address, raft_address=config.raft_address)
     founder.change(raft_pb2.AddNode, 2, address.SerializeToString())
     with served_node(loop_thread, config) as newcomer:
@@ -69,7 +66,7 @@ def test_a_learner_is_promoted_by_adding_it_as_a_node(
     founder: ServedNode, tmp_path: Path, free_port: Callable[[], int], loop_thread: LoopThread
 ) -> None:
     peer = founder.config.raft_address
-    config = config_of(tmp_path, free_port, 2, founder.config.rpc_server, peer_raft_address=peer)
+    config = config_of(tmp_path, free_port, 2, peer_raft_address=peer)
     address = common_pb2.NodeAddress(kv_address=config.kv_address, raft_address=config.raft_address)
     founder.change(raft_pb2.AddLearnerNode, 2, address.SerializeToString())
     with served_node(loop_thread, config) as learner:
@@ -152,9 +149,9 @@ def test_a_kind_of_change_that_this_release_does_not_know_is_refused(alone: Serv
 
 
 @pytest.fixture
-def trio(tmp_path: Path, free_port: Callable[[], int], kind: RpcServerKind) -> Iterator[ServedCluster]:
+def trio(tmp_path: Path, free_port: Callable[[], int]) -> Iterator[ServedCluster]:
     """Three voters, for one test."""
-    with served_cluster(tmp_path, free_port, 3, kind) as cluster:
+    with served_cluster(tmp_path, free_port, 3) as cluster:
         yield cluster
 
 

@@ -31,7 +31,7 @@ def node(
 ) -> Iterator[ServedNode]:
     kv = authority.issue("kv", not_after=SOON)
     settings = {"cert_file": kv.cert, "key_file": kv.key} if request.param == "tls" else {}
-    with served_cluster(tmp_path_factory.mktemp("alone"), free_port, 1, "http2", **settings) as cluster:
+    with served_cluster(tmp_path_factory.mktemp("alone"), free_port, 1, **settings) as cluster:
         yield cluster.leader
 
 

@@ -184,7 +184,7 @@ def calls_of_each(config: NodeConfig, shapes: Sequence[Shape]) -> list[float]:
         return endpoints[-1]
 
     async def story() -> list[float]:
-        with patch("meteora.rpc.host.http2_host.Endpoint", remembered):
+        with patch("meteora.rpc.host.server.Endpoint", remembered):
             server = Server(config)
             await server.start()
         try:

@@ -30,14 +30,14 @@ PEER = 0xABC
 
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory: pytest.TempPathFactory, free_port: Callable[[], int]) -> Iterator[ServedCluster]:
-    with served_cluster(tmp_path_factory.mktemp("two"), free_port, 2, "http2", etcd_metrics=True) as cluster:
+    with served_cluster(tmp_path_factory.mktemp("two"), free_port, 2, etcd_metrics=True) as cluster:
         yield cluster
 
 
 @pytest.fixture(scope="module")
 def cut_off(tmp_path_factory: pytest.TempPathFactory, free_port: Callable[[], int]) -> Iterator[ServedNode]:
     """A member without a quota, whose peers are not there."""
-    config = config_of(tmp_path_factory.mktemp("cut off"), free_port, 1, "http2", etcd_metrics=True, quota_bytes=0)
+    config = config_of(tmp_path_factory.mktemp("cut off"), free_port, 1, etcd_metrics=True, quota_bytes=0)
     make_member_of_three(config, {2: f"127.0.0.1:{free_port()}", PEER: f"127.0.0.1:{free_port()}"}, b"key", b"value")
     with LoopThread() as thread, served_node(thread, config) as node:
         yield node
@@ -122,7 +122,7 @@ def test_probes_have_the_checks_of_etcd(cut_off: ServedNode) -> None:
 
 
 def test_learner_is_not_ready(nodes: ServedCluster, tmp_path: Path, free_port: Callable[[], int]) -> None:
-    config = config_of(tmp_path, free_port, 3, "http2", etcd_metrics=True, learner=True)
+    config = config_of(tmp_path, free_port, 3, etcd_metrics=True, learner=True)
     with served_node(nodes.leader.thread, replace(config, peer_raft_address=nodes.leader.config.raft_address)) as node:
         wait_until(lambda: ask(node, "GET", "/readyz?exclude=non_learner")[0] == 200, "it has caught up")
         assert ask(node, "GET", "/readyz")[0] == 503

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from meteora.config import NodeConfig, RpcServerKind
+from meteora.config import NodeConfig
 from meteora.pb import common_pb2, peer_pb2
 from meteora.server.membership import finding
 from meteora.server.membership.finding import PeerSearch, asking_by
@@ -60,15 +60,15 @@ def ensure_found(configs: list[NodeConfig]) -> None:
 
 @pytest.mark.parametrize("told", [told_by_peer, told_by_list])
 def test_members_that_all_have_new_addresses_find_one_another(
-    told: Told, tmp_path: Path, free_port: Callable[[], int], kind: RpcServerKind
+    told: Told, tmp_path: Path, free_port: Callable[[], int]
 ) -> None:
-    with served_cluster(tmp_path, free_port, 3, kind) as cluster:
+    with served_cluster(tmp_path, free_port, 3) as cluster:
         assert cluster.leader.put(b"key", b"value").state == common_pb2.OK
         configs = [each.config for each in cluster.nodes]
     ensure_found(told(moved(configs, free_port)))
 
 
-def test_members_find_one_another_by_tls(tmp_path: Path, free_port: Callable[[], int], kind: RpcServerKind) -> None:
+def test_members_find_one_another_by_tls(tmp_path: Path, free_port: Callable[[], int]) -> None:
     authority = Authority(tmp_path)
     pair = authority.issue("peer", "127.0.0.1")
     secure: dict[str, Any] = {
@@ -76,7 +76,7 @@ def test_members_find_one_another_by_tls(tmp_path: Path, free_port: Callable[[],
         "peer_key_file": pair.key,
         "peer_trusted_ca_file": authority.ca,
     }
-    with served_cluster(tmp_path, free_port, 2, kind, **secure) as cluster:
+    with served_cluster(tmp_path, free_port, 2, **secure) as cluster:
         configs = [each.config for each in cluster.nodes]
     ensure_found(told_by_peer(moved(configs, free_port)))
 
@@ -140,10 +140,9 @@ def test_a_lone_member_warns_that_it_joins_no_other_cluster(
     alone: ServedNode,
     tmp_path: Path,
     free_port: Callable[[], int],
-    kind: RpcServerKind,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    with served_cluster(tmp_path / "own", free_port, 1, kind) as cluster:
+    with served_cluster(tmp_path / "own", free_port, 1) as cluster:
         config = cluster.nodes[0].config
     told = replace(config, peer_raft_address=alone.config.raft_address)
     with LoopThread() as thread, served_node(thread, told):

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from meteora.config import NodeConfig, RpcServerKind
+from meteora.config import NodeConfig
 from meteora.errors import DataDirectoryError, JoinRefused
 from meteora.features import SUPPORTED_LEVEL
 from meteora.node import Member
@@ -120,16 +120,9 @@ class Beginners:
 
 
 @pytest.fixture
-def kind() -> RpcServerKind:
-    """Where it doesn't matter."""
-    return "http2"
-
-
-@pytest.fixture
 def three(
     tmp_path: Path,
     free_port: Callable[[], int],
-    kind: RpcServerKind,
     caplog: pytest.LogCaptureFixture,
     monkeypatch: pytest.MonkeyPatch,
 ) -> Iterator[Beginners]:
@@ -139,7 +132,7 @@ def three(
         monkeypatch.setattr(module, "PAUSE_SECONDS", 0.02)
     for name in ("TOLD_AGAIN_SECONDS", "TOLD_AGAIN_SOON_SECONDS"):
         monkeypatch.setattr(joining, name, 0.0)
-    configs = [config_of(tmp_path, free_port, node_id, kind) for node_id in (1, 2, 3)]
+    configs = [config_of(tmp_path, free_port, node_id) for node_id in (1, 2, 3)]
     everyone = tuple(config.raft_address for config in configs)
     with LoopThread() as thread:
         nodes = [Beginner(thread, replace(config, initial_cluster=everyone)) for config in configs]
@@ -150,13 +143,7 @@ def three(
 
 
 @pytest.mark.parametrize(
-    ("kind", "order"),
-    [
-        ("http2", (FIRST, SECOND, THIRD)),
-        ("http2", (SECOND, FIRST, THIRD)),
-        ("http2", (THIRD, SECOND, FIRST)),
-        ("grpcio", (THIRD, FIRST, SECOND)),
-    ],
+    "order", [(FIRST, SECOND, THIRD), (SECOND, FIRST, THIRD), (THIRD, SECOND, FIRST), (THIRD, FIRST, SECOND)]
 )
 def test_nodes_that_start_one_after_another_become_one_cluster(three: Beginners, order: tuple[int, int, int]) -> None:
     one, two, last = order
@@ -248,13 +235,13 @@ Begin = Callable[[], Beginners]
 
 
 @pytest.fixture
-def begin_four(three: Beginners, tmp_path: Path, free_port: Callable[[], int], kind: RpcServerKind) -> Begin:
+def begin_four(three: Beginners, tmp_path: Path, free_port: Callable[[], int]) -> Begin:
     """Make one cluster of the three and of one that comes later."""
 
     def begin() -> Beginners:
         three.start(FIRST, SECOND, THIRD)
         three.become_one_cluster()
-        later = config_of(tmp_path, free_port, 4, kind, initial_cluster=three[FIRST].config.initial_cluster)
+        later = config_of(tmp_path, free_port, 4, initial_cluster=three[FIRST].config.initial_cluster)
         three.nodes.append(Beginner(three[FIRST].thread, later))
         three.start(FOURTH)
         three.become_one_cluster()

@@ -8,7 +8,6 @@ import pytest
 from grpc_health.v1.health_pb2 import HealthCheckRequest, HealthCheckResponse
 from grpc_health.v1.health_pb2_grpc import HealthStub
 
-from meteora.config import RpcServerKind
 from tests.server.served import (
     CALL_SECONDS,
     PATIENCE_SECONDS,
@@ -38,11 +37,9 @@ def watched(node: ServedNode, service: str) -> Iterator[int]:
 
 
 @pytest.fixture
-def without_majority(
-    tmp_path: Path, free_port: Callable[[], int], kind: RpcServerKind, loop_thread: LoopThread
-) -> Iterator[ServedNode]:
+def without_majority(tmp_path: Path, free_port: Callable[[], int], loop_thread: LoopThread) -> Iterator[ServedNode]:
     """A member of three whose peers are not there."""
-    config = config_of(tmp_path, free_port, 1, kind)
+    config = config_of(tmp_path, free_port, 1)
     make_member_of_three(config, {node_id: f"127.0.0.1:{free_port()}" for node_id in (2, 3)}, b"key", b"value")
     with served_node(loop_thread, config) as node:
         yield node
@@ -68,10 +65,8 @@ def test_a_service_that_no_node_has_is_not_found(without_majority: ServedNode) -
     assert caught.value.code() is grpc.StatusCode.NOT_FOUND
 
 
-def test_a_watcher_hears_of_a_majority_that_goes_and_comes_back(
-    tmp_path: Path, free_port: Callable[[], int], kind: RpcServerKind
-) -> None:
-    with served_cluster(tmp_path, free_port, 2, kind) as cluster:
+def test_a_watcher_hears_of_a_majority_that_goes_and_comes_back(tmp_path: Path, free_port: Callable[[], int]) -> None:
+    with served_cluster(tmp_path, free_port, 2) as cluster:
         staying, going = cluster.nodes
         wait_until(lambda: health(staying, KV) == SERVING, "it is ready")
         statuses = watched(staying, KV)

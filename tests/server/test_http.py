@@ -29,14 +29,14 @@ PATIENCE_SECONDS = 20.0
 
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory: pytest.TempPathFactory, free_port: Callable[[], int]) -> Iterator[ServedCluster]:
-    with served_cluster(tmp_path_factory.mktemp("three"), free_port, 3, "http2") as cluster:
+    with served_cluster(tmp_path_factory.mktemp("three"), free_port, 3) as cluster:
         yield cluster
 
 
 @pytest.fixture(scope="module")
 def cut_off(tmp_path_factory: pytest.TempPathFactory, free_port: Callable[[], int]) -> Iterator[ServedNode]:
     """A member of three whose peers are not there."""
-    config = config_of(tmp_path_factory.mktemp("cut off"), free_port, 1, "http2", request_timeout_seconds=0.5)
+    config = config_of(tmp_path_factory.mktemp("cut off"), free_port, 1, request_timeout_seconds=0.5)
     make_member_of_three(config, {2: f"127.0.0.1:{free_port()}", 3: f"127.0.0.1:{free_port()}"}, b"key", b"value")
     with LoopThread() as thread, served_node(thread, config) as node:
         yield node
@@ -224,10 +224,9 @@ def test_openmetrics_are_given_to_who_asks_for_them(nodes: ServedCluster) -> Non
     }
 
 
-def test_the_grpcio_server_says_that_it_has_none_of_this(
+def test_rpc_server_grpcio_warns_and_uses_the_own_server(
     tmp_path: Path, free_port: Callable[[], int], caplog: pytest.LogCaptureFixture
 ) -> None:
-    caplog.set_level("INFO", "meteora.server")
-    with LoopThread() as thread, served_node(thread, config_of(tmp_path, free_port, 1, "grpcio")):
-        pass
-    assert [record for record in caplog.records if "no HTTP beside gRPC" in record.getMessage()]
+    with LoopThread() as thread, served_node(thread, config_of(tmp_path, free_port, 1, rpc_server="grpcio")) as node:
+        assert families(node)
+    assert [record for record in caplog.records if "--rpc-server grpcio has no effect" in record.getMessage()]

@@ -38,7 +38,7 @@ def node(
         "peer_key_file": peer.key,
         "peer_trusted_ca_file": authority.ca,
     }
-    with served_cluster(tmp_path_factory.mktemp("alone"), free_port, 1, "http2", **settings) as cluster:
+    with served_cluster(tmp_path_factory.mktemp("alone"), free_port, 1, **settings) as cluster:
         yield cluster.leader
 
 
@@ -182,7 +182,7 @@ def test_without_an_authority_of_clients_everybody_is_served(
     tmp_path: Path, free_port: Callable[[], int], authority: Authority
 ) -> None:
     pair = authority.issue("kv of another")
-    with served_cluster(tmp_path, free_port, 1, "http2", cert_file=pair.cert, key_file=pair.key) as cluster:
+    with served_cluster(tmp_path, free_port, 1, cert_file=pair.cert, key_file=pair.key) as cluster:
         context = ssl.create_default_context(cafile=authority.ca)
         address = cluster.leader.config.kv_address
         connection = http.client.HTTPSConnection(address, timeout=PATIENCE_SECONDS, context=context)

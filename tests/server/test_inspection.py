@@ -22,7 +22,7 @@ SAMPLE_SECONDS = 0.3
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory, free_port):
-    with served_cluster(tmp_path_factory.mktemp("inspection"), free_port, 3, "http2") as cluster:
+    with served_cluster(tmp_path_factory.mktemp("inspection"), free_port, 3) as cluster:
         wait_until(lambda: all(each.node.revision for each in cluster.nodes), "there are revisions")
         yield cluster
 
@@ -193,7 +193,7 @@ def test_member_that_is_down_is_named(tmp_path, free_port):
         async with AsyncClient(address, timeout_seconds=PATIENCE_SECONDS) as client:
             return await client.activity(0.01)
 
-    with served_cluster(tmp_path, free_port, 3, "http2") as cluster:
+    with served_cluster(tmp_path, free_port, 3) as cluster:
         down = cluster.followers[0]
         down.end()
         assert list(asyncio.run(sample(cluster.leader.config.kv_address)).missing) == [down.config.node_id]
@@ -205,7 +205,7 @@ def test_sample_has_a_longest_time(client):
 
 
 def test_user_may_count_only_its_keys_and_not_sample(tmp_path, free_port):
-    with served_cluster(tmp_path, free_port, 1, "http2") as cluster:
+    with served_cluster(tmp_path, free_port, 1) as cluster:
         (node,) = cluster.nodes
         wait_until(lambda: node.node.revision, "there are revisions")
         Audited(node).root.ask("Put", key=b"z")

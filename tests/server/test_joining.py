@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from meteora.config import NodeConfig, RpcServerKind
+from meteora.config import NodeConfig
 from meteora.node import Removal
 from meteora.pb import common_pb2, raft_pb2
 from meteora.server.membership import joining
@@ -47,13 +47,13 @@ def test_an_address_that_a_peer_refuses_is_told_once_and_not_again(
 
 @pytest.fixture
 def out_of_reach(
-    tmp_path: Path, free_port: Callable[[], int], kind: RpcServerKind, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, free_port: Callable[[], int], monkeypatch: pytest.MonkeyPatch
 ) -> tuple[NodeConfig, NodeConfig]:
     """A founder, and a newcomer that can't be reached where it says that it is."""
     monkeypatch.setattr(joining, "ASK_AGAIN_SECONDS", 0.1)
-    founder = config_of(tmp_path, free_port, 1, kind)
+    founder = config_of(tmp_path, free_port, 1)
     peer = founder.raft_address
-    return founder, config_of(tmp_path, free_port, 2, kind, peer_raft_address=peer, advertise_address="127.0.0.2")
+    return founder, config_of(tmp_path, free_port, 2, peer_raft_address=peer, advertise_address="127.0.0.2")
 
 
 def test_who_is_removed_before_any_member_has_spoken_to_it_learns_it(
@@ -69,14 +69,13 @@ def test_who_is_removed_before_any_member_has_spoken_to_it_learns_it(
 def test_new_node_logs_the_whole_path_of_its_directory(
     tmp_path: Path,
     free_port: Callable[[], int],
-    kind: RpcServerKind,
     loop_thread: LoopThread,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     with (
         chdir(tmp_path),
         caplog.at_level("INFO"),
-        served_node(loop_thread, config_of(Path(), free_port, 1, kind)),
+        served_node(loop_thread, config_of(Path(), free_port, 1)),
     ):
         assert f"no member's data in the data directory directory={tmp_path}/1" in caplog.text
 

@@ -1,4 +1,4 @@
-"""The key-value API, on either server: what is stored, what is refused, what the replies hold."""
+"""The key-value API: what is stored, what is refused, what the replies hold."""
 
 import itertools
 

@@ -1,7 +1,4 @@
-"""A node at its limits, through real connections.
-
-Room is looked after on either server; the rest is ours only, but for the number of requests, of which grpcio says less.
-"""
+"""A node at its limits, through real connections."""
 
 import socket
 from collections.abc import Callable, Iterator
@@ -12,7 +9,6 @@ import pytest
 from grpc_health.v1.health_pb2 import HealthCheckRequest
 from grpc_health.v1.health_pb2_grpc import HealthStub
 
-from meteora.config import RpcServerKind
 from meteora.errors import NO_ROOM
 from meteora.http2 import encode_headers
 from meteora.http2.frames import DATA, END_HEADERS, HEADERS, PREFACE, frame, settings_frame
@@ -36,12 +32,10 @@ PUT_BLOCK = encode_headers(
 
 
 @pytest.fixture(scope="module")
-def crammed(
-    tmp_path_factory: pytest.TempPathFactory, free_port: Callable[[], int], kind: RpcServerKind
-) -> Iterator[ServedNode]:
+def crammed(tmp_path_factory: pytest.TempPathFactory, free_port: Callable[[], int]) -> Iterator[ServedNode]:
     """A node whose disk has less room than it ought to have: no disk has so much."""
     folder = tmp_path_factory.mktemp("crammed")
-    with served_cluster(folder, free_port, 1, kind, min_free_bytes=1 << 62) as cluster:
+    with served_cluster(folder, free_port, 1, min_free_bytes=1 << 62) as cluster:
         node = cluster.nodes[0]
         wait_until(lambda: node.node.disk_space.alarms, "it has looked at its disk")
         yield node
@@ -90,7 +84,6 @@ def narrow(tmp_path_factory: pytest.TempPathFactory, free_port: Callable[[], int
         tmp_path_factory.mktemp("narrow"),
         free_port,
         1,
-        "http2",
         max_concurrent_requests=4,
         max_connections=8,
         max_request_bytes=1 << 20,
@@ -146,17 +139,6 @@ def test_status_and_health_are_told_although_there_are_too_many_requests(narrow:
         stub = RaftServiceStub(narrow.channel)
         assert stub.NodeStatus(common_pb2.Null(), timeout=CALL_SECONDS).node_id == 1
         assert HealthStub(narrow.channel).Check(HealthCheckRequest(service=""), timeout=CALL_SECONDS).status == 1
-
-
-def test_on_grpcio_one_request_too_many_is_refused_as_well(
-    tmp_path_factory: pytest.TempPathFactory, free_port: Callable[[], int]
-) -> None:
-    folder = tmp_path_factory.mktemp("grpcio")
-    with served_cluster(folder, free_port, 1, "grpcio", max_concurrent_requests=2) as cluster:
-        calls = begun(cluster.nodes[0], 2)
-        assert refusal_of(lambda: cluster.nodes[0].put(b"key", b"value"))[0] is grpc.StatusCode.RESOURCE_EXHAUSTED
-        for call in calls:
-            call.cancel()
 
 
 def test_of_long_requests_that_wait_only_so_many_are_kept(narrow: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:

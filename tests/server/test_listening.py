@@ -15,7 +15,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from meteora.addresses import parse_address
 from meteora.cli.node_settings import checked
-from meteora.config import NodeConfig, RpcServerKind
+from meteora.config import NodeConfig
 from meteora.errors import AddressInUse
 from meteora.pb import common_pb2
 from meteora.pb.raft_pb2_grpc import RaftServiceStub
@@ -45,7 +45,7 @@ def has_ipv6() -> bool:
 
 @pytest.mark.skipif(not has_ipv6(), reason="this machine has no IPv6")
 def test_nodes_are_reached_and_reach_one_another_by_ipv6(
-    tmp_path: Path, free_port: Callable[[], int], kind: RpcServerKind, loop_thread: LoopThread
+    tmp_path: Path, free_port: Callable[[], int], loop_thread: LoopThread
 ) -> None:
     def config(node_id: int, peer: str | None) -> NodeConfig:
         return checked(
@@ -56,7 +56,6 @@ def test_nodes_are_reached_and_reach_one_another_by_ipv6(
                 kv_port=free_port(),
                 data_directory=tmp_path / str(node_id),
                 peer_raft_address=peer,
-                rpc_server=kind,
             )
         )
 
@@ -74,9 +73,7 @@ def test_nodes_are_reached_and_reach_one_another_by_ipv6(
 
 
 @pytest.fixture(scope="module")
-def secure(
-    tmp_path_factory: pytest.TempPathFactory, free_port: Callable[[], int], kind: RpcServerKind
-) -> Iterator[ServedNode]:
+def secure(tmp_path_factory: pytest.TempPathFactory, free_port: Callable[[], int]) -> Iterator[ServedNode]:
     """A node whose clients must show a certificate, with a port for metrics beside."""
     authority = Authority(tmp_path_factory.mktemp("authority"))
     pair = authority.issue("kv")
@@ -84,7 +81,6 @@ def secure(
         tmp_path_factory.mktemp("alone"),
         free_port,
         1,
-        kind,
         cert_file=pair.cert,
         key_file=pair.key,
         trusted_ca_file=authority.ca,
@@ -98,7 +94,7 @@ def test_where_a_node_listens_is_told_once_it_does(
     tmp_path: Path, free_port: Callable[[], int], loop_thread: LoopThread, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level("INFO", "meteora.server")
-    plain = config_of(tmp_path, free_port, 1, "http2")
+    plain = config_of(tmp_path, free_port, 1)
     for config in (plain, replace(plain, metrics_address=f"127.0.0.1:{free_port()}")):
         with served_node(loop_thread, config):
             pass
@@ -185,7 +181,7 @@ def test_a_port_that_is_taken_keeps_a_node_from_starting(
 ) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
-        config = config_of(tmp_path, free_port, 1, "http2", metrics_address=address)
+        config = config_of(tmp_path, free_port, 1, metrics_address=address)
         with pytest.raises(AddressInUse, match=address):
             loop_thread.run(Server(config).start())
     assert not (tmp_path / "1" / "raft").exists()
@@ -194,7 +190,7 @@ def test_a_port_that_is_taken_keeps_a_node_from_starting(
 def test_the_port_is_closed_when_the_node_stops(
     tmp_path: Path, free_port: Callable[[], int], loop_thread: LoopThread
 ) -> None:
-    config = config_of(tmp_path, free_port, 1, "http2", metrics_address=f"127.0.0.1:{free_port()}")
+    config = config_of(tmp_path, free_port, 1, metrics_address=f"127.0.0.1:{free_port()}")
     with served_node(loop_thread, config) as node:
         kept = http.client.HTTPConnection(metrics_address(node), timeout=PATIENCE_SECONDS)
         kept.request("GET", "/livez")

@@ -1,4 +1,4 @@
-"""Backups and exports over the wire, on both RPC servers."""
+"""Backups and exports over the wire."""
 
 import asyncio
 import io
@@ -10,7 +10,7 @@ import grpc
 import pytest
 
 from meteora.client import AsyncClient, Client
-from meteora.config import MAX_KEY_BYTES, RpcServerKind
+from meteora.config import MAX_KEY_BYTES
 from meteora.pb.maintenance_pb2 import BackupPart, BackupReq, ExportReq
 from meteora.pb.maintenance_pb2_grpc import MaintenanceServiceStub
 from meteora.server.services.meteora import maintenance_service
@@ -33,11 +33,9 @@ def maintenance(alone: ServedNode) -> Iterator[MaintenanceServiceStub]:
 
 
 @pytest.fixture(scope="module")
-def laden(
-    tmp_path_factory: pytest.TempPathFactory, free_port: Callable[[], int], kind: RpcServerKind
-) -> Iterator[ServedNode]:
+def laden(tmp_path_factory: pytest.TempPathFactory, free_port: Callable[[], int]) -> Iterator[ServedNode]:
     """A node with much data."""
-    with served_cluster(tmp_path_factory.mktemp("laden"), free_port, 1, kind) as cluster:
+    with served_cluster(tmp_path_factory.mktemp("laden"), free_port, 1) as cluster:
         node = cluster.nodes[0]
         for number in range(LARGE_COUNT):
             node.put(b"large%03d" % number, LARGE_VALUE)
@@ -176,10 +174,8 @@ def test_one_whose_client_takes_nothing_is_given_up(
     assert "nothing was taken" in details
 
 
-def test_one_under_way_ends_when_the_node_stops(
-    tmp_path: Path, free_port: Callable[[], int], kind: RpcServerKind
-) -> None:
-    with served_cluster(tmp_path, free_port, 1, kind) as cluster:
+def test_one_under_way_ends_when_the_node_stops(tmp_path: Path, free_port: Callable[[], int]) -> None:
+    with served_cluster(tmp_path, free_port, 1) as cluster:
         node = cluster.nodes[0]
         for number in range(LARGE_COUNT):
             node.put(b"large%03d" % number, LARGE_VALUE)

@@ -17,7 +17,7 @@ import pytest
 
 from meteora.cli.cluster import as_table
 from meteora.client import Client
-from meteora.config import ANY_NODE_ID, NodeConfig, RpcServerKind
+from meteora.config import ANY_NODE_ID, NodeConfig
 from meteora.errors import ClaimedByOtherCluster, ConfigurationError, DataDirectoryError, JoinRefused
 from meteora.offline.restore import restore_etcd_snapshot
 from meteora.pb import common_pb2
@@ -166,11 +166,10 @@ def test_running_member_is_updated_and_then_restarted(named: Named, advertises_i
     assert listed(moved)["moved"].peerURLs == [url]
 
 
-@pytest.mark.parametrize("kind", ["http2", "grpcio"])
-def test_only_urls_with_https_speak_tls(named: Named, kind: RpcServerKind) -> None:
+def test_only_urls_with_https_speak_tls(named: Named) -> None:
     plain, secure = named.url(), named.url("https")
     urls = {"listen_client_urls": (plain, secure), "advertise_client_urls": (plain, secure)}
-    node = named.start(named.config("a", **urls, auto_tls=True, rpc_server=kind))
+    node = named.start(named.config("a", **urls, auto_tls=True))
     assert listed(node)["a"].clientURLs == [plain, secure]
     assert node.tls.kv is not None
     trust = grpc.ssl_channel_credentials(node.tls.kv.certificates.current.cert_pem)

@@ -7,7 +7,6 @@ from pathlib import Path
 import grpc
 import pytest
 
-from meteora.config import RpcServerKind
 from meteora.errors import RequestError
 from meteora.pb import common_pb2, kv_pb2, raft_pb2
 from meteora.pb.kv_pb2_grpc import KvServiceStub
@@ -77,8 +76,6 @@ def test_a_node_that_does_not_forward_says_so_too_and_not_that_nobody_leads(
 def test_a_request_that_was_not_served_is_out_of_memory_without_the_garbage_collector(
     leaderless: ServedNode, sequence: int
 ) -> None:
-    if leaderless.config.rpc_server == "grpcio":
-        pytest.skip("grpcio's own state of a call that was aborted leads back to itself")
     request_id = {"client_id": 7, "sequence": sequence} if sequence else {}
     gc.collect()
     gc.disable()
@@ -104,9 +101,9 @@ def test_the_members_are_still_known(leaderless: ServedNode) -> None:
 
 
 @pytest.fixture
-def survivor(tmp_path: Path, free_port: Callable[[], int], kind: RpcServerKind) -> Iterator[grpc.Channel]:
+def survivor(tmp_path: Path, free_port: Callable[[], int]) -> Iterator[grpc.Channel]:
     """The last of three real nodes with `key` at `value`, once it knows of no leader."""
-    cluster = ClusterProcesses(tmp_path, [free_port() for _ in range(6)], "--rpc-server", kind)
+    cluster = ClusterProcesses(tmp_path, [free_port() for _ in range(6)])
     try:
         survivor = cluster.start().leader()
         endpoint, port = cluster.endpoints[survivor - 1], cluster.kv_ports[survivor - 1]

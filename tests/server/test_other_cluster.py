@@ -18,7 +18,7 @@ from tests.server.served import CALL_SECONDS, refusal_of, served_cluster, served
 
 @pytest.fixture
 def cluster(tmp_path, free_port):
-    with served_cluster(tmp_path, free_port, 3, "http2") as cluster:
+    with served_cluster(tmp_path, free_port, 3) as cluster:
         yield cluster
 
 
@@ -133,12 +133,12 @@ def test_shared_state_commits_nothing_that_a_restore_lost(cluster, tmp_path, mon
 def test_shared_state_returns_nothing_of_a_replaced_cluster(tmp_path, free_port):
     ports = free_port(), free_port()
     with Client(f"127.0.0.1:{ports[1]}", timeout_seconds=60) as client, ExitStack() as stack:
-        with served_cluster(tmp_path / "old", iter(ports).__next__, 1, "http2"):
+        with served_cluster(tmp_path / "old", iter(ports).__next__, 1):
             client.put("state/count", "1")
             shared = stack.enter_context(client.shared("state/", timeout_seconds=0.5))
             # The mirror is slow to read the new cluster, whose revisions are lower.
             shared._shared._committer.mirror._load = asyncio.Event().wait
-        with served_cluster(tmp_path / "new", iter(ports).__next__, 1, "http2"):
+        with served_cluster(tmp_path / "new", iter(ports).__next__, 1):
             assert client.entry("state/count") is None
             with pytest.raises(NotApplied):
                 shared.run(dict)

@@ -17,14 +17,14 @@ from tests.server.served import LoopThread, ServedNode, config_of, served_node, 
 
 @pytest.fixture
 def leader(tmp_path: Path, free_port: Callable[[], int], loop_thread: LoopThread) -> Iterator[ServedNode]:
-    with served_node(loop_thread, config_of(tmp_path, free_port, 1, "http2")) as node:
+    with served_node(loop_thread, config_of(tmp_path, free_port, 1)) as node:
         wait_until(lambda: node.node.leads, "the founder leads")
         yield node
 
 
 @pytest.fixture
 def joining(tmp_path: Path, free_port: Callable[[], int], leader: ServedNode) -> NodeConfig:
-    return config_of(tmp_path, free_port, 2, "http2", peer_raft_address=leader.config.raft_address, learner=True)
+    return config_of(tmp_path, free_port, 2, peer_raft_address=leader.config.raft_address, learner=True)
 
 
 @pytest.fixture
@@ -80,7 +80,7 @@ def test_a_voter_with_the_option_warns(
 
 
 def test_a_replica_founds_no_cluster(tmp_path: Path, free_port: Callable[[], int], loop_thread: LoopThread) -> None:
-    config = config_of(tmp_path, free_port, 1, "http2", learner=True)
+    config = config_of(tmp_path, free_port, 1, learner=True)
     with pytest.raises(ConfigurationError, match="give -p"), served_node(loop_thread, config):
         pass
 

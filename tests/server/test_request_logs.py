@@ -40,7 +40,7 @@ def store(alone):
 @pytest.fixture
 def leaderless(tmp_path, free_port, loop_thread):
     """A member of three without its peers. Its requests fail slowly."""
-    config = config_of(tmp_path, free_port, 1, "http2", request_timeout_seconds=SLOW_SECONDS * 1.2)
+    config = config_of(tmp_path, free_port, 1, request_timeout_seconds=SLOW_SECONDS * 1.2)
     make_member_of_three(config, {each: f"127.0.0.1:{free_port()}" for each in (2, 3)}, b"key", b"value")
     with served_node(loop_thread, config) as node:
         yield node

@@ -1,4 +1,4 @@
-"""Serializable reads, on either server: answered by the node that is asked, which says how old the answer may be."""
+"""Serializable reads: answered by the node that is asked, which says how old the answer may be."""
 
 import grpc
 

@@ -16,7 +16,7 @@ from meteora.pb import kv_pb2
 from meteora.pb.peer_pb2_grpc import add_PeerServiceServicer_to_server
 from meteora.pb.raft_pb2 import NodeStatusReply
 from meteora.pb.raft_pb2_grpc import RaftServiceServicer, add_RaftServiceServicer_to_server
-from meteora.rpc.host import create_rpc_server
+from meteora.rpc.host import RpcServer
 from meteora.server.web import census, status_page
 from meteora.server.web.alarms import LAG_ENTRIES, LAG_SAMPLES, View, alarms
 from meteora.server.web.recent import RecentWork, Sample
@@ -43,14 +43,14 @@ PATIENCE_SECONDS = 20.0
 
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory: pytest.TempPathFactory, free_port: Callable[[], int]) -> Iterator[ServedCluster]:
-    with served_cluster(tmp_path_factory.mktemp("three"), free_port, 3, "http2") as cluster:
+    with served_cluster(tmp_path_factory.mktemp("three"), free_port, 3) as cluster:
         yield cluster
 
 
 @pytest.fixture(scope="module")
 def cut_off(tmp_path_factory: pytest.TempPathFactory, free_port: Callable[[], int]) -> Iterator[ServedNode]:
     """A member of three whose peers are not there."""
-    config = config_of(tmp_path_factory.mktemp("cut off"), free_port, 1, "http2")
+    config = config_of(tmp_path_factory.mktemp("cut off"), free_port, 1)
     make_member_of_three(config, {2: f"127.0.0.1:{free_port()}", 3: f"127.0.0.1:{free_port()}"}, b"key", b"value")
     with LoopThread() as thread, served_node(thread, config) as node:
         yield node
@@ -160,7 +160,7 @@ def test_member_that_stops_answering_is_in_the_history(
     tmp_path: Path, free_port: Callable[[], int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(status_page, "SAMPLE_SECONDS", 0.05)
-    config, port = config_of(tmp_path, free_port, 1, "http2"), free_port()
+    config, port = config_of(tmp_path, free_port, 1), free_port()
     make_member_of_three(config, {2: f"127.0.0.1:{port}", 3: f"127.0.0.1:{free_port()}"}, b"key", b"value")
 
     with LoopThread() as thread, served_node(thread, config) as node:
@@ -194,7 +194,7 @@ def test_the_keys_and_leases_are_counted(
     tmp_path: Path, free_port: Callable[[], int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(census, "REST_FACTOR", 0)  # A slow count would be followed by a long pause.
-    with served_cluster(tmp_path, free_port, 1, "http2") as cluster, Client(cluster.leader.config.kv_address) as client:
+    with served_cluster(tmp_path, free_port, 1) as cluster, Client(cluster.leader.config.kv_address) as client:
         puts = [kv_pb2.Operation(put=kv_pb2.PutReq(key=b"%d" % each)) for each in range(census.PAGE_RECORDS)]
         cluster.leader.kv.Batch(kv_pb2.BatchReq(operations=puts))
         with client.lease(ttl_seconds=60) as lease:
@@ -230,7 +230,7 @@ class Peer(RaftServiceServicer):
         self._is_silent = is_silent
         self._identity = Identity(1, 2, 1, f"127.0.0.1:{port}")
         self._transport: GrpcTransport | None = None
-        self._server = create_rpc_server("http2", "127.0.0.1", port, max_message_bytes=1 << 20)
+        self._server = RpcServer("127.0.0.1", port, max_message_bytes=1 << 20)
 
     async def NodeStatus(self, request: object, context: object) -> NodeStatusReply:
         if self._is_silent:
@@ -255,7 +255,7 @@ class Peer(RaftServiceServicer):
 def test_a_member_that_is_connected_and_does_not_say_how_it_is_is_told_from_one_that_is_gone(
     tmp_path: Path, free_port: Callable[[], int]
 ) -> None:
-    config, port = config_of(tmp_path, free_port, 1, "http2"), free_port()
+    config, port = config_of(tmp_path, free_port, 1), free_port()
     make_member_of_three(config, {2: f"127.0.0.1:{port}", 3: f"127.0.0.1:{free_port()}"}, b"key", b"value")
     with LoopThread() as thread:
         silent = Peer(port, is_silent=True)
@@ -272,7 +272,7 @@ def test_a_member_that_is_connected_and_does_not_say_how_it_is_is_told_from_one_
 
 
 def test_a_member_that_has_moved_is_asked_where_it_is_now(tmp_path: Path, free_port: Callable[[], int]) -> None:
-    config, port = config_of(tmp_path, free_port, 1, "http2"), free_port()
+    config, port = config_of(tmp_path, free_port, 1), free_port()
     was_at = {2: f"127.0.0.1:{free_port()}", 3: f"127.0.0.1:{free_port()}"}
     make_member_of_three(config, was_at, b"key", b"value")
     with LoopThread() as thread, served_node(thread, config) as node:
@@ -301,7 +301,7 @@ def test_members_are_seen_where_all_must_show_certificates_and_users_are_enabled
     }
     context = ssl.create_default_context(cafile=authority.ca)
     context.load_cert_chain(client.cert, client.key)
-    with served_cluster(tmp_path, free_port, 2, "http2", **settings) as cluster:
+    with served_cluster(tmp_path, free_port, 2, **settings) as cluster:
         tls = TlsConfig(ca_file=authority.ca, cert_file=client.cert, key_file=client.key)
         with Client(cluster.leader.config.kv_address, tls=tls) as root:
             root.add_user("root", "password")

@@ -10,11 +10,8 @@ from pathlib import Path
 import grpc
 import pytest
 
-from meteora.config import RpcServerKind
 from meteora.errors import DiskFailure, NotApplied, OutcomeUnknown, StateDiverged
 from meteora.pb import common_pb2, kv_pb2, raft_pb2
-from meteora.rpc.host import RpcServer
-from meteora.rpc.host.grpcio_host import GrpcioServer
 from meteora.server import assembly
 from meteora.server.assembly import Server
 from meteora.storage.data_directory import read_identity
@@ -39,18 +36,12 @@ def last_answers_are_sent(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-def without_majority(
-    tmp_path: Path, free_port: Callable[[], int], kind: RpcServerKind, loop_thread: LoopThread
-) -> Iterator[ServedNode]:
+def without_majority(tmp_path: Path, free_port: Callable[[], int], loop_thread: LoopThread) -> Iterator[ServedNode]:
     """A member of three whose peers are not there; it lets requests wait for as long as their clients do."""
-    config = config_of(tmp_path, free_port, 1, kind, request_timeout_seconds=CALL_SECONDS)
+    config = config_of(tmp_path, free_port, 1, request_timeout_seconds=CALL_SECONDS)
     make_member_of_three(config, {node_id: f"127.0.0.1:{free_port()}" for node_id in (2, 3)}, b"key", b"value")
     with served_node(loop_thread, config) as node:
         yield node
-
-
-def calls_in_progress(server: RpcServer) -> int:
-    return len(server._calls.tasks) if isinstance(server, GrpcioServer) else server.pressure.requests
 
 
 def test_requests_that_a_stopping_node_can_not_finish_are_told_what_became_of_them(
@@ -59,7 +50,7 @@ def test_requests_that_a_stopping_node_can_not_finish_are_told_what_became_of_th
     node = without_majority
     writing = node.kv.Put.future(kv_pb2.PutReq(key=b"key", value=b"new"), timeout=CALL_SECONDS)
     reading = node.kv.Get.future(kv_pb2.GetReq(key=b"key"), timeout=CALL_SECONDS)
-    wait_until(lambda: calls_in_progress(node._server.kv_server) == 2, "both requests wait")
+    wait_until(lambda: node._server.kv_server.pressure.requests == 2, "both requests wait")
     assert node.stop() is False
     unavailable = grpc.StatusCode.UNAVAILABLE
     assert refusal_of(writing.result) == (
@@ -75,11 +66,11 @@ def test_requests_that_a_stopping_node_can_not_finish_are_told_what_became_of_th
 
 
 def test_a_membership_change_that_a_stopping_node_can_not_finish_is_left_in_doubt(
-    tmp_path: Path, free_port: Callable[[], int], kind: RpcServerKind, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, free_port: Callable[[], int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # As on a system without asynchronous fsyncs: the disk's thread does them, and can be kept busy.
     monkeypatch.setattr(Fsyncs, "_try_begin", lambda *_: False)
-    with served_cluster(tmp_path, free_port, 2, kind) as cluster:
+    with served_cluster(tmp_path, free_port, 2) as cluster:
         leader, (follower,) = cluster.leader, cluster.followers
         # Its own disk is busy, and so the change is handed to the follower and not committed.
         go_on = threading.Event()
@@ -116,11 +107,9 @@ async def write_while_stopping(server: Server) -> None:
     await stopping
 
 
-def test_a_disk_that_fails_while_the_node_stops_is_reported(
-    tmp_path: Path, free_port: Callable[[], int], kind: RpcServerKind
-) -> None:
+def test_a_disk_that_fails_while_the_node_stops_is_reported(tmp_path: Path, free_port: Callable[[], int]) -> None:
     with (
-        served_cluster(tmp_path, free_port, 1, kind) as cluster,
+        served_cluster(tmp_path, free_port, 1) as cluster,
         files_that_can_not_grow(),
         pytest.raises(DiskFailure, match="File too large"),
     ):

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from meteora.client import AsyncClient, Client, TlsConfig
-from meteora.config import NodeConfig, RpcServerKind
+from meteora.config import NodeConfig
 from meteora.errors import ConfigurationError, NotApplied
 from meteora.server.assembly import Server
 from meteora.tls import Refusal, self_signed
@@ -24,10 +24,10 @@ def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
 
 @pytest.fixture(scope="module")
 def secure(
-    tmp_path_factory: pytest.TempPathFactory, free_port: Callable[[], int], kind: RpcServerKind, authority: Authority
+    tmp_path_factory: pytest.TempPathFactory, free_port: Callable[[], int], authority: Authority
 ) -> Iterator[ServedCluster]:
     """Three voters that speak TLS only, and ask everybody for a certificate."""
-    with served_cluster(tmp_path_factory.mktemp("three"), free_port, 3, kind, **settings(authority)) as cluster:
+    with served_cluster(tmp_path_factory.mktemp("three"), free_port, 3, **settings(authority)) as cluster:
         yield cluster
 
 
@@ -85,14 +85,13 @@ def test_a_change_of_the_leader_is_passed_on_by_tls(secure: ServedCluster, autho
 
 
 def mistake(cluster: ServedCluster, tls: TlsConfig | None) -> str:
-    """Return what a client says of TLS that doesn't fit: at once, where the server tells it so."""
-    tells = cluster.nodes[0].config.rpc_server == "http2"  # gRPC's own may just hang up.
+    """Return what a client says of TLS that doesn't fit."""
     with (
-        Client(endpoints(cluster)[0], tls=tls, timeout_seconds=30.0 if tells else 0.5) as client,
+        Client(endpoints(cluster)[0], tls=tls, timeout_seconds=30.0) as client,
         pytest.raises(NotApplied) as refused,
     ):
         client.put("key", "value")
-    assert not tells or "no node can serve the put" in str(refused.value)
+    assert "no node can serve the put" in str(refused.value)
     return str(refused.value)
 
 
@@ -115,9 +114,7 @@ def test_who_speaks_no_tls_is_not_served(secure: ServedCluster) -> None:
     assert "can't connect" in mistake(secure, None)
 
 
-def test_what_became_of_handshakes_can_be_exported(
-    secure: ServedCluster, authority: Authority, kind: RpcServerKind
-) -> None:
+def test_what_became_of_handshakes_can_be_exported(secure: ServedCluster, authority: Authority) -> None:
     node = secure.nodes[1]
     with (
         Client(
@@ -130,9 +127,8 @@ def test_what_became_of_handshakes_can_be_exported(
     assert kv is not None
     assert raft is not None
     assert kv.counters.expires_at is not None
-    # grpcio tells nothing of its own.
-    assert (kv.counters.refused[Refusal.NO_CERTIFICATE] > 0) is (kind == "http2")
-    assert (raft.counters.handshakes > 0) is (kind == "http2")
+    assert kv.counters.refused[Refusal.NO_CERTIFICATE] > 0
+    assert raft.counters.handshakes > 0
 
 
 # Nodes that are not let in
@@ -188,9 +184,9 @@ def peer_pair(pair: Pair) -> dict[str, Path]:
     return {"peer_cert_file": pair.cert, "peer_key_file": pair.key}
 
 
-def test_a_node_that_speaks_in_the_clear_does_not_join(newcomer: Newcomer, kind: RpcServerKind) -> None:
+def test_a_node_that_speaks_in_the_clear_does_not_join(newcomer: Newcomer) -> None:
     cause = newcomer.cause(peer_cert_file=None, peer_key_file=None, peer_trusted_ca_file=None, peer_allowed_names=())
-    assert ("this port speaks TLS only" if kind == "http2" else "the connection was lost") in cause
+    assert "this port speaks TLS only" in cause
 
 
 def test_a_node_that_does_not_trust_the_members_does_not_join(newcomer: Newcomer) -> None:
@@ -219,7 +215,7 @@ def test_certificates_that_can_not_be_used_keep_a_node_from_starting(
     authority: Authority, tmp_path: Path, free_port: Callable[[], int], loop_thread: LoopThread
 ) -> None:
     own = {**settings(authority), "key_file": authority.issue("other").key}
-    config = config_of(tmp_path, free_port, 1, "http2", **own)
+    config = config_of(tmp_path, free_port, 1, **own)
     with pytest.raises(ConfigurationError, match=r"--key-file .*other.key does not belong to --cert-file .*kv.pem"):
         loop_thread.run(Server(config).start())
 
@@ -227,10 +223,8 @@ def test_certificates_that_can_not_be_used_keep_a_node_from_starting(
 # For a first try
 
 
-def test_a_node_can_make_certificates_by_itself(
-    tmp_path: Path, free_port: Callable[[], int], kind: RpcServerKind
-) -> None:
-    with served_cluster(tmp_path, free_port, 2, kind, auto_tls=True, peer_auto_tls=True) as cluster:
+def test_a_node_can_make_certificates_by_itself(tmp_path: Path, free_port: Callable[[], int]) -> None:
+    with served_cluster(tmp_path, free_port, 2, auto_tls=True, peer_auto_tls=True) as cluster:
         node = cluster.nodes[1]
         ca = node.config.data_directory / "auto-tls" / "kv-cert.pem"
         with Client(f"https://{node.config.kv_address}", tls=TlsConfig(ca_file=ca)) as client:
@@ -239,11 +233,11 @@ def test_a_node_can_make_certificates_by_itself(
 
 
 def test_own_certificates_are_renewed_under_clients_and_peers(
-    tmp_path: Path, free_port: Callable[[], int], kind: RpcServerKind, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, free_port: Callable[[], int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Those that are made now are to be replaced at once.
     monkeypatch.setattr(self_signed, "VALIDITY", self_signed.RENEWAL)
-    with served_cluster(tmp_path, free_port, 2, kind, auto_tls=True, peer_auto_tls=True) as cluster:
+    with served_cluster(tmp_path, free_port, 2, auto_tls=True, peer_auto_tls=True) as cluster:
         own = [certificates for node in cluster.nodes for certificates in node.tls.certificates]
         assert len(own) == 4
         address = cluster.nodes[0].config.kv_address

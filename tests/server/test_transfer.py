@@ -1,4 +1,4 @@
-"""`TransferLeadership`, on either server: the node that was named leads, or the answer says why not."""
+"""`TransferLeadership`: the node that was named leads, or the answer says why not."""
 
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -6,7 +6,6 @@ from pathlib import Path
 import grpc
 import pytest
 
-from meteora.config import RpcServerKind
 from meteora.pb import common_pb2, raft_pb2
 from tests.server.served import CALL_SECONDS, ServedCluster, ServedNode, refusal_of, served_cluster
 
@@ -18,9 +17,9 @@ def transfer(asked: ServedNode, node_id: int) -> raft_pb2.ChangeReply:
 
 
 @pytest.fixture
-def trio(tmp_path: Path, free_port: Callable[[], int], kind: RpcServerKind) -> Iterator[ServedCluster]:
+def trio(tmp_path: Path, free_port: Callable[[], int]) -> Iterator[ServedCluster]:
     """Three voters, for one test."""
-    with served_cluster(tmp_path, free_port, 3, kind) as cluster:
+    with served_cluster(tmp_path, free_port, 3) as cluster:
         yield cluster
 
 

@@ -1,4 +1,4 @@
-"""Permissions of methods with auth enabled: on either host, through real connections."""
+"""Permissions of methods with auth enabled: through real connections."""
 
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -15,7 +15,6 @@ from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 from prometheus_client.parser import text_string_to_metric_families
 
 from meteora.client import Client, Permission
-from meteora.config import RpcServerKind
 from meteora.descriptors import POOL
 from meteora.errors import ChangeRefused, JoinRefused, PermissionDenied, Unauthenticated
 from meteora.pb import auth_pb2, common_pb2, history_pb2, kv_pb2
@@ -67,10 +66,9 @@ class Secured:
 def secured(
     tmp_path_factory: pytest.TempPathFactory,
     free_port: Callable[[], int],
-    kind: RpcServerKind,
     loop_thread: LoopThread,
 ) -> Iterator[Secured]:
-    config = config_of(tmp_path_factory.mktemp("secured"), free_port, 1, kind, auth_token_ttl_seconds=TTL_SECONDS)
+    config = config_of(tmp_path_factory.mktemp("secured"), free_port, 1, auth_token_ttl_seconds=TTL_SECONDS)
     with served_node(loop_thread, config) as node:
         yield Secured(node)
 
@@ -212,8 +210,6 @@ def test_all_methods_of_either_port_but_a_few_are_denied_to_who_is_not_root(
 
 
 def test_no_method_is_open_in_json_either(secured: Secured) -> None:
-    if secured.node.config.rpc_server == "grpcio":
-        pytest.skip("it has no HTTP")
     metadata = secured.metadata("root")
     for method in methods_of(secured.node.channel, metadata):
         if method.full_name in OPEN or method.full_name.startswith(OF_NO_USER):
@@ -307,9 +303,6 @@ def test_a_wrong_password_is_told_to_the_caller(secured: Secured) -> None:
 
 
 def test_what_is_refused_is_exported(secured: Secured) -> None:
-    if secured.node.config.rpc_server == "grpcio":
-        pytest.skip("it has no HTTP")
-
     def counts() -> dict[str, float]:
         with urlopen(f"http://{secured.node.config.kv_address}/metrics", timeout=CALL_SECONDS) as response:
             families = {each.name: each for each in text_string_to_metric_families(response.read().decode())}
@@ -326,9 +319,9 @@ def test_what_is_refused_is_exported(secured: Secured) -> None:
 
 
 def test_a_client_logs_in_again_when_its_token_has_expired(
-    tmp_path: Path, free_port: Callable[[], int], kind: RpcServerKind, loop_thread: LoopThread
+    tmp_path: Path, free_port: Callable[[], int], loop_thread: LoopThread
 ) -> None:
-    config = config_of(tmp_path, free_port, 1, kind, auth_token_ttl_seconds=SHORT_TTL_SECONDS)
+    config = config_of(tmp_path, free_port, 1, auth_token_ttl_seconds=SHORT_TTL_SECONDS)
     with served_node(loop_thread, config) as node:
         secured = Secured(node)
         metadata = secured.metadata("alice")
@@ -341,10 +334,10 @@ def test_a_client_logs_in_again_when_its_token_has_expired(
 
 
 def test_a_node_joins_once_root_has_announced_it(
-    tmp_path: Path, free_port: Callable[[], int], kind: RpcServerKind, loop_thread: LoopThread
+    tmp_path: Path, free_port: Callable[[], int], loop_thread: LoopThread
 ) -> None:
-    founder = config_of(tmp_path, free_port, 1, kind)
-    newcomer = config_of(tmp_path, free_port, 2, kind, peer_raft_address=founder.raft_address)
+    founder = config_of(tmp_path, free_port, 1)
+    newcomer = config_of(tmp_path, free_port, 2, peer_raft_address=founder.raft_address)
     with served_node(loop_thread, founder) as node:
         secured = Secured(node)
         with pytest.raises(JoinRefused, match="meteora add-member -i 2"), served_node(loop_thread, newcomer):
@@ -359,9 +352,9 @@ def test_a_node_joins_once_root_has_announced_it(
 
 
 def test_everybody_is_let_in_again_once_users_are_disabled(
-    tmp_path: Path, free_port: Callable[[], int], kind: RpcServerKind, loop_thread: LoopThread
+    tmp_path: Path, free_port: Callable[[], int], loop_thread: LoopThread
 ) -> None:
-    with served_node(loop_thread, config_of(tmp_path, free_port, 1, kind)) as node:
+    with served_node(loop_thread, config_of(tmp_path, free_port, 1)) as node:
         secured = Secured(node)
         with secured.client("root") as root:
             root.disable_users()

@@ -259,8 +259,6 @@ def _with_tls_restrictions(config: NodeConfig) -> NodeConfig:
     versions = config.tls_min_version, config.tls_max_version
     if versions[0] > versions[1]:
         raise ConfigurationError(f"--tls-min-version {versions[0]} is above --tls-max-version {versions[1]}")
-    if config.rpc_server == "grpcio" and (config.cipher_suites or versions[0] == versions[1]):
-        raise ConfigurationError("--rpc-server grpcio can't restrict the versions and cipher suites of TLS")
     return config
 
 

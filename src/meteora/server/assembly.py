@@ -25,7 +25,7 @@ from grpc_reflection.v1alpha.reflection_pb2_grpc import add_ServerReflectionServ
 
 from meteora.addresses import Url
 from meteora.clocks import seconds_awake_or_not
-from meteora.config import ANY_NODE_ID, MAX_KEY_BYTES, NodeConfig, RpcServerKind
+from meteora.config import ANY_NODE_ID, MAX_KEY_BYTES, NodeConfig
 from meteora.features import OWN_RELEASE
 from meteora.node import Members, Node, NodeSettings, Removal
 from meteora.node.disk.recovery import replay
@@ -51,7 +51,7 @@ from meteora.pb.maintenance_pb2_grpc import add_MaintenanceServiceServicer_to_se
 from meteora.pb.peer_pb2_grpc import add_PeerServiceServicer_to_server
 from meteora.pb.raft_pb2_grpc import add_RaftServiceServicer_to_server
 from meteora.retention import parse_retention
-from meteora.rpc.host import Bounds, RpcServer, create_rpc_server, longest_body_bytes
+from meteora.rpc.host import Bounds, RpcServer, longest_body_bytes
 from meteora.server.access.administration import Administration
 from meteora.server.access.passwords import Passwords
 from meteora.server.activity.audit import AuditLog
@@ -372,13 +372,13 @@ class Server:
 
     def _bind(self) -> tuple[RpcServer, RpcServer]:
         config = self._config
-        kv_bytes = self._kv_message_bytes
+        if config.rpc_server == "grpcio":
+            _log.warning("--rpc-server grpcio has no effect: the node uses its own gRPC server")
         raft_server = self._create_raft_server()
         kv_server = self.kv_server = _server_at(
             config.client_listeners,
-            config.rpc_server,
             self.tls.kv,
-            max_message_bytes=kv_bytes,
+            max_message_bytes=self._kv_message_bytes,
             bounds=self._kv_bounds,
             reserved_services=_RESERVED_SERVICES,
             refusal_metadata=NOT_APPLIED_METADATA,
@@ -394,7 +394,6 @@ class Server:
         config = self._config
         return _server_at(
             config.peer_listeners,
-            config.rpc_server,
             self.tls.raft,
             max_message_bytes=MAX_PEER_MESSAGE_BYTES,
             bounds=RAFT_BOUNDS,
@@ -406,7 +405,7 @@ class Server:
         """Let a node that is in no cluster yet answer others at the port that `raft_server` has bound."""
         await raft_server.stop(0.0)
         reception = self._create_raft_server()
-        add_PeerServiceServicer_to_server(newcomer, reception)
+        add_PeerServiceServicer_to_server(newcomer, reception)  # type: ignore[arg-type]  # it registers handlers alone
         try:
             await reception.start()
             yield
@@ -415,7 +414,6 @@ class Server:
         raft_server.bind()
 
     def _create_metrics_server(self) -> RpcServer | None:
-        """Our own server whatever serves gRPC: no call is registered with it, and grpcio's knows nothing else."""
         urls, of_clients = self._config.metrics_listeners, self.tls.kv
         if not urls:
             return None
@@ -423,7 +421,7 @@ class Server:
         tls = of_clients and IncomingTls(
             of_clients.certificates, service="metrics", allowed_names=of_clients.allowed_names
         )
-        return _server_at(urls, "http2", tls, max_message_bytes=0, bounds=METRICS_BOUNDS)
+        return _server_at(urls, tls, max_message_bytes=0, bounds=METRICS_BOUNDS)
 
     @cached_property
     def _kv_bounds(self) -> Bounds:
@@ -540,9 +538,7 @@ class Server:
             node_metrics.add_to(in_the_clear)
             self._metrics_server.serve_web(in_the_clear)
         application = WebApplication(longest_body_bytes(self._kv_message_bytes), self._config.cors)
-        if not kv_server.serve_web(application, ROUTES):
-            _log.info("no HTTP beside gRPC: on its port, --rpc-server grpcio has no metrics, probes and JSON")
-            return
+        kv_server.serve_web(application, ROUTES)
         probes.add_to(application)
         node_metrics.add_to(application)
         peers = PeerStatuses(self._dialler, lambda: self._gate.member_authorization)
@@ -600,10 +596,10 @@ class Server:
         await stopping
 
 
-def _server_at(urls: Sequence[Url], kind: RpcServerKind, tls: IncomingTls | None, **options: Any) -> RpcServer:
-    """Return one server for all of `urls`. The options are those of `create_rpc_server`."""
+def _server_at(urls: Sequence[Url], tls: IncomingTls | None, **options: Any) -> RpcServer:
+    """Return one server for all of `urls`. The options are those of `RpcServer`."""
     first, *more = sorted(urls, key=lambda url: not url.is_tls)
-    return create_rpc_server(kind, *first.address, tls=tls if first.is_tls else None, more=more, **options)
+    return RpcServer(*first.address, tls=tls if first.is_tls else None, more=more, **options)
 
 
 async def _cancel(task: asyncio.Task[Any]) -> None:

@@ -177,7 +177,6 @@ def test_every_setting_has_an_option_and_is_tested_here() -> None:
         (["--heartbeat-seconds", "0.3", "--election-timeout-seconds", "1"], "less than 5 heartbeats"),
         (["--heartbeat-seconds", "6"], "at most 50"),
         (["--election-timeout-seconds", "5", "--lease-reads"], "--lease-reads needs the default"),
-        (["--tls-min-version", "TLS1.3", "--rpc-server", "grpcio"], "grpcio can't restrict"),
         (["--client-allowed-names", "a"], "needs --trusted-ca-file"),
         (["--max-request-bytes", "0"], "'0' is not a number of bytes"),
         (["--max-request-bytes", "33554433"], "expected a number from 1 to 33554432 (32 MiB, "),

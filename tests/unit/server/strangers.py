@@ -11,8 +11,7 @@ import pytest
 from meteora.features import OWN_RELEASE, SUPPORTED_LEVEL
 from meteora.node.node import Node
 from meteora.node.requests import staleness
-from meteora.rpc.host import remote_of
-from meteora.rpc.host.http2_host import Http2Server
+from meteora.rpc.host import RpcServer, remote_of
 from meteora.server.requests.call import OwnCall
 from meteora.server.requests.gate import Gate
 from meteora.server.requests.limits import Limits
@@ -107,7 +106,7 @@ class Served:
 
     def __init__(self, node: Node, add: Callable[[Any, Any], None], service: object, *, forwards: bool = True) -> None:
         self.policy = policy_of(node, forwards=forwards)
-        self._server = Http2Server("127.0.0.1", 0, 1 << 20)
+        self._server = RpcServer("127.0.0.1", 0, 1 << 20)
         PolicyServer(self._server, self.policy, takes_members=False).serve(add, service)
 
     def __getattr__(self, method: str) -> Callable[[Any, Any], Awaitable[Any]]:

@@ -5,10 +5,9 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from meteora.config import RpcServerKind
 from meteora.errors import MeteoraError, SnapshotDamaged
 from meteora.pb.peer_pb2_grpc import add_PeerServiceServicer_to_server
-from meteora.rpc.host import create_rpc_server
+from meteora.rpc.host import RpcServer
 from meteora.transport import incoming
 from meteora.transport.incoming import PeerReceiver
 from meteora.transport.interface import (
@@ -87,9 +86,9 @@ class Received:
 
 
 @asynccontextmanager
-async def node(kind: RpcServerKind, inbox: RecordingInbox, *, cluster_id: int = CLUSTER) -> AsyncIterator[str]:
+async def node(inbox: RecordingInbox, *, cluster_id: int = CLUSTER) -> AsyncIterator[str]:
     """The address of node 2."""
-    server = create_rpc_server(kind, "127.0.0.1", 0, max_message_bytes=1 << 20)
+    server = RpcServer("127.0.0.1", 0, max_message_bytes=1 << 20)
     receiver = PeerReceiver(Identity(cluster_id, 2, instance_id=0, raft_address=""), inbox)
     add_PeerServiceServicer_to_server(receiver, server)
     await server.start()
@@ -99,35 +98,30 @@ async def node(kind: RpcServerKind, inbox: RecordingInbox, *, cluster_id: int = 
         await server.stop(0.0)
 
 
-async def send(kind: RpcServerKind, sent: Sent, received: Received, **options: int) -> None:
+async def send(sent: Sent, received: Received, **options: int) -> None:
     """Send it to node 2, which wants it."""
     inbox = RecordingInbox()
     inbox.incoming[sent.manifest] = received
-    async with node(kind, inbox, **options) as address, sending(RecordingInbox(), {2: address}) as transport:
+    async with node(inbox, **options) as address, sending(RecordingInbox(), {2: address}) as transport:
         await transport.send_snapshot(2, sent)
 
 
-on_both_hosts = pytest.mark.parametrize("kind", ["http2", "grpcio"])
-
-
-@on_both_hosts
-def test_what_arrives_is_what_was_sent(kind: RpcServerKind) -> None:
+def test_what_arrives_is_what_was_sent() -> None:
     received = Received()
-    asyncio.run(send(kind, Sent(), received))
+    asyncio.run(send(Sent(), received))
     assert tuple(map(bytes, received.tables)) == TABLES
     assert (received.is_finished, received.times_closed) == (True, 1)
 
 
-@on_both_hosts
-def test_what_is_there_already_is_not_sent_again(kind: RpcServerKind) -> None:
+def test_what_is_there_already_is_not_sent_again() -> None:
     sent, there = Sent(), SnapshotPosition(1, 300)
-    asyncio.run(send(kind, sent, Received(there)))
+    asyncio.run(send(sent, Received(there)))
     assert sent.reads[0] == there
 
 
 def test_of_a_snapshot_that_is_there_nothing_is_sent() -> None:
     sent = Sent()
-    asyncio.run(send("http2", sent, Received(END)))
+    asyncio.run(send(sent, Received(END)))
     assert sent.reads == []
 
 
@@ -143,7 +137,7 @@ def test_a_chunk_that_is_damaged_on_the_way_is_sent_again() -> None:
         return chunk
 
     sent.damage = damage
-    asyncio.run(send("http2", sent, received))
+    asyncio.run(send(sent, received))
     assert sent.reads.count(damaged) == 2
     assert tuple(map(bytes, received.tables)) == TABLES
 
@@ -157,7 +151,7 @@ def test_no_more_is_on_its_way_than_the_window_holds() -> None:
             raise AssertionError
 
     async def story() -> None:
-        sending_it = asyncio.create_task(send("http2", sent, Silent()))
+        sending_it = asyncio.create_task(send(sent, Silent()))
         async with asyncio.timeout(10):
             while len(sent.reads) < WINDOW_CHUNKS:
                 await asyncio.sleep(0.01)
@@ -170,8 +164,7 @@ def test_no_more_is_on_its_way_than_the_window_holds() -> None:
     asyncio.run(story())
 
 
-@on_both_hosts
-def test_a_sender_that_stands_still_is_given_up(kind: RpcServerKind, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_sender_that_stands_still_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(incoming, "PART_TIMEOUT_SECONDS", 0.2)
     received = Received()
     goes_on = asyncio.Event()
@@ -186,7 +179,7 @@ def test_a_sender_that_stands_still_is_given_up(kind: RpcServerKind, monkeypatch
 
     async def story() -> None:
         async with asyncio.timeout(10):
-            await send(kind, Paused(), received)
+            await send(Paused(), received)
 
     with pytest.raises(SnapshotNotSent):
         asyncio.run(story())
@@ -194,12 +187,11 @@ def test_a_sender_that_stands_still_is_given_up(kind: RpcServerKind, monkeypatch
     assert (received.is_finished, received.times_closed) == (False, 1)
 
 
-@on_both_hosts
-def test_the_sender_learns_why_the_receiver_ended_it(kind: RpcServerKind) -> None:
+def test_the_sender_learns_why_the_receiver_ended_it() -> None:
     received = Received()
     received.fails_at = SnapshotPosition(1, 0)
     with pytest.raises(SnapshotNotSent, match="node 2 ended the transfer: the disk is full"):
-        asyncio.run(send(kind, Sent(), received))
+        asyncio.run(send(Sent(), received))
     assert (received.is_finished, received.times_closed) == (False, 1)
 
 
@@ -207,12 +199,12 @@ def test_the_sender_learns_that_another_snapshot_had_better_be_made() -> None:
     received = Received()
     received.fails_at, received.failure = SnapshotPosition(1, 0), SnapshotDamaged("table 0 has another digest")
     with pytest.raises(SnapshotUnusable, match="node 2 ended the transfer: table 0 has another digest"):
-        asyncio.run(send("http2", Sent(), received))
+        asyncio.run(send(Sent(), received))
 
 
 def test_a_snapshot_that_is_not_wanted_is_not_sent() -> None:
     async def story() -> None:
-        async with node("http2", RecordingInbox()) as address, sending(RecordingInbox(), {2: address}) as transport:
+        async with node(RecordingInbox()) as address, sending(RecordingInbox(), {2: address}) as transport:
             await transport.send_snapshot(2, Sent())
 
     with pytest.raises(SnapshotNotSent, match="node 2 ended the transfer: term 7 of node 1 is over"):
@@ -222,7 +214,7 @@ def test_a_snapshot_that_is_not_wanted_is_not_sent() -> None:
 def test_a_snapshot_of_another_cluster_is_refused() -> None:
     received = Received()
     with pytest.raises(SnapshotNotSent, match="node 2 belongs to cluster 0000000000000bad"):
-        asyncio.run(send("http2", Sent(), received, cluster_id=0xBAD))
+        asyncio.run(send(Sent(), received, cluster_id=0xBAD))
     assert received.position == START
 
 
@@ -230,7 +222,7 @@ def test_a_snapshot_of_a_removed_node_is_refused() -> None:
     async def story() -> None:
         inbox = RecordingInbox()
         inbox.refusals[1] = Refusal.REMOVED_SENDER
-        async with node("http2", inbox) as address, sending(RecordingInbox(), {2: address}) as transport:
+        async with node(inbox) as address, sending(RecordingInbox(), {2: address}) as transport:
             await transport.send_snapshot(2, Sent())
 
     with pytest.raises(SnapshotNotSent, match="node 1 was removed from the cluster"):
@@ -261,7 +253,7 @@ def test_a_snapshot_that_can_not_be_read_is_not_sent() -> None:
             raise SnapshotUnusable("table 0 is not there any more")
 
     with pytest.raises(SnapshotUnusable, match="table 0 is not there any more"):
-        asyncio.run(send("http2", Broken(), Received()))
+        asyncio.run(send(Broken(), Received()))
 
 
 def test_a_receiver_that_wants_more_than_there_is_does_not_keep_the_sender() -> None:
@@ -269,4 +261,4 @@ def test_a_receiver_that_wants_more_than_there_is_does_not_keep_the_sender() -> 
         is_complete = False
 
     with pytest.raises(SnapshotNotSent, match="node 2 wants data beyond the end"):
-        asyncio.run(send("http2", Sent(), Insatiable(END)))
+        asyncio.run(send(Sent(), Insatiable(END)))

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from meteora.rpc.host import create_rpc_server
+from meteora.rpc.host import RpcServer
 from meteora.web import Request, Response, WebApplication, application, over_http2, text_response
 from tests.rpc.http2_client import Http2Client, http2_client
 from tests.rpc.http2_client import Response as Answer
@@ -62,7 +62,7 @@ class Served:
 @asynccontextmanager
 async def serving() -> AsyncIterator[tuple[Served, str]]:
     served = Served()
-    server = create_rpc_server("http2", "127.0.0.1", 0, max_message_bytes=1000)
+    server = RpcServer("127.0.0.1", 0, max_message_bytes=1000)
     assert server.serve_web(served.application)
     try:
         await server.start()

@@ -60,7 +60,7 @@ def _addresses_of(host: str, port: int) -> list[_Address]:
     try:
         found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     except socket.gaierror as error:
-        raise refusal(host, port, _HINTS[errno.EADDRNOTAVAIL]) from error
+        raise _refusal(host, port, _HINTS[errno.EADDRNOTAVAIL]) from error
     # A hosts file may name the same address twice.
     return list(dict.fromkeys((family, address) for family, _, _, _, address in found))
 
@@ -119,17 +119,11 @@ def address_of(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-def numeric_address_of(listener: socket.socket) -> str:
-    """Return the numeric address of a bound socket."""
-    host, port = socket.getnameinfo(listener.getsockname(), socket.NI_NUMERICHOST | socket.NI_NUMERICSERV)
-    return address_of(host, int(port))
-
-
-def refusal(host: str, port: int, reason: str) -> AddressInUse:
+def _refusal(host: str, port: int, reason: str) -> AddressInUse:
     """Return the error for an address that a server can't listen on."""
     return AddressInUse(f"can't listen on {address_of(host, port)}: {reason}")
 
 
 def _refusal_of(host: str, port: int, error: OSError, one_of_them: str = "") -> AddressInUse:
     reason = _HINTS.get(error.errno or 0, error.strerror or str(error))
-    return refusal(host, port, f"at {one_of_them}, {reason}" if one_of_them else reason)
+    return _refusal(host, port, f"at {one_of_them}, {reason}" if one_of_them else reason)

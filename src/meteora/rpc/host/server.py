@@ -1,19 +1,29 @@
-"""The interface of both gRPC servers."""
+"""gRPC on Meteora's own HTTP/2, within the event loop. No call wakes a thread, and only handlers have tasks."""
 
-import abc
+import asyncio
 import socket
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from typing import NoReturn
+from typing import Final
 
 import grpc
 
 from meteora.addresses import Address, Url
+from meteora.http1 import Http1Gateway
+from meteora.http2 import Bounds, Endpoint
 from meteora.observability.histogram import CallCounts
 from meteora.rpc.host import listener
+from meteora.rpc.host.application import Application
 from meteora.rpc.host.fast_path import FastMethod
+from meteora.rpc.host.json.connect import add_connect_methods
+from meteora.rpc.host.json.gateway import add_gateway_methods
 from meteora.rpc.host.method import Handler
-from meteora.web import WebApplication
+from meteora.tls import IncomingTls
+from meteora.web import Http2Gateway, WebApplication
+
+FLUSH_SECONDS: Final = 1.0
+"""Seconds that a stopping server waits for cancelled handlers, and for clients to read their responses."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -30,52 +40,85 @@ class Pressure:
     """Connections and requests that were dropped to free memory or connections."""
 
 
-class RpcServer(grpc.aio.Server):
-    """Serves standard servicers on its addresses, from `start` to `stop`, once.
+class RpcServer:
+    """Serves registered methods on its addresses, from `start` to `stop`, once."""
 
-    Code that registers services can use it as a `grpc.aio.Server`. But its address is an argument of its constructor,
-    and its owner stops it, so no caller waits for its termination.
-    """
+    def __init__(
+        self,
+        host: str,
+        port: int,
+        max_message_bytes: int,
+        tls: IncomingTls | None = None,
+        bounds: Bounds | None = None,
+        *,
+        reserved_services: Collection[str] = (),
+        refusal_metadata: Sequence[tuple[str, str]] = (),
+        more: Sequence[Url] = (),
+    ) -> None:
+        """Clients can also connect to the URLs in `more`. Those without TLS are exempt from `tls`.
 
-    def __init__(self, host: str, port: int, more: Sequence[Url]) -> None:
+        Beyond `bounds`, the server rejects all requests with `refusal_metadata`, except a few for `reserved_services`.
+        """
         self.port = port
         """If it was 0, the real one after `bind`."""
         self._host = host
         self._more = more
         self._bound: dict[socket.socket, Url] = {}
+        self._application = Application(
+            max_message_bytes, reserved_services=reserved_services, refusal_metadata=refusal_metadata
+        )
+        self._endpoint = Endpoint(self._application.route, tls, bounds)
+        self._web: WebApplication | None = None
+        self._routes: Mapping[str, str] = {}
+        self._http1: Http1Gateway | None = None
+        self._thread = ThreadPoolExecutor(1, "json")
+        self._is_started = False
 
-    @abc.abstractmethod
     def add_generic_rpc_handlers(self, generic_rpc_handlers: Iterable[grpc.GenericRpcHandler]) -> None:
         """Register handlers before `start`."""
+        self._application.add_generic_rpc_handlers(generic_rpc_handlers)
 
-    @abc.abstractmethod
     def add_registered_method_handlers(self, service_name: str, method_handlers: Mapping[str, Handler]) -> None:
         """Register the methods of a service before `start`."""
+        self._application.add_registered_method_handlers(service_name, method_handlers)
 
     def add_fast_methods(self, service_name: str, methods: Mapping[str, FastMethod]) -> None:
-        """Give registered methods a fast path, before `start`. Without one, their handlers serve them."""
+        """Give registered methods a fast path, before `start`."""
+        self._application.add_fast_methods(service_name, methods)
 
-    def serve_web(self, application: WebApplication, routes: Mapping[str, str] | None = None) -> bool:  # noqa: ARG002
-        """Serve a web application beside gRPC, and return whether this server can. Call it before `start`.
+    def serve_web(self, application: WebApplication, routes: Mapping[str, str] | None = None) -> None:
+        """Serve a web application beside gRPC, by HTTP/1.1 and HTTP/2. Call it before `start`.
 
         `routes`: paths at which methods are served as by grpc-gateway, with the paths of these methods.
         """
-        return False
+        self._web = application
+        self._routes = routes or {}
+        self._application.route_other = Http2Gateway(application).route
+        self._http1 = Http1Gateway(application)
+        self._endpoint.open_other = self._http1.open
 
     @property
     def call_counts(self) -> Mapping[str, CallCounts]:
-        """Return the counters of each method, by its path; empty if the server has none."""
-        return {}
+        """Return the counters of each method, by its path."""
+        return {path: method.counts for path, method in self._application.methods.items()}
 
     @property
     def connection_counts(self) -> Mapping[str, int]:
-        """Return the number of open connections, by the version of HTTP; empty if the server does not count them."""
-        return {}
+        """Return the number of open connections, by the version of HTTP."""
+        of_http1 = 0 if self._http1 is None else len(self._http1.connections)
+        return {"1.1": of_http1, "2": len(self._endpoint.connections) - of_http1}
 
     @property
     def pressure(self) -> Pressure:
-        """Return the load, relative to the limits; all 0 if the server does not count."""
-        return Pressure()
+        """Return the load, relative to the limits, and the number of rejections."""
+        endpoint = self._endpoint
+        return Pressure(
+            requests=sum(endpoint.requests),
+            held_bytes=endpoint.held.total,
+            refused_connections=endpoint.refused_connections,
+            refused_requests=endpoint.refused_requests,
+            given_up=endpoint.held.let_go,
+        )
 
     def bind(self) -> None:
         """Reserve the port, without letting clients connect. `start` does this if it was not done.
@@ -92,31 +135,41 @@ class RpcServer(grpc.aio.Server):
         while self._bound:
             self._bound.popitem()[0].close()
 
-    @abc.abstractmethod
     async def start(self) -> None:
-        """Return when clients can connect. Raise `AddressInUse`, which contains the remedy."""
+        """Return when clients can connect. Raise `AddressInUse`."""
+        self.bind()
+        self._application.running.loop = asyncio.get_running_loop()
+        if self._web is not None:
+            methods, running = self._application.methods, self._application.running
+            add_connect_methods(self._web, methods, running, self._thread)
+            add_gateway_methods(self._web, self._routes, methods, running, self._thread)
+        for bound, url in self._bound.items():
+            listener.listen([bound], *url.address)
+        plain = [bound for bound, url in self._bound.items() if not url.is_tls]
+        await self._endpoint.start(*self._bound, backlog=listener.BACKLOG, plain=plain)
+        # The endpoint closes them when it stops.
+        self._bound = {}
+        self._is_started = True
 
     def drain(self) -> None:
-        """Take no more connections, and ask clients to call other servers. Serve calls that still arrive.
+        """Take no more connections, and send clients to other nodes by GOAWAY. Serve calls that still arrive."""
+        if self._is_started:
+            self._endpoint.drain()
 
-        Call it as soon as the server is about to stop; `stop` does the rest.
-        """
-
-    @abc.abstractmethod
     async def stop(self, grace_seconds: float | None) -> None:
         """Take no more calls. Wait `grace_seconds` for running ones (None: 0), and then cancel them.
 
         All tasks and sockets have ended when it returns. Can be called at any time, and repeatedly.
         """
-
-    def add_insecure_port(self, address: str) -> NoReturn:
-        """Raise: the address is an argument of the constructor."""
-        raise NotImplementedError
-
-    def add_secure_port(self, address: str, server_credentials: grpc.ServerCredentials) -> NoReturn:
-        """Raise: the address is an argument of the constructor."""
-        raise NotImplementedError
-
-    async def wait_for_termination(self, timeout: float | None = None) -> NoReturn:  # noqa: ASYNC109  grpcio's
-        """Raise: the owner of the server stops it."""
-        raise NotImplementedError
+        self._release()
+        if self._is_started:
+            await self._endpoint.drained()
+            self._endpoint.leave()
+            await self._application.running.stop(grace_seconds or 0.0)
+            if self._web is not None:
+                self._web.stop()
+            await self._endpoint.stop(FLUSH_SECONDS)
+            await self._application.running.wait_for_end()
+            if self._web is not None:
+                await self._web.wait_for_end()
+                await asyncio.to_thread(self._thread.shutdown, cancel_futures=True)

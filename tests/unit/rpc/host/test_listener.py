@@ -8,7 +8,7 @@ import pytest
 
 from meteora.errors import AddressInUse
 from meteora.rpc.host import listener
-from meteora.rpc.host.listener import address_of, bind, listen, numeric_address_of
+from meteora.rpc.host.listener import address_of, bind, listen
 
 HOST = "127.0.0.1"
 OTHER = "127.0.0.2"
@@ -164,8 +164,3 @@ def test_connections_of_clients_that_lost_their_power_are_found() -> None:
 @pytest.mark.parametrize(("host", "address"), [(HOST, "127.0.0.1:5000"), ("::1", "[::1]:5000"), ("node", "node:5000")])
 def test_an_address_can_be_written_down(host: str, address: str) -> None:
     assert address_of(host, 5000) == address
-
-
-def test_the_address_of_a_socket_can_be_written_down() -> None:
-    with bound(HOST, 0) as sock:
-        assert numeric_address_of(sock) == f"{HOST}:{sock.getsockname()[1]}"

@@ -9,7 +9,7 @@ import pytest
 
 from meteora.pb import peer_pb2
 from meteora.pb.peer_pb2_grpc import PeerServiceServicer, PeerServiceStub, add_PeerServiceServicer_to_server
-from meteora.rpc.host import create_rpc_server
+from meteora.rpc.host import RpcServer
 from meteora.server.membership.founding import Former, Newcomer, meet
 from meteora.transport.dialler import Dialler
 
@@ -41,7 +41,7 @@ class Deaf(PeerServiceServicer):
 
 
 async def serve(stack: AsyncExitStack, port: int, servicer: PeerServiceServicer) -> None:
-    server = create_rpc_server("http2", "127.0.0.1", port, max_message_bytes=1 << 20)
+    server = RpcServer("127.0.0.1", port, max_message_bytes=1 << 20)
     add_PeerServiceServicer_to_server(servicer, server)
     await server.start()
     stack.push_async_callback(server.stop, 0.0)

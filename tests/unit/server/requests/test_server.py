@@ -11,7 +11,7 @@ import pytest
 from meteora.errors import NotApplied, Unauthenticated
 from meteora.features import OWN_RELEASE, SUPPORTED_LEVEL
 from meteora.raft.errors import InvariantViolation
-from meteora.rpc.host.http2_host import Http2Server
+from meteora.rpc.host import RpcServer
 from meteora.server.requests.call import Call
 from meteora.server.requests.methods import SERVICES, Needs, rpc_of
 from meteora.server.requests.server import PolicyServer
@@ -84,7 +84,7 @@ class Port:
     """One that is never opened: what is registered is called by its path."""
 
     def __init__(self, one: Running) -> None:
-        self.server = Http2Server("127.0.0.1", 0, 1_000)
+        self.server = RpcServer("127.0.0.1", 0, 1_000)
         self.policed = PolicyServer(self.server, policy_of(one.node), takes_members=False)
 
     def register(self, service: str, method: str, behaviour: Any) -> Any:

@@ -4,7 +4,7 @@ from pathlib import Path
 
 from meteora.observability import metrics
 from meteora.observability.metrics import Sample
-from meteora.rpc.host import create_rpc_server
+from meteora.rpc.host import RpcServer
 from meteora.server.access.passwords import Logins
 from meteora.server.requests.gate import Gate
 from meteora.server.tls import NodeTls
@@ -40,7 +40,7 @@ def metrics_of(one: Running, logins: Logins | None = None, transport: GrpcTransp
         node=one.node,
         transport=transport or transport_of(one),
         receiver=PeerReceiver(identity, one.node),
-        servers={"kv": create_rpc_server("http2", "127.0.0.1", 0, max_message_bytes=1024)},
+        servers={"kv": RpcServer("127.0.0.1", 0, max_message_bytes=1024)},
         tls=NodeTls(),
         gate=Gate(one.node),
         logins=logins or Logins(),

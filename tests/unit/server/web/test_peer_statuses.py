@@ -6,7 +6,7 @@ from typing import Any
 from meteora.pb.common_pb2 import Null
 from meteora.pb.raft_pb2 import NodeStatusReply
 from meteora.pb.raft_pb2_grpc import RaftServiceServicer, add_RaftServiceServicer_to_server
-from meteora.rpc.host import RpcServer, create_rpc_server
+from meteora.rpc.host import RpcServer
 from meteora.server.requests.gate import AUTHORIZATION_KEY
 from meteora.server.web.peer_statuses import PeerStatuses
 from meteora.transport.dialler import Dialler
@@ -27,7 +27,7 @@ class Saying(RaftServiceServicer):
 
 @asynccontextmanager
 async def serving(servicer: RaftServiceServicer, port: int = 0) -> AsyncIterator[RpcServer]:
-    server = create_rpc_server("http2", "127.0.0.1", port, max_message_bytes=1024)
+    server = RpcServer("127.0.0.1", port, max_message_bytes=1024)
     add_RaftServiceServicer_to_server(servicer, server)  # type: ignore[no-untyped-call]
     await server.start()
     try:
