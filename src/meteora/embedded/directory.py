@@ -23,7 +23,7 @@ from typing import Any, Final
 
 from meteora import errors
 from meteora.embedded.process import wait_until
-from meteora.storage.durable_files import make_directory
+from meteora.storage.durable_files import OWNER_ONLY, make_directory
 
 START_SECONDS: Final = 600.0
 """Seconds for a node to start, which includes the replay of its log."""
@@ -73,7 +73,7 @@ class Directory:
 
     def make(self) -> None:
         """Create the directories that are missing."""
-        make_directory(self.data_directory)
+        make_directory(self.data_directory, OWNER_ONLY)
         self._path.mkdir(mode=0o700, exist_ok=True)
 
     def read(self) -> Record:

@@ -53,7 +53,8 @@ from meteora.storage.data_directory import (
 )
 from meteora.storage.disk_errors import disk_errors
 from meteora.storage.disk_thread import DiskThread
-from meteora.storage.durable_files import make_directory, move, sync_directory
+from meteora.storage.durable_files import OWNER_ONLY, make_directory, move, sync_directory
+from meteora.storage.modes import close_to_others
 from meteora.storage.raft_log import RaftLog
 from meteora.storage.rocks import without_advice
 from meteora.storage.snapshot_files import Manifest, TablesWriter, make_empty, remove
@@ -158,7 +159,7 @@ def _workshop(root: Path) -> Iterator[Path]:
                 f"{root} is not empty: a backup is restored into an empty directory; choose another one with -d"
             )
         existed = root.is_dir()
-        make_directory(root)
+        make_directory(root, OWNER_ONLY)
     except OSError as error:
         raise unusable(root, error) from error
     with held_anew(root):
@@ -167,6 +168,7 @@ def _workshop(root: Path) -> Iterator[Path]:
             make_empty(work)
             with disk_errors(root):
                 yield work
+                close_to_others(root)
                 for path in (work / "raft", *work.glob("kv-*"), work / "identity"):
                     move(path, root / path.name)
         except BaseException:

@@ -33,7 +33,8 @@ from meteora.errors import DataDirectoryError
 from meteora.features import ensure_supported
 from meteora.raft.errors import ensure
 from meteora.storage.disk_errors import is_full
-from meteora.storage.durable_files import make_directory, move, replace_file
+from meteora.storage.durable_files import OWNER_ONLY, make_directory, move, replace_file
+from meteora.storage.modes import close_to_others
 
 FORMAT_VERSION: Final = 3
 """Earlier formats have the log in a database (`meteora.storage.legacy.log_migration`)."""
@@ -109,6 +110,7 @@ class DataDirectory:
             refuse_unfinished_restore(path)
             identity = read_identity(path)
             _refuse_foreign(path, identity, node_id)
+            close_to_others(path)
         except BaseException:
             os.close(lock)
             raise
@@ -244,7 +246,7 @@ class DataDirectory:
 
 def _lock(path: Path) -> int:
     try:
-        make_directory(path)
+        make_directory(path, OWNER_ONLY)
         if not os.access(path, os.W_OK | os.X_OK, effective_ids=os.access in os.supports_effective_ids):
             raise PermissionError(errno.EACCES, os.strerror(errno.EACCES))
         lock = os.open(path / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)

@@ -6,18 +6,24 @@ A new name is durable only once the directory that holds it is fsynced, too.
 import os
 from contextlib import suppress
 from pathlib import Path
+from typing import Final
+
+OWNER_ONLY: Final = 0o700
+"""Mode of a new data directory."""
 
 
-def make_directory(path: Path) -> None:
+def make_directory(path: Path, mode: int = 0o770) -> None:
     """Make a directory, and those above it, durably. Raises `OSError`.
+
+    Only a new directory gets `mode`, less the umask; those above it get the usual one.
 
     The name of one that is there already is made durable, too: a start that was killed, or `mkdir`, has only made it.
     """
     if path.is_dir():
         _sync_name(path)
         return
-    make_directory(path.parent)
-    path.mkdir(exist_ok=True)
+    make_directory(path.parent, 0o777)
+    path.mkdir(mode, exist_ok=True)
     sync_directory(path.parent)
 
 

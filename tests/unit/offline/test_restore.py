@@ -281,7 +281,7 @@ def test_of_two_restores_that_both_found_it_empty_one_is_refused_and_disturbs_no
     root = tmp_path / "new"
     make_directory = restoration.make_directory
 
-    def late(path: Path) -> None:
+    def late(path: Path, _mode: int) -> None:
         monkeypatch.setattr(restoration, "make_directory", make_directory)
         restore(content, path)
 
