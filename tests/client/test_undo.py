@@ -4,6 +4,7 @@ import asyncio
 import io
 import json
 import pickle
+import tracemalloc
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 
@@ -261,6 +262,23 @@ def test_undo_beyond_its_limit_names_export(client, monkeypatch, limit, value):
     for asked in ({"revision": revision + 1}, {"prefix": "", "to": revision}):
         with pytest.raises(InvalidRequest, match=f"meteora export --revision {revision} "):
             client.plan_undo(**asked)
+
+
+def test_undo_beyond_its_limit_holds_few_keys(client, monkeypatch):
+    key_bytes, keys = 60_000, 400
+    for first in range(0, keys, 20):
+        client.transaction(*(Put(f"{number}".ljust(key_bytes), "") for number in range(first, first + 20)))
+    client.delete_prefix("")
+    revision = client.put("after", "") - 1
+    monkeypatch.setattr(undo, "MAX_BYTES", key_bytes)
+    tracemalloc.start()
+    try:
+        with pytest.raises(InvalidRequest, match="an undo has at most"):
+            client.plan_undo(revision)
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < keys * key_bytes / 2
 
 
 def test_undo_takes_10000_keys_and_16_mib(tmp_path, free_port):

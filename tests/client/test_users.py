@@ -8,6 +8,7 @@ from meteora.client import AsyncClient, Client, LeaseLost, Permission, Put
 from meteora.client.core.etcd_methods import ENTER_ROUND, LEAVE_ROUND
 from meteora.errors import PermissionDenied, Unauthenticated
 from meteora.pb.etcd import round_pb2
+from meteora.state.keyspace import undo
 from tests.client.conftest import PATIENT_SECONDS
 from tests.client.test_shared import add
 from tests.server.served import served_cluster
@@ -106,6 +107,27 @@ def test_undo_needs_to_read_and_write_each_key(endpoint, key):
             her.undo(plan)
         her.undo(her.plan_undo(prefix="a", to=before))
         assert (root.get("a"), root.get(key)) == (b"1", b"undone")
+
+
+@pytest.mark.parametrize("key", ["b", "c", "d"])
+def test_undo_is_denied_before_its_size_is_known(endpoint, key, monkeypatch):
+    monkeypatch.setattr(undo, "MAX_BYTES", 0)
+    with (
+        Client(endpoint, username="root", password="root's") as root,
+        Client(endpoint, username="alice", password="alice's") as her,
+        pytest.raises(PermissionDenied, match="all these keys"),
+    ):
+        her.plan_undo(root.put(key, "too much to undo"))
+
+
+def test_undo_compares_no_values_that_its_caller_may_not_read(endpoint):
+    with (
+        Client(endpoint, username="root", password="root's") as root,
+        Client(endpoint, username="alice", password="alice's") as her,
+    ):
+        root.put("d", "the same")
+        with pytest.raises(PermissionDenied, match="all these keys"):
+            her.plan_undo(root.put("d", "the same"))
 
 
 def test_past_needs_to_read_the_whole_prefix(endpoint):

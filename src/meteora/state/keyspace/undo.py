@@ -6,17 +6,19 @@ Rules:
 
 - A plan depends only on two revisions. So each node makes the same transaction of it, also for a retry.
 - A plan changes no key that has a lease or had one: its owner may be gone, or may have taken a lock by it.
+- A plan ends at the first key that exceeds a limit, or the rights of its caller.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from enum import IntEnum
 from heapq import merge
-from itertools import groupby, islice
+from itertools import groupby
 from operator import itemgetter
 from typing import Final, NamedTuple
 
-from meteora.errors import TooCostly
-from meteora.state.keyspace.past import Position, changes_before, ensure_readable
+from meteora.errors import PermissionDenied, TooCostly
+from meteora.state.keyspace.events import changes_since
+from meteora.state.keyspace.past import ensure_readable
 from meteora.state.keyspace.reads import Replacements, View, value_of, version_at, versions
 from meteora.state.keyspace.records import (
     decode_version,
@@ -28,6 +30,7 @@ from meteora.state.keyspace.records import (
 )
 from meteora.state.keyspace.store import Revisions
 from meteora.state.keyspace.transaction import Compare, Delete, Put, Relation, Target, Transaction
+from meteora.state.users import Access
 
 MAX_KEYS: Final = 20_000
 """Keys of a plan, with those that it skips."""
@@ -70,25 +73,35 @@ class Step(NamedTuple):
         return self.action in (Action.LEASED, Action.CHANGED)
 
     @property
+    def access(self) -> Access:
+        """The access to the key that the caller needs."""
+        return Access.READ if self.is_skipped else Access.READWRITE
+
+    @property
     def value_bytes(self) -> int:
         """Length of the value that the key gets."""
         return _value_bytes(self.earlier) if self.earlier and not self.is_skipped else 0
 
 
+May = Callable[[Access, bytes], bool]
+"""Returns whether the caller has an access to a key."""
+
 _Versions = tuple[bytes, bytes, bytes]
 """A key, its earlier version, and its version when the plan is made. Each is empty if there is no such key."""
 
 
-def plan(undo: Undo, planned_at: int, view: View, revisions: Revisions) -> list[Step]:
+def plan(undo: Undo, planned_at: int, may: May, view: View, revisions: Revisions) -> list[Step]:
     """Return the steps from the keys at `planned_at` back to the earlier ones, in the order of their keys.
 
-    Raises `HistoryGone`, `InvalidRequest` or `TooCostly`.
+    Raises `HistoryGone`, `InvalidRequest`, `PermissionDenied` or `TooCostly`.
     """
     for revision in (undo.to_revision + (undo.keys is None), undo.to_revision, planned_at):
         ensure_readable(revision, revisions)
     steps: list[Step] = []
     size_bytes = 0
-    for key, earlier, later in _versions(undo, planned_at, view):
+    for key, earlier, later in _versions(undo, planned_at, view, revisions):
+        if not may(Access.READ, key):
+            raise PermissionDenied
         if _are_equal(view, key, earlier, later):
             continue
         mod_revision = revision_of(later) if later else 0
@@ -99,10 +112,12 @@ def plan(undo: Undo, planned_at: int, view: View, revisions: Revisions) -> list[
         else:
             action = Action.DELETE if not earlier else Action.REVERT if later else Action.CREATE
         steps.append(Step(key, action, earlier, mod_revision))
+        if not may(steps[-1].access, key):
+            raise PermissionDenied
         size_bytes += 2 * len(key) + steps[-1].value_bytes
         if len(steps) > MAX_KEYS or size_bytes > MAX_BYTES:
             raise _too_large(undo)
-    return steps
+    return sorted(steps)
 
 
 def _too_large(undo: Undo) -> TooCostly:
@@ -112,14 +127,13 @@ def _too_large(undo: Undo) -> TooCostly:
     )
 
 
-def _versions(undo: Undo, planned_at: int, view: View) -> Iterator[_Versions]:
+def _versions(undo: Undo, planned_at: int, view: View, revisions: Revisions) -> Iterator[_Versions]:
     if undo.keys is None:
         replacements = Replacements(view)
         undone = undo.to_revision + 1
-        changes = [change for _, change in islice(changes_before(view, Position(undone + 1, 0), undone), MAX_KEYS + 1)]
-        if len(changes) > MAX_KEYS:
-            raise _too_large(undo)
-        for key, _, old in sorted(changes):
+        for count, (key, _, old) in enumerate(changes_since(view, undone, revisions._replace(latest=undone))):
+            if count == MAX_KEYS:
+                raise _too_large(undo)
             yield key, old, version_at(view, key, view.get(latest_key(key)), planned_at, replacements) or b""
         return
     earlier = ((key, record, b"") for key, record in versions(view, *undo.keys, undo.to_revision))

@@ -1,11 +1,11 @@
 """`meteora.history.HistoryService`: lists the changes of keys, and takes changes back."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
-from meteora.errors import ChangeRefused, InvalidRequest, OutcomeUnknown
+from meteora.errors import ChangeRefused, InvalidRequest, OutcomeUnknown, PermissionDenied
 from meteora.features import LEVEL_OF_UNDO
 from meteora.node.node import Node
 from meteora.node.requests.keyspace_changes import before_retry
@@ -19,7 +19,7 @@ from meteora.state.keyspace.past import Listed, Position, list_changes
 from meteora.state.keyspace.reads import View
 from meteora.state.keyspace.store import Revisions
 from meteora.state.keyspace.transaction import Transaction, encode, prefix_range
-from meteora.state.keyspace.undo import Step, Undo, conflicts, plan, transaction_of
+from meteora.state.keyspace.undo import May, Step, Undo, conflicts, plan, transaction_of
 from meteora.state.result import WriteResult
 from meteora.state.users import Access
 
@@ -29,6 +29,10 @@ BYTE_SECONDS: Final = 1 / (1 << 20)
 
 _KIND: Final = CommandKind.RANGE_TRANSACTION
 """It has an entry of its own, which a thread applies if it is long."""
+
+_REFUSAL: Final = "may not undo this: no role of it permits reading and writing all these keys"
+
+_T = TypeVar("_T")
 
 
 class _Prepared(NamedTuple):
@@ -70,7 +74,7 @@ class HistoryService:
         """Tell what an undo would change."""
         await call.is_served_here()
         undo, permissions = _undo_of(request, call), call.permissions()
-        steps, reply = await self._node.read_keyspace(partial(_plan, undo, request.planned_at), call.deadline)
+        steps, reply = await self._read_as(permissions, partial(_plan, undo, request.planned_at), call.deadline)
         _ensure_may(permissions, undo, steps)
         return reply
 
@@ -81,7 +85,7 @@ class HistoryService:
         if not planned_at:
             raise InvalidRequest("an undo needs planned_at: call PlanUndo first")
         retried = request_id if request_id is not None and request_id.retry else None
-        read = partial(self._node.read_keyspace, partial(_prepare, undo, planned_at, retried), call.deadline)
+        read = partial(self._read_as, permissions, partial(_prepare, undo, planned_at, retried), call.deadline)
         steps, changed, transaction, value, result = await (before_retry(read) if retried else read())
         _ensure_may(permissions, undo, steps)
         if changed or not transaction.success:
@@ -100,6 +104,18 @@ class HistoryService:
         if not changed:
             raise ChangeRefused("the keys may have changed since the plan, and their history is compacted")
         return _unchanged(changed, call)
+
+    async def _read_as(
+        self, permissions: StreamPermissions, query: Callable[[May, View, Revisions], _T], deadline: float
+    ) -> _T:
+        """Run a query that checks the caller's rights as it goes. The read may bring the news of further rights."""
+        while True:
+            caller = permissions.caller()
+            try:
+                return await self._node.read_keyspace(partial(query, caller.may), deadline)
+            except PermissionDenied:
+                if permissions.caller() is caller:
+                    raise permissions.refusal(_REFUSAL) from None
 
 
 def _unchanged(changed: Sequence[bytes], call: Call) -> history_pb2.UndoReply:
@@ -135,22 +151,24 @@ def _ensure_may(permissions: StreamPermissions, undo: Undo, steps: Sequence[Step
     caller = permissions.caller()
     if undo.keys is not None:
         permissions.ensure_may(Access.READ, *undo.keys)
-    if not all(caller.may(Access.READ if step.is_skipped else Access.READWRITE, step.key) for step in steps):
-        raise permissions.refusal("may not undo this: no role of it permits reading and writing all these keys")
+    if not all(caller.may(step.access, step.key) for step in steps):
+        raise permissions.refusal(_REFUSAL)
 
 
 def _plan(
-    undo: Undo, planned_at: int, view: View, revisions: Revisions
+    undo: Undo, planned_at: int, may: May, view: View, revisions: Revisions
 ) -> tuple[list[Step], history_pb2.PlanUndoReply]:
     reply = history_pb2.PlanUndoReply(planned_at=planned_at or revisions.latest)
-    steps = plan(undo, reply.planned_at, view, revisions)
+    steps = plan(undo, reply.planned_at, may, view, revisions)
     for step in steps:
         reply.steps.add(key=step.key, action=step.action.name, value_bytes=step.value_bytes)
     return steps, reply
 
 
-def _prepare(undo: Undo, planned_at: int, retried: RequestId | None, view: View, revisions: Revisions) -> _Prepared:
-    steps = plan(undo, planned_at, view, revisions)
+def _prepare(  # noqa: PLR0917  the last two are those of every query
+    undo: Undo, planned_at: int, retried: RequestId | None, may: May, view: View, revisions: Revisions
+) -> _Prepared:
+    steps = plan(undo, planned_at, may, view, revisions)
     transaction = transaction_of(steps, planned_at, view)
     value = encode(transaction)
     if retried is None:
