@@ -49,7 +49,8 @@ def adopt_orphans(*, is_on: bool) -> None:
 
 def _prctl(option: int, value: int) -> None:
     if sys.platform == "linux":
-        ctypes.CDLL(None).prctl(option, ctypes.c_ulong(value))
+        # The C library reads four arguments after the option, each of the full width.
+        ctypes.CDLL(None).prctl(option, *map(ctypes.c_ulong, (value, 0, 0, 0)))
 
 
 def descendants(without: Collection[int] = ()) -> dict[int, list[bytes]]:

@@ -11,7 +11,7 @@ import sys
 from typing import Final
 
 _NUMBERS: Final = {"x86_64": (206, 207, 208, 209), "aarch64": (0, 1, 4, 2)}
-"""Of io_setup, io_destroy, io_getevents and io_submit, by machine."""
+"""Of io_setup, io_destroy, io_getevents and io_submit, for 64-bit programs, by machine."""
 
 _FDSYNC: Final = 3
 _TELL_EVENTFD: Final = 1
@@ -52,7 +52,8 @@ class LinuxAio:
 
     def __init__(self) -> None:
         """Raise `OSError` if the system has no AIO, or none left: `fs.aio-max-nr`."""
-        if sys.platform != "linux" or os.uname().machine not in _NUMBERS:
+        # A 32-bit Python on a 64-bit kernel sees the same machine, but the numbers mean other calls there.
+        if sys.platform != "linux" or os.uname().machine not in _NUMBERS or sys.maxsize < 2**32:
             raise OSError("no asynchronous fsync on this system")
         setup, destroy, get_events, submit = map(ctypes.c_long, _NUMBERS[os.uname().machine])
         # With the interpreter's lock: giving it away would cost more than these calls take.

@@ -22,6 +22,10 @@ KEPT_BYTES: Final = 256 << 20
 
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
+_M_MMAP_MAX: Final = -4
+
+_MAX_MMAP_THRESHOLD_BYTES: Final = 32 << 20 if ctypes.sizeof(ctypes.c_long) == 8 else 512 << 10
+"""The limit in mallopt(3). Older releases of glibc reject more."""
 
 
 def keep(max_value_bytes: int) -> None:
@@ -29,7 +33,11 @@ def keep(max_value_bytes: int) -> None:
     if "CS_GNU_LIBC_VERSION" not in os.confstr_names:
         return
     mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
-    if mallopt is not None:
-        is_long = max_value_bytes >= LONG_BYTES
-        mallopt(_M_MMAP_THRESHOLD, KEPT_BYTES if is_long else max(USUAL_BLOCK_BYTES, 2 * max_value_bytes))
-        mallopt(_M_TRIM_THRESHOLD, KEPT_BYTES if is_long else max(USUAL_KEPT_BYTES, 4 * max_value_bytes))
+    if mallopt is None:
+        return
+    is_long, block_bytes = max_value_bytes >= LONG_BYTES, max(USUAL_BLOCK_BYTES, 2 * max_value_bytes)
+    if is_long or block_bytes > _MAX_MMAP_THRESHOLD_BYTES:
+        mallopt(_M_MMAP_MAX, 0)  # Blocks of any length come from the heap.
+    else:
+        mallopt(_M_MMAP_THRESHOLD, block_bytes)
+    mallopt(_M_TRIM_THRESHOLD, KEPT_BYTES if is_long else max(USUAL_KEPT_BYTES, 4 * max_value_bytes))

@@ -1,11 +1,13 @@
-"""In processes of their own, because what is set holds for the rest of a process."""
+"""Real settings are made in processes of their own, because they hold for the rest of a process."""
 
 import subprocess
 import sys
+from types import SimpleNamespace
 
 import pytest
 
-from meteora.server.process.long_buffers import LONG_BYTES
+from meteora.config import HIGHEST_MAX_REQUEST_BYTES
+from meteora.server.process.long_buffers import LONG_BYTES, keep
 
 _FAULTS_OF_COPIES = """
 import resource, sys
@@ -38,3 +40,15 @@ def test_copies_of_long_values_reuse_their_memory() -> None:
 @pytest.mark.skipif(sys.platform != "linux", reason="is about glibc")
 def test_nodes_that_take_short_values_keep_no_long_blocks() -> None:
     assert faults_of_copies(LONG_BYTES - 1) >= 5
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="is about glibc")
+@pytest.mark.parametrize("max_value_bytes", [1, LONG_BYTES - 1, LONG_BYTES, HIGHEST_MAX_REQUEST_BYTES])
+def test_settings_are_in_the_range_of_the_manual(max_value_bytes: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    trim_threshold, mmap_threshold, mmap_max = -1, -3, -4
+    highest = {trim_threshold: 2**31 - 1, mmap_threshold: 32 << 20, mmap_max: 2**31 - 1}
+    settings: dict[int, int] = {}
+    monkeypatch.setattr("ctypes.CDLL", lambda _: SimpleNamespace(mallopt=settings.__setitem__))
+    keep(max_value_bytes)
+    assert settings
+    assert all(0 <= value <= highest[name] for name, value in settings.items())
