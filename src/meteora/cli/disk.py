@@ -1,6 +1,7 @@
 """The commands for the data of a stopped node."""
 
 import math
+import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -9,7 +10,7 @@ import click
 
 from meteora.cli.exit_status import FAILED, SUCCESS
 from meteora.cli.help_text import examples
-from meteora.cli.output import write_line
+from meteora.cli.output import warn, write_line
 from meteora.cli.parameters import DataLocation, EnvironmentOption
 
 if TYPE_CHECKING:
@@ -37,11 +38,16 @@ with_bump_revision: Final[Callable[[Callable[..., Any]], Callable[..., Any]]] = 
 
 
 def write_first_revision(revision: int) -> None:
-    """Print where a new history begins, and warn if the clock can't put the next one above it."""
-    from meteora.offline.recover import seconds_ahead  # noqa: PLC0415  takes long to load
+    """Print where a new history begins, and warn if Lua rounds it, or the clock can't put the next one above it."""
+    from meteora.state.renewal import FIRST_LONG_REVISION, seconds_ahead  # noqa: PLC0415  takes long to load
 
     write_line(f"Revisions continue from {revision}.")
-    ahead_seconds = seconds_ahead(revision)
+    if revision >= FIRST_LONG_REVISION:
+        warn(
+            "these revisions have more than 14 digits, so clients in Lua, such as APISIX, round them: for those, "
+            "export the keys and import them into a new cluster"
+        )
+    ahead_seconds = seconds_ahead(revision, time.time())
     if ahead_seconds > 0:
         write_line(
             f"That is ahead of the clock: another restore or recovery within {math.ceil(ahead_seconds / 60)} minutes "

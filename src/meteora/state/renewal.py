@@ -1,9 +1,10 @@
 """The first revision of a restored or recovered cluster.
 
 Earlier histories went on from the same data, and clients remember their revisions and fences. None of those may come
-again. The data say nothing about these histories, so the wall clock orders them: each begins at its microsecond.
+again. The data say nothing about these histories, so the wall clock orders them: each begins at the revision of its
+time. Clients also send revisions back, so revisions stay as short as their data allow.
 
-Assumptions: a cluster averages fewer than 500,000 revisions a second, and no earlier history is ahead of the clock.
+Assumptions: a cluster averages less than half of its clock's rate, and no earlier history is ahead of the clock.
 """
 
 from typing import Final, NamedTuple
@@ -11,10 +12,31 @@ from typing import Final, NamedTuple
 from meteora.errors import ConfigurationError
 
 MIN_DISTANCE: Final = 1_000_000_000
-"""Revisions that a new history skips even if the clock is behind."""
+"""Revisions that a new history skips if the clock is not set."""
 
-REVISIONS_PER_SECOND: Final = 1_000_000
-"""The clock reaches 2**53 in the year 2255."""
+MIN_SECONDS: Final = 1_000
+"""Seconds of its clock that a new history skips at least. It can be ahead of the clock for twice as long."""
+
+FIRST_LONG_REVISION: Final = 10**14
+"""The first revision with 15 digits. Lua's JSON prints only 14."""
+
+
+class _Clock(NamedTuple):
+    """A rule that gives each time a revision."""
+
+    zero_seconds: int
+    """The time of revision 0, in seconds since 1970."""
+    revisions_per_second: int
+
+    def revision_at(self, seconds: float) -> int:
+        return int((seconds - self.zero_seconds) * self.revisions_per_second)
+
+
+_SHORT: Final = _Clock(1_767_225_600, 100_000)
+"""The usual clock. It begins with 2026, and reaches `FIRST_LONG_REVISION` in 2057."""
+
+_LONG: Final = _Clock(0, 1_000_000)
+"""The clock of data with long revisions, as release 0.4.0 restored them. It reaches 2**53 in 2255."""
 
 
 class Bump(NamedTuple):
@@ -29,19 +51,36 @@ class Bump(NamedTuple):
 
     def above(self, latest: int) -> int:
         """Return the first revision after data that end at `latest`. Raise `ConfigurationError` if it is too high."""
-        revision = self._by_clock(latest) if self.distance is None else latest + self.distance
-        # Doubles are exact below 2**53. A copy of an etcd may be beyond that, and must still be restorable.
-        bits = 53 if latest + MIN_DISTANCE < 2**53 else 63
-        if revision >= 2**bits:
+        clock = _clock_of(latest + MIN_DISTANCE)
+        revision = self._by_clock(clock, latest) if self.distance is None else latest + self.distance
+        if clock is _SHORT and self.distance is None:
+            base, exponent = 10, 14
+        else:
+            # Doubles are exact below 2**53. A copy of an etcd may be beyond that, and must still be restorable.
+            base, exponent = 2, 53 if latest + MIN_DISTANCE < 2**53 else 63
+        if revision >= base**exponent:
             raise ConfigurationError(
-                f"the revision would rise from {latest} to {revision}, and must stay below 2^{bits}: check this "
-                "host's clock, or choose a smaller step with --bump-revision"
+                f"the revision would rise from {latest} to {revision}, and must stay below {base}^{exponent}: check "
+                "this host's clock, or choose a smaller step with --bump-revision"
             )
         return revision
 
-    def _by_clock(self, latest: int) -> int:
-        clock = int(self.now_seconds * REVISIONS_PER_SECOND)
-        elapsed = max(clock - latest, int(self.age_seconds * REVISIONS_PER_SECOND), 0)
+    def _by_clock(self, clock: _Clock, latest: int) -> int:
+        now = clock.revision_at(self.now_seconds)
+        if now <= 0:
+            return latest + MIN_DISTANCE
+        # A backup from a host with a wrong clock may seem older than revision 0.
+        age = min(int(max(self.age_seconds, 0) * clock.revisions_per_second), now)
         # The minimum rises with time, too, or two restores of one backup could both begin there. It rises at half the
         # clock's rate, so that the clock overtakes it.
-        return max(clock, latest + MIN_DISTANCE + elapsed // 2)
+        return max(now, latest + MIN_SECONDS * clock.revisions_per_second + max(now - latest, age) // 2)
+
+
+def seconds_ahead(revision: int, now_seconds: float) -> float:
+    """Return the seconds until the wall clock reaches a revision; negative if it has passed it."""
+    clock = _clock_of(revision)
+    return (revision - clock.revision_at(now_seconds)) / clock.revisions_per_second
+
+
+def _clock_of(revision: int) -> _Clock:
+    return _SHORT if revision < FIRST_LONG_REVISION else _LONG

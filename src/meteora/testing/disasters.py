@@ -146,7 +146,7 @@ def _begin(new: Cluster, first: Machine) -> None:
     first.directory.instance_id = identity.instance_id
     model, highest = new.keyspace.model, max(each.keyspace.revision for each in earlier)
     oldest = 0 if model is None else model.compacted
-    if not highest < oldest < 2**53:
+    if not highest < oldest < 10**14:
         raise Violation(f"revisions and fences rise: a history begins at {oldest}, and another one came to {highest}")
     new.invariants.begin_after(first.disk.base)
     first.start()

@@ -60,6 +60,16 @@ def test_first_advice_is_to_keep_the_flags_of_etcd(restore: Run) -> None:
     assert advice[0].startswith(b"Start it with meteora etcd")
 
 
+def test_first_revision_survives_the_json_of_lua(restore: Run) -> None:
+    (revision,) = map(int, re.findall(rb"Revisions continue from (\d+)", restore(SAMPLE).out))
+    assert f"{revision:.14g}" == str(revision)
+
+
+def test_bump_beyond_14_digits_warns(restore: Run) -> None:
+    status, _, err = restore(SAMPLE, "--bump-revision", str(10**14))
+    assert (status, "more than 14 digits" in err) == (0, True)
+
+
 def test_bump_counts_from_the_revision_of_etcd(restore: Run) -> None:
     assert b"Revisions continue from 106." in restore(SAMPLE, "--bump-revision", "100").out
 

@@ -26,6 +26,7 @@ from meteora.state.keyspace.records import INLINE_BYTES
 from meteora.state.keyspace.transaction import FROM_KEY, Put, Transaction, encode
 from meteora.state.machine import StateMachine
 from meteora.state.records import viewed
+from meteora.state.renewal import Bump
 from meteora.storage.data_directory import DataDirectory, Identity, read_identity
 from meteora.storage.disk_thread import DiskThread
 from meteora.storage.log_frames import BLOCK_BYTES
@@ -214,16 +215,16 @@ def test_who_learns_only_from_the_end_of_its_log_that_it_is_a_member_can_be_made
 
 
 def test_revision_jumps_to_the_clock_and_is_compacted(root: Path) -> None:
-    before = time.time_ns() // 1000
+    before = Bump(time.time()).above(0)
     with opened(root) as new_cluster:
         new_cluster.make()
-    assert before <= new_cluster.revision < 2**53
+    assert before <= new_cluster.revision < 10**14
     assert Found(root).revisions == (new_cluster.revision, new_cluster.revision)
 
 
 @pytest.mark.parametrize("crashes", [False, True])
 def test_uncommitted_writes_get_no_revision_of_the_old_cluster(tmp_path: Path, crashes: bool) -> None:
-    root, before = tmp_path / "data", time.time_ns() // 1000
+    root, before = tmp_path / "data", Bump(time.time()).above(0)
     stopped(root, [*FOUNDING, raise_level(LEVEL_OF_REVISIONS), None], [None])
     if crashes:
         with opened(root) as new_cluster, pytest.MonkeyPatch.context() as patch:
@@ -258,7 +259,7 @@ def recovered_pairs(root: Path) -> list[KeyValue]:
 @pytest.mark.long
 @pytest.mark.parametrize("steps", [0, 1, 2])
 def test_uncommitted_key_is_created_above_the_jump(tmp_path: Path, steps: int) -> None:
-    before = time.time_ns() // 1000
+    before = Bump(time.time()).above(0)
     stopped(tmp_path / "data", [*LEASED, put(b"a")], [put(b"a"), put(b"b")])
     changed, created = recovered_pairs(crashed_after(tmp_path / "data", steps, tmp_path / "crashed"))
     assert changed.version.create_revision == 2

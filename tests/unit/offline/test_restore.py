@@ -127,7 +127,7 @@ def test_two_restores_of_one_backup_are_two_clusters(content: bytes, tmp_path: P
 
 def test_second_restore_of_a_backup_begins_above_the_first(content: bytes, tmp_path: Path) -> None:
     first, second = (restore(content, tmp_path / name).first_revision for name in ("one", "other"))
-    assert 10**9 < first < second < 2**53
+    assert 10**9 < first < second < 10**14
     with state_in(tmp_path / "other") as machine:
         assert machine.revisions() == (second, second)
 

@@ -2,42 +2,75 @@ import pytest
 
 from meteora.errors import ConfigurationError
 from meteora.state.command import decode_batch, raise_revision
-from meteora.state.renewal import Bump
+from meteora.state.renewal import Bump, seconds_ahead
 
 NOW = 1_800_000_000
-CLOCK = NOW * 10**6
-LATEST = [0, 10**9, CLOCK - 3 * 10**9, CLOCK - 10**9, CLOCK - 1, CLOCK + 10**9, 2**52]
+YEAR = 365 * 86_400
+SHORT = (NOW - 1_767_225_600) * 10**5
+LONG = NOW * 10**6
+AROUND = [-3 * 10**9, -(10**9), -(10**8), -1, 10**9]
+SHORT_LATEST = [0, 10**9, *(SHORT + each for each in AROUND), 9 * 10**13]
+LONG_LATEST = [10**14 - 1, 10**14, *(LONG + each for each in AROUND), 2**52]
 
 
-@pytest.mark.parametrize("latest", LATEST)
+@pytest.mark.parametrize("latest", SHORT_LATEST)
+@pytest.mark.parametrize("now", [NOW, NOW + 30 * YEAR])
+def test_short_revision_rises_and_stays_short(latest: int, now: int) -> None:
+    assert latest + 10**8 <= Bump(now).above(latest) < 10**14
+
+
+@pytest.mark.parametrize("now", [0, NOW - 2 * YEAR])
+def test_revision_rises_by_a_billion_if_the_clock_is_not_set(now: int) -> None:
+    assert Bump(now).above(5) == 5 + 10**9
+
+
+@pytest.mark.parametrize("latest", LONG_LATEST)
 @pytest.mark.parametrize("now", [0, NOW])
-def test_revision_rises_by_a_billion_whatever_the_clock_says(latest: int, now: int) -> None:
-    assert latest + 10**9 <= Bump(now).above(latest) < 2**53
+def test_long_revision_rises_by_a_billion_and_to_the_microsecond(latest: int, now: int) -> None:
+    assert max(latest + 10**9, now * 10**6) <= Bump(now).above(latest) < 2**53
 
 
-@pytest.mark.parametrize("latest", LATEST)
-def test_later_restore_passes_a_busy_earlier_one(latest: int) -> None:
+@pytest.mark.parametrize(
+    ("latest", "rate"), [*((each, 49_900) for each in SHORT_LATEST), *((each, 499_000) for each in LONG_LATEST)]
+)
+def test_later_restore_passes_a_busy_earlier_one(latest: int, rate: int) -> None:
     earlier = Bump(NOW, age_seconds=5).above(latest)
-    assert Bump(NOW + 2, age_seconds=7).above(latest) > earlier + 2 * 499_000
+    assert Bump(NOW + 2, age_seconds=7).above(latest) > earlier + 2 * rate
 
 
-def test_second_recovery_of_a_young_history_passes_the_first() -> None:
-    assert Bump(NOW + 61).above(CLOCK) > Bump(NOW + 60).above(CLOCK) + 499_000
+@pytest.mark.parametrize(("latest", "rate"), [(SHORT, 49_900), (LONG, 499_000)])
+def test_second_recovery_of_a_young_history_passes_the_first(latest: int, rate: int) -> None:
+    assert Bump(NOW + 61).above(latest) > Bump(NOW + 60).above(latest) + rate
 
 
 def test_older_backup_passes_the_history_of_a_newer_one() -> None:
-    newer = Bump(NOW + 3600, age_seconds=3600).above(CLOCK)
-    assert Bump(NOW + 3601, age_seconds=10**6).above(5) > newer + 499_000
+    newer = Bump(NOW + 2_040, age_seconds=2_040).above(SHORT)
+    assert Bump(NOW + 2_041, age_seconds=10**6).above(5) > newer + 49_900
 
 
-def test_distance_overrides_the_clock() -> None:
-    assert Bump(100 * NOW, distance=7).above(5) == 12
+def test_backup_dated_1970_begins_at_the_clock() -> None:
+    assert Bump(NOW, age_seconds=NOW).above(5) == SHORT
 
 
-@pytest.mark.parametrize("bump", [Bump(100 * NOW), Bump(NOW, distance=2**53 - 5)])
+@pytest.mark.parametrize("distance", [7, LONG])
+def test_distance_overrides_the_clock(distance: int) -> None:
+    assert Bump(100 * NOW, distance=distance).above(5) == 5 + distance
+
+
+def test_clock_that_makes_revisions_long_is_rejected() -> None:
+    with pytest.raises(ConfigurationError, match=r"below 10\^14"):
+        Bump(NOW + 31 * YEAR).above(5)
+
+
+@pytest.mark.parametrize("bump", [Bump(100 * NOW), Bump(NOW, distance=2**53 - LONG)])
 def test_revision_that_no_double_holds_is_rejected(bump: Bump) -> None:
     with pytest.raises(ConfigurationError, match=r"below 2\^53"):
-        bump.above(5)
+        bump.above(LONG)
+
+
+@pytest.mark.parametrize(("revision", "seconds"), [(SHORT + 10**9, 10_000), (LONG + 10**9, 1_000), (SHORT - 10**5, -1)])
+def test_revision_is_ahead_of_its_own_clock(revision: int, seconds: int) -> None:
+    assert seconds_ahead(revision, NOW) == seconds
 
 
 def test_data_beyond_the_limit_can_still_be_restored() -> None:
@@ -46,4 +79,4 @@ def test_data_beyond_the_limit_can_still_be_restored() -> None:
 
 def test_stored_command_keeps_its_form() -> None:
     stored = "010f0000000000000000000000000000000000000000000000000000000000000000080006651728988000"
-    assert decode_batch(bytes.fromhex(stored)) == [raise_revision(CLOCK)]
+    assert decode_batch(bytes.fromhex(stored)) == [raise_revision(LONG)]
