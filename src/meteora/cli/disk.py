@@ -1,7 +1,6 @@
 """The commands for the data of a stopped node."""
 
 import math
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -39,15 +38,15 @@ with_bump_revision: Final[Callable[[Callable[..., Any]], Callable[..., Any]]] = 
 
 def write_first_revision(revision: int) -> None:
     """Print where a new history begins, and warn if Lua rounds it, or the clock can't put the next one above it."""
-    from meteora.state.renewal import FIRST_LONG_REVISION, seconds_ahead  # noqa: PLC0415  takes long to load
+    from meteora.offline.recover import is_long, seconds_ahead  # noqa: PLC0415  takes long to load
 
     write_line(f"Revisions continue from {revision}.")
-    if revision >= FIRST_LONG_REVISION:
+    if is_long(revision):
         warn(
             "these revisions have more than 14 digits, so clients in Lua, such as APISIX, round them: for those, "
             "export the keys and import them into a new cluster"
         )
-    ahead_seconds = seconds_ahead(revision, time.time())
+    ahead_seconds = seconds_ahead(revision)
     if ahead_seconds > 0:
         write_line(
             f"That is ahead of the clock: another restore or recovery within {math.ceil(ahead_seconds / 60)} minutes "

@@ -29,7 +29,7 @@ from meteora.node.disk.recovery import members_at_end, replay
 from meteora.state.installation import current_state_path
 from meteora.state.legacy.conversion import FIRST_REVISION
 from meteora.state.machine import StateMachine
-from meteora.state.renewal import Bump
+from meteora.state.renewal import FIRST_LONG_REVISION, Bump, seconds_until
 from meteora.storage.data_directory import DataDirectory, Identity, read_identity
 from meteora.storage.disk_thread import DiskThread
 from meteora.storage.legacy.log_migration import has_log, migrate_log
@@ -166,6 +166,16 @@ def opened(root: Path, bump_revision: int | None = None) -> Iterator[NewCluster]
         parts.callback(log.close)
         replay(log, state_machine)
         yield NewCluster(directory, identity, log, state_machine, bump_revision)
+
+
+def seconds_ahead(revision: int) -> float:
+    """Return the seconds until the wall clock reaches a revision; negative if it has passed it."""
+    return seconds_until(revision, time.time())
+
+
+def is_long(revision: int) -> bool:
+    """Return whether some clients round a revision."""
+    return revision >= FIRST_LONG_REVISION
 
 
 def _usable(root: Path, identity: Identity | None) -> Identity:

@@ -76,8 +76,8 @@ class Bump(NamedTuple):
         return max(now, latest + MIN_SECONDS * clock.revisions_per_second + max(now - latest, age) // 2)
 
 
-def seconds_ahead(revision: int, now_seconds: float) -> float:
-    """Return the seconds until the wall clock reaches a revision; negative if it has passed it."""
+def seconds_until(revision: int, now_seconds: float) -> float:
+    """Return the seconds from `now_seconds` until the clock reaches a revision; negative if it has passed it."""
     clock = _clock_of(revision)
     return (revision - clock.revision_at(now_seconds)) / clock.revisions_per_second
 

@@ -2,7 +2,7 @@ import pytest
 
 from meteora.errors import ConfigurationError
 from meteora.state.command import decode_batch, raise_revision
-from meteora.state.renewal import Bump, seconds_ahead
+from meteora.state.renewal import Bump, seconds_until
 
 NOW = 1_800_000_000
 YEAR = 365 * 86_400
@@ -70,7 +70,7 @@ def test_revision_that_no_double_holds_is_rejected(bump: Bump) -> None:
 
 @pytest.mark.parametrize(("revision", "seconds"), [(SHORT + 10**9, 10_000), (LONG + 10**9, 1_000), (SHORT - 10**5, -1)])
 def test_revision_is_ahead_of_its_own_clock(revision: int, seconds: int) -> None:
-    assert seconds_ahead(revision, NOW) == seconds
+    assert seconds_until(revision, NOW) == seconds
 
 
 def test_data_beyond_the_limit_can_still_be_restored() -> None:
