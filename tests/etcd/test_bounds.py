@@ -11,8 +11,8 @@ from meteora.client import Client
 from meteora.pb.etcd import rpc_pb2 as pb
 from meteora.rpc.host.json import plain_call
 from meteora.server.services.etcd import answers
-from meteora.server.services.etcd.budget import Budget
 from meteora.state.keyspace import compares, events, reads
+from meteora.state.keyspace.budget import Budget
 from tests.etcd.test_kv import ALL, compare, keys, op_delete, op_put, op_range, op_txn
 from tests.server.served import CALL_SECONDS, Protection, served_cluster
 

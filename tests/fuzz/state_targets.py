@@ -285,7 +285,7 @@ async def _read_each(machine: StateMachine, pairs: dict[bytes, bytes]) -> None:
     for key, value in pairs.items():
         if key[:1] == b"k":
             with suppress(StorageError):
-                assert await machine.database.get_many([key[1:]]) == [value], "a wrong value"
+                assert await machine.reader.get_many([key[1:]]) == [value], "a wrong value"
 
 
 # A snapshot that comes damaged
@@ -334,7 +334,7 @@ def snapshot_files_(data: bytes) -> None:
         if state is not None and not is_lie:
             assert dict(state.database.scan(b"", b"\xff")) == pairs, "a snapshot brings other records than were sent"
         assert state is not None or not (root / "kv-60").exists(), "something is left of a state that was refused"
-        assert asyncio.run(machine.database.get_many([b"key1"])) == [None]
+        assert asyncio.run(machine.reader.get_many([b"key1"])) == [None]
     finally:
         machine.close()
         disk.close()

@@ -27,11 +27,11 @@ from meteora.rpc.host import admission
 from meteora.server import assembly
 from meteora.server.access import passwords
 from meteora.server.requests import limits, long_calls
-from meteora.server.services.etcd import answers, budget, lease, long_events, maintenance, watch
+from meteora.server.services.etcd import answers, lease, long_events, maintenance, watch
 from meteora.server.services.etcd import requests as etcd_requests
 from meteora.server.services.meteora import batch
 from meteora.state import kept_results, sessions
-from meteora.state.keyspace import compares, records, undo
+from meteora.state.keyspace import budget, compares, records, undo
 from meteora.state.keyspace.cache import ranges as runs
 from meteora.state.keyspace.lease_commands import MAX_TTL_SECONDS
 from meteora.state.keyspace.reads import KEY_BYTES, MAX_SORTED_BYTES

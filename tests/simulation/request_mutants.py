@@ -1,11 +1,13 @@
 """Mistakes on the path of a request through the server."""
 
+from functools import partial
 from typing import Any
 
 from meteora.node.node import Node
 from meteora.rpc.host import Step, Wait
 from meteora.server.requests.request import Request
 from meteora.server.services.etcd import operations
+from meteora.server.services.etcd.answers import read_keys
 from meteora.server.services.etcd.operations import KvOperations, _Write
 from meteora.server.services.etcd.requests import query_of
 from meteora.state.keyspace.transaction import Transaction
@@ -32,7 +34,7 @@ def _reads_the_cache_first(service: KvOperations, message: bytes, request: Reque
     step, node = _read(service, message, request), service.node
     assert isinstance(step, Wait)
     query = query_of(message)
-    answer = Node.report_now(node, lambda *state: service._read_range(query, *state)) if query.end else None
+    answer = Node.report_now(node, partial(read_keys, query, service.buffered_bytes)) if query.end else None
     if answer is None:
         return step
     step.future.cancel()

@@ -28,9 +28,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from time import perf_counter
-from typing import Final, cast
+from typing import Final
 
-from meteora.errors import NotApplied, RequestError
 from meteora.node.cluster.changes import PendingChanges
 from meteora.node.cluster.leadership import Leadership
 from meteora.node.cluster.members import Members
@@ -41,20 +40,19 @@ from meteora.node.counts import NodeCounts
 from meteora.node.disk.log_write import LogWrite
 from meteora.node.disk.snapshot_traffic import SnapshotSending, SnapshotTaking
 from meteora.node.lease.leases import Leases
-from meteora.node.lifecycle import Lifecycle, why_failed
+from meteora.node.lifecycle import Lifecycle
 from meteora.node.pause_detector import PauseDetector
 from meteora.node.requests.forwarded import ForwardedProposals
-from meteora.node.requests.reads import PendingRead, Place, Query, ReadRounds
+from meteora.node.requests.reads import ReadRounds
 from meteora.node.requests.writes import PendingWrites
 from meteora.node.settings import NodeSettings
 from meteora.node.watch.precedence import Precedence
 from meteora.raft import Entry, EntryKind, Fetch, HardState, Message, MessageKind, Persist, RawNode, Ready
 from meteora.raft.errors import Compacted, ProposalDropped
-from meteora.state.keyspace.cache.view import NotCached
+from meteora.state.keyspace.reader import PendingRead
 from meteora.state.machine import StateMachine
 from meteora.state.result import Applied
 from meteora.storage.raft_log import RaftLog
-from meteora.storage.throttle import Abandoned
 from meteora.transport.interface import Transport
 
 MAX_UNAPPLIED_ENTRIES: Final = 1_000
@@ -249,11 +247,6 @@ class MainLoop:
             self._has_no_append.clear()
         else:
             self.lifecycle.own(self._persist(persist))
-        self.state_machine.read_ahead(persist.entries, self._read_ahead_ended)
-
-    def _read_ahead_ended(self, error: BaseException | None) -> None:
-        if error is not None:
-            self.lifecycle.fail(error)
 
     async def _persist(self, persist: Persist) -> None:
         if persist.snapshot is not None:
@@ -365,80 +358,8 @@ class MainLoop:
     # 3. Answer reads
 
     def _answer_reads(self) -> None:
-        if not self.reads.has_confirmed:
-            return
-        applied_index = self.state_machine.applied_index
-        parts = self.reads.take_applied(applied_index, self.settings.reads_at_once, self._answer_from_memory)
-        while parts and parts[0][0].query is not None:
-            self.lifecycle.own(self._run_queries(parts.popleft()))
-        if parts:
-            self.lifecycle.own(self._read(parts))
-        if self.reads.has_applied(applied_index):
+        if self.reads.release(self.state_machine.applied_index, self._run_reads):
             self.lifecycle.wake()
 
-    def _answer_from_memory(self, read: PendingRead) -> bool:
-        """Answer a read if all that it needs is there. An error is found again by the thread that reads."""
-        query = read.query
-        try:
-            if query is None:
-                read.result.set_result(self.state_machine.cached_value(read.key))
-            elif query.place is Place.KEYSPACE:
-                read.result.set_result(self.state_machine.read_cached(query.run))
-            else:
-                return False
-        except (NotCached, RequestError):
-            return False
-        return True
-
-    async def _read(self, parts: deque[list[PendingRead]]) -> None:
-        """Read one part after another, so that not all values are in memory at the same time."""
-        while parts:
-            # No variable here may keep an answered part: its values may be long.
-            reads = parts.popleft()
-            try:
-                values = await self.state_machine.database.get_many([read.key for read in reads])
-            except Exception as error:
-                for each in (reads, *parts):
-                    self.reads.fail(each, why_failed(error))
-                raise
-            self.reads.finish(reads, values)
-            del reads, values
-
-    async def _run_queries(self, reads: list[PendingRead]) -> None:
-        """Run queries of the keyspace, all in one go if they are brief; or one other query."""
-        state_machine = self.state_machine
-        try:
-            while reads:
-                run, place = cast(Query, reads[0].query)
-                if place is Place.LOOP:
-                    outcomes = [run(state_machine.database.rocks)]
-                else:
-                    outcomes = await state_machine.read_keyspace([cast(Query, read.query).run for read in reads])
-                if outcomes:
-                    self.reads.finish_first(reads, outcomes)
-                    # They may be long, and the next ones take a while.
-                    del outcomes
-                else:
-                    self.lifecycle.own(self._run_long(self.reads.take_first(reads)))
-        except RequestError as error:
-            self.reads.reject(reads, error)
-        except Exception as error:
-            self.reads.fail(reads, why_failed(error))
-            raise
-
-    async def _run_long(self, reads: list[PendingRead]) -> None:
-        """Run a query that takes long: the others don't wait for it."""
-        (read,) = reads
-        try:
-            run, on_gone = cast(Query, read.query).run, read.result.add_done_callback
-            outcome = await self.state_machine.database.read_long(run, on_gone)
-        except Abandoned:
-            why = "the node stops, or its state is being replaced: try again, or ask another one"
-            self.reads.reject(reads, NotApplied(why))
-        except RequestError as error:
-            self.reads.reject(reads, error)
-        except Exception as error:
-            self.reads.fail(reads, why_failed(error))
-            raise
-        else:
-            self.reads.finish(reads, [outcome])
+    def _run_reads(self, reads: list[PendingRead]) -> list[PendingRead]:
+        return self.state_machine.reader.answer(reads, self.settings.reads_at_once, self.lifecycle.own)

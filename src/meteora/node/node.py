@@ -6,7 +6,7 @@ itself, by the attributes of `Node`. `meteora.node.loop` has the order in which 
 
 import asyncio
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import TypeVar
 
@@ -33,7 +33,7 @@ from meteora.node.loop import MainLoop
 from meteora.node.pause_detector import PauseDetector
 from meteora.node.requests.keyspace_changes import KeyspaceChanges
 from meteora.node.requests.raised_alarms import RaisedAlarms
-from meteora.node.requests.reads import Place, ReadRounds
+from meteora.node.requests.reads import ReadRounds
 from meteora.node.requests.scans import Scans
 from meteora.node.requests.staleness import StaleReads
 from meteora.node.requests.writes import PendingWrites, unanswered
@@ -44,15 +44,12 @@ from meteora.node.watch.watches import Watches
 from meteora.observability.events import RecentEvents
 from meteora.raft import Message, RawNode, Settings, Status
 from meteora.state.command import Command, CommandKind
-from meteora.state.keyspace.cache.view import NotCached
-from meteora.state.keyspace.reads import View
-from meteora.state.keyspace.store import Revisions
+from meteora.state.keyspace.reader import KeyspaceQuery
 from meteora.state.keyspace.transaction import Transaction
 from meteora.state.machine import StateMachine
 from meteora.state.result import WriteResult
 from meteora.state.users import Change as UsersChange
 from meteora.storage.raft_log import RaftLog
-from meteora.storage.rocks import Rocks
 from meteora.transport.interface import Transport
 
 T = TypeVar("T")
@@ -123,7 +120,7 @@ class Node:
     def _build_requests(self) -> None:
         settings = self._settings
         self._writes = PendingWrites(self._loop, settings.session_id)
-        self._reads = ReadRounds(self._loop, settings.node_id, settings.session_id)
+        self._reads = ReadRounds(self._loop, settings.node_id, settings.session_id, self._state_machine.reader.running)
         self.stale_reads = StaleReads(self._reads, self._state_machine, self._lifecycle, clock=settings.clock)
         self.staleness = self.stale_reads.staleness
         self._space = SpaceMonitor(settings.node_id, settings.quota_bytes, settings.min_free_bytes)
@@ -135,7 +132,7 @@ class Node:
             self._raw,
             self._state_machine,
             self._lifecycle,
-            lambda deadline: self.read(_nothing, deadline),
+            lambda deadline: self.read_keyspace(lambda *_: None, deadline),
             clock=self._loop.time,
             election_seconds=settings.election_seconds,
         )
@@ -351,43 +348,27 @@ class Node:
         self._lifecycle.wake()
         return result
 
-    def read(self, query: Callable[[Rocks], T], deadline: float, *, serializable: bool = False) -> asyncio.Future[T]:
-        """Run a quick query on the event loop, once the state has all writes acknowledged before; else as `get`.
+    def read_keyspace(
+        self, query: KeyspaceQuery[T], deadline: float, *, serializable: bool = False
+    ) -> asyncio.Future[T]:
+        """Run a query once the state has all writes acknowledged before the call; with `serializable`, at once.
 
-        A `RequestError` of the query is for the caller of this alone. With `serializable`, the query waits for no other
-        node, and may read an older state.
+        The query may take long: other reads don't wait for it. Raises its `RequestError`, as `get` does, and
+        `ChangeRefused` if the keys of this node have no revisions.
         """
         self._lifecycle.ensure_goes_on()
-        return self._query(query, deadline, Place.LOOP, serializable=serializable)
-
-    def _query(
-        self, query: Callable[..., T], deadline: float, place: Place, *, serializable: bool
-    ) -> asyncio.Future[T]:
-        result = self._reads.add_query(query, deadline, place=place, serializable=serializable)
+        result = self._reads.add_query(query, deadline, serializable=serializable)
         self._lifecycle.wake()
         return result
 
-    def read_keyspace(
-        self, query: Callable[[View, Revisions], T], deadline: float, *, serializable: bool = False
-    ) -> asyncio.Future[T]:
-        """Run a query on the keyspace with revisions, as `read` does. It may take long: others don't wait for it.
-
-        Raises `ChangeRefused`, too, if this node has none.
-        """
-        self._lifecycle.ensure_goes_on()
-        return self._query(query, deadline, Place.KEYSPACE, serializable=serializable)
-
-    def report_now(self, query: Callable[[View, Revisions], T]) -> T | None:
+    def report_now(self, query: KeyspaceQuery[T]) -> T | None:
         """Return what `report` would, if the query is brief and all that it needs is in memory; else None.
 
         All writes of an entry are answered in one step of the event loop. So long ranges wait their turn with reads.
         """
-        try:
-            return self._state_machine.read_cached(query, is_brief=True)
-        except (NotCached, RequestError):
-            return None
+        return self._state_machine.reader.read_now(query)
 
-    async def report(self, query: Callable[[View, Revisions], T], deadline: float) -> T:
+    async def report(self, query: KeyspaceQuery[T], deadline: float) -> T:
         """Run a query for the response to a write that is applied here. Raises `OutcomeUnknown` if it can't run."""
         try:
             return await self.read_keyspace(query, deadline, serializable=True)
@@ -466,10 +447,6 @@ class Node:
     def database_property(self, name: str) -> int | None:
         """Return a number of RocksDB's about the state, by its name without `rocksdb.`; None if unknown."""
         return self._state_machine.database.property_value(name)
-
-
-def _nothing(_: Rocks) -> None:
-    """Read nothing: the caller waits for the state alone."""
 
 
 def _new_core(settings: NodeSettings, log: RaftLog, state_machine: StateMachine, members: Members) -> RawNode:

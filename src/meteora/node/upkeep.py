@@ -127,7 +127,7 @@ class Upkeep:
             not_since = now - self.settings.election_seconds
             self.writes.hand_on_again(not_since)
             self.reads.ask_again(not_since)
-        if self.state_machine.database.has_read_on():
+        if self.state_machine.reader.has_progressed():
             self.reads.extend_long(now + LONG_READ_SECONDS)
         why = self.leadership.why_unanswered()
         self.writes.expire(now, why)

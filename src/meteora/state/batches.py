@@ -1,4 +1,4 @@
-"""The batches of one node, each of which it decodes once at most: not at all if it has encoded the batch itself."""
+"""The batches that a node has encoded itself: it applies their commands without decoding them."""
 
 from typing import Final
 
@@ -22,24 +22,11 @@ class Batches:
     def encode(self, commands: list[Command]) -> bytes:
         """As `encode_batch`. The caller must not change the list any more."""
         data = encode_batch(commands)
-        self._remember(data, commands)
+        if len(data) <= MAX_CACHED_BYTES:
+            self._known[id(data)] = data, commands
+            if len(self._known) > CACHED_BATCHES:
+                del self._known[next(iter(self._known))]
         return data
-
-    def read(self, data: bytes) -> list[Command]:
-        """As `decode`, for data that `decode` gets later."""
-        known = self._known.get(id(data))
-        if known is not None:
-            return known[1]
-        commands = with_transactions(decode_batch(data))
-        self._remember(data, commands)
-        return commands
-
-    def _remember(self, data: bytes, commands: list[Command]) -> None:
-        if len(data) > MAX_CACHED_BYTES:
-            return
-        self._known[id(data)] = data, commands
-        if len(self._known) > CACHED_BATCHES:
-            del self._known[next(iter(self._known))]
 
     def decode(self, data: bytes) -> list[Command]:
         """As `decode_batch`, with the transactions of the commands."""

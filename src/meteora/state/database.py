@@ -8,30 +8,22 @@ The threads read, flush, copy, scan and merge while the state machine writes. Lo
 """
 
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import cache
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Final, Self, TypeVar, TypeVarTuple
+from typing import Final, Self, TypeVar, TypeVarTuple
 
-from meteora.errors import ReleaseTooOld, RequestError, StorageError
+from meteora.errors import ReleaseTooOld, StorageError
 from meteora.observability.histogram import DISK_SECONDS, Histogram
 from meteora.raft.errors import ensure
-from meteora.state.keyspace.cache.ranges import Run
-from meteora.state.keyspace.lookup import values_of
-from meteora.state.keyspace.reads import SteppedView, View
-from meteora.state.keyspace.store import Revisions
 from meteora.state.reclaiming import live_data_fit, merging_bytes, parts_to_merge
 from meteora.state.records import (
-    APPLIED_KEY,
     END,
-    USER_PREFIX,
     State,
-    decode_revisions,
     new_database,
     new_table,
-    viewed,
 )
 from meteora.state.scan import Everything, OnLeased, StateScan, Values
 from meteora.state.snapshots import build_state, write_snapshot
@@ -44,11 +36,6 @@ REPLAY_BOUND_BYTES: Final = 64 * 1024 * 1024
 """Bytes of entries that may have to be applied again after a crash: one or two seconds' work.
 
 A flush is due at half of it, because writes go on while it is under way."""
-
-BRIEF_RECORDS: Final = 2_000
-"""Records that queries of the keyspace may read in one go on the thread that all reads share: some milliseconds.
-
-Long ones count for several, so that these are 1.5 MB at most: more than a range that stays in memory."""
 
 Arguments = TypeVarTuple("Arguments")
 T = TypeVar("T")
@@ -94,26 +81,21 @@ class StateDatabase:
         self._new_database = new_database
         self._new_table = new_table
         self._new_throttle = new_throttle
-        self._clock = clock
+        self.clock = clock
         self.commit_seconds = Histogram(DISK_SECONDS)
         """Seconds of each `write`."""
         self.failure = FirstFailure()
-        self._has_revisions = False
-        """Whether the reading thread has seen that keys have revisions."""
         self.begin_at(0)
-        self._reader = new_thread("kv reads")
+        self._new_thread = new_thread
+        self._threads: list[DiskThread] = []
         # Not the raft log's thread: its fsyncs, and with them the answers to the leader, would wait behind a flush.
         self._flusher = new_thread("kv flush")
-        self._snapshots = new_thread("kv snapshots")
-        self._scanner = new_thread("kv scans")
-        self._merger = new_thread("kv merges")
+        self._snapshots = self.add_thread("kv snapshots")
+        self._scanner = self.add_thread("kv scans")
+        self._merger = self.add_thread("kv merges")
         self._writer = new_thread("kv long writes")
-        self._long_reader = new_thread("kv long reads")
-        self._ahead_reader = new_thread("kv read-ahead")
         self._long_write: Throttle | None = None
         """The throttle of the long write under way."""
-        self._has_read_on = False
-        """Whether the thread for long reads has read a record since the last call of `has_read_on`."""
         self._throttles: set[Throttle] = set()
         """The throttles of all long work under way."""
         self._built: list[State] = []
@@ -127,6 +109,11 @@ class StateDatabase:
         """
         return cls(path, new_database(path))
 
+    def add_thread(self, name: str) -> DiskThread:
+        """Start a thread for work on the database. `discard` waits for its work, and `close` ends it."""
+        self._threads.append(self._new_thread(name))
+        return self._threads[-1]
+
     def begin_at(self, index: int) -> None:
         """Count from the state at `index`, which is on disk."""
         self._written_index = index
@@ -134,13 +121,13 @@ class StateDatabase:
         """A crash loses no entry up to this index."""
         self._written_bytes = self._flushed_bytes = 0
         self._last_write_bytes = 0
-        self._last_write_at = self._clock()
+        self._last_write_at = self.clock()
 
     # Writing and flushing
 
     def write(self, batch: WriteBatch, index: int, entries_bytes: int) -> None:
         """Write a batch, which leads to the state at `index`, and came from entries of so many bytes."""
-        began_at = self._clock()
+        began_at = self.clock()
         self._write(batch, entries_bytes)
         self.commit_seconds.observe(self._last_write_at - began_at)
         self._written_index = index
@@ -148,7 +135,7 @@ class StateDatabase:
     def _write(self, batch: WriteBatch, entries_bytes: int) -> None:
         self._last_write_bytes = batch.size_bytes()
         self.rocks.write(batch)
-        self._last_write_at = self._clock()
+        self._last_write_at = self.clock()
         self._written_bytes += entries_bytes
 
     def begin_long_write(self) -> None:
@@ -196,7 +183,7 @@ class StateDatabase:
     def is_write_stalled(self) -> bool:
         """Return whether RocksDB holds writers back: a write would hold up the event loop until it lets them."""
         delay_seconds = self.rocks.write_delay_seconds(self._last_write_bytes)
-        return delay_seconds > 0 and self._clock() < self._last_write_at + delay_seconds
+        return delay_seconds > 0 and self.clock() < self._last_write_at + delay_seconds
 
     @property
     def unflushed_bytes(self) -> int:
@@ -216,61 +203,14 @@ class StateDatabase:
             self.flushed_index = max(self.flushed_index, index)
             self._flushed_bytes = max(self._flushed_bytes, written_bytes)
 
-    # Reading
-
-    async def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
-        """Return the values of `keys`, in their order, all of one instant; None where there is none."""
-        return await self._reader.run(self._look_up, self.rocks, keys)
-
-    def _look_up(self, rocks: Rocks, keys: Sequence[bytes]) -> list[bytes | None]:
-        if not self._has_revisions:
-            *values, position = rocks.get_many([*[USER_PREFIX + key for key in keys], APPLIED_KEY])
-            if decode_revisions(position) is None:
-                return values
-            # It never loses them again.
-            self._has_revisions = True
-        return values_of(rocks, keys)
-
-    def read_ahead(self, lookup: Callable[[], object], ended: Callable[[BaseException | None], object]) -> None:
-        """Run a lookup on a thread. `ended` is called after that, with its error or None."""
-        self._ahead_reader.begin(lookup, ended)
-
-    async def read_keyspace(self, queries: Sequence[Callable[[View, Revisions], Any]]) -> tuple[list[Any], list[Run]]:
-        """Return the results of the first queries, as many as are brief together, all of one instant.
-
-        Beside them are the ranges that they read, to be cached.
-        An error of a query stands in the place of its result. Raises the `RequestError` that all have.
-        """
-        return await self._reader.run(_results, self.rocks, queries)
-
-    async def read_long(
-        self, query: Callable[[View, Revisions], T], on_gone: Callable[[Callable[[object], object]], object]
-    ) -> T:
-        """Return the result of a query that goes on beside the others, throttled.
-
-        Raises `Abandoned` if `abandon` is called before the end, or the function that is given to `on_gone`: the caller
-        has gone.
-        """
-        with self._throttled() as throttle, throttle.hurried():
-            on_gone(lambda _: throttle.abandon())
-
-            def take_steps(_: int) -> None:
-                self._has_read_on = True
-                throttle.step()
-
-            return await self._long_reader.run(_result, self.rocks, query, take_steps)
-
-    def has_read_on(self) -> bool:
-        """Return whether long reads have got on since the last call."""
-        has_read_on, self._has_read_on = self._has_read_on, False
-        return has_read_on
+    # Scanning
 
     async def read_history(self, query: Callable[[Rocks, Callable[[], None]], T]) -> T | None:
         """Return the result of `query`, which calls its second argument after each small part of its work.
 
         None if `abandon` was called before the end.
         """
-        with self._throttled() as throttle, throttle.hurried(), suppress(Abandoned):
+        with self.throttled() as throttle, throttle.hurried(), suppress(Abandoned):
             return await self._scanner.run(query, self.rocks, throttle.step)
         return None
 
@@ -287,7 +227,7 @@ class StateDatabase:
 
     async def _open_scan(self, kind: Callable[[*Arguments], Everything | Values], *arguments: *Arguments) -> StateScan:
         with ExitStack() as work:
-            throttle = work.enter_context(self._throttled())
+            throttle = work.enter_context(self.throttled())
             scan = await self._scanner.run(kind, *arguments)
             return StateScan(self._scanner, throttle, scan, work.pop_all().close)
 
@@ -313,7 +253,7 @@ class StateDatabase:
         Raises `DiskFull` or `DiskFailure`.
         """
         rocks = self.rocks
-        with self._throttled() as throttle, suppress(Abandoned):
+        with self.throttled() as throttle, suppress(Abandoned):
             if self._written_index > self.flushed_index:
                 before = _table_bytes(rocks)
                 await self.flush()
@@ -361,14 +301,7 @@ class StateDatabase:
         self.abandon()
         self._built = [state for state in self._built if state.database is not rocks]
         # Each of these threads may still be busy with it.
-        for thread in (
-            self._snapshots,
-            self._scanner,
-            self._merger,
-            self._reader,
-            self._long_reader,
-            self._ahead_reader,
-        ):
+        for thread in self._threads:
             await thread.run(_nothing)
         await self._flusher.run(rocks.close)
         await self._snapshots.run(remove, path)
@@ -379,7 +312,7 @@ class StateDatabase:
             throttle.abandon()
 
     @contextmanager
-    def _throttled(self) -> Iterator[Throttle]:
+    def throttled(self) -> Iterator[Throttle]:
         """Yield the throttle of one piece of long work. `abandon` reaches it until the block ends."""
         throttle = self._new_throttle()
         self._throttles.add(throttle)
@@ -389,7 +322,7 @@ class StateDatabase:
             self._throttles.discard(throttle)
 
     async def _abandonable(self, work: Callable[[Throttle, *Arguments], T], *arguments: *Arguments) -> T | None:
-        with self._throttled() as throttle, suppress(Abandoned):
+        with self.throttled() as throttle, suppress(Abandoned):
             return await self._snapshots.run(work, throttle, *arguments)
         return None
 
@@ -397,54 +330,11 @@ class StateDatabase:
         """Flush, so that a restart has nothing to apply again, and close, with all that was built; blocks."""
         self.abandon()
         self.abandon_long_write()
-        threads = self._writer, self._snapshots, self._scanner, self._merger, self._reader, self._long_reader
-        for thread in (*threads, self._ahead_reader, self._flusher):
+        for thread in (self._writer, *self._threads, self._flusher):
             thread.close()
         for state in self._built:
             state.database.close()
         self.rocks.close()
-
-
-class _TooLong(Exception):
-    """A query reads more records than others should wait for."""
-
-
-class _Brief:
-    """Raises `_TooLong` at the step after the last one that a brief query may take."""
-
-    def __init__(self) -> None:
-        self._left = BRIEF_RECORDS
-
-    def take_steps(self, count: int) -> None:
-        self._left -= count
-        if self._left < 0:
-            raise _TooLong
-
-
-def _results(rocks: Rocks, queries: Sequence[Callable[[View, Revisions], Any]]) -> tuple[list[Any], list[Run]]:
-    results: list[Any] = []
-    runs: list[Run] = []
-    with viewed(rocks, _Brief().take_steps) as (view, revisions):
-        if isinstance(view, SteppedView):
-            view.runs = runs
-        for query in queries:
-            try:
-                results.append(query(view, revisions))
-            except _TooLong:
-                break
-            except RequestError as error:
-                # Its frames refer to the results of all.
-                results.append(error.with_traceback(None))
-    return results, runs
-
-
-def _result(rocks: Rocks, query: Callable[[View, Revisions], T], take_steps: Callable[[int], None]) -> T:
-    with viewed(rocks, take_steps) as (view, revisions):
-        try:
-            return query(view, revisions)
-        except (RequestError, Abandoned) as error:
-            # Its frames would keep an unfinished response in memory until the next garbage collection.
-            raise error.with_traceback(None) from None
 
 
 def _table_bytes(rocks: Rocks) -> int:

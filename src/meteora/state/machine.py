@@ -15,11 +15,10 @@ stops, and each later `apply` raises the same error.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from functools import partial
 from itertools import chain
 from pathlib import Path
-from typing import Any, Final, NamedTuple, Self, TypeVar
+from typing import Final, NamedTuple, Self
 
 from meteora.errors import Corruption
 from meteora.features import LEVEL_OF_BOUNDED_TRANSACTIONS, LEVEL_OF_RENEWALS, LEVEL_OF_TIMELINE, ensure_supported
@@ -31,13 +30,11 @@ from meteora.state.checksum import Checkpoint, RollingHash
 from meteora.state.command import Command, CommandKind, begins_with_any
 from meteora.state.database import StateDatabase
 from meteora.state.kept_results import encode_effect, encode_result
-from meteora.state.keyspace.cache.ranges import Run
-from meteora.state.keyspace.cache.view import NotCached
 from meteora.state.keyspace.database import Batch
 from meteora.state.keyspace.effects import Effect
 from meteora.state.keyspace.history import Span
 from meteora.state.keyspace.leases import ignore_lease
-from meteora.state.keyspace.reads import View
+from meteora.state.keyspace.reader import Reader
 from meteora.state.keyspace.records import Change as KeyChange
 from meteora.state.keyspace.records import Lease, encode_revision
 from meteora.state.keyspace.staging import StagedBatch, remove_staged
@@ -71,8 +68,6 @@ RARE: Final = frozenset(
 )
 """Commands that change no key."""
 
-T = TypeVar("T")
-
 # As in `meteora.state.command`: half the time of the class's own constructor.
 _new = tuple.__new__
 
@@ -103,12 +98,11 @@ class StateMachine:
     alarms: frozenset[int]
     """The members for which a program has raised an alarm."""
     timeline: Timeline
-    _is_changing: bool
-    """Whether a thread changes the keyspace in memory, or has left it half changed."""
 
     def __init__(self, database: StateDatabase) -> None:
         """Begin with the state that is in `database`. Raises `Corruption`, `DiskFailure`, or `ReleaseTooOld`."""
         self.database = database
+        self.reader = Reader(database)
         self.batches = Batches()
         """Encodes the commands that this node proposes."""
         self.users = Users()
@@ -140,18 +134,19 @@ class StateMachine:
             raise
 
     def _begin_with(self, state: State) -> None:
-        self._is_changing = False
         self.applied_index, self.applied_term = state.index, state.term
         self.membership, self._sessions, self._rolling_hash, self.level = state[4:8]
         self.users.become(state.users)
         self.alarms = state.alarms
         self.timeline = state.timeline
         self._use(state.keyspace or LegacyStore(state.database))
-        self._revisions = self._store.revisions
+        self._revisions = self.reader.revisions = self._store.revisions
 
     def _use(self, store: KeyspaceStore | LegacyStore) -> None:
         self._store = store
         store.leases.on_change = self._lease_changed
+        if isinstance(store, KeyspaceStore):
+            self.reader.follow(store)
 
     def _lease_changed(self, lease: int, times: Lease | None) -> None:
         self.on_lease(lease, times)
@@ -180,22 +175,6 @@ class StateMachine:
 
     # Applying
 
-    def read_ahead(self, entries: Sequence[Entry], ended: Callable[[BaseException | None], object]) -> None:
-        """Have a thread look up what these entries will replace, if `apply` would have to wait for that.
-
-        `ended` is called after the lookup, with its error or None.
-        """
-        if not self._store.wants_read_ahead or self.database.has_long_write:
-            return
-        data = [
-            entry.data for entry in entries if entry.kind is EntryKind.COMMAND and 0 < len(entry.data) <= BATCH_BYTES
-        ]
-        # `apply` reports what can't be read, if such an entry is ever committed.
-        with suppress(Corruption):
-            lookup = self._store.look_ahead(chain.from_iterable(map(self.batches.read, data)))
-            if lookup is not None:
-                self.database.read_ahead(lookup.run, ended)
-
     def apply(self, entries: Sequence[Entry], *, leaves_long: bool = False) -> list[Applied]:
         """Apply commands: entries of that kind, of which the first comes after `applied_index`.
 
@@ -221,7 +200,7 @@ class StateMachine:
                     batch = self.database.new_batch()
                     results += self._commit_batch(run, self._build_batch(store, batch, batch, run))
                 elif leaves_long:
-                    self._is_changing = True
+                    self.reader.revisions = None
                     self.database.begin_long_write()
                     break
                 else:
@@ -238,7 +217,6 @@ class StateMachine:
             built = await self.database.run_long_write(partial(self._build_long_batch, self._store, (entry,)))
             if built is None:
                 return None
-            self._is_changing = False
             return self._commit_batch((entry,), built)
 
     @property
@@ -276,31 +254,6 @@ class StateMachine:
     def revisions(self) -> Revisions | None:
         """The latest revision, and the oldest that can be read; None below their feature level."""
         return self._revisions
-
-    def cached_value(self, key: bytes) -> bytes | None:
-        """Return the value of a key, if it is in memory. Raises `NotCached` if not."""
-        if self._is_changing:
-            raise NotCached
-        return self._store.cached.value(key)
-
-    def read_cached(self, query: Callable[[View, Revisions], T], *, is_brief: bool = False) -> T:
-        """Return the result of a query, if all that it needs is in memory. Raises `NotCached` if not."""
-        if self._revisions is None or self._is_changing:
-            raise NotCached
-        return query(self._store.cached_brief if is_brief else self._store.cached, self._revisions)
-
-    async def read_keyspace(self, queries: Sequence[Callable[[View, Revisions], Any]]) -> list[Any]:
-        """As `StateDatabase.read_keyspace`. The ranges that the queries read stay in memory."""
-        store = self._store
-        if not store.is_converted:
-            return (await self.database.read_keyspace(queries))[0]
-        reading = store.runs.begin()
-        runs: list[Run] = []
-        try:
-            results, runs = await self.database.read_keyspace(queries)
-        finally:
-            store.runs.end(reading, runs)
-        return results
 
     @property
     def history_size(self) -> HistorySize:
@@ -466,11 +419,12 @@ class StateMachine:
         rolling_hash = self._rolling_hash.record()
         if rolling_hash is not None:
             batch.put(ROLLING_HASH_KEY, rolling_hash)
-        self._revisions = self._store.revisions
+        self._revisions = self.reader.revisions = self._store.revisions
         batch.put(APPLIED_KEY, encode_position(last.index, last.term, self.level, self._revisions))
         self.database.write(batch, last.index, sum(entry.size_bytes() for entry in entries))
         self.applied_index, self.applied_term = last.index, last.term
-        self._store.report_changes(self.on_changes)
+        if isinstance(self._store, KeyspaceStore):
+            self._store.report_changes(self.reader.ranges, self.on_changes)
 
 
 def _add_records(batch: Batch, records: Iterable[tuple[bytes, bytes | None]]) -> None:

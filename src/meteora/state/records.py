@@ -9,7 +9,7 @@ others         ->  keys with revisions (see `meteora.state.keyspace.records`), i
 """
 
 import struct
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -19,7 +19,7 @@ from meteora.features import LEVEL_OF_FULL_COMPACTION, LEVEL_OF_REVISIONS, ensur
 from meteora.state.alarms import ALARMS_KEY, decode_alarms
 from meteora.state.checksum import RollingHash, decode_rolling_hash
 from meteora.state.kept_results import KEPT_RESULTS, KeptResults, decode_result_key
-from meteora.state.keyspace.reads import SteppedView, View
+from meteora.state.keyspace.reads import View
 from meteora.state.keyspace.store import KeyspaceStore, Revisions
 from meteora.state.legacy.conversion import UNCONVERTED_KEY, UnconvertedView
 from meteora.state.sessions import Sessions, decode_session
@@ -136,11 +136,10 @@ def decode_revisions(record: bytes | None) -> Revisions | None:
 
 
 @contextmanager
-def viewed(database: Rocks, take_steps: Callable[[int], None] | None = None) -> Iterator[tuple[View, Revisions]]:
+def viewed(database: Rocks) -> Iterator[tuple[View, Revisions]]:
     """The keyspace of a state as it is now, and what it says of its revisions.
 
-    For `take_steps` see `SteppedView`. Raises `ChangeRefused` if the state has no revisions: its node
-    has just joined, or the cluster is below their feature level.
+    Raises `ChangeRefused` if it has none: its node has just joined, or the cluster is below their feature level.
     """
     view = database.view()
     try:
@@ -150,9 +149,7 @@ def viewed(database: Rocks, take_steps: Callable[[int], None] | None = None) -> 
                 f"the keys of this node have no revisions: all members must run {since(LEVEL_OF_REVISIONS)}, and this "
                 "one must have caught up"
             )
-        is_converting = view.get(UNCONVERTED_KEY) is not None
-        stepped: View = view if take_steps is None else SteppedView(view, take_steps)
-        yield UnconvertedView(stepped) if is_converting else stepped, revisions
+        yield view if view.get(UNCONVERTED_KEY) is None else UnconvertedView(view), revisions
     finally:
         view.close()
 

@@ -49,7 +49,7 @@ def test_sample_is_restored_whole(restore: Run, tmp_path: Path) -> None:
     assert sorted(os.listdir(tmp_path / "new")) == ["LOCK", "identity", "kv-1", "raft"]  # noqa: PTH208
     assert verify(tmp_path / "new", pytest.fail).keys == 3
     with opened(current_state_path(tmp_path / "new")) as machine:
-        assert asyncio.run(machine.database.get_many([b"app/a", b"app/long"])) == [b"1", b"x" * 5000]
+        assert asyncio.run(machine.reader.get_many([b"app/a", b"app/long"])) == [b"1", b"x" * 5000]
         assert machine.leases[7].ttl_seconds == 3600
         assert machine.users.secret
         assert machine.checkpoints()
@@ -85,7 +85,7 @@ def test_key_without_its_lease_stays(restore: Run, tmp_path: Path, value: bytes)
     assert "1 keys name leases that the snapshot lacks" in restore(snapshot_of(key=[put(2, b"a", value, lease=9)])).err
     assert [decode_version(each).lease for each in records_in(tmp_path / "new", b"av").values()] == [0]
     with opened(current_state_path(tmp_path / "new")) as machine:
-        assert asyncio.run(machine.database.get_many([b"a"])) == [value]
+        assert asyncio.run(machine.reader.get_many([b"a"])) == [value]
 
 
 def test_root_without_a_password_gets_a_warning(restore: Run) -> None:

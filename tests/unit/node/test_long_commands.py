@@ -9,8 +9,8 @@ import pytest
 from meteora.errors import NotRead
 from meteora.features import OWN_RELEASE, SUPPORTED_LEVEL
 from meteora.node import loop, upkeep
-from meteora.node.requests import reads
 from meteora.node.watch import precedence, watches
+from meteora.state.keyspace import reader
 from meteora.state.keyspace.dry_run import would_do
 from meteora.state.keyspace.events import Selection
 from meteora.state.keyspace.history import Span
@@ -59,7 +59,7 @@ def test_node_ticks_and_serves_while_it_deletes_many_keys(tmp_path):
             served = 0
             while one.state_machine.is_applying_long:
                 await one.node._lifecycle.next_tick()
-                found = await one.node.read(lambda rocks: rocks.get(b"vmany7"), soon(), serializable=True)
+                found = await one.node.stale_reads.queue(b"many7", soon())
                 if one.state_machine.is_applying_long:
                     assert found is not None
                     assert not put.done()
@@ -79,7 +79,7 @@ def test_compares_of_many_empty_ranges_are_no_brief_read(tmp_path, ranges, is_br
 
     async def story():
         async with with_many_keys(tmp_path, 0) as one:
-            results = await one.state_machine.read_keyspace([lambda view, at: would_do(transaction, view, *at)])
+            results = await one.state_machine.reader.read_brief([lambda view, at: would_do(transaction, view, *at)])
             assert bool(results) == is_brief
 
     asyncio.run(story())
@@ -209,7 +209,7 @@ def test_read_of_one_key_does_not_wait_for_one_of_many(tmp_path):
 
 
 def test_node_goes_on_between_long_reads_from_memory(tmp_path, monkeypatch):
-    monkeypatch.setattr(reads, "ANSWERING_SECONDS", 0)
+    monkeypatch.setattr(reader, "ANSWERING_SECONDS", 0)
     seen = []
 
     async def story():
@@ -245,8 +245,9 @@ def test_long_read_ends_when_its_caller_has_gone(tmp_path):
 
 async def until_long(one, count=1):
     """Return the reads that take long, once there are as many."""
-    await until(lambda: len(one.node._reads._long) == count)
-    return [read for (read,) in one.node._reads._long.values()]
+    running = one.state_machine.reader.running
+    await until(lambda: sum(read.is_long for read in running) == count)
+    return [read for read in running if read.is_long]
 
 
 def test_long_reads_outlive_their_deadlines_while_one_goes_on(tmp_path, monkeypatch):

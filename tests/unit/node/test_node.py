@@ -17,7 +17,6 @@ from meteora.errors import (
     ChangeRefused,
     Corruption,
     DiskFull,
-    InvalidRequest,
     MeteoraError,
     NotApplied,
     OutcomeUnknown,
@@ -34,8 +33,9 @@ from meteora.node.requests.writes import MAX_PENDING_WRITES
 from meteora.raft import Change, ChangeKind, ConfChange, Entry, EntryKind, Message, MessageKind
 from meteora.raft.errors import InvariantViolation
 from meteora.state.command import Command, CommandKind, decode_batch, encode_batch, raise_level
+from meteora.state.keyspace.query import Query
+from meteora.state.keyspace.reads import View, read_range
 from meteora.storage.fsyncs import Fsyncs
-from meteora.storage.rocks import Rocks
 from meteora.storage.segment_files import SegmentFile
 from meteora.transport.interface import REMOVALS, Refusal
 from tests.unit.node.nodes import PATIENCE_SECONDS, Network, Running, member, running, soon, three, until
@@ -122,42 +122,45 @@ def test_what_was_put_is_read_until_it_is_deleted(tmp_path: Path) -> None:
     alone(tmp_path, story)
 
 
-def key_count(rocks: Rocks) -> int:
-    return len(list(rocks.scan(b"k", b"l")))
+def key_count(view: View, _: object) -> int:
+    return read_range(view, Query(b"0", b"z")).count
 
 
 def test_a_query_reads_all_that_was_acknowledged_before(tmp_path: Path) -> None:
     async def run() -> None:
-        async with three(tmp_path) as trio:
+        async with three(tmp_path, release=OWN_RELEASE) as trio:
+            for peer in (each.node.node_id for each in trio.followers):
+                trio.leader.node.inbox.introduced(peer, 10 * peer, "", OWN_RELEASE)
+            await until(lambda: all(each.node.revision for each in trio.nodes))
             for number in range(3):
                 await trio.leader.put(b"%d" % number)
                 for each in trio.nodes:
-                    assert await each.node.read(key_count, soon()) == number + 1
+                    assert await each.node.read_keyspace(key_count, soon()) == number + 1
 
     asyncio.run(run())
 
 
 def test_queries_and_keys_that_wait_together_are_all_answered(tmp_path: Path) -> None:
-    async def story(one: Running) -> None:
-        await one.put(b"k", b"v")
-        queries = [one.node.read(key_count, soon()) for _ in range(2)]
-        assert await asyncio.gather(one.get(b"k"), *queries, one.get(b"none")) == [b"v", 1, 1, None]
-        await until(lambda: len(one.node._reads) == 0)
+    async def run() -> None:
+        async with running(tmp_path, Network(), release=OWN_RELEASE) as one:
+            await until(lambda: one.node.revision > 0)
+            await one.put(b"k", b"v")
+            queries = [one.node.read_keyspace(key_count, soon()) for _ in range(2)]
+            assert await asyncio.gather(one.get(b"k"), *queries, one.get(b"none")) == [b"v", 1, 1, None]
+            await until(lambda: len(one.node._reads) == 0)
 
-    alone(tmp_path, story)
+    asyncio.run(run())
 
 
-def test_an_error_of_a_query_is_for_its_caller_alone(tmp_path: Path) -> None:
-    def refuse(_: Rocks) -> None:
-        raise InvalidRequest("compacted")
+def test_bug_in_a_query_fails_the_node_and_answers_its_caller(tmp_path: Path) -> None:
+    async def run() -> None:
+        async with running(tmp_path, Network(), release=OWN_RELEASE) as one:
+            await until(lambda: one.node.revision > 0)
+            error = await error_of(one.node.read_keyspace(lambda *_: 1 // 0, soon()))
+            assert "the node has failed" in str(error)
+            assert isinstance(one.node.failed.exception(), ZeroDivisionError)
 
-    async def story(one: Running) -> None:
-        refused, counted = one.node.read(refuse, soon()), one.node.read(key_count, soon())
-        assert isinstance(await error_of(refused), InvalidRequest)
-        assert await counted == 0
-        assert not one.node.failed.done()
-
-    alone(tmp_path, story)
+    asyncio.run(run())
 
 
 def test_a_read_of_revisions_that_are_not_there_is_refused(tmp_path: Path) -> None:
@@ -171,7 +174,8 @@ def test_a_read_of_revisions_that_are_not_there_is_refused(tmp_path: Path) -> No
 
 def test_a_serializable_query_needs_no_leader(tmp_path: Path) -> None:
     async def story(one: Running) -> None:
-        assert await one.node.read(key_count, soon(), serializable=True) == 0
+        # The state refuses it, so it has not waited for a round.
+        assert isinstance(await error_of(one.node.read_keyspace(key_count, soon(), serializable=True)), ChangeRefused)
 
     leaderless(tmp_path, story)
 
@@ -1171,7 +1175,7 @@ def test_a_leader_whose_disk_does_not_answer_says_so_once_and_hands_over(
 def test_reads_of_a_disk_that_does_not_answer_end_by_their_deadline(tmp_path: Path) -> None:
     async def story(one: Running) -> None:
         answer = threading.Event()
-        stuck = asyncio.ensure_future(one.state_machine.database._reader.run(answer.wait))
+        stuck = asyncio.ensure_future(one.state_machine.reader._shared_thread.run(answer.wait))
         try:
             for read in (one.node.get, one.node.stale_reads.queue):
                 error = await error_of(read(b"k", soon(0.1)))

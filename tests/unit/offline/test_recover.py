@@ -114,7 +114,7 @@ class Found:
         self.first_index, self.revisions = log.first_index(), state_machine.revisions()
         self.members = Members.decode(state_machine.membership)
         keys = [key(index) for index in range(1, 20)]
-        values = asyncio.run(state_machine.database.get_many(keys))
+        values = asyncio.run(state_machine.reader.get_many(keys))
         self.keys = {key for key, value in zip(keys, values, strict=True) if value is not None}
         log.close()
         disk.close()

@@ -74,7 +74,7 @@ def test_every_record_is_there_whatever_it_is_for(tmp_path: Path) -> None:
     restore(content, tmp_path / "new")
     with state_in(tmp_path / "new") as machine:
         assert everything(machine) == old
-        assert asyncio.run(machine.database.get_many([b"a", b"b"])) == [b"1", b"2"]
+        assert asyncio.run(machine.reader.get_many([b"a", b"b"])) == [b"1", b"2"]
         assert machine.users.users == {"root": User("hash")}
 
 
@@ -155,7 +155,7 @@ def test_a_write_that_is_in_the_backup_is_not_done_again(content: bytes, tmp_pat
     with state_in(tmp_path / "new") as machine:
         entry = entry_of(machine.applied_index + 1, put(b"a", b"late", 7, 1, retry=True), term=TERM + 1)
         assert [each.outcome for each in machine.apply([entry])] == [Outcome.DUPLICATE]
-        assert asyncio.run(machine.database.get_many([b"a"])) == [b"1"]
+        assert asyncio.run(machine.reader.get_many([b"a"])) == [b"1"]
 
 
 def test_a_write_that_is_not_in_the_backup_is_done_when_it_is_tried_again(content: bytes, tmp_path: Path) -> None:
@@ -289,7 +289,7 @@ def test_of_two_restores_that_both_found_it_empty_one_is_refused_and_disturbs_no
     with pytest.raises(DataDirectoryError, match="no longer empty"):
         restore(content, root)
     with state_in(root) as machine:
-        assert asyncio.run(machine.database.get_many([b"a"])) == [b"1"]
+        assert asyncio.run(machine.reader.get_many([b"a"])) == [b"1"]
 
 
 class Unreadable(io.BytesIO):
@@ -359,7 +359,7 @@ def test_after_a_crash_behind_the_last_move_it_is_done(
         restore(content, tmp_path / "new")
     DataDirectory.open(tmp_path / "new", 1).close()
     with state_in(tmp_path / "new") as machine:
-        assert asyncio.run(machine.database.get_many([b"a"])) == [b"1"]
+        assert asyncio.run(machine.reader.get_many([b"a"])) == [b"1"]
 
 
 def crash_after(moves: int, monkeypatch: pytest.MonkeyPatch) -> None:

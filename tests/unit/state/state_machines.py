@@ -44,7 +44,7 @@ def everything_in(machine: StateMachine) -> State:
 
 
 def value_of(machine: StateMachine, key: bytes) -> bytes | None:
-    return asyncio.run(machine.database.get_many([key]))[0]
+    return asyncio.run(machine.reader.get_many([key]))[0]
 
 
 class Story:

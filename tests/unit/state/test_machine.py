@@ -37,7 +37,7 @@ def test_a_new_state_machine_has_applied_nothing(machine: StateMachine) -> None:
 
 def test_what_is_put_is_read(machine: StateMachine) -> None:
     machine.apply([entry_of(1, put(b"a", b"1"), put(b"b", b""))])
-    assert asyncio.run(machine.database.get_many([b"b", b"absent", b"a"])) == [b"", None, b"1"]
+    assert asyncio.run(machine.reader.get_many([b"b", b"absent", b"a"])) == [b"", None, b"1"]
 
 
 def test_what_is_deleted_is_gone(machine: StateMachine) -> None:
@@ -298,7 +298,7 @@ def test_a_corrupt_table_is_an_error_and_never_an_absent_key(tmp_path: Path) -> 
     content[len(content) // 2] ^= 1
     table.write_bytes(content)
     with opened(tmp_path / "kv") as machine, pytest.raises(Corruption):
-        asyncio.run(machine.database.get_many(keys))
+        asyncio.run(machine.reader.get_many(keys))
 
 
 # The rolling hash

@@ -139,7 +139,7 @@ def test_a_read_that_is_under_way_is_answered_from_the_old_state(tmp_path: Path)
     async def scenario(machine: StateMachine) -> list[bytes | None]:
         state = await machine.database.build(tmp_path / "snapshot-out", manifest, tmp_path / "new")
         assert state is not None
-        reading = asyncio.create_task(machine.database.get_many([b"old"]))
+        reading = asyncio.create_task(machine.reader.get_many([b"old"]))
         await asyncio.sleep(0)
         await machine.adopt(state)
         return await reading

@@ -6,9 +6,10 @@ A scan keeps RocksDB from removing old data, and takes half a core. Two scans wo
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
-from typing import Final, TypeVar
+from typing import TypeVar
 
 from meteora.errors import NotApplied, Overloaded
+from meteora.state.keyspace.reader import ABANDONED
 from meteora.state.keyspace.reads import View
 from meteora.state.keyspace.store import Revisions
 from meteora.state.machine import StateMachine
@@ -16,8 +17,6 @@ from meteora.state.records import viewed
 from meteora.state.scan import OnLeased, StateScan
 from meteora.storage.rocks import Rocks
 from meteora.storage.throttle import Abandoned
-
-_ABANDONED: Final = "the node stops, or its state is being replaced: try again, or ask another one"
 
 _T = TypeVar("_T")
 
@@ -70,7 +69,7 @@ class Scans:
 
         result = await self._state_machine.database.read_history(in_view)
         if result is None:
-            raise NotApplied(_ABANDONED)
+            raise NotApplied(ABANDONED)
         return result
 
     @asynccontextmanager
@@ -91,6 +90,6 @@ class Scans:
             finally:
                 await scan.close()
         except Abandoned:
-            raise NotApplied(_ABANDONED) from None
+            raise NotApplied(ABANDONED) from None
         finally:
             self.is_busy = False

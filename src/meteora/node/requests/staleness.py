@@ -101,7 +101,7 @@ class StaleReads:
         if self._loop.time() >= self._probe_at and not self.staleness.is_probing:
             self._probe_at = self._loop.time() + BUSY_PROBE_SECONDS
             self._probe()
-        value = self._reads.add_stale(key, deadline)
+        value = self._reads.add(key, deadline, serializable=True)
         self._lifecycle.wake()
         return value
 

@@ -7,8 +7,8 @@ from meteora.state.keyspace.cache.versions import LatestVersions, go_on
 from meteora.state.keyspace.changes import refusal_of_reads
 from meteora.state.keyspace.compares import Compares
 from meteora.state.keyspace.effects import Effect, Refusal
-from meteora.state.keyspace.reads import SteppedView, View
 from meteora.state.keyspace.transaction import Reach, Transaction, taken
+from meteora.state.keyspace.views import QueryView
 
 RANGE_STEPS: Final = 200
 """Steps that a compared range counts for, because its scan may pass any number of deleted keys."""
@@ -17,15 +17,14 @@ RANGE_STEPS: Final = 200
 class _Seen:
     """A view as `Records`."""
 
-    def __init__(self, view: View, begin_range: Callable[[], None]) -> None:
+    def __init__(self, view: QueryView, begin_range: Callable[[], None]) -> None:
         self._view = view
         self._begin_range = begin_range
 
     def scan(self, lower: bytes, upper: bytes, *, backwards: bool = False) -> Iterator[tuple[bytes, bytes]]:
         """As `Records`."""
         self._begin_range()
-        if isinstance(self._view, SteppedView):
-            self._view.take_steps(RANGE_STEPS)
+        self._view.take_steps(RANGE_STEPS)
         return self._view.scan(lower, upper, backwards=backwards)
 
     def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
@@ -35,7 +34,7 @@ class _Seen:
 
 def would_do(
     transaction: Transaction,
-    view: View,
+    view: QueryView,
     revision: int,
     compacted_revision: int,
     begin_range: Callable[[], None] = go_on,

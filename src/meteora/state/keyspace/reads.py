@@ -17,13 +17,11 @@ from operator import itemgetter
 from typing import Final, NamedTuple, Protocol
 
 from meteora.errors import Corruption, TooCostly
-from meteora.state.keyspace.cache.ranges import Run
 from meteora.state.keyspace.query import Order, Query
 from meteora.state.keyspace.records import (
     CHANGES,
     DELETED,
     Version,
-    apart_bytes_in,
     changes_key,
     decode_changes,
     decode_changes_key,
@@ -58,18 +56,6 @@ UNDONE_REVISIONS: Final = 200
 KEPT_RECORDS: Final = 64
 """Records of changes that a read of the past keeps for the next keys."""
 
-COUNT_STEPS: Final = 100
-"""Steps that each step of `View.count` counts for."""
-
-READ_IN_STEP: Final = 2
-"""Records of a page that count for one step, because they are read in one go."""
-
-BYTES_IN_STEP: Final = 768
-"""Bytes that are read and encoded in the same time."""
-
-VALUES_BYTES: Final = 256 << 10
-"""Bytes of long values that are looked up together, and the value that exceeds them."""
-
 MAX_SORTED_BYTES: Final = 256 << 20
 """Memory for the keys of a range that is sorted or filtered."""
 
@@ -101,47 +87,6 @@ class View(Values, Protocol):
 
     def count(self, lower: bytes, upper: bytes, step: Callable[[], None] = lambda: None) -> int:
         """How many records there are with lower <= key < upper. Calls `step` now and then."""
-
-
-class SteppedView:
-    """A view that reports its work in steps: one for each record that is read, and more for long ones.
-
-    So long reads can pause, and brief ones have an end.
-    """
-
-    def __init__(self, view: View, take_steps: Callable[[int], None]) -> None:
-        self._view = view
-        self.take_steps = take_steps
-        self.runs: list[Run] | None = None
-        """Takes the ranges that are read, if they are to be cached."""
-
-    def get(self, key: bytes) -> bytes | None:
-        """As `View`."""
-        value = self._view.get(key)
-        self.take_steps(1 if value is None else 1 + len(value) // BYTES_IN_STEP)
-        return value
-
-    def get_fixed(self, keys: list[bytes]) -> list[bytes | None]:
-        """As `View`. The caller knows the lengths of the values, and has counted them before."""
-        self.take_steps(len(keys))
-        return self._view.get_fixed(keys)
-
-    def scan(self, lower: bytes, upper: bytes, *, backwards: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        """As `View`."""
-        for pair in self._view.scan(lower, upper, backwards=backwards):
-            self.take_steps(1 + len(pair[1]) // BYTES_IN_STEP)
-            yield pair
-
-    def page(self, lower: bytes, upper: bytes, count: int) -> list[tuple[bytes, bytes]]:
-        """As `View`."""
-        found = self._view.page(lower, upper, count)
-        size_bytes = sum([len(record) for _, record in found])
-        self.take_steps(max(1, len(found) // READ_IN_STEP, size_bytes // BYTES_IN_STEP))
-        return found
-
-    def count(self, lower: bytes, upper: bytes, _: Callable[[], None] = lambda: None) -> int:
-        """As `View`."""
-        return self._view.count(lower, upper, lambda: self.take_steps(COUNT_STEPS))
 
 
 class KeyValue(NamedTuple):
@@ -518,21 +463,8 @@ def value_of(view: Values, key: bytes, record: bytes) -> bytes:
     return inline_value(record) if is_inline(record) else _long_value(view.get(value_key(key, record)), record)
 
 
-def values_of_page(view: View, page: list[Found]) -> Iterator[list[bytes]]:
-    """Yield the values of keys in their order, in parts of some `VALUES_BYTES`."""
-    sizes = [apart_bytes_in(record) for _, record in page]
-    if isinstance(view, SteppedView):
-        # First, so that a brief read ends before it has done the work.
-        view.take_steps(sum(sizes) // BYTES_IN_STEP)
-    first = size_bytes = 0
-    for end, apart_bytes in enumerate(sizes, start=1):
-        size_bytes += apart_bytes
-        if size_bytes >= VALUES_BYTES or end == len(page):
-            yield _values(view, page[first:end])
-            first, size_bytes = end, 0
-
-
-def _values(view: View, page: list[Found]) -> list[bytes]:
+def values_of_page(view: View, page: list[Found]) -> list[bytes]:
+    """Return the values of keys in their order. The long ones are looked up together."""
     places = [value_key(key, record) for key, record in page if not is_inline(record)]
     long_values = view.get_fixed(places)[::-1] if places else []
     return [inline_value(record) if is_inline(record) else _long_value(long_values.pop(), record) for _, record in page]

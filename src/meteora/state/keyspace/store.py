@@ -16,8 +16,6 @@ from meteora.features import LEVEL_OF_FULL_COMPACTION
 from meteora.raft.entry import Entry
 from meteora.state.command import Command, CommandKind, transaction_in
 from meteora.state.keyspace.cache.ranges import RangeCache
-from meteora.state.keyspace.cache.versions import Lookup
-from meteora.state.keyspace.cache.view import CachedView
 from meteora.state.keyspace.changes import LONG_KEYS, Keyspace
 from meteora.state.keyspace.compaction import (
     PAGE_RECORDS,
@@ -113,11 +111,8 @@ class KeyspaceStore:
         leases = {decode_lease_key(key): decode_lease(record) for key, record in _all(records, LEASES)}
         self.keyspace = Keyspace(self._unconverted or records, *revisions, leases, attached_keys(records))
         self.leases = self.keyspace.leases
-        self.runs = RangeCache()
-        """Ranges in memory. There are none before all keys are converted."""
-        self.cached = CachedView(self.keyspace.versions, self.runs, self.keyspace.leases)
-        """The latest versions and the ranges that are in memory."""
-        self.cached_brief = CachedView(self.keyspace.versions, self.runs, self.leases, is_brief=True)
+        self._has_copied = False
+        """Whether this write has keys of a copy, which the history does not record."""
         self.keyspace.history.size_bytes = history_bytes_before(records, revisions.latest + 1)
         self._compacted_bytes = history_bytes_before(records, revisions.compacted + self._compacts_fully)
 
@@ -205,15 +200,6 @@ class KeyspaceStore:
             step,
         )
 
-    def look_ahead(self, commands: Iterable[Command]) -> Lookup | None:
-        """Return a lookup of what later commands replace, for a thread to run; None if there is nothing to look up."""
-        return self.keyspace.versions.look_ahead(self._unknown_keys(commands))
-
-    @property
-    def wants_read_ahead(self) -> bool:
-        """Whether `look_ahead` may find anything."""
-        return self._unconverted is None and self.keyspace.versions.misses_any
-
     def _unknown_keys(self, commands: Iterable[Command]) -> list[bytes]:
         """Return the single keys that these commands name, without those of puts that are cached."""
         recent, plain = self.keyspace.versions.recent, CommandKind.PUT
@@ -288,7 +274,7 @@ class KeyspaceStore:
         if any(each.lease and each.lease not in keyspace.leases.times for each in copied.pairs):
             return Refusal.NO_LEASE
         keyspace.copy(copied)
-        self.runs.forget()
+        self._has_copied = True
         self._compacted_bytes = keyspace.history.size_bytes
         return None
 
@@ -350,15 +336,16 @@ class KeyspaceStore:
         if self._unconverted is None:
             self.keyspace.versions.records = self._records
 
-    def report_changes(self, on_changes: Callable[[Iterator[Change] | Span, int], None]) -> None:
+    def report_changes(self, ranges: RangeCache, on_changes: Callable[[Iterator[Change] | Span, int], None]) -> None:
         """Report the ended leases and changed keys of the last write, as `History` has them, with the revision."""
         self.leases.drop_ended()
         changes = self.keyspace.history.recorded
         found = self.keyspace.history.take_changes()
-        if isinstance(found, Span):
-            self.runs.forget()
+        if isinstance(found, Span) or self._has_copied:
+            ranges.forget()
         else:
-            self.runs.note(changes)
+            ranges.note(changes)
+        self._has_copied = False
         on_changes(found, self.keyspace.revision)
 
 

@@ -3,44 +3,31 @@
 Rule: these levels are closed. Members of earlier releases compute the same records and the same rolling hash.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 
 from meteora.features import LEVEL_OF_REVISIONS
 from meteora.raft.entry import Entry
 from meteora.state.command import Command, CommandKind
-from meteora.state.keyspace.cache.ranges import RangeCache
-from meteora.state.keyspace.cache.versions import LatestVersions
-from meteora.state.keyspace.cache.view import CachedView
 from meteora.state.keyspace.database import Batch, Database
-from meteora.state.keyspace.history import Span
 from meteora.state.keyspace.leases import Leases
-from meteora.state.keyspace.records import Change
 from meteora.state.keyspace.store import HistorySize, KeyspaceStore
 from meteora.state.records import USER_PREFIX
 from meteora.state.result import Applied, Outcome, WriteResult, encode_outcome
 
 
 class LegacyStore:
-    """The stand-in for `KeyspaceStore` below the level of revisions. Its leases and caches stay empty."""
+    """The stand-in for `KeyspaceStore` below the level of revisions. Its leases stay empty."""
 
     def __init__(self, records: Database) -> None:
         self._records = records
         self.revisions: None = None
         self.history_size = HistorySize(0, 0)
-        self.has_work = self.is_converted = self.wants_read_ahead = False
+        self.has_work = False
         self.leases = Leases({}, ())
-        self.runs = RangeCache()
-        self.cached = self.cached_brief = CachedView(LatestVersions(records), self.runs, self.leases)
 
     def at_level(self, level: int, batch: Batch) -> "LegacyStore | KeyspaceStore":
         """Return the store for a higher feature level."""
         return KeyspaceStore.create(self._records, batch, level) if level >= LEVEL_OF_REVISIONS else self
-
-    def look_ahead(self, commands: Iterable[Command]) -> None:
-        """Look up nothing: a write does not need the value that it replaces."""
-
-    def report_changes(self, on_changes: Callable[[Iterator[Change] | Span, int], None]) -> None:
-        """Report nothing: watches need revisions."""
 
 
 def build_legacy_batch(

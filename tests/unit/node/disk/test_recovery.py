@@ -56,7 +56,7 @@ def append(log: RaftLog, entries: list[Entry], commit: int) -> None:
 
 
 def value_of(state_machine: StateMachine, key: bytes) -> bytes | None:
-    return asyncio.run(state_machine.database.get_many([key]))[0]
+    return asyncio.run(state_machine.reader.get_many([key]))[0]
 
 
 # A new cluster

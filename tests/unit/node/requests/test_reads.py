@@ -7,21 +7,31 @@ import pytest
 
 from meteora.errors import NotApplied, NotRead, Overloaded
 from meteora.node.requests import reads as module
-from meteora.node.requests.reads import PendingRead, Place, ReadRounds
+from meteora.node.requests.reads import ReadRounds
+from meteora.state.keyspace.reader import PendingRead
 
 DEADLINE = 100.0
-AT_ONCE = 100
 
 
 def with_rounds(story: Callable[[ReadRounds], None]) -> None:
     async def run() -> None:
-        story(ReadRounds(asyncio.get_running_loop(), node_id=1, instance_id=5))
+        story(ReadRounds(asyncio.get_running_loop(), node_id=1, instance_id=5, running=[]))
 
     asyncio.run(run())
 
 
 def answerable(rounds: ReadRounds, applied: int) -> list[bytes]:
-    return [read.key for part in rounds.take_applied(applied, AT_ONCE) for read in part]
+    """Release the reads of an index, which run from then on, and return their keys."""
+    running = rounds._running
+    assert isinstance(running, list)
+    before = len(running)
+
+    def run(reads: list[PendingRead]) -> list[PendingRead]:
+        running.extend(reads)
+        return []
+
+    rounds.release(applied, run)
+    return [read.key for read in running[before:]]
 
 
 def test_all_reads_that_wait_share_one_round() -> None:
@@ -45,7 +55,7 @@ def test_a_read_waits_until_the_index_of_its_round_is_applied() -> None:
 
 def test_a_stale_read_is_answered_from_what_is_applied_and_wants_no_round() -> None:
     def story(rounds: ReadRounds) -> None:
-        rounds.add_stale(b"a", DEADLINE)
+        rounds.add(b"a", DEADLINE, serializable=True)
         assert (rounds.wants_round, answerable(rounds, 0)) == (False, [b"a"])
 
     with_rounds(story)
@@ -54,7 +64,7 @@ def test_a_stale_read_is_answered_from_what_is_applied_and_wants_no_round() -> N
 def test_a_stale_read_leaves_those_alone_that_wait_for_a_round() -> None:
     def story(rounds: ReadRounds) -> None:
         rounds.add(b"a", DEADLINE)
-        rounds.add_stale(b"b", DEADLINE)
+        rounds.add(b"b", DEADLINE, serializable=True)
         assert (rounds.wants_round, answerable(rounds, 0)) == (True, [b"b"])
 
     with_rounds(story)
@@ -64,7 +74,7 @@ def test_a_read_is_taken_once() -> None:
     def story(rounds: ReadRounds) -> None:
         rounds.add(b"a", DEADLINE)
         rounds.confirm(rounds.begin_round(now=1.0), index=4)
-        rounds.take_applied(4, AT_ONCE)
+        answerable(rounds, 4)
         assert answerable(rounds, 5) == []
 
     with_rounds(story)
@@ -162,7 +172,7 @@ def test_answer_confirms_the_reads_of_earlier_rounds_too() -> None:
 def test_answer_to_another_run_of_the_node_confirms_nothing() -> None:
     async def run() -> None:
         loop = asyncio.get_running_loop()
-        before, rounds = (ReadRounds(loop, node_id=1, instance_id=instance) for instance in (4, 5))
+        before, rounds = (ReadRounds(loop, node_id=1, instance_id=instance, running=[]) for instance in (4, 5))
         for each in (before, rounds):
             each.add(b"a", DEADLINE)
         late = before.begin_round(now=1.0)
@@ -176,7 +186,7 @@ def test_answer_to_another_run_of_the_node_confirms_nothing() -> None:
 def test_no_two_rounds_have_the_same_context() -> None:
     def contexts(node_id: int, instance_id: int) -> list[bytes]:
         async def run() -> list[bytes]:
-            rounds = ReadRounds(asyncio.get_running_loop(), node_id, instance_id)
+            rounds = ReadRounds(asyncio.get_running_loop(), node_id, instance_id, [])
             return [rounds.begin_round(now=1.0) for _ in range(3)]
 
         return asyncio.run(run())
@@ -196,8 +206,8 @@ def test_a_read_that_is_not_answered_in_time_was_certainly_not_done() -> None:
 
 def in_each_stage(rounds: ReadRounds, deadline: float) -> list[asyncio.Future[bytes | None]]:
     """A read that is looked up, one that is confirmed, one that is asked for, one that waits."""
-    looked_up = rounds.add_stale(b"k", deadline)
-    rounds.take_applied(0, AT_ONCE)
+    looked_up = rounds.add(b"k", deadline, serializable=True)
+    answerable(rounds, 0)
     confirmed = rounds.add(b"a", deadline)
     rounds.confirm(rounds.begin_round(now=1.0), index=4)
     asked = rounds.add(b"b", deadline)
@@ -227,10 +237,9 @@ def test_reads_wait_until_their_deadline() -> None:
 
 def test_giving_up_answers_before_the_deadline() -> None:
     def story(rounds: ReadRounds) -> None:
-        looked_up, *results = in_each_stage(rounds, DEADLINE)
+        results = in_each_stage(rounds, DEADLINE)
         rounds.give_up_all("the node is stopping")
         assert all("the node is stopping" in str(result.exception()) for result in results)
-        assert not looked_up.done()
 
     with_rounds(story)
 
@@ -242,15 +251,6 @@ def test_a_read_whose_caller_went_is_dropped_wherever_it_is() -> None:
             result.cancel()
         rounds.expire(0.0, "why")
         assert len(rounds) == 1
-
-    with_rounds(story)
-
-
-def test_a_read_whose_caller_went_is_not_looked_up() -> None:
-    def story(rounds: ReadRounds) -> None:
-        rounds.add(b"a", DEADLINE).cancel()
-        rounds.confirm(rounds.begin_round(now=1.0), index=4)
-        assert answerable(rounds, 4) == []
 
     with_rounds(story)
 
@@ -287,60 +287,33 @@ def lines_run(function: Callable[[], object]) -> int:
 def test_a_read_takes_no_longer_for_those_that_are_pending() -> None:
     # One message may bring a thousand of them, and the loop does nothing else meanwhile.
     def story(rounds: ReadRounds) -> None:
-        first = lines_run(lambda: rounds.add_stale(b"a", DEADLINE))
+        first = lines_run(lambda: rounds.add(b"a", DEADLINE, serializable=True))
         for index in range(100):
-            rounds.add_stale(b"b", DEADLINE)
+            rounds.add(b"b", DEADLINE, serializable=True)
             rounds.add(b"c", DEADLINE)
             rounds.confirm(rounds.begin_round(now=1.0), index)
-            rounds.take_applied(index // 2, AT_ONCE)
-        assert lines_run(lambda: rounds.add_stale(b"a", DEADLINE)) == first
+            answerable(rounds, index // 2)
+        assert lines_run(lambda: rounds.add(b"a", DEADLINE, serializable=True)) == first
 
     with_rounds(story)
 
 
 def test_the_reads_that_are_pending_are_counted_wherever_they_are() -> None:
     def story(rounds: ReadRounds) -> None:
-        reads = [rounds.add(b"%d" % number, DEADLINE + number % 2) for number in range(12)]
+        for number in range(12):
+            rounds.add(b"%d" % number, DEADLINE + number % 2)
         rounds.confirm(rounds.begin_round(now=1.0), index=4)
-        rounds.add_stale(b"stale", DEADLINE)
+        rounds.add(b"stale", DEADLINE, serializable=True)
         asked = [rounds.add(b"%d" % number, DEADLINE + number % 2) for number in range(6)]
         rounds.begin_round(now=1.0)
         rounds.add(b"waiting", DEADLINE)
         assert len(rounds) == 12 + 1 + 6 + 1
-        reads[0].cancel()
-        reads[1].cancel()
-        parts = rounds.take_applied(4, at_once=8)
-        assert len(rounds) == 10 + 1 + 6 + 1
-        rounds.finish(parts[0], [None] * 8)
-        rounds.fail(parts[1], "gone")
+        rounds.release(4, lambda _: [])
         assert len(rounds) == 6 + 1
         asked[0].cancel()
         rounds.expire(DEADLINE, "")
         assert len(rounds) == 3
         rounds.give_up_all("")
-        assert len(rounds) == 0
-
-    with_rounds(story)
-
-
-def test_what_was_looked_up_answers_who_still_waits_and_takes_up_no_place_any_more() -> None:
-    def story(rounds: ReadRounds) -> None:
-        kept, gone = rounds.add_stale(b"a", DEADLINE), rounds.add_stale(b"b", DEADLINE)
-        (taken,) = rounds.take_applied(0, AT_ONCE)
-        gone.cancel()
-        rounds.finish(taken, [b"1", b"2"])
-        assert kept.result() == b"1"
-        assert len(rounds) == 0
-
-    with_rounds(story)
-
-
-def test_what_can_not_be_looked_up_is_told_why_and_takes_up_no_place_any_more() -> None:
-    def story(rounds: ReadRounds) -> None:
-        result = rounds.add_stale(b"a", DEADLINE)
-        (taken,) = rounds.take_applied(0, AT_ONCE)
-        rounds.fail(taken, "the node has failed")
-        assert "the node has failed" in str(result.exception())
         assert len(rounds) == 0
 
     with_rounds(story)
@@ -357,35 +330,13 @@ def test_a_read_that_was_refused_leaves_nothing_behind(monkeypatch: pytest.Monke
     with_rounds(story)
 
 
-def test_reads_are_looked_up_in_parts_each_of_which_is_finished_by_itself() -> None:
+def test_reads_that_the_reader_leaves_are_released_again() -> None:
     def story(rounds: ReadRounds) -> None:
-        results = [rounds.add_stale(key, DEADLINE) for key in (b"a", b"b", b"c")]
-        first, second = rounds.take_applied(0, 2)
-        assert ([read.key for read in first], [read.key for read in second]) == ([b"a", b"b"], [b"c"])
-        rounds.finish(first, [b"1", b"2"])
-        assert [result.done() for result in results] == [True, True, False]
-        assert len(rounds) == 1
-        rounds.finish(second, [b"3"])
-        assert len(rounds) == 0
-
-    with_rounds(story)
-
-
-def test_queries_that_take_long_leave_the_others_for_later(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "ANSWERING_SECONDS", 0)
-
-    def answer(read: PendingRead) -> bool:
-        read.result.set_result(None)
-        return True
-
-    def story(rounds: ReadRounds) -> None:
-        results = [rounds.add_query(lambda: None, DEADLINE, place=Place.KEYSPACE, serializable=True) for _ in range(3)]
-        for answered in range(1, 4):
-            assert rounds.has_applied(0)
-            assert not rounds.take_applied(0, AT_ONCE, answer)
-            assert [result.done() for result in results] == [place < answered for place in range(3)]
-            assert len(rounds) == 3 - answered
-        assert not rounds.has_applied(0)
+        for key in (b"a", b"b"):
+            rounds.add(key, DEADLINE)
+        rounds.confirm(rounds.begin_round(now=1.0), index=4)
+        assert rounds.release(4, lambda reads: reads[1:])
+        assert (len(rounds), answerable(rounds, 4)) == (1, [b"b"])
 
     with_rounds(story)
 
@@ -394,7 +345,7 @@ def test_long_keys_are_bounded_until_they_are_answered(monkeypatch: pytest.Monke
     monkeypatch.setattr(module, "MAX_LONG_KEYS_BYTES", 2 * 2000)
 
     async def story() -> None:
-        rounds = ReadRounds(asyncio.get_running_loop(), node_id=1, instance_id=5)
+        rounds = ReadRounds(asyncio.get_running_loop(), node_id=1, instance_id=5, running=[])
         first, _ = rounds.add(bytes(2000), DEADLINE), rounds.add(bytes(2000), DEADLINE)
         with pytest.raises(Overloaded, match="reads with 4000 bytes of long keys are pending: try again later"):
             rounds.add(bytes(2000), DEADLINE)

@@ -13,6 +13,7 @@ from meteora.state.keyspace.counts import Counts, Place
 from meteora.state.keyspace.query import Query
 from meteora.state.keyspace.store import Revisions
 from meteora.state.keyspace.transaction import FROM_KEY, Delete, Transaction
+from meteora.state.keyspace.views import DiskView
 from meteora.state.records import viewed
 from meteora.testing.keyspace import Model
 from tests.unit.state.keyspace.test_keyspace import KEYS, expected
@@ -59,7 +60,8 @@ def counted(replica):
 
     def counted(key=b"k", revision=0):
         steps = []
-        with viewed(replica.machine.database.rocks, steps.append) as (view, revisions):
+        with viewed(replica.machine.database.rocks) as (records, revisions):
+            view = DiskView(records, counts, steps.append)
             return counts.count(view, revisions, Place(b"l", revision or revisions.latest, key)), sum(steps)
 
     return counted

@@ -9,6 +9,7 @@ from meteora.state.keyspace import compaction, history, reads, records
 from meteora.state.keyspace.cache import versions as latest
 from meteora.state.keyspace.changes import Keyspace
 from meteora.state.keyspace.compaction import Sweep, decode_sweep, remove_changes, sweep_page
+from meteora.state.keyspace.counts import Counts
 from meteora.state.keyspace.leases import attached_keys
 from meteora.state.keyspace.query import Order, Query
 from meteora.state.keyspace.reads import read_range
@@ -26,6 +27,7 @@ from meteora.state.keyspace.transaction import (
     decode,
     encode,
 )
+from meteora.state.keyspace.views import BYTES_IN_STEP, DiskView
 from meteora.storage.rocks import KEY_VALUE, Rocks, WriteBatch
 from meteora.testing.keyspace import Done, Model, Pair, find
 
@@ -251,7 +253,7 @@ def test_read_of_the_recent_past_skips_earlier_deletions(store):
     view = store.database.view()
     try:
         query = Query(b"queue/", b"queue0", revision=store.keyspace.revision - 1)
-        result = read_range(reads.SteppedView(view, steps.append), query)
+        result = read_range(DiskView(view, Counts(), steps.append), query)
     finally:
         view.close()
     assert [each.key for each in result.pairs] == [b"queue/next"]
@@ -260,31 +262,12 @@ def test_read_of_the_recent_past_skips_earlier_deletions(store):
 
 def test_long_records_count_for_several_steps_of_a_scan(store):
     batch = WriteBatch()
-    batch.put(b"a", bytes(100 * reads.BYTES_IN_STEP))
+    batch.put(b"a", bytes(100 * BYTES_IN_STEP))
     store.database.write(batch)
     steps, view = [], store.database.view()
-    assert len(list(reads.SteppedView(view, steps.append).scan(b"a", b"b"))) == 1
+    assert len(list(DiskView(view, Counts(), steps.append).scan(b"a", b"b"))) == 1
     view.close()
     assert sum(steps) > 100
-
-
-@pytest.mark.usefixtures("small")
-@pytest.mark.parametrize("seed", range(12))
-def test_versions_that_were_read_ahead_are_the_latest(store, monkeypatch, seed):
-    monkeypatch.setattr(latest, "CACHED_KEYS", 2)
-    random = Random(seed)
-    lookups = []
-    for _ in range(120):
-        lookups.append(store.keyspace.versions.look_ahead(random.sample(KEYS, 2)))
-        for lookup in filter(None, random.sample(lookups, len(lookups) // 3)):
-            lookup.run()
-        if random.random() < 0.7:
-            store.put(random.choice(KEYS), some_value(random))
-        else:
-            store.do([Transaction((), (Delete(random.choice(KEYS), random.choice(ENDS)),), ())])
-    assert any(lookups)
-    query = Query(b"\x00", FROM_KEY)
-    assert found(store.range(query)) == expected(store.model, query)
 
 
 def test_long_value_can_be_compared_and_kept_within_its_write(store):
@@ -313,7 +296,7 @@ def test_past_of_a_long_revision_is_read_in_linear_time(tmp_path, monkeypatch):
     with closing(store.database):
         for value in (b"old", b"new"):
             store.do([Transaction((), tuple(Put(key, value) for key in keys), ())])
-        view = reads.SteppedView(store.database.view(), steps.append)
+        view = DiskView(store.database.view(), Counts(), steps.append)
         found = read_range(view, Query(b"0", FROM_KEY, revision=store.model.revision - 1))
     assert [pair.value for pair in found.pairs] == [b"old"] * len(keys)
     assert sum(steps) < 5 * len(keys)

@@ -9,13 +9,13 @@ import pytest
 from meteora.features import LEVEL_OF_FULL_COMPACTION
 from meteora.state.command import Command, CommandKind, compact, raise_level, raise_revision
 from meteora.state.keyspace import compaction, history
-from meteora.state.keyspace.cache.view import NotCached
 from meteora.state.keyspace.effects import Effect, Refusal
 from meteora.state.keyspace.events import Selection, read_page
 from meteora.state.keyspace.query import Query
 from meteora.state.keyspace.reads import read_range
 from meteora.state.keyspace.records import encode_revision
 from meteora.state.keyspace.transaction import FROM_KEY, Delete, Put, Reach, Transaction, encode
+from meteora.state.keyspace.views import NotCached
 from meteora.state.legacy import conversion
 from meteora.state.legacy.conversion import UNCONVERTED, UnconvertedView
 from meteora.state.machine import StateMachine
@@ -77,10 +77,10 @@ class Replica:
         self.machine = StateMachine.open(self.path)
 
     def values(self, keys):
-        return asyncio.run(self.machine.database.get_many(keys))
+        return asyncio.run(self.machine.reader.get_many(keys))
 
     def remembered(self, query):
-        return found(self.machine.read_cached(lambda view, _: read_range(view, query)))
+        return found(self.machine.reader.read_cached(lambda view, _: read_range(view, query)))
 
     def records(self):
         return list(self.machine.database.rocks.scan(b"", b"\xff"))

@@ -1,4 +1,4 @@
-"""etcd's responses to writes and transactions, from one view of the state.
+"""etcd's responses to ranges, writes and transactions, from one view of the state.
 
 A transaction was applied before its answer is made. So its reads take the keys as its revision left them, but those
 that it changed later as they were before: a key changes at most once in a revision.
@@ -15,21 +15,20 @@ from meteora.errors import OutcomeUnknown, TooCostly
 from meteora.node.requests.keyspace_changes import seen
 from meteora.pb.etcd import kv_pb2
 from meteora.server.requests.etcd_errors import REASONS, EtcdError, Reason
-from meteora.server.services.etcd.budget import Budget
-from meteora.server.services.etcd.ranges import PART_BYTES, Answer, range_answer
 from meteora.state.kept_results import OTHER_WRITE
-from meteora.state.keyspace.cache.view import CachedView, NotCached
-from meteora.state.keyspace.counts import Counts
+from meteora.state.keyspace.budget import Budget
 from meteora.state.keyspace.covered import Covered
 from meteora.state.keyspace.dry_run import would_do
 from meteora.state.keyspace.effects import Effect, Refusal
 from meteora.state.keyspace.events import Event
 from meteora.state.keyspace.pairs import encode_field, varint
 from meteora.state.keyspace.query import Query
-from meteora.state.keyspace.reads import Found, KeyValue, View, read_replaced, value_of
+from meteora.state.keyspace.ranges import PART_BYTES, Answer, Chunk, range_answer, range_chunk
+from meteora.state.keyspace.reads import Found, KeyValue, read_replaced, value_of
 from meteora.state.keyspace.records import decode_version, is_inline, latest_key
 from meteora.state.keyspace.store import Revisions
 from meteora.state.keyspace.transaction import Delete, Operation, Put, Read, Transaction, is_in_range, taken
+from meteora.state.keyspace.views import QueryView
 from meteora.state.result import WriteResult
 
 PART_PAIRS: Final = 1_000
@@ -37,9 +36,6 @@ PART_PAIRS: Final = 1_000
 
 MAX_READ_SECONDS: Final = 3.0
 """CPU time after which a transaction begins no further range. A count of keys would miss the deleted ones."""
-
-MAX_CACHED_RANGES: Final = 4
-"""Ranges of one transaction that the event loop answers from the cache. With more, a thread answers."""
 
 _Changed = tuple[bytes, bytes, int]
 """Lower and upper bound of some keys, and the place of the first operation that can change them."""
@@ -53,22 +49,20 @@ class Report:
         transaction: Transaction,
         effect: Effect,
         replaced: list[bytes | None] | None,
-        counts: Counts,
         buffered_bytes: int,
     ) -> None:
         """`replaced`: see `WriteResult`. `buffered_bytes`: see `Budget`."""
         self.transaction = transaction
         self.effect = effect
         self.replaced = replaced
-        self.counts = counts
         self.buffered_bytes = buffered_bytes
 
-    def answer(self, view: View, revisions: Revisions) -> Answer:
+    def answer(self, view: QueryView, revisions: Revisions) -> Answer:
         """Return a `TxnResponse`."""
         budget = Budget(self.buffered_bytes, is_whole=True)
         return _Answering(self, view, revisions, budget).transaction(self.transaction)
 
-    def answer_alone(self, view: View, revisions: Revisions) -> Answer:
+    def answer_alone(self, view: QueryView, revisions: Revisions) -> Answer:
         """Return the response to a put or a delete that is alone in the transaction."""
         return _Answering(self, view, revisions, Budget(self.buffered_bytes)).operation(self.transaction.success[0])
 
@@ -104,14 +98,32 @@ def _own(operation: Put | Delete, versions: Iterable[Found]) -> Iterator[Found]:
         yield found
 
 
-def read_transaction(
-    transaction: Transaction, counts: Counts, buffered_bytes: int, view: View, revisions: Revisions
-) -> Answer:
+def ensure_kept(revision: int, revisions: Revisions) -> None:
+    """Raise `EtcdError` unless the keys can be read at a revision; 0: the latest."""
+    if revision > revisions.latest:
+        raise EtcdError(Reason.FUTURE_REVISION)
+    if 0 < revision < revisions.compacted:
+        raise EtcdError(Reason.COMPACTED)
+
+
+def read_keys(query: Query, buffered_bytes: int, view: QueryView, revisions: Revisions) -> Answer:
+    """Return the response to a range request. Raises `EtcdError` or `TooCostly`."""
+    ensure_kept(query.revision, revisions)
+    return range_answer(query, Budget(buffered_bytes), view, revisions)
+
+
+def read_chunk(query: Query, sent: int, view: QueryView, revisions: Revisions) -> Chunk:
+    """Return the next message of a streamed range, after `sent` keys. Raises `EtcdError`."""
+    ensure_kept(query.revision, revisions)
+    return range_chunk(query, sent, view, revisions)
+
+
+def read_transaction(transaction: Transaction, buffered_bytes: int, view: QueryView, revisions: Revisions) -> Answer:
     """Return the response to a transaction that only reads. Raises `EtcdError`."""
     effect = would_do(transaction, view, revisions.latest, revisions.compacted, _ReadTime().begin_range)
     if isinstance(effect, Refusal):
         raise EtcdError(REASONS[effect])
-    return Report(transaction, effect, None, counts, buffered_bytes).answer(view, revisions)
+    return Report(transaction, effect, None, buffered_bytes).answer(view, revisions)
 
 
 class _ReadTime:
@@ -147,7 +159,7 @@ class _ChangedLater:
 class _Answering:
     """One pass through a report. Its answers have no header."""
 
-    def __init__(self, report: Report, view: View, revisions: Revisions, budget: Budget) -> None:
+    def __init__(self, report: Report, view: QueryView, revisions: Revisions, budget: Budget) -> None:
         self._report = report
         self._effect = report.effect
         self._view = view
@@ -155,7 +167,6 @@ class _Answering:
         self._budget = budget
         self._branch = self._place = 0
         """The next transaction, and the next operation, that took place."""
-        self._ranges = 0
         self._time = _ReadTime()
         self._changed: list[_Changed] | None = None
 
@@ -226,7 +237,8 @@ class _Answering:
         return [*parts, b"".join(pairs)]
 
     def _read(self, query: Query, place: int, has_later_changes: bool) -> Answer:
-        self._count_range(query)
+        if query.end or query.revision:
+            self._time.begin_range()
         changed_later = None
         revision = query.revision or self._effect.revision
         if has_later_changes and not query.revision:
@@ -234,15 +246,7 @@ class _Answering:
         self._ensure_history(revision if changed_later is None else revision - 1)
         if changed_later is not None or revision != self._revisions.latest:
             query = query._replace(revision=revision)
-        return range_answer(query, self._report.counts, self._budget, self._view, self._revisions, changed_later)
-
-    def _count_range(self, query: Query) -> None:
-        if isinstance(self._view, CachedView):
-            self._ranges += bool(query.end)
-            if self._ranges > MAX_CACHED_RANGES:
-                raise NotCached
-        else:
-            self._time.begin_range()
+        return range_answer(query, self._budget, self._view, self._revisions, changed_later)
 
     def _changed_keys(self) -> list[_Changed]:
         """Return the keys that the operations may change, ascending. The first operation that can change a key does."""

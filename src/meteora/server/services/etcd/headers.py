@@ -4,8 +4,8 @@ from typing import Any, Final, TypeVar
 
 from meteora.node.node import Node
 from meteora.rpc.host import Parts
-from meteora.server.services.etcd.ranges import Answer
 from meteora.state.keyspace.pairs import varint
+from meteora.state.keyspace.ranges import Answer
 
 JOINED_BYTES: Final = 64 << 10
 """Longest response whose parts the event loop joins."""

@@ -7,10 +7,10 @@ from meteora.node.node import Node
 from meteora.pb.etcd import rpc_pb2
 from meteora.server.requests.call import Call
 from meteora.server.requests.etcd_errors import REASONS, EtcdError, Reason
-from meteora.server.services.etcd.budget import DEFAULT_BUFFERED_BYTES
+from meteora.server.services.etcd.answers import read_chunk
 from meteora.server.services.etcd.operations import KvOperations
-from meteora.server.services.etcd.ranges import range_chunk
 from meteora.server.services.etcd.requests import query_of
+from meteora.state.keyspace.budget import DEFAULT_BUFFERED_BYTES
 from meteora.state.keyspace.effects import Refusal
 from meteora.state.keyspace.pairs import varint
 from meteora.state.keyspace.query import Order
@@ -28,7 +28,6 @@ class KvService:
         self.DeleteRange, self.Txn = operations.delete, operations.transact
         self._node = node
         self._headers = operations.headers
-        self._counts = operations.counts
 
     async def RangeStream(  # noqa: N802  the name in the proto
         self, request: rpc_pb2.RangeRequest, call: Call
@@ -40,7 +39,7 @@ class KvService:
         await call.is_served_here(needs_leader=not query.is_serializable)
         call.ensure_may(Access.READ, query.key, query.end)
         permissions = call.permissions()
-        read = partial(range_chunk, query, self._counts, 0)
+        read = partial(read_chunk, query, 0)
         chunk = await self._node.read_keyspace(read, call.deadline, serializable=query.is_serializable)
         revision = chunk.answer.revision
         while True:
@@ -50,7 +49,7 @@ class KvService:
             yield b"".join([b"\x0a", varint(size_bytes), header, *chunk.answer.parts, chunk.answer.rest])
             if chunk.following is None:
                 return
-            read = partial(range_chunk, chunk.following, self._counts, chunk.keys)
+            read = partial(read_chunk, chunk.following, chunk.keys)
             chunk = await self._node.read_keyspace(read, call.next_deadline(), serializable=True)
 
     async def Compact(self, request: rpc_pb2.CompactionRequest, call: Call) -> rpc_pb2.CompactionResponse:  # noqa: N802

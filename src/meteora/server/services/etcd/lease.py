@@ -19,7 +19,6 @@ from meteora.server.requests.call import Call
 from meteora.server.requests.caller import Caller
 from meteora.server.requests.etcd_errors import REASONS, EtcdError, Reason
 from meteora.server.requests.stream_permissions import StreamPermissions
-from meteora.server.services.etcd.budget import DEFAULT_BUFFERED_BYTES, Budget
 from meteora.server.services.etcd.headers import Headers
 from meteora.server.services.etcd.lease_access import (
     ensure_may_decide,
@@ -28,11 +27,12 @@ from meteora.server.services.etcd.lease_access import (
     may_see,
     read_as,
 )
+from meteora.state.keyspace.budget import DEFAULT_BUFFERED_BYTES, Budget
 from meteora.state.keyspace.effects import Effect, Refusal
 from meteora.state.keyspace.lease_commands import MAX_TTL_SECONDS, Grant
 from meteora.state.keyspace.lease_reads import read_attached, read_lease, read_leases
-from meteora.state.keyspace.reads import View
 from meteora.state.keyspace.records import Lease
+from meteora.state.keyspace.views import QueryView
 
 MAX_AHEAD: Final = 1_000
 """Keepalives of one stream that may wait for their answers."""
@@ -175,7 +175,7 @@ class LeaseService:
         permissions = call.permissions()
         remaining_seconds = await self._leases.remaining(request.ID, call.deadline)
 
-        def read(view: View, caller: Caller) -> tuple[Lease | None, list[bytes]] | None:
+        def read(view: QueryView, caller: Caller) -> tuple[Lease | None, list[bytes]] | None:
             if not (may_read if request.keys else may_see)(view, caller, request.ID):
                 return None
             keys, budget = [], Budget(self._buffered_bytes, is_whole=True)
@@ -204,7 +204,7 @@ class LeaseService:
         await call.is_served_here()
         self._node.feature_level.ensure(LEVEL_OF_REVISIONS)
 
-        def read(view: View, caller: Caller) -> list[tuple[int, int]]:
+        def read(view: QueryView, caller: Caller) -> list[tuple[int, int]]:
             seen, budget = [], Budget(self._buffered_bytes, is_whole=True)
             for lease, times in read_leases(view):
                 if may_see(view, caller, lease):

@@ -19,46 +19,42 @@ from meteora.server.requests.call import Call
 from meteora.server.requests.caller import Caller, Ranges
 from meteora.server.requests.request import Request
 from meteora.server.requests.stream_permissions import StreamPermissions
-from meteora.state.keyspace.cache.view import CachedView
 from meteora.state.keyspace.lease_reads import first_attached
-from meteora.state.keyspace.reads import View
 from meteora.state.keyspace.store import Revisions
 from meteora.state.keyspace.transaction import Put, Transaction, parts_of
+from meteora.state.keyspace.views import QueryView
 
 _REFUSAL: Final = "may not use this lease: no role of it permits writing all its keys"
 
 _T = TypeVar("_T")
 
 
-def may_read(view: View, caller: Caller, lease: int) -> bool:
+def may_read(view: QueryView, caller: Caller, lease: int) -> bool:
     """Return whether a caller may read every key of a lease."""
     return caller.may_everything or _hold_keys(caller.readable, view, lease)
 
 
-def may_write(view: View, caller: Caller, lease: int) -> bool:
+def may_write(view: QueryView, caller: Caller, lease: int) -> bool:
     """Return whether a caller may write every key of a lease."""
     return caller.may_everything or _hold_keys(caller.writable, view, lease)
 
 
-def _hold_keys(ranges: Ranges, view: View, lease: int) -> bool:
-    if isinstance(view, CachedView):
-        prefix = view.leases.prefix(lease)
-        if prefix is None or ranges.hold_prefix(prefix):
-            return True
-    return ranges.hold_all(partial(first_attached, view, lease))
+def _hold_keys(ranges: Ranges, view: QueryView, lease: int) -> bool:
+    prefix = view.lease_prefix(lease)
+    return prefix is None or ranges.hold_prefix(prefix) or ranges.hold_all(partial(first_attached, view, lease))
 
 
-def may_see(view: View, caller: Caller, lease: int) -> bool:
+def may_see(view: QueryView, caller: Caller, lease: int) -> bool:
     """Return whether a caller may know the id and the time of a lease."""
     return may_read(view, caller, lease) or may_write(view, caller, lease)
 
 
 async def read_as(
-    node: Node, permissions: StreamPermissions, query: Callable[[View, Caller], _T], deadline: float
+    node: Node, permissions: StreamPermissions, query: Callable[[QueryView, Caller], _T], deadline: float
 ) -> tuple[_T, int]:
     """Return the result of a query for the caller as the state that answers has it, and that state's revision."""
 
-    def read(caller: Caller, view: View, revisions: Revisions) -> tuple[_T, int]:
+    def read(caller: Caller, view: QueryView, revisions: Revisions) -> tuple[_T, int]:
         return query(view, caller), revisions.latest
 
     while True:
@@ -68,7 +64,7 @@ async def read_as(
             return result
 
 
-def _may_write_all(leases: Collection[int], view: View, caller: Caller) -> bool:
+def _may_write_all(leases: Collection[int], view: QueryView, caller: Caller) -> bool:
     return all(may_write(view, caller, lease) for lease in leases)
 
 
@@ -104,7 +100,7 @@ def after_lease_check(node: Node, request: Request, leases: Collection[int], the
     return Wait(checked, partial(_judge, node, request, distinct, then))
 
 
-def _read_as(caller: Caller, leases: Collection[int], view: View, _: Revisions) -> tuple[Caller, bool]:
+def _read_as(caller: Caller, leases: Collection[int], view: QueryView, _: Revisions) -> tuple[Caller, bool]:
     return caller, _may_write_all(leases, view, caller)
 
 

@@ -16,8 +16,8 @@ from meteora.pb.etcd import rpc_pb2
 from meteora.server.membership.cluster import Cluster
 from meteora.server.requests.call import Call
 from meteora.server.requests.etcd_errors import EtcdError, Reason
+from meteora.server.services.etcd.answers import ensure_kept
 from meteora.server.services.etcd.headers import Headers
-from meteora.server.services.etcd.ranges import ensure_kept
 from meteora.server.services.etcd.version import MINOR_VERSION, VERSION
 from meteora.state.alarms import AlarmChange
 from meteora.state.keyspace.checksum import checksum_at

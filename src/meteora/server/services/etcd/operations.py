@@ -4,7 +4,6 @@ A put and a delete are transactions of one operation. So `_Write` checks, applie
 """
 
 import asyncio
-from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -15,17 +14,13 @@ from meteora.node.requests.keyspace_changes import seen
 from meteora.rpc.host import Step, Wait
 from meteora.server.requests.etcd_errors import REASONS, REASONS_OF_PUT, EtcdError, Reason
 from meteora.server.requests.request import Request
-from meteora.server.services.etcd.answers import Report, effect_of, ensure_effect_of, read_transaction
-from meteora.server.services.etcd.budget import Budget
+from meteora.server.services.etcd.answers import Report, effect_of, ensure_effect_of, read_keys, read_transaction
 from meteora.server.services.etcd.headers import Headers
 from meteora.server.services.etcd.lease_access import after_lease_check, leader_allows, leases_of
-from meteora.server.services.etcd.ranges import Answer, range_answer
 from meteora.server.services.etcd.requests import delete_of, put_of, query_of, transaction_of
-from meteora.state.keyspace.counts import Counts
 from meteora.state.keyspace.effects import Effect
 from meteora.state.keyspace.query import Query
-from meteora.state.keyspace.reads import View
-from meteora.state.keyspace.store import Revisions
+from meteora.state.keyspace.ranges import Answer
 from meteora.state.keyspace.transaction import Compare, Delete, Put, Read, Transaction, alone, parts_of
 from meteora.state.result import WriteResult
 from meteora.state.users import Access
@@ -41,7 +36,6 @@ class KvOperations:
         self.node = node
         self.headers = Headers(node, cluster_id)
         self.buffered_bytes = buffered_bytes
-        self.counts = Counts()
         self._max_request_bytes = max_request_bytes
 
     def read(self, message: bytes, request: Request) -> Step:
@@ -49,12 +43,9 @@ class KvOperations:
         query = request.subject = query_of(message)
         request.admit_read(query.is_serializable)
         request.ensure_may(Access.READ, query.key, query.end)
-        read = partial(self._read_range, query)
+        read = partial(read_keys, query, self.buffered_bytes)
         answer = self.node.read_keyspace(read, request.deadline, serializable=query.is_serializable)
         return Wait(answer, partial(self._respond_with_range, request, query))
-
-    def _read_range(self, query: Query, view: View, revisions: Revisions) -> Answer:
-        return range_answer(query, self.counts, Budget(self.buffered_bytes), view, revisions)
 
     def _respond_with_range(self, request: Request, query: Query, answer: Answer) -> Step:
         if request.have_users_changed:
@@ -87,7 +78,7 @@ class KvOperations:
         serializable = all(each.query.is_serializable for each in parts if isinstance(each, Read) and each.query)
         request.admit_read(serializable)
         _ensure_may(request, transaction)
-        read = partial(read_transaction, transaction, self.counts, self.buffered_bytes)
+        read = partial(read_transaction, transaction, self.buffered_bytes)
         answer = self.node.read_keyspace(read, request.deadline, serializable=serializable)
         return Wait(answer, partial(self._respond_with_reads, request, transaction))
 
@@ -189,8 +180,8 @@ class _Write:
         # Even the branch of a transaction tells of keys.
         if request.have_users_changed and (operation is None or operation.shows_previous):
             request.ensure_may_see_result(self._ensure_may)
-        report = Report(self._transaction, effect, replaced, service.counts, service.buffered_bytes)
-        query: Callable[[View, Revisions], Answer] = report.answer if operation is None else report.answer_alone
+        report = Report(self._transaction, effect, replaced, service.buffered_bytes)
+        query = report.answer if operation is None else report.answer_alone
         answer = node.report_now(query)
         if answer is None:
             return Wait(asyncio.ensure_future(node.report(query, request.deadline)), service.headers.encoded)

@@ -6,13 +6,10 @@ younger one has all keys that the current batch names. Once it is full, it takes
 
 Scans see the database only. So a command that scans has a batch of its own.
 
-Read-ahead: a thread looks up versions while the entries that replace them are written to the log. A lookup says what
-the database had at some time after it began. It is good for a key that was not changed since, and that is known as long
-as both generations reach back to its beginning. So lookups have generations, too.
+The reader answers gets from these versions. Without that, a get takes 1.4 times the CPU.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from threading import Lock
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 from meteora.errors import Corruption
@@ -28,27 +25,6 @@ CACHED_BYTES: Final = 8 << 20
 KEYS_IN_STEP: Final = 16
 """Keys that a scan passes between two steps."""
 
-BATCHES_WITHOUT_MISSES: Final = 64
-"""After so many batches without a missing version, read-ahead pauses until the next one: to look for any takes time."""
-
-
-class Lookup:
-    """Versions that are looked up before they are needed: on a thread, unless they are needed earlier."""
-
-    def __init__(self, records: Records, keys: Sequence[bytes]) -> None:
-        self._records = records
-        self._keys = keys
-        self._lock = Lock()
-        self._versions: dict[bytes, bytes | None] = {}
-
-    def run(self) -> dict[bytes, bytes | None]:
-        """Return the versions by key, once they are looked up. Any thread may call this."""
-        with self._lock:
-            if not self._versions:
-                found = self._records.get_many([LATEST + key for key in self._keys])
-                self._versions = dict(zip(self._keys, found, strict=True))
-        return self._versions
-
 
 class LatestVersions:
     """The latest versions of keys, without long values."""
@@ -61,10 +37,6 @@ class LatestVersions:
         self.recent_bytes = 0
         """Bytes of `recent`. Code that replaces a version there adds the difference."""
         self._older: dict[bytes, bytes | None] = {}
-        self._lookups: dict[bytes, Lookup] = {}
-        """By key: those that began in this generation."""
-        self._older_lookups: dict[bytes, Lookup] = {}
-        self._batches_without_misses = 0
         self.unwritten_values: dict[bytes, bytes] = {}
         """Long values of this batch, by the keys of their records."""
         self.step: Callable[[], None] = go_on
@@ -83,13 +55,8 @@ class LatestVersions:
         for key in dict.fromkeys(missing):
             if key in older:
                 self._remember(key, older[key])
-                continue
-            self._batches_without_misses = 0
-            lookup = self._lookups.pop(key, None) or self._older_lookups.pop(key, None)
-            if lookup is None:
-                unknown.append(key)
             else:
-                self._remember(key, lookup.run()[key])
+                unknown.append(key)
         if unknown:
             found = self.records.get_many([LATEST + key for key in unknown])
             for key, record in zip(unknown, found, strict=True):
@@ -102,28 +69,6 @@ class LatestVersions:
     def cached(self, key: bytes) -> bytes | None:
         """Return the version of a key; None if the key does not exist. Raises `KeyError` if that is not in memory."""
         return self.recent[key] if key in self.recent else self._older[key]
-
-    @property
-    def misses_any(self) -> bool:
-        """Whether a batch lately needed versions that were not cached."""
-        return self._batches_without_misses < BATCHES_WITHOUT_MISSES
-
-    def look_ahead(self, keys: Iterable[bytes]) -> Lookup | None:
-        """Return a lookup of the versions that are missing, for a thread to run; None if none are.
-
-        Later batches use it.
-        """
-        recent, older, lookups, older_lookups = self.recent, self._older, self._lookups, self._older_lookups
-        missing = [
-            key
-            for key in dict.fromkeys(keys)
-            if key not in recent and key not in older and key not in lookups and key not in older_lookups
-        ]
-        if not missing or len(lookups) >= CACHED_KEYS:
-            return None
-        lookup = Lookup(self.records, missing)
-        lookups |= dict.fromkeys(missing, lookup)
-        return lookup
 
     def replace(self, key: bytes, record: bytes | None) -> None:
         """Note the new version of a key. A long command changes too many: `forget` comes at its end."""
@@ -158,15 +103,12 @@ class LatestVersions:
     def end_batch(self) -> None:
         """Begin another generation if this one is full: the batch is complete."""
         self.unwritten_values.clear()
-        self._batches_without_misses += 1
         if len(self.recent) >= CACHED_KEYS or self.recent_bytes >= CACHED_BYTES:
             self._older, self.recent, self.recent_bytes = self.recent, {}, 0
-            self._older_lookups, self._lookups = self._lookups, {}
 
     def forget(self) -> None:
         """Forget all cached versions."""
-        self.recent, self.recent_bytes = {}, 0
-        self._older, self._lookups, self._older_lookups = {}, {}, {}
+        self._older, self.recent, self.recent_bytes = {}, {}, 0
 
 
 def go_on() -> None:

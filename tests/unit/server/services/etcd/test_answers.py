@@ -5,14 +5,15 @@ from random import Random
 import pytest
 
 from meteora.pb.etcd import rpc_pb2
-from meteora.server.services.etcd import answers, ranges
-from meteora.server.services.etcd.budget import Budget
-from meteora.state.keyspace import reads
+from meteora.server.services.etcd import answers
+from meteora.state.keyspace import ranges, reads
+from meteora.state.keyspace.budget import Budget
 from meteora.state.keyspace.counts import Counts
 from meteora.state.keyspace.query import Order, Query
 from meteora.state.keyspace.records import Version, apart_bytes_of, large_key, latest_key
 from meteora.state.keyspace.store import Revisions
 from meteora.state.keyspace.transaction import FROM_KEY
+from meteora.state.keyspace.views import DiskView
 from meteora.storage.rocks import KEY_VALUE, Rocks, WriteBatch
 
 REVISIONS = Revisions(1 << 40, 0)
@@ -73,11 +74,12 @@ def test_answer_to_a_range_is_the_response_key_by_key(rocks, monkeypatch, seed):
     monkeypatch.setattr(ranges, "PART_BYTES", 4000)
     random, counts = Random(seed), Counts()
     rocks.write(some_keys(random))
-    view = rocks.view()
+    records = rocks.view()
+    view = DiskView(records, counts, lambda _: None)
     for _ in range(100):
         query = some_query(random)
         while query is not None:
-            answer = decoded(ranges.range_answer(query, counts, Budget(1 << 20), view, REVISIONS))
+            answer = decoded(ranges.range_answer(query, Budget(1 << 20), view, REVISIONS))
             assert answer == key_by_key(view, query), query
             # The count of the next page is remembered.
             is_page = answer.more and query.order is Order.KEY and not query.is_descending
@@ -90,13 +92,14 @@ def test_chunks_of_a_range_add_up_to_its_response(rocks, monkeypatch, seed):
     monkeypatch.setattr(ranges, "PART_BYTES", 2000)
     random, counts = Random(seed), Counts()
     rocks.write(some_keys(random))
-    view = rocks.view()
+    records = rocks.view()
+    view = DiskView(records, counts, lambda _: None)
     for _ in range(100):
         query = some_query(random)._replace(order=Order.KEY, is_descending=False, min_mod_revision=0)
         while query is not None:
-            chunks = [ranges.range_chunk(query, counts, 0, view, REVISIONS)]
+            chunks = [ranges.range_chunk(query, 0, view, REVISIONS)]
             while chunks[-1].following is not None:
-                chunks.append(ranges.range_chunk(chunks[-1].following, counts, chunks[-1].keys, view, REVISIONS))
+                chunks.append(ranges.range_chunk(chunks[-1].following, chunks[-1].keys, view, REVISIONS))
                 assert chunks[-1].keys > chunks[-2].keys
             whole = decoded(*(each.answer for each in chunks))
             assert whole == key_by_key(view, query), query

@@ -1,30 +1,24 @@
 """Answers to range requests, encoded key by key without a message of protobuf for each.
 
-Ranges that were read before are in memory (`meteora.state.keyspace.cache.ranges`). The others are read by a thread.
+The caller has checked that the view keeps the revision of the query. A range from the disk goes into the cache.
 """
 
 from collections.abc import Container, Iterator
 from functools import partial
 from typing import Final, NamedTuple
 
-from meteora.server.requests.etcd_errors import EtcdError, Reason
-from meteora.server.services.etcd.budget import Budget
+from meteora.state.keyspace.budget import Budget
 from meteora.state.keyspace.cache.ranges import Run
-from meteora.state.keyspace.cache.view import BRIEF_PAIRS, SMALL_KEYS, CachedView, NotCached
-from meteora.state.keyspace.counts import Counts, Place
+from meteora.state.keyspace.counts import Place
 from meteora.state.keyspace.pairs import encode_inline, encode_pair, varint, without_value
 from meteora.state.keyspace.query import Order, Query
-from meteora.state.keyspace.reads import (
-    Found,
-    Reading,
-    SteppedView,
-    View,
-    value_of,
-    values_of_page,
-    version_at,
-)
-from meteora.state.keyspace.records import latest_key, latest_range
+from meteora.state.keyspace.reads import Found, Reading, value_of, values_of_page, version_at
+from meteora.state.keyspace.records import apart_bytes_in, latest_key, latest_range
 from meteora.state.keyspace.store import Revisions
+from meteora.state.keyspace.views import BRIEF_PAIRS, BYTES_IN_STEP, SMALL_KEYS, NotCached, QueryView
+
+VALUES_BYTES: Final = 256 << 10
+"""Bytes of long values that are looked up together, and the value that exceeds them."""
 
 PART_BYTES: Final = 1 << 20
 """Bytes of the pairs in one message of a stream, and the part that exceeds them."""
@@ -58,24 +52,10 @@ class Answer:
         return size_bytes
 
 
-def ensure_kept(revision: int, revisions: Revisions) -> None:
-    """Raise `EtcdError` unless the keys can be read at a revision; 0: the latest."""
-    if revision > revisions.latest:
-        raise EtcdError(Reason.FUTURE_REVISION)
-    if 0 < revision < revisions.compacted:
-        raise EtcdError(Reason.COMPACTED)
-
-
-def range_answer(  # noqa: PLR0917  the last is for transactions
-    query: Query,
-    counts: Counts,
-    budget: Budget,
-    view: View,
-    revisions: Revisions,
-    changed_later: Container[bytes] | None = None,
+def range_answer(
+    query: Query, budget: Budget, view: QueryView, revisions: Revisions, changed_later: Container[bytes] | None = None
 ) -> Answer:
-    """Return the answer to a range request. `changed_later`: see `Reading`. Raises `EtcdError` or `TooCostly`."""
-    ensure_kept(query.revision, revisions)
+    """Return the answer to a range request. `changed_later`: see `Reading`. Raises `TooCostly`."""
     if changed_later is not None:
         reading = Reading(view, query, changed_later)
         parts = list(_read(query, reading, view, budget))
@@ -86,16 +66,16 @@ def range_answer(  # noqa: PLR0917  the last is for transactions
         return _single(query, view, budget, revisions.latest)
     pairs = _cache_if_small(query, view)
     if _is_present(query):
-        pairs = _cached(query, view) if isinstance(view, CachedView) else pairs
+        pairs = view.pairs(*latest_range(query.key, query.end)) if pairs is None else pairs
         if pairs is not None:
             return _selected(query, pairs, budget, revisions.latest)
-    reading = _reading(query, counts, view, revisions)
+    reading = _reading(query, view, revisions)
     parts = list(_read(query, reading, view, budget))
-    _count_next_page(query, reading, counts, revisions)
+    _count_next_page(query, reading, view, revisions)
     return Answer(parts, _rest(reading.has_more, reading.count), revisions.latest)
 
 
-def _single(query: Query, view: View, budget: Budget, latest: int) -> Answer:
+def _single(query: Query, view: QueryView, budget: Budget, latest: int) -> Answer:
     key = query.key
     record = view.get(latest_key(key))
     if query.revision:
@@ -117,12 +97,11 @@ class Chunk(NamedTuple):
     """The query for the other keys, at the same revision; None if the chunk has the last key."""
 
 
-def range_chunk(query: Query, counts: Counts, sent: int, view: View, revisions: Revisions) -> Chunk:
-    """Return some `PART_BYTES` of a range in the order of its keys, after `sent` others. Raises `EtcdError`."""
-    ensure_kept(query.revision, revisions)
+def range_chunk(query: Query, sent: int, view: QueryView, revisions: Revisions) -> Chunk:
+    """Return some `PART_BYTES` of a range in the order of its keys, after `sent` others."""
     revision = query.revision or revisions.latest
     now = query._replace(revision=0) if revision == revisions.latest else query
-    reading = _reading(now, counts, view, revisions)
+    reading = _reading(now, view, revisions)
     parts: list[bytes] = []
     keys = size_bytes = 0
     for page in reading.pages():
@@ -136,7 +115,7 @@ def range_chunk(query: Query, counts: Counts, sent: int, view: View, revisions: 
             parts.append(b"".join(pairs))
             keys += len(pairs)
             size_bytes += len(parts[-1])
-    _count_next_page(query, reading, counts, revisions)
+    _count_next_page(query, reading, view, revisions)
     return Chunk(Answer(parts, _rest(reading.has_more, sent + reading.count), revisions.latest), sent + keys, None)
 
 
@@ -146,16 +125,16 @@ def _rest(has_more: bool, count: int) -> bytes:
     return b"\x18\x01" + counted if has_more else counted
 
 
-def _reading(query: Query, counts: Counts, view: View, revisions: Revisions) -> Reading:
+def _reading(query: Query, view: QueryView, revisions: Revisions) -> Reading:
     place = Place(query.end, query.revision or revisions.latest, query.key)
-    return Reading(view, query, count_all=partial(counts.count, view, revisions, place) if query.end else None)
+    return Reading(view, query, count_all=partial(view.counts.count, view, revisions, place) if query.end else None)
 
 
-def _count_next_page(query: Query, reading: Reading, counts: Counts, revisions: Revisions) -> None:
+def _count_next_page(query: Query, reading: Reading, view: QueryView, revisions: Revisions) -> None:
     """Keep the count for the page after a finished reading."""
     if reading.has_more and reading.next_key is not None:
         place = Place(query.end, query.revision or revisions.latest, reading.next_key)
-        counts.add(revisions, place, reading.count - query.limit)
+        view.counts.add(revisions, place, reading.count - query.limit)
 
 
 def _is_present(query: Query) -> bool:
@@ -163,17 +142,9 @@ def _is_present(query: Query) -> bool:
     return bool(query.end) and not (query.revision or query.order is not Order.KEY or query.has_filters)
 
 
-def _cached(query: Query, view: CachedView) -> list[bytes]:
-    """Return all pairs of a range. Raises `NotCached`."""
-    pairs = view.pairs(*latest_range(query.key, query.end))
-    if query.keys_only and not query.count_only and min(query.limit or len(pairs), len(pairs)) > JOINED_PAIRS:
-        raise NotCached
-    return pairs
-
-
-def _cache_if_small(query: Query, view: View) -> list[bytes] | None:
+def _cache_if_small(query: Query, view: QueryView) -> list[bytes] | None:
     """Cache a small range that the query alone would not cache, and return all its pairs."""
-    if not isinstance(view, SteppedView) or view.runs is None or query.revision or not query.end:
+    if view.runs is None or query.revision or not query.end:
         return None
     is_partial = query.limit or query.keys_only or query.count_only or query.is_descending or not _is_present(query)
     if not is_partial or query.limit > SMALL_KEYS:
@@ -188,7 +159,7 @@ def _cache_if_small(query: Query, view: View) -> list[bytes] | None:
 
 
 def _selected(query: Query, pairs: list[bytes], budget: Budget, latest: int) -> Answer:
-    """Answer a query from all pairs of its range."""
+    """Answer a query from all pairs of its range. Raises `NotCached` if that is too much work for the event loop."""
     count = len(pairs)
     if query.count_only:
         return Answer([], _rest(False, count), latest)
@@ -197,6 +168,8 @@ def _selected(query: Query, pairs: list[bytes], budget: Budget, latest: int) -> 
     if query.limit:
         del pairs[query.limit :]
     if query.keys_only:
+        if len(pairs) > JOINED_PAIRS:
+            raise NotCached
         pairs = [without_value(pair) for pair in pairs]
     parts: list[bytes] = []
     size_bytes = 0
@@ -209,10 +182,10 @@ def _selected(query: Query, pairs: list[bytes], budget: Budget, latest: int) -> 
     return Answer(parts, _rest(len(pairs) < count, count), latest)
 
 
-def _read(query: Query, reading: Reading, view: View, budget: Budget) -> Iterator[bytes]:
+def _read(query: Query, reading: Reading, view: QueryView, budget: Budget) -> Iterator[bytes]:
     """Encode what a reading finds, in parts, and have the view cache a plain range."""
     is_cached = _is_present(query) and not (query.keys_only or query.is_descending or query.count_only)
-    runs = view.runs if is_cached and isinstance(view, SteppedView) else None
+    runs = view.runs if is_cached else None
     keys: list[bytes] = []
     records: list[bytes] = []
     pairs: list[bytes] = []
@@ -236,9 +209,19 @@ def _read(query: Query, reading: Reading, view: View, budget: Budget) -> Iterato
         runs.append(Run(lower, upper, keys, records, pairs))
 
 
-def _encoded(view: View, page: list[Found], keys_only: bool) -> Iterator[list[bytes]]:
-    """Encode keys: long values in several parts."""
-    first = 0
-    for values in [[b""] * len(page)] if keys_only else values_of_page(view, page):
-        yield [encode_pair(*page[first + place], value) for place, value in enumerate(values)]
-        first += len(values)
+def _encoded(view: QueryView, page: list[Found], keys_only: bool) -> Iterator[list[bytes]]:
+    """Encode keys, in parts with some `VALUES_BYTES` of long values."""
+    if keys_only:
+        yield [encode_pair(key, record, b"") for key, record in page]
+        return
+    sizes = [apart_bytes_in(record) for _, record in page]
+    # First, so that a brief read ends before it has done the work.
+    view.take_steps(sum(sizes) // BYTES_IN_STEP)
+    first = size_bytes = 0
+    for end, apart_bytes in enumerate(sizes, start=1):
+        size_bytes += apart_bytes
+        if size_bytes >= VALUES_BYTES or end == len(page):
+            part = page[first:end]
+            values = values_of_page(view, part)
+            yield [encode_pair(key, record, values[index]) for index, (key, record) in enumerate(part)]
+            first, size_bytes = end, 0

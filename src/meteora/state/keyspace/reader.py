@@ -1,0 +1,250 @@
+"""The reader: it answers each read of keys in the cheapest way that has the answer.
+
+A read is the lookup of one key, or a query: a function of a view and its revisions. The reader tries a query up to
+three times, so a query must have no effects.
+
+1. On the event loop, from the caches. `CachedView` ends the attempt when the query needs any other record.
+2. On the thread that all reads share, for `BRIEF_STEPS` at most. The ranges that it reads go into the cache.
+3. On the thread for long reads, throttled. Brief reads never wait for it.
+
+A key takes the first two ways. The thread looks up many keys in one call of RocksDB.
+"""
+
+from collections import deque
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any, Final, Protocol, TypeVar
+
+from meteora.errors import NotApplied, RequestError
+from meteora.state.database import StateDatabase
+from meteora.state.keyspace.cache.ranges import RangeCache, Run
+from meteora.state.keyspace.counts import Counts
+from meteora.state.keyspace.lookup import values_of
+from meteora.state.keyspace.store import KeyspaceStore, Revisions
+from meteora.state.keyspace.views import CachedView, DiskView, NotCached, QueryView
+from meteora.state.records import APPLIED_KEY, USER_PREFIX, decode_revisions, viewed
+from meteora.storage.rocks import Rocks
+from meteora.storage.throttle import Abandoned
+
+ANSWERED_AT_ONCE: Final = 4_096
+"""Reads that one step of the event loop answers from the caches. The others go to a thread."""
+
+ANSWERING_SECONDS = 0.005
+"""Time after which further queries wait for the next step of the event loop."""
+
+BRIEF_STEPS: Final = 2_000
+"""Steps of `DiskView` that queries may take in one go on the shared thread: some milliseconds, and 1.5 MB at most."""
+
+ABANDONED: Final = "the node stops, or its state is being replaced: try again, or ask another one"
+
+T = TypeVar("T")
+
+KeyspaceQuery = Callable[[QueryView, Revisions], T]
+Spawn = Callable[[Coroutine[Any, Any, None]], object]
+
+
+class Result(Protocol):
+    """The future of a read. Its deadline or its caller may end it before the reader does."""
+
+    def done(self) -> bool: ...  # noqa: D102  these are the methods of asyncio's futures
+    def set_result(self, result: Any, /) -> None: ...  # noqa: D102
+    def set_exception(self, error: BaseException, /) -> None: ...  # noqa: D102
+    def add_done_callback(self, callback: Callable[[Any], object], /) -> None: ...  # noqa: D102
+
+
+class PendingRead:
+    """One key, or one query, that a caller waits for."""
+
+    __slots__ = ("deadline", "is_long", "key", "query", "result")
+
+    def __init__(self, key: bytes, query: KeyspaceQuery[Any] | None, deadline: float, result: Result) -> None:
+        self.key = key
+        self.query = query
+        self.deadline = deadline
+        """The event loop's time, in seconds."""
+        self.result = result
+        self.is_long = False
+        """Whether the read has gone to the thread for long reads."""
+
+
+class Reader:
+    """The caches and the reading threads of one state machine. Call it on the event loop."""
+
+    def __init__(self, database: StateDatabase) -> None:
+        self._database = database
+        self._shared_thread = database.add_thread("kv reads")
+        self._long_thread = database.add_thread("kv long reads")
+        self._has_progressed = False
+        self._store: KeyspaceStore | None = None
+        self._cached: CachedView
+        self._counts = Counts()
+        self.ranges = RangeCache()
+        """The state machine reports each write to it."""
+        self.revisions: Revisions | None = None
+        """The revisions of the caches. None below their feature level, and while a thread changes the caches."""
+        self.running: dict[PendingRead, None] = {}
+        """The reads that wait for a thread, also after their deadline."""
+
+    def follow(self, store: KeyspaceStore) -> None:
+        """Read from this store from now on, and begin with an empty cache of ranges."""
+        self._store, self.ranges = store, RangeCache()
+        self._cached = CachedView(store.keyspace.versions, self.ranges, self._counts, store.leases)
+
+    def answer(self, reads: list[PendingRead], at_once: int, spawn: Spawn) -> list[PendingRead]:
+        """Answer reads, now or from tasks that `spawn` starts. Return those for which this step has no time left.
+
+        A thread gets `at_once` reads at a time. A task fails with any error that is no `RequestError`.
+        """
+        keys: list[PendingRead] = []
+        queries: list[PendingRead] = []
+        left: list[PendingRead] = []
+        until = self._database.clock() + ANSWERING_SECONDS
+        for count, read in enumerate(reads, start=1):
+            if not (read.result.done() or (count <= ANSWERED_AT_ONCE and self._answer_from_caches(read))):
+                self.running[read] = None
+                (keys if read.query is None else queries).append(read)
+            if read.query is not None and count < len(reads) and self._database.clock() >= until:
+                left = reads[count:]
+                break
+        for start in range(0, len(queries), at_once):
+            spawn(self._run_queries(queries[start : start + at_once], spawn))
+        if keys:
+            spawn(self._look_up(deque([keys[start : start + at_once] for start in range(0, len(keys), at_once)])))
+        return left
+
+    def _finish(self, reads: list[PendingRead], outcomes: Sequence[Any]) -> None:
+        """Answer the first reads with their results or errors, and remove them from the list."""
+        for read, outcome in zip(reads, outcomes, strict=False):
+            del self.running[read]
+            if read.result.done():
+                continue
+            if isinstance(outcome, RequestError):
+                read.result.set_exception(outcome)
+            else:
+                read.result.set_result(outcome)
+        del reads[: len(outcomes)]
+
+    # 1. The caches
+
+    def _answer_from_caches(self, read: PendingRead) -> bool:
+        """Answer a read if the caches have all that it needs. The thread finds an error again."""
+        if self.revisions is None:
+            return False
+        try:
+            read.result.set_result(self._cached.value(read.key) if read.query is None else self.read_cached(read.query))
+        except (NotCached, RequestError):
+            return False
+        return True
+
+    def read_cached(self, query: KeyspaceQuery[T], *, is_brief: bool = False) -> T:
+        """Return the result of a query from the caches. Raises `NotCached`. `is_brief`: see `CachedView.begin`."""
+        if self.revisions is None:
+            raise NotCached
+        self._cached.begin(is_brief=is_brief)
+        return query(self._cached, self.revisions)
+
+    def read_now(self, query: KeyspaceQuery[T]) -> T | None:
+        """Return the result of a query that is brief, succeeds, and needs only the caches; else None."""
+        try:
+            return self.read_cached(query, is_brief=True)
+        except (NotCached, RequestError):
+            return None
+
+    # 2. The shared thread
+
+    async def _look_up(self, batches: deque[list[PendingRead]]) -> None:
+        """Look up one batch after another, so that not all values are in memory at the same time."""
+        while batches:
+            reads = batches.popleft()
+            self._finish(reads, await self.get_many([read.key for read in reads]))
+
+    async def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
+        """Return the values of `keys`, in their order, all of one instant; None where there is none."""
+        look_up = _values_at_any_level if self._store is None else values_of
+        return await self._shared_thread.run(look_up, self._database.rocks, keys)
+
+    async def _run_queries(self, reads: list[PendingRead], spawn: Spawn) -> None:
+        while reads:
+            count = len(reads)
+            self._finish(reads, await self.read_brief([read.query for read in reads if read.query is not None]))
+            if len(reads) == count:
+                spawn(self._run_long(reads.pop(0)))
+
+    async def read_brief(self, queries: Sequence[KeyspaceQuery[Any]]) -> list[Any]:
+        """Return the results or errors of the first queries, as many as are brief together, all of one instant."""
+        ranges, rocks = self.ranges, self._database.rocks
+        may_cache = self.revisions is not None and self._store is not None and self._store.is_converted
+        runs: list[Run] | None = [] if may_cache else None
+        reading = ranges.begin()
+        try:
+            return await self._shared_thread.run(_run, rocks, queries, self._counts, _Steps().take, runs)
+        finally:
+            ranges.end(reading, runs or [])
+
+    # 3. The thread for long reads
+
+    async def _run_long(self, read: PendingRead) -> None:
+        assert read.query is not None
+        read.is_long = True
+        with self._database.throttled() as throttle, throttle.hurried():
+            read.result.add_done_callback(lambda _: throttle.abandon())
+
+            def take_steps(_: int) -> None:
+                self._has_progressed = True
+                throttle.step()
+
+            rocks = self._database.rocks
+            self._finish([read], await self._long_thread.run(_run, rocks, [read.query], self._counts, take_steps, None))
+
+    def has_progressed(self) -> bool:
+        """Return whether a long read has taken a step since the last call."""
+        has_progressed, self._has_progressed = self._has_progressed, False
+        return has_progressed
+
+
+class _TooLong(Exception):
+    """A query reads more records than other reads should wait for."""
+
+
+class _Steps:
+    """The steps that are left for brief queries."""
+
+    def __init__(self) -> None:
+        self._left = BRIEF_STEPS
+
+    def take(self, count: int) -> None:
+        self._left -= count
+        if self._left < 0:
+            raise _TooLong
+
+
+def _run(
+    rocks: Rocks,
+    queries: Sequence[KeyspaceQuery[Any]],
+    counts: Counts,
+    take_steps: Callable[[int], None],
+    runs: list[Run] | None,
+) -> list[Any]:
+    """Return the result or the error of each query, up to one that is too long. Blocks."""
+    outcomes: list[Any] = []
+    try:
+        with viewed(rocks) as (records, revisions):
+            view = DiskView(records, counts, take_steps, runs)
+            for query in queries:
+                try:
+                    outcomes.append(query(view, revisions))
+                except RequestError as error:
+                    # Its frames would keep all responses in memory until the next garbage collection.
+                    outcomes.append(error.with_traceback(None))
+    except _TooLong:
+        return outcomes
+    except Abandoned:
+        return [NotApplied(ABANDONED)]
+    except RequestError as error:
+        return [error.with_traceback(None)] * len(queries)
+    return outcomes
+
+
+def _values_at_any_level(rocks: Rocks, keys: Sequence[bytes]) -> list[bytes | None]:
+    """Look up keys in a state that has no revisions, or gets them just now."""
+    *values, position = rocks.get_many([*[USER_PREFIX + key for key in keys], APPLIED_KEY])
+    return values if decode_revisions(position) is None else values_of(rocks, keys)
