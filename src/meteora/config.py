@@ -273,6 +273,8 @@ class NodeConfig:
     """The longest tick. Leases and deadlines are checked at each tick, so a longer heartbeat takes several."""
     peer_routes: tuple[tuple[str, str], ...] = ()
     """Raft addresses of peers, each with the address that this node dials instead: a test's proxy."""
+    has_etcd_flags: bool = False
+    """Whether `meteora etcd` runs the node. It then starts as etcd does: it is ready only once it has a leader."""
     cert_file: Path | None = setting(
         None,
         "--cert-file",

@@ -17,6 +17,7 @@ from meteora.node.cluster.divergence import DivergenceAlarm
 from meteora.node.cluster.leadership import Leadership, LeadershipLog
 from meteora.node.cluster.members import Members
 from meteora.node.cluster.membership import Membership
+from meteora.node.cluster.opening import Opening
 from meteora.node.cluster.releases import FeatureLevel, Releases
 from meteora.node.cluster.removal import OwnRemoval
 from meteora.node.counts import Load, NodeCounts
@@ -116,6 +117,9 @@ class Node:
         )
         self._releases = Releases(settings.node_id, settings.instance_id, settings.release)
         self.feature_level = FeatureLevel(raw, self._state_machine, self._membership, self._releases, settings.release)
+        # Releases up to 0.4.0 mark no new member. A state without the member's own admission is that of one.
+        is_new = settings.note_caught_up is not None or self._membership.is_stranger
+        self.opening = Opening(lifecycle, self.catch_up, is_open=not is_new)
 
     def _build_requests(self) -> None:
         settings = self._settings
@@ -258,6 +262,7 @@ class Node:
                 self._raw.campaign()
         self._upkeep.start(transport)
         self._main_loop.start(transport)
+        self.opening.start(self._settings.note_caught_up)
 
     async def stop(self) -> None:
         """Answer all that waits, and leave no task behind. The caller closes the disk and the transport after this."""

@@ -186,11 +186,20 @@ _log = get_logger("server")
 class Server:
     """A whole node: disk, peers, services."""
 
-    def __init__(self, config: NodeConfig, on_started: Callable[[], None] = lambda: None) -> None:
-        """`on_started` is called when the node serves, and earlier if its peers are slow to admit it."""
+    def __init__(
+        self,
+        config: NodeConfig,
+        on_started: Callable[[], None] = lambda: None,
+        on_ready: Callable[[], None] = lambda: None,
+    ) -> None:
+        """`on_started` is called when the node serves, and earlier if its peers are slow to admit it.
+
+        `on_ready` is called when the node serves; under `meteora etcd`, once it has also caught up with a leader.
+        """
         self._config = config
         self._is_id_given = config.node_id != ANY_NODE_ID
         self._on_started = on_started
+        self._on_ready = on_ready
         self._parts = AsyncExitStack()
         self._health: HealthReporter
         self._directory: DataDirectory
@@ -250,6 +259,7 @@ class Server:
             await self._metrics_server.start()
             self._parts.push_async_callback(self._metrics_server.stop, 0.0)
         self._tell_where()
+        self._run_beside(self._tell_ready())
         self._on_started()
 
     def _tell_where(self) -> None:
@@ -258,8 +268,15 @@ class Server:
         metrics = {"metrics": addresses} if addresses else {}
         cluster = f"{self._cluster.cluster_id:016x}"
         _log.info("serving", kv=config.kv_address, raft=config.raft_address, **metrics, cluster=cluster)
-        if config.name:
-            self._run_beside(report_ready(self.node, member_of(join_request(config, self._identity.instance_id))))
+
+    async def _tell_ready(self) -> None:
+        config = self._config
+        if not config.has_etcd_flags:
+            self._on_ready()
+        if config.name or config.has_etcd_flags:
+            await report_ready(self.node, member_of(join_request(config, self._identity.instance_id)))
+        if config.has_etcd_flags:
+            self._on_ready()
 
     async def _open_tls(self) -> NodeTls:
         tls = await asyncio.to_thread(open_tls, self._config, self._directory.path)
@@ -288,6 +305,7 @@ class Server:
 
     async def _start_node(self, log: RaftLog, state_machine: StateMachine, snapshots: Snapshots) -> None:
         config, identity = self._config, self._identity
+        end_catch_up = partial(asyncio.to_thread, self._directory.end_catch_up)
         settings = NodeSettings(
             node_id=config.node_id,
             instance_id=identity.instance_id,
@@ -297,6 +315,7 @@ class Server:
             heartbeat_ticks=config.timing.heartbeat_ticks,
             snapshot_catchup_entries=config.snapshot_catchup_entries,
             is_founder=self._stored_identity.founder,
+            note_caught_up=end_catch_up if self._directory.is_catching_up else None,
             is_id_given=self._is_id_given,
             lease_reads=config.lease_reads,
             release=OWN_RELEASE,

@@ -100,6 +100,7 @@ async def ensure_member(config: NodeConfig, directory: DataDirectory, dialler: D
     _make_log(config, directory, identity.node_id)
     request = join_request(config, identity.instance_id, needs_announcement=_needs_announcement(config, directory))
     reply = await join(dialler, members, request)
+    directory.begin_catch_up()
     directory.set_cluster(reply.cluster_id, node_id=reply.node_id)
     return True
 

@@ -2,6 +2,7 @@
 
     LOCK                        held while a process uses the directory; says which
     identity                    whose state this is, as JSON with a checksum
+    catching-up                 an empty file: the node has joined, and has never caught up with its cluster
     raft/, kv/                  the log and the state; kv-INDEX/ in place of kv/ once a snapshot was installed
     snapshot-in/, snapshot-out/ a snapshot that is received, and one that was made (see `meteora.state.installation`)
     unfinished-restore/         a directory like this one, as a backup is restored (see `meteora.offline.restore`)
@@ -33,7 +34,7 @@ from meteora.errors import DataDirectoryError
 from meteora.features import ensure_supported
 from meteora.raft.errors import ensure
 from meteora.storage.disk_errors import is_full
-from meteora.storage.durable_files import OWNER_ONLY, make_directory, move, replace_file
+from meteora.storage.durable_files import OWNER_ONLY, make_directory, move, replace_file, sync_directory
 from meteora.storage.modes import close_to_others
 
 FORMAT_VERSION: Final = 3
@@ -45,6 +46,9 @@ FORMAT_WITH_LEVELS: Final = 2
 
 LOCK: Final = "LOCK"
 
+_CATCHING_UP: Final = "catching-up"
+"""A file of its own, because earlier releases reject an unknown field of the identity, and a full disk can delete."""
+
 _ASIDE: Final = "removed-"
 
 UNFINISHED_RESTORE: Final = "unfinished-restore"
@@ -54,7 +58,7 @@ _FROM_OTHERS: Final = re.compile(r"\..*|lost\+found")
 """Names that count as nothing in a directory: hidden files, and those of file systems."""
 
 _MAY_BE_THERE: Final = re.compile(
-    r"\..*|lost\+found|LOCK|identity.*|raft|kv(-[0-9]+)?|snapshot-(in|out)|removed-.*|auto-tls"
+    r"\..*|lost\+found|LOCK|identity.*|catching-up.*|raft|kv(-[0-9]+)?|snapshot-(in|out)|removed-.*|auto-tls"
 )
 """Names that a directory may have before a node takes it: hidden files, those of file systems, and Meteora's own."""
 
@@ -153,6 +157,26 @@ class DataDirectory:
         return self._store(
             replace(identity, cluster_id=cluster_id, founder=founder, node_id=node_id or identity.node_id)
         )
+
+    @property
+    def is_catching_up(self) -> bool:
+        """Whether the node has joined its cluster, and has never caught up with it."""
+        return (self._path / _CATCHING_UP).exists()
+
+    def begin_catch_up(self) -> None:
+        """Note, durably, that the node is a new member. Call this before `set_cluster`."""
+        try:
+            replace_file(self._path / _CATCHING_UP, b"")
+        except OSError as error:
+            raise unusable(self._path, error) from error
+
+    def end_catch_up(self) -> None:
+        """Note, durably, that the new member has caught up."""
+        try:
+            (self._path / _CATCHING_UP).unlink(missing_ok=True)
+            sync_directory(self._path)
+        except OSError as error:
+            raise unusable(self._path, error) from error
 
     def mark_removed(self, peers: Iterable[str]) -> Identity:
         """Note, durably, that the node was removed from its cluster, and the Raft addresses of those who stay."""

@@ -150,6 +150,8 @@ class NodeProcess:
             self._cluster.invariants.fail("a member keeps its identity", f"{machine.name} has {identity}")
         if not identity.cluster_id:
             cluster_id = await (self._join() if joins else self._found())
+            if joins:
+                await guarded(stored.begin_catch_up)
             identity = await guarded(partial(stored.set_cluster, cluster_id, founder=not joins))
         # As `RaftLog.open`. This also fsyncs a rename that a killed process has left.
         await guarded(make_directory, stored.raft_path)
@@ -233,6 +235,7 @@ class NodeProcess:
             watch_progress_seconds=WATCH_PROGRESS_SECONDS,
             release=machine.release,
             is_founder=self._stored.identity is not None and self._stored.identity.founder,
+            note_caught_up=partial(disk.guarded, self._stored.end_catch_up) if self._stored.is_catching_up else None,
             wall_clock=self._cluster.loop.wall_clock,
             history=parse_retention(
                 f"{conditions.history_seconds}s" if conditions.history_seconds else DEFAULT_HISTORY

@@ -67,6 +67,7 @@ def test_without_flags_a_node_has_etcds_defaults() -> None:
         history="until-compact",
         etcd_metrics=True,
         log_format="json",
+        has_etcd_flags=True,
     )
     assert warnings() == []
 

@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
 
 import click
 from click.core import ParameterSource
@@ -87,7 +88,7 @@ def _node_config(translation: Translation) -> NodeConfig:
         if text is not None:
             context.set_parameter_source(setting.field, ParameterSource.COMMANDLINE)
             context.params[setting.field] = _converted(context, options[setting.field], text)
-    return node_config(context)
+    return replace(node_config(context), has_etcd_flags=True)
 
 
 def _converted(context: click.Context, option: click.Parameter, text: str) -> object:

@@ -45,7 +45,7 @@ class Membership:
         """A new object after each change."""
         self.changed_at_index = max(applied_index, 1)
         """The index of the last change, or a later one."""
-        self._raw.set_stranger(is_stranger=self._is_stranger)
+        self._raw.set_stranger(is_stranger=self.is_stranger)
 
     def start(self, transport: Transport) -> None:
         """Connect to the other members."""
@@ -79,7 +79,7 @@ class Membership:
             now = configuration_text(members.configuration)
             _log.info("the membership changed", index=index, members=now)
             self._events.note(f"the membership changed: {in_words(members.configuration)}")
-        self._raw.set_stranger(is_stranger=self._is_stranger)
+        self._raw.set_stranger(is_stranger=self.is_stranger)
         self._connect()
         # A newcomer that catches up may pass the removal of an earlier node with its id.
         if self._is_own(before) and self._node_id not in members.by_id:
@@ -87,7 +87,7 @@ class Membership:
             self._removal.apply()
 
     @property
-    def _is_stranger(self) -> bool:
+    def is_stranger(self) -> bool:
         """Whether the entry that admits this data directory is still to be applied here."""
         was_removed = (self._node_id, self._instance_id) in self.members.removed
         return not was_removed and not self._is_own(self.members.by_id.get(self._node_id))

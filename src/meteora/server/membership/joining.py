@@ -152,11 +152,12 @@ async def keep_address_recorded(node: Node, own: Member, tell: Callable[[], Awai
 
 
 async def report_ready(node: Node, own: Member) -> None:
-    """Log etcd's line for a member that serves: it knows a leader, and has its name and its role on record."""
+    """Log etcd's line for a member that has caught up with a leader, and has its name and its role on record."""
+    has_caught_up = await node.opening.catch_up()
     while True:
         known, stated = node.members.by_id.get(node.node_id), own.at_level(node.feature_level.current)
         is_recorded = known is not None and known.instance_id == own.instance_id and known == known.restated(stated)
-        if known is not None and is_recorded and not known.promote and node.leader_id:
+        if known is not None and is_recorded and not known.promote and has_caught_up and node.opening.is_open:
             break
         await asyncio.sleep(CHECK_READY_SECONDS)
     _log.info("ready to serve client requests", program=f"Meteora {OWN_RELEASE.version}", name=own.name)

@@ -66,7 +66,7 @@ async def _serve(config: NodeConfig, on_started: Callable[[], None]) -> None:
     manager = ServiceManager()
     pings = asyncio.create_task(manager.stay_alive())
     try:
-        while await _serve_once(Server(config, on_started), config, stop, manager):
+        while await _serve_once(Server(config, on_started, lambda: manager.tell(READY)), config, stop, manager):
             pass
     finally:
         pings.cancel()
@@ -84,7 +84,6 @@ async def _serve_once(server: Server, config: NodeConfig, stop: asyncio.Event, m
             return False
         await starting
         configure(config.log_level, config.log_format, server.node.node_id)
-        manager.tell(READY)
         await server.run_until(stopped)
         if stop.is_set():
             manager.tell(STOPPING)

@@ -82,6 +82,8 @@ class Call(Request):
         """Let only a caller pass that is what the method needs. Raises as `Gate.admit`."""
         policy, needs = self._policy, self._needs
         await self.wait_for_wanted_leader()
+        if self.rpc.method not in self._service.while_closed:
+            await policy.node.opening.wait(self.deadline)
         if needs in (Needs.NOTHING, Needs.KEYS):
             return
         if self._service.is_of_users and needs is Needs.LOGIN:

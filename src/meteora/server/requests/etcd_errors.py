@@ -135,6 +135,7 @@ _NOT_APPLIED: Final = {
     "no leader": "no leader",
     "the node is stopping": "no leader",
     "the node has failed": "no leader",
+    "has not caught up": "no leader",
     "in time": "request timed out",
 }
 """etcd's text for a `NotApplied` by a phrase in its message, which may be another node's. Others keep their message."""

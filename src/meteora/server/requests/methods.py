@@ -30,6 +30,8 @@ class Service(NamedTuple):
     methods: Mapping[str, Needs]
     is_of_users: bool = False
     """Whether the node catches up before it takes auth for disabled: it may have yet to hear that it was enabled."""
+    while_closed: frozenset[str] = frozenset()
+    """Methods that a new member serves before it has caught up. They show clients no keys, members or users."""
     with_context: frozenset[str] = frozenset()
     """Methods whose handlers take the host's context and no `Call`: those of other projects, and streams of peers."""
     encoded: frozenset[str] = frozenset()
@@ -43,7 +45,7 @@ class Service(NamedTuple):
 
 
 def _of_others(methods: Mapping[str, Needs]) -> Service:
-    return Service(methods, with_context=frozenset(methods))
+    return Service(methods, while_closed=frozenset(methods), with_context=frozenset(methods))
 
 
 def _of_etcd(
@@ -87,7 +89,8 @@ SERVICES: Final[Mapping[str, Service]] = {
             "NodeStatus": Needs.LOGIN,
             "ChangeConfig": Needs.ROOT,
             "TransferLeadership": Needs.ROOT,
-        }
+        },
+        while_closed=frozenset({"NodeStatus"}),
     ),
     "meteora.auth.AuthService": Service(
         _OF_AUTH,
@@ -109,6 +112,7 @@ SERVICES: Final[Mapping[str, Service]] = {
             # The other members prove themselves. A user could pass by the check of a lease's keys here.
             "Leases": Needs.ROOT,
         },
+        while_closed=frozenset({"Exchange", "SendSnapshot", "Join", "Meet"}),
         with_context=frozenset({"Exchange", "SendSnapshot"}),
     ),
     "etcdserverpb.KV": _of_etcd(

@@ -3,6 +3,7 @@
 Rules:
 
 - A right counts by the state that the request is served from. So a service asks again if `have_users_changed`.
+- A new member judges no caller until it has caught up: its state may be from before auth was enabled.
 - A write is not judged by a state that is known to be old: the node catches up first.
 """
 
@@ -163,7 +164,8 @@ class Request(Record):
         policy = self._policy
         node = policy.node
         if (
-            (needs_leader and (node.staleness.is_behind or not (self._forwards or node.leads)))
+            not node.opening.is_open
+            or (needs_leader and (node.staleness.is_behind or not (self._forwards or node.leads)))
             or (self.wants_leader and not node.leader_id)
             or (policy.users.is_enabled and self.caller() is NOBODY)
         ):
@@ -199,6 +201,7 @@ class Request(Record):
         Raises `Unauthenticated`; `NotApplied` or `Overloaded` if this node has to catch up for it and can't.
         """
         self.is_identified = True
+        await self._policy.node.opening.wait(self.deadline)
         if self._policy.users.is_enabled:
             self._caller = await self._policy.gate.admit(self._credential, self.deadline)
             self.user = self._caller.user

@@ -39,6 +39,12 @@ def no_leader(view: View) -> Iterator[str]:
         yield "No leader is known: a majority of the voters can't be reached, or an election is under way."
 
 
+def closed(view: View) -> Iterator[str]:
+    """Requests to this node wait."""
+    if not view.node.opening.is_open:
+        yield "This node is a new member: it serves no clients until it has caught up."
+
+
 def unreachable_members(view: View) -> Iterator[str]:
     """The cluster goes on, with less to spare."""
     for member, why in sorted(view.unreachable.items()):
@@ -79,6 +85,7 @@ def no_room(view: View) -> Iterator[str]:
 
 ALARMS: Final[Sequence[Callable[[View], Iterator[str]]]] = (
     no_leader,
+    closed,
     unreachable_members,
     differing_states,
     growing_lags,

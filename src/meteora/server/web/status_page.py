@@ -111,6 +111,7 @@ class StatusPage:
 
     def _seen(self, answers: dict[int, NodeStatusReply | None]) -> dict[str, Any]:
         node, status, samples = self._node, self._node.status(), list(self._recent.samples)
+        members = node.members.by_id if node.opening.is_open else {}
         unreachable = {each: why for each, answer in answers.items() if (why := self._why_unreachable(each, answer))}
         return {
             "now": time.time(),
@@ -122,8 +123,7 @@ class StatusPage:
             "alarms": alarms(View(node=node, unreachable=unreachable, samples=samples)),
             "store": self._store(),
             "members": [
-                self._member(each, member, answers.get(each), unreachable)
-                for each, member in sorted(node.members.by_id.items())
+                self._member(each, member, answers.get(each), unreachable) for each, member in sorted(members.items())
             ],
             "sample_seconds": SAMPLE_SECONDS,
             "samples": [_sample_row(each) for each in samples],

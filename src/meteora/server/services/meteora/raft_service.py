@@ -48,9 +48,10 @@ class RaftService:
         request: common_pb2.Null,  # noqa: ARG002  the servicer's signature
         call: Call,  # noqa: ARG002  likewise
     ) -> raft_pb2.NodeStatusReply:
-        """Where this node stands."""
+        """Where this node stands. A new member names no members until it has caught up."""
         status, usage = self._node.status(), self._node.disk_space.usage
         addresses = self._replies.status().address_map
+        members = self._node.members.by_id if self._node.opening.is_open else {}
         return raft_pb2.NodeStatusReply(
             cluster_id=self._cluster.cluster_id,
             node_id=status.node_id,
@@ -68,7 +69,7 @@ class RaftService:
                     instance_id=member.instance_id,
                     name=member.name,
                 )
-                for each, member in sorted(self._node.members.by_id.items())
+                for each, member in sorted(members.items())
             ],
             version=meteora.__version__,
             differing=sorted(self._node.divergence.differing),
