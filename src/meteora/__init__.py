@@ -2,6 +2,8 @@
 
 Programs use it by `Client`, or by `AsyncClient` on asyncio. More of the client's names are in `meteora.client`.
 `Node` starts a node as a child process.
+
+PYTEST_DONT_REWRITE: without this word, pytest warns if a program has imported the package of a plugin before it.
 """
 
 from typing import TYPE_CHECKING

@@ -1,6 +1,8 @@
 """Fixtures for the tests of programs that use Meteora.
 
 Rule: pytest loads this module in every run, so it imports nothing of Meteora until a test uses a fixture.
+
+PYTEST_DONT_REWRITE: a program may have imported it before pytest does.
 """
 
 import os
@@ -10,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 import pytest
 
 if TYPE_CHECKING:
-    from meteora.client import Client
+    from meteora.client import AsyncClient, Client
     from meteora.embedded.cluster import Cluster
     from meteora.embedded.scratch import ScratchNode
 
@@ -27,6 +29,24 @@ def _meteora_scratch_node() -> Iterator["ScratchNode"]:
     scratch.close()
 
 
+@pytest.fixture(scope="session")
+def meteora_endpoint(_meteora_scratch_node: "ScratchNode") -> Iterator[str]:
+    """Yield the address of the node that serves all tests of a process. `METEORA_ENDPOINTS` names it from now on."""
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        _set_endpoints(monkeypatch, _meteora_scratch_node.node.endpoint)
+        yield _meteora_scratch_node.node.endpoint
+
+
+@pytest.fixture(scope="session")
+def meteora_session_client(meteora_endpoint: str) -> Iterator["Client"]:
+    """Yield one client of that node for all tests. This fixture removes no key."""
+    from meteora.client import Client  # noqa: PLC0415  see above
+    from meteora.embedded.cluster import TIMEOUT_SECONDS  # noqa: PLC0415  see above
+
+    with Client(meteora_endpoint, timeout_seconds=TIMEOUT_SECONDS) as client:
+        yield client
+
+
 @pytest.fixture
 def meteora_client(
     _meteora_scratch_node: "ScratchNode", request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
@@ -34,12 +54,27 @@ def meteora_client(
     """Yield a client of an empty store, which `METEORA_ENDPOINTS` names. One node serves all tests of a process."""
     from meteora.embedded.cluster import TIMEOUT_SECONDS  # noqa: PLC0415  see above
 
-    node = _meteora_scratch_node.emptied()
+    _meteora_scratch_node.empty()
+    node = _meteora_scratch_node.node
     _set_endpoints(monkeypatch, node.endpoint)
     earlier_bytes = node.log_file.stat().st_size
     with node.client(timeout_seconds=TIMEOUT_SECONDS) as client:
         yield client
     _report(request, "meteora node", node.log_file.read_bytes()[earlier_bytes:])
+
+
+@pytest.fixture
+def meteora_async_client(meteora_client: "Client", _meteora_scratch_node: "ScratchNode") -> Iterator["AsyncClient"]:  # noqa: ARG001  it empties the store
+    """Yield an asyncio client of an empty store. It works on any event loop, and so with any plugin for asyncio."""
+    import asyncio  # noqa: PLC0415  see above
+
+    from meteora.embedded.cluster import TIMEOUT_SECONDS  # noqa: PLC0415  see above
+
+    client = _meteora_scratch_node.node.async_client(timeout_seconds=TIMEOUT_SECONDS)
+    yield client
+    # With a factory, the runner leaves the current loop of such a plugin alone.
+    with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
+        runner.run(client.close())
 
 
 @pytest.fixture

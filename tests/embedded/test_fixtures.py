@@ -53,6 +53,59 @@ def test_each_test_begins_empty_and_a_failure_shows_logs(tmp_path):
     assert list((tmp_path / "temporary").iterdir()) == []
 
 
+SESSION_TESTS = """
+import asyncio, functools, os, meteora, pytest
+
+@functools.cache
+def store():
+    return meteora.Client.from_env(timeout_seconds=60)
+
+@pytest.fixture(scope="session")
+def application(meteora_endpoint, meteora_session_client):
+    assert os.environ["METEORA_ENDPOINTS"] == meteora_endpoint
+    meteora_session_client.put("seed", "1")
+    return store()
+
+def test_session_fixtures_keep_keys(application):
+    assert application.get("seed") == b"1"
+
+revisions = []
+
+@pytest.mark.parametrize("number", range(3))
+def test_one_node_serves_all(meteora_client, application, number):
+    assert meteora_client.entries("") == []
+    revisions.append(application.put("a", "1"))
+    assert revisions == sorted(set(revisions))
+
+def test_asyncio_client_finds_an_empty_store(meteora_async_client):
+    assert asyncio.run(meteora_async_client.entries("")) == []
+
+def test_forces_another_node(meteora_client):
+    meteora_client.add_user("ann", "password")
+
+def test_endpoint_has_stayed(meteora_client, meteora_session_client, application):
+    assert meteora_client.users() == ()
+    application.put("b", "2")
+    assert meteora_client.get("b") == meteora_session_client.get("b") == b"2"
+"""
+
+
+def test_clients_of_a_session_outlast_the_tests(tmp_path):
+    (tmp_path / "test_program.py").write_text(SESSION_TESTS)
+    command = [sys.executable, "-m", "pytest", "-p", "meteora.pytest_plugin"]
+    run = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert " 7 passed" in run.stdout, run.stdout
+
+
+def test_pytest_does_not_warn_after_an_import(tmp_path):
+    (tmp_path / "test_other.py").write_text("def test_nothing():\n    pass\n")
+    # For an installed wheel, pytest marks the whole package.
+    (tmp_path / "conftest.py").write_text("import pytest\npytest.register_assert_rewrite('meteora')\n")
+    source = "import sys, meteora.pytest_plugin, pytest; sys.exit(pytest.main(['-W', 'error']))"
+    run = subprocess.run([sys.executable, "-c", source], cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert run.returncode == 0, run.stdout + run.stderr
+
+
 def test_example_passes_its_own_tests(tmp_path):
     example = shutil.copytree(ROOT / "examples" / "bank", tmp_path / "bank")
     command = [sys.executable, "-m", "pytest", "-p", "meteora.pytest_plugin", "-W", "error"]

@@ -2,38 +2,44 @@
 
 from contextlib import suppress
 
+from meteora.client import LeaseLost
 from meteora.embedded.cluster import TIMEOUT_SECONDS
 from meteora.embedded.node import Node
+from meteora.embedded.process import ReservedPorts
 from meteora.errors import MeteoraError
 
 
 class ScratchNode:
-    """A node that starts at its first use."""
+    """A node that keeps its endpoint, even if another node replaces it."""
 
     def __init__(self) -> None:
-        self._node: Node | None = None
+        self._ports = ReservedPorts()
+        self._kv_port = self._ports.reserve()
+        self.node = Node(kv_port=self._kv_port)
 
-    def emptied(self) -> Node:
-        """Return a node without keys, leases, users and roles. Emptying is much faster than starting another one."""
-        if self._node is None or not _empty(self._node):
-            self.close()
-            self._node = Node()
-        return self._node
+    def empty(self) -> None:
+        """Leave the node without keys, leases, users and roles. Emptying is much faster than starting another one."""
+        if not _empty(self.node):
+            self.node.close()
+            self.node = Node(kv_port=self._kv_port)
 
     def close(self) -> None:
         """Stop the node."""
-        node, self._node = self._node, None
-        if node is not None:
-            node.close()
+        self.node.close()
+        self._ports.close()
 
 
 def _empty(node: Node) -> bool:
     """Remove all leases and keys. Return False if a test has left the node with users, other members, or broken."""
-    with suppress(MeteoraError), node.client(timeout_seconds=TIMEOUT_SECONDS) as client:
-        if len(client.status().members) > 1 or client.users() or client.roles():
+    # A node that has failed is not restarted. A node whose replacement has failed is closed.
+    with suppress(MeteoraError, RuntimeError), node.client(timeout_seconds=TIMEOUT_SECONDS) as client:
+        # The role root always exists.
+        if len(client.status().members) > 1 or client.users() or set(client.roles()) - {"root"}:
             return False
         for lease in client.leases():
-            client.revoke_lease(lease.lease_id)
+            # The lease may have expired since it was listed.
+            with suppress(LeaseLost):
+                client.revoke_lease(lease.lease_id)
         client.delete_prefix("")
         return True
     return False
