@@ -267,6 +267,17 @@ with client.{context} as held:
     assert run_apart(program, endpoints).startswith(message)
 
 
+def test_timers_run_while_the_clock_is_frozen(endpoints):
+    program = """
+with client.lock("frozen/lock", ttl_seconds=600), client.shared("frozen/state/") as shared:
+    client.put("frozen/other", "")
+    print(shared.run(dict))
+    with client.watch("frozen/quiet", wait_seconds=0.01) as changes:
+        print(list(changes))
+"""
+    assert run_apart(program, endpoints, first="import time; time.monotonic = lambda: 1.0") == "{}\n[]\n"
+
+
 def test_lock_is_not_held_after_its_block(client):
     with client.lock("locks/a") as lock:
         lock.check()

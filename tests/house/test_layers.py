@@ -43,7 +43,7 @@ ROOMS: dict[str, set[str]] = {
     "client": {"clocks", "http2", "pb", "pem", "rpc.client.call", "rpc.wire", "text_files", "tls"},
     "migrate": {"client", "pb", "rpc.client.call", "rpc.wire", "http2"},
     "cli": {"client", "migrate", "offline", "server", "settings", "text_files"},
-    "embedded": {"client", "settings", "storage.durable_files"},
+    "embedded": {"client", "clocks", "settings", "storage.durable_files"},
     "pytest_plugin": {"client", "embedded"},
     "__main__": {"cli"},
     "observability": set(),

@@ -11,6 +11,8 @@ from contextlib import nullcontext
 from pathlib import Path
 from typing import Any, Final, Self
 
+from meteora.clocks import monotonic
+
 LOOPBACK: Final = "127.0.0.1"
 
 START: Final = (sys.executable, "-m", "meteora", "start")
@@ -83,10 +85,10 @@ def stop_all(processes: Iterable[Process]) -> None:
     running = [each for each in processes if each.is_running]
     for each in running:
         each.process.terminate()
-    deadline = time.monotonic() + STOP_SECONDS
+    deadline = monotonic() + STOP_SECONDS
     for each in running:
         try:
-            each.wait(max(deadline - time.monotonic(), 0))
+            each.wait(max(deadline - monotonic(), 0))
         except subprocess.TimeoutExpired:
             each.kill()
 
@@ -129,9 +131,9 @@ class ReservedPorts:
 
 def wait_until(condition: Callable[[], object], what: str, timeout_seconds: float) -> float:
     """Poll until `condition` holds, and return the seconds that this took. Raise `TimeoutError` with `what`."""
-    began_at = time.monotonic()
+    began_at = monotonic()
     while not condition():
-        if time.monotonic() - began_at > timeout_seconds:
+        if monotonic() - began_at > timeout_seconds:
             raise TimeoutError(f"not within {timeout_seconds:g} s: {what}")
         time.sleep(POLL_SECONDS)
-    return time.monotonic() - began_at
+    return monotonic() - began_at

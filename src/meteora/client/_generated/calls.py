@@ -6,7 +6,6 @@ This file contains only code that waits.
 """
 
 import random
-import time
 from collections.abc import Callable, Generator, Sequence
 from contextlib import closing
 from dataclasses import replace
@@ -47,7 +46,7 @@ from meteora.client.core.routing import Routes
 from meteora.client.net.blocking_pool import BlockingPool
 from meteora.client.reading import SerializableRead, serializable_read, value_of
 from meteora.client.tls import Target
-from meteora.clocks import seconds_awake_or_not
+from meteora.clocks import monotonic, seconds_awake_or_not
 from meteora.http2 import Header
 from meteora.pb import common_pb2, kv_pb2, raft_pb2
 
@@ -55,7 +54,7 @@ from meteora.pb import common_pb2, kv_pb2, raft_pb2
 class Calls:
     """Makes the requests of one client. Raises `RequestError`."""
 
-    clock = staticmethod(time.monotonic)
+    clock = staticmethod(monotonic)
     """Seconds by a clock that only goes ahead."""
     lease_clock = staticmethod(seconds_awake_or_not)
     """Seconds by a clock that goes on while this machine sleeps, as the cluster's time for a lease does."""

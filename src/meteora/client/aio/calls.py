@@ -5,7 +5,6 @@ The blocking twin is generated from this file, so it contains only code that wai
 """
 
 import random
-import time
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import replace
@@ -36,7 +35,7 @@ from meteora.client.core.routing import Routes
 from meteora.client.net.async_pool import AsyncPool
 from meteora.client.reading import SerializableRead, serializable_read, value_of
 from meteora.client.tls import Target
-from meteora.clocks import seconds_awake_or_not
+from meteora.clocks import monotonic, seconds_awake_or_not
 from meteora.http2 import Header
 from meteora.pb import common_pb2, kv_pb2, raft_pb2
 
@@ -44,7 +43,7 @@ from meteora.pb import common_pb2, kv_pb2, raft_pb2
 class AsyncCalls:
     """Makes the requests of one client. Raises `RequestError`."""
 
-    clock = staticmethod(time.monotonic)
+    clock = staticmethod(monotonic)
     """Seconds by a clock that only goes ahead."""
     lease_clock = staticmethod(seconds_awake_or_not)
     """Seconds by a clock that goes on while this machine sleeps, as the cluster's time for a lease does."""

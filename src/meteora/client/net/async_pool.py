@@ -9,7 +9,6 @@ import socket
 from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
-from time import monotonic
 from typing import Any, Final
 from weakref import WeakValueDictionary
 
@@ -26,6 +25,7 @@ from meteora.client.net.connection import KEEPALIVE_SECONDS, NodeConnection
 from meteora.client.net.dialling import DIAL_SECONDS, connected_socket, in_thread
 from meteora.client.recipes.lock_names import LockNames
 from meteora.client.tls import Target
+from meteora.clocks import monotonic
 from meteora.http2 import Header, StreamEnded
 from meteora.http2.dialling import connect_protocol
 from meteora.http2.headers import encode_headers

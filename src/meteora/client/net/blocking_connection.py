@@ -21,11 +21,11 @@ from collections import deque
 from collections.abc import Callable, Generator
 from contextlib import suppress
 from functools import partial
-from time import monotonic
 from typing import Any, Final, TypeVar, cast
 
 from meteora.client.net.connection import KEEPALIVE_SECONDS, NodeConnection
 from meteora.client.net.dialling import Selector
+from meteora.clocks import monotonic
 from meteora.http2 import StreamEnded
 from meteora.rpc.client.call import Call
 from meteora.rpc.wire.status import CallFailed

@@ -5,7 +5,6 @@ import time
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
-from time import monotonic
 from weakref import WeakValueDictionary
 
 from meteora.addresses import parse_address
@@ -18,6 +17,7 @@ from meteora.client.core.threads import Flag
 from meteora.client.net.blocking_connection import BlockingConnection
 from meteora.client.net.dialling import DIAL_SECONDS, connected_socket, in_thread, with_tls
 from meteora.client.tls import Target
+from meteora.clocks import monotonic
 from meteora.http2 import Header, StreamEnded
 from meteora.http2.dialling import ATTEMPT_DELAY_SECONDS
 from meteora.http2.headers import encode_headers

@@ -2,9 +2,9 @@
 
 import asyncio
 import ssl
-from time import monotonic
 from typing import Final
 
+from meteora.clocks import monotonic
 from meteora.http2 import ClientConnection
 from meteora.http2.frames import PING, ErrorCode, frame
 from meteora.http2.header_decoder import HeaderDecoder

@@ -12,11 +12,11 @@ import selectors
 import socket
 import ssl
 import threading
-import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, InvalidStateError
 from typing import Any, Final, TypeVar
 
+from meteora.clocks import monotonic
 from meteora.http2.dialling import ATTEMPT_DELAY_SECONDS, Address, cause_of, in_turns
 
 T = TypeVar("T")
@@ -78,10 +78,10 @@ def connected_socket(host: str, port: int, is_given_up: Callable[[], bool]) -> s
 def _first_to_connect(addresses: Sequence[Address], is_given_up: Callable[[], bool]) -> socket.socket:
     waiting = list(addresses)
     failures: list[OSError] = []
-    end_seconds = time.monotonic() + DIAL_SECONDS + ATTEMPT_DELAY_SECONDS * len(addresses)
+    end_seconds = monotonic() + DIAL_SECONDS + ATTEMPT_DELAY_SECONDS * len(addresses)
     with Selector() as attempts:
         try:
-            while (waiting or attempts.get_map()) and time.monotonic() < end_seconds and not is_given_up():
+            while (waiting or attempts.get_map()) and monotonic() < end_seconds and not is_given_up():
                 if waiting:
                     _begin(*waiting.pop(0), attempts, failures)
                 for key, _ in attempts.select(ATTEMPT_DELAY_SECONDS) if attempts.get_map() else ():
@@ -116,9 +116,9 @@ def with_tls(
 ) -> ssl.SSLSocket:
     """Return `sock` with TLS on it, after the handshake. Raises `OSError`, of which `ssl.SSLError` is one."""
     tls = context.wrap_socket(sock, server_hostname=server_name, do_handshake_on_connect=False)
-    end_seconds = time.monotonic() + DIAL_SECONDS
+    end_seconds = monotonic() + DIAL_SECONDS
     try:
-        while time.monotonic() < end_seconds and not is_given_up():
+        while monotonic() < end_seconds and not is_given_up():
             try:
                 tls.do_handshake()
             except ssl.SSLWantReadError:

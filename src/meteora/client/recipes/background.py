@@ -21,6 +21,7 @@ from meteora.client.core.outcome import CLIENT_CLOSED
 from meteora.client.core.processes import Home, PerProcess
 from meteora.client.core.threads import Flag, start_thread
 from meteora.client.errors import LeaseLost, with_unknown
+from meteora.clocks import monotonic
 from meteora.errors import NotApplied, OutcomeUnknown
 
 T = TypeVar("T")
@@ -32,6 +33,14 @@ END_SECONDS: Final = 5.0
 
 class _BlockFailed(Exception):
     """An error has ended the block. The thread of the block raises it, and the loop needs not know which it was."""
+
+
+class _EventLoop(asyncio.SelectorEventLoop):
+    """An event loop whose timers run while a test freezes the program's clock."""
+
+    def time(self) -> float:
+        """Return the seconds of the system's clock."""
+        return monotonic()
 
 
 class _Loop:
@@ -64,7 +73,7 @@ class _Loop:
         loop = None
         try:
             # The program's own kind of loop, such as uvloop, may not work with gevent.
-            with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
+            with asyncio.Runner(loop_factory=_EventLoop) as runner:
                 loop = runner.get_loop()
                 runner.run(self._serve(loop, started))
         except Exception as error:  # noqa: BLE001  `start` raises it

@@ -8,7 +8,6 @@ import threading
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import AbstractContextManager, suppress
 from functools import cached_property, partial
-from time import monotonic
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
 from meteora.client._generated.calls import Calls
@@ -28,6 +27,7 @@ from meteora.client.recipes.shared import AsyncShared, sharing
 from meteora.client.recipes.shared_calls import Call
 from meteora.client.recipes.shared_state import SharedMapping, Snapshot
 from meteora.client.recipes.watch import ChangeStream, watching
+from meteora.clocks import monotonic
 from meteora.errors import NotApplied
 
 
