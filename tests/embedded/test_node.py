@@ -5,13 +5,14 @@ import os
 import shutil
 import signal
 import socket
+import sys
 
 import pytest
 
 from meteora import Node
 from meteora.client import TlsConfig
 from meteora.embedded.process import wait_until
-from meteora.errors import AddressInUse, ConfigurationError, DataDirectoryError, JoinRefused, MeteoraError
+from meteora.errors import AddressInUse, ConfigurationError, DataDirectoryError, JoinRefused, MeteoraError, StartupError
 from tests.embedded.waiting import PATIENT_SECONDS, is_alive, state_of, wait_for_end
 
 pytestmark = pytest.mark.usefixtures("no_leaks")
@@ -149,6 +150,32 @@ def test_lingering_node_is_reused_unless_settings_differ(tmp_path):
     with Node(tmp_path, lease_reads=True, linger_seconds=0, **ANY_PORTS) as node:
         assert node.pid != pid
         assert client_of(node).get("key") == b"value"
+
+
+def test_only_an_unused_node_gives_up_its_ports(tmp_path, free_port):
+    ports = {"kv_port": free_port(), "raft_port": 0}
+    with Node(tmp_path / "first", linger_seconds=10 * PATIENT_SECONDS, **ports) as node:
+        pid = node.pid
+        with pytest.raises(AddressInUse):
+            Node(tmp_path / "second", **ports)
+        client_of(node).put("key", "value")
+    with Node(tmp_path / "second", linger_seconds=0, **ports) as node:
+        assert client_of(node).get("key") is None
+    wait_for_end(pid)
+
+
+@pytest.mark.parametrize("executable", ["/bin/false", "", None])
+def test_node_starts_in_a_server_that_embeds_python(monkeypatch, executable):
+    monkeypatch.setattr(sys, "executable", executable)
+    with Node() as node:
+        assert client_of(node).get("key") is None
+
+
+def test_server_without_a_python_is_refused(monkeypatch, tmp_path):
+    for name in ("executable", "exec_prefix", "base_exec_prefix"):
+        monkeypatch.setattr(sys, name, str(tmp_path / "uwsgi"))
+    with pytest.raises(StartupError, match=r"is no Python.*set sys\.executable"):
+        Node()
 
 
 def test_node_ends_when_its_directory_is_removed(tmp_path):

@@ -89,6 +89,7 @@ LIBRARIES: dict[str, set[str]] = {
         "migrate",
         "node",
         "offline",
+        "pytest_plugin",
         "rpc",
         "server",
         "storage",

@@ -24,6 +24,7 @@ from meteora.cli.origins import config_file
 from meteora.cli.start import serve, start
 from meteora.config import SETTINGS, NodeConfig
 from meteora.embedded.directory import Directory
+from meteora.embedded.lingering import PortRequests, ask_for_ports
 from meteora.embedded.process import LOOPBACK, STOP_SECONDS
 from meteora.errors import ConfigurationError, DataDirectoryError, MeteoraError
 from meteora.settings import Flag
@@ -47,12 +48,14 @@ class Child:
         self._monitor = threading.Thread(target=self._stop_when_unused, name="users", daemon=True)
         self._used_at = time.monotonic()
         self._is_unused = False
+        self._port_requests: PortRequests
 
     def run(self) -> int:
         """Run the node. Return the exit status."""
         directory, is_removed = self._directory, False
         try:
             config = self._config()
+            ask_for_ports(_ports_of(config), STOP_SECONDS + 5)
             serve(config, on_started=lambda: self._report_start(config))
             identity = read_identity(directory.data_directory)
             if identity is not None and identity.removed:
@@ -94,6 +97,7 @@ class Child:
     def _report_start(self, config: NodeConfig) -> None:
         if self._monitor.ident is not None:
             return
+        self._port_requests = PortRequests(_ports_of(config))
         scheme = "https://" if config.client_urls[0].is_tls else ""
         endpoint = f"{scheme}{reachable_endpoint(config.kv_address, f'{LOOPBACK}:1')}"
         self._directory.write(self._order, pid=os.getpid(), endpoint=endpoint, raft_address=config.raft_address)
@@ -123,9 +127,12 @@ class Child:
             return
         # A process that waits for this node to stop holds the gate, so the check must not wait for the gate.
         with directory.gate(timeout_seconds=0):
+            # A user that has left before a request must not count, so the requests come first.
+            is_asked = self._port_requests.receive()
             if directory.has_users():
                 self._used_at = time.monotonic()
-            elif time.monotonic() - self._used_at >= self._order.linger_seconds:
+                self._port_requests.refuse()
+            elif is_asked or time.monotonic() - self._used_at >= self._order.linger_seconds:
                 self._is_unused = True
                 directory.write(directory.read(), is_stopping=True)
 
@@ -134,6 +141,11 @@ class Child:
         if log.stat().st_size > MAX_LOG_BYTES:
             shutil.copyfile(log, log.with_suffix(".1"))
             os.truncate(log, 0)
+
+
+def _ports_of(config: NodeConfig) -> set[int]:
+    listeners = (*config.client_listeners, *config.peer_listeners, *config.metrics_listeners)
+    return {each.address.port for each in listeners} - {0}
 
 
 if __name__ == "__main__":

@@ -156,7 +156,7 @@ class Claim:
         directory.write(order)
         # -P: a file in the working directory must not replace a module. In a process group of its own, the node misses
         # the program's Ctrl-C, and the system resumes it if it is paused when the program ends.
-        command = [sys.executable, "-P", "-m", "meteora.embedded", str(directory.data_directory), str(gate)]
+        command = [_python(), "-P", "-m", "meteora.embedded", str(directory.data_directory), str(gate)]
         child = self.child = Process(command, directory.log, _environment(), pass_fds=[gate], process_group=0).start()
         try:
             wait_until(lambda: directory.read().pid or not child.is_running, "the node has started", START_SECONDS)
@@ -181,6 +181,21 @@ class Claim:
         except OSError as error:
             path = self.directory.data_directory
             raise DataDirectoryError(f"no node can be started in data directory {path}: {error}") from error
+
+
+def _python() -> str:
+    """Return this program's Python. A server that embeds Python, such as uWSGI, names itself in `sys.executable`."""
+    if "python" in Path(sys.executable or "").name.lower():
+        return sys.executable
+    name = f"python{sysconfig.get_python_version()}"
+    folders = [str(Path(prefix, "bin")) for prefix in dict.fromkeys((sys.exec_prefix, sys.base_exec_prefix))]
+    found = shutil.which(name, path=os.pathsep.join(folders))
+    if found is None:
+        raise StartupError(
+            f"{sys.executable!r} is no Python, and {name} is not in {' or '.join(folders)}: set sys.executable to the "
+            "Python that has Meteora installed"
+        )
+    return found
 
 
 def _environment() -> dict[str, str]:
