@@ -21,6 +21,7 @@ from tests.client.conftest import PATIENT_SECONDS
 from tests.server.served import served_cluster, wait_until
 
 LONG = b"x" * 3_000
+ODD_KEYS = [b"\n", rb"\n", b"\x85", rb"\x85", "\x85".encode(), b"a", b"a ", b"\x1b[2J", "\x7f\x9b\u202e".encode()]
 CLOCK_NOISE = timedelta(seconds=0.1)
 
 
@@ -262,6 +263,27 @@ def test_undo_beyond_its_limit_names_export(client, monkeypatch, limit, value):
     for asked in ({"revision": revision + 1}, {"prefix": "", "to": revision}):
         with pytest.raises(InvalidRequest, match=f"meteora export --revision {revision} "):
             client.plan_undo(**asked)
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "get --prefix odd/",
+        "history --prefix odd/",
+        "history --prefix odd/ -o json",
+        "undo {revision} --dry-run",
+        "du odd/",
+        "export --prefix odd/",
+    ],
+)
+def test_command_prints_odd_keys_apart_and_without_controls(client, run, command):
+    client.compact(client.put("before", ""))
+    revision = client.transaction(*(Put(b"odd/" + key, "") for key in ODD_KEYS))
+    status, out, _ = run(*command.format(revision=revision).split())
+    lines = [line for line in out.split("\n") if "odd/" in line or "key_base64" in line]
+    assert status == 0
+    assert all(map(str.isprintable, lines))
+    assert len({tuple(line.split()) for line in lines}) == len(ODD_KEYS)
 
 
 def test_undo_beyond_its_limit_holds_few_keys(client, monkeypatch):

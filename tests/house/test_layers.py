@@ -6,7 +6,18 @@ import pytest
 
 from tests.house.source import Import, all_imports, imports_in, module_name, room, sources
 
-EVERYWHERE = {"", "__version__", "addresses", "config", "durations", "errors", "features", "observability", "retention"}
+EVERYWHERE = {
+    "",
+    "__version__",
+    "addresses",
+    "config",
+    "durations",
+    "errors",
+    "escapes",
+    "features",
+    "observability",
+    "retention",
+}
 """Packages that all others but the core may import."""
 
 ROOMS: dict[str, set[str]] = {
@@ -53,6 +64,7 @@ ROOMS: dict[str, set[str]] = {
     "descriptors": set(),
     "durations": set(),
     "errors": set(),
+    "escapes": set(),
     "features": set(),
     "pem": {"text_files"},
     "retention": set(),

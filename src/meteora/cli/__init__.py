@@ -150,4 +150,5 @@ def run(arguments: Sequence[str]) -> int:
 
 def _report(message: str) -> None:
     """Write an error to stderr, in one line whatever it contains."""
-    click.echo(f"meteora: error: {printable(' '.join(message.split()))}", err=True)
+    line = " ".join(filter(None, map(str.strip, message.split("\n"))))
+    click.echo(f"meteora: error: {printable(line)}", err=True)

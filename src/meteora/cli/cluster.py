@@ -9,8 +9,9 @@ from meteora.cli.connection import with_client
 from meteora.cli.error_messages import RECOVERY_ADVICE
 from meteora.cli.exit_status import SUCCESS, UNAVAILABLE
 from meteora.cli.help_text import examples
-from meteora.cli.output import table, write_line
+from meteora.cli.output import table, write_line, write_lines
 from meteora.cli.parameters import TEXT, node_id
+from meteora.errors import printable
 
 if TYPE_CHECKING:
     from meteora.client import Client, ClusterStatus, MemberStatus
@@ -36,7 +37,7 @@ def status(client: "Client", output_format: str) -> int:
     3 if no node answers, no leader is known, or the endpoints belong to different clusters.
     """
     cluster = client.status()
-    write_line(as_table(cluster) if output_format == "table" else json.dumps(as_json(cluster), indent=2))
+    write_lines(as_table(cluster) if output_format == "table" else json.dumps(as_json(cluster), indent=2))
     return SUCCESS if cluster.leader_id is not None and not cluster.foreign_endpoints else UNAVAILABLE
 
 
@@ -96,7 +97,7 @@ def as_table(cluster: "ClusterStatus") -> str:
     if any(member.name for member in cluster.members):
         names = ("NAME", *(member.name or "-" for member in cluster.members))
         rows = [(row[0], name, *row[1:]) for row, name in zip(rows, names, strict=True)]
-    lines = [table(rows)]
+    lines = []
     if cluster.leader_id is None:
         lines.append(f"No leader is known: nothing can be read or written. {RECOVERY_ADVICE}.")
     elif any(member.node_id == cluster.leader_id and member.progress is None for member in cluster.members):
@@ -111,7 +112,7 @@ def as_table(cluster: "ClusterStatus") -> str:
         if member.progress is not None
         for other in member.progress.differing
     )
-    return "\n".join(lines)
+    return "\n".join([table(rows), *map(printable, lines)])
 
 
 def _row(member: "MemberStatus") -> tuple[str, ...]:

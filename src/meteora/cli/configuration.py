@@ -19,7 +19,7 @@ from meteora.cli.node_options import (
 )
 from meteora.cli.node_settings import problems_of
 from meteora.cli.origins import config_file, origin, placed
-from meteora.cli.output import warn
+from meteora.cli.output import table, warn, write_line
 from meteora.cli.start import start
 from meteora.config import ANY_NODE_ID, SETTINGS, NodeConfig
 from meteora.errors import ConfigurationError, printable
@@ -50,7 +50,7 @@ def check(context: click.Context) -> int:
     if problems:
         return USAGE
     file = config_file(context)
-    click.echo(f"{file.path if file else 'The configuration'} is fine.")
+    write_line(f"{file.path if file else 'The configuration'} is fine.")
     return SUCCESS
 
 
@@ -108,8 +108,7 @@ def _value(config: NodeConfig, setting: Setting) -> Any:
 def _as_text(context: click.Context, config: NodeConfig) -> str:
     rows = [("SETTING", "VALUE", "FROM")]
     rows += [(each.key, _in_words(each, _value(config, each)), origin(context, each)) for each in SETTINGS]
-    widths = [max(len(row[column]) for row in rows) for column in range(2)]
-    return "\n".join(f"{key:{widths[0]}}  {value:{widths[1]}}  {origin}" for key, value, origin in rows)
+    return table(rows)
 
 
 def _in_words(setting: Setting, value: Any) -> str:
@@ -118,9 +117,7 @@ def _in_words(setting: Setting, value: Any) -> str:
     if setting.is_secret:
         return _SECRET
     plain = as_plain(value)
-    text = ", ".join(plain) if isinstance(plain, list) else plain if isinstance(plain, str) else json.dumps(plain)
-    # Text that isn't UTF-8 can't be printed, and each setting must stay in its line.
-    return _in_one_line(text)
+    return ", ".join(plain) if isinstance(plain, list) else plain if isinstance(plain, str) else json.dumps(plain)
 
 
 def _as_json(context: click.Context, config: NodeConfig) -> str:
@@ -138,7 +135,7 @@ def _as_toml(context: click.Context, config: NodeConfig) -> str:
 
 
 def _toml_line(setting: Setting, value: Any, origin: str) -> str:
-    comment = "" if origin == "default" else f"  # {_in_one_line(origin)}"
+    comment = "" if origin == "default" else f"  # {printable(origin)}"
     if value is None:
         return f"# {setting.key} is not set"
     if setting.is_secret:
@@ -148,12 +145,8 @@ def _toml_line(setting: Setting, value: Any, origin: str) -> str:
         text.encode()
     except UnicodeEncodeError:
         raise ConfigurationError(f"{setting.key} can't be written as TOML: it is not UTF-8") from None
-    return f"{setting.key} = {text}{comment}"
-
-
-def _in_one_line(text: str) -> str:
-    """Return the text with all unprintable characters escaped, among them line ends."""
-    return "".join(each if each.isprintable() else json.dumps(each)[1:-1] for each in text)
+    escaped = "".join(each if each.isprintable() else rf"\U{ord(each):08x}" for each in text)
+    return f"{setting.key} = {escaped}{comment}"
 
 
 _FORMATS: Final[dict[str, Callable[[click.Context, NodeConfig], str]]] = {

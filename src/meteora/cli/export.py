@@ -19,9 +19,10 @@ from meteora.cli.help_text import examples
 from meteora.cli.history import with_moment
 from meteora.cli.json_lines import MAX_LINE_BYTES, decode_pair, encode_pair
 from meteora.cli.line_stream import LineStream
-from meteora.cli.output import progress, readable, warn, write_line, write_output
+from meteora.cli.output import progress, warn, write_line, write_output
 from meteora.cli.standard_input import NAME, standard_input
 from meteora.errors import RequestError
+from meteora.escapes import readable
 
 if TYPE_CHECKING:
     from meteora.client import AsyncClient, Client

@@ -1,6 +1,5 @@
 """The commands that list the past of keys, and return to it."""
 
-import json
 import os
 from collections import Counter
 from collections.abc import Callable
@@ -11,11 +10,13 @@ import click
 from meteora.cli.connection import with_client
 from meteora.cli.exit_status import SUCCESS
 from meteora.cli.help_text import examples
-from meteora.cli.output import readable, write_line
+from meteora.cli.json_lines import json_line
+from meteora.cli.output import write_line, write_lines
 from meteora.cli.parameters import TEXT
 from meteora.cli.standard_input import is_terminal, standard_input
 from meteora.cli.watch import as_fields, as_text, with_output_format
 from meteora.errors import HISTORY_ADVICE
+from meteora.escapes import readable_key
 
 if TYPE_CHECKING:
     from meteora.client import Client, UndoPlan, UndoStep
@@ -55,13 +56,15 @@ def history(client: "Client", key: str, is_prefix: bool, limit: int | None, outp
     for change in client.history(None if is_prefix else name, prefix=name if is_prefix else None, limit=limit):
         time, is_found = change.time and time_text(change.time), True
         if output_format == "json":
-            write_line(json.dumps({"time": time, **as_fields(change)}, ensure_ascii=False))
+            write_line(json_line({"time": time, **as_fields(change)}))
         else:
             write_line(f"{time or '-'} {as_text(change)}")
     if not is_found:
         what = "keys that begin with" if is_prefix else "the key"
         hint = "" if is_prefix else ": add --prefix for all keys that begin with it"
-        raise click.ClickException(f"the history has no change of {what} '{readable(name)}'{hint}. {HISTORY_ADVICE}")
+        raise click.ClickException(
+            f"the history has no change of {what} '{readable_key(name)}'{hint}. {HISTORY_ADVICE}"
+        )
     return SUCCESS
 
 
@@ -105,7 +108,7 @@ def undo(
     else:
         raise click.UsageError("give either REVISION, or --prefix and --to")
     counts = Counter(step.action for step in plan.steps)
-    write_line("\n".join([*map(_line, plan.steps), _summary(plan, counts)]))
+    write_lines("\n".join([*map(_line, plan.steps), _summary(plan, counts)]))
     if counts["changed"] and not skip_changed:
         raise click.ClickException(_why_refused(plan))
     if is_dry or not any(counts[action] for action in _CHANGES):
@@ -118,7 +121,7 @@ def undo(
 
 
 def _line(step: "UndoStep") -> str:
-    key = readable(os.fsencode(step.key))
+    key = readable_key(step.key)
     if step.action in _WHY_SKIPPED:
         return f"skip   {key} ({_WHY_SKIPPED[step.action]})"
     return f"delete {key}" if step.action == "delete" else f"{step.action} {key} ({step.value_bytes} bytes)"

@@ -15,8 +15,8 @@ from meteora.cli.connection import with_client
 from meteora.cli.exit_status import SUCCESS
 from meteora.cli.help_text import examples
 from meteora.cli.json_lines import field_of
-from meteora.cli.output import readable, table, warn, write_line
-from meteora.errors import printable
+from meteora.cli.output import table, warn, write_line, write_lines
+from meteora.escapes import readable_key
 from meteora.observability.sizes import size_text
 
 if TYPE_CHECKING:
@@ -69,10 +69,10 @@ def du(client: "Client", /, prefix: str, is_json: bool, **rows: Any) -> int:
         share = (size_bytes + history_bytes) / max(all_bytes, 1)
         return name, f"{keys:,}", size_text(size_bytes), size_text(history_bytes), f"{share:.0%}"
 
-    lines = [line(readable(row.prefix), *row[1:]) for row in usage.rows]
+    lines = [line(readable_key(row.prefix), *row[1:]) for row in usage.rows]
     if any(others := _others(whole, usage.rows)):
         lines.append(line("(others)", *others))
-    write_line(table([("PREFIX", "KEYS", "SIZE", "HISTORY", "SHARE"), *lines, line("(total)", *whole[1:])]))
+    write_lines(table([("PREFIX", "KEYS", "SIZE", "HISTORY", "SHARE"), *lines, line("(total)", *whole[1:])]))
     write_line(f"The history takes {whole.history_bytes / max(all_bytes, 1):.0%} of {size_text(all_bytes)}.")
     write_line("Sizes are before compression, so they differ from what the quota counts.")
     if usage.is_approximate:
@@ -116,7 +116,7 @@ def top(client: "Client", /, samples: int | None, by: str, is_json: bool, **samp
             activity = client.activity(by_bytes=by == "bytes", **sampling)
             if is_live:
                 click.clear()
-            write_line(json.dumps(_activity_as_json(activity)) if is_json else _activity_as_text(activity))
+            write_lines(json.dumps(_activity_as_json(activity)) if is_json else _activity_as_text(activity))
             for member, reason in activity.missing.items():
                 warn(f"node {member} is not counted: {reason}")
     return SUCCESS
@@ -134,11 +134,11 @@ def _activity_as_text(activity: "Activity") -> str:
     tables = (
         [("CLIENT", *_CALLER, *_RATES), *((*_caller(each), *rates(each)) for each in activity.clients)],
         [("HOST", *_CALLER, *_RATES), *((*_caller(each), *rates(each)) for each in activity.hosts)],
-        [("PREFIX", *_RATES), *((readable(each.prefix), *rates(each)) for each in activity.prefixes)],
+        [("PREFIX", *_RATES), *((readable_key(each.prefix), *rates(each)) for each in activity.prefixes)],
         [
             ("LAGGING WATCH", *_CALLER, "NODE", "KEY", "REVISIONS BEHIND"),
             *(
-                (*_caller(each), str(each.node_id), readable(each.key), f"{each.revisions:,}")
+                (*_caller(each), str(each.node_id), readable_key(each.key), f"{each.revisions:,}")
                 for each in activity.watches
             ),
         ],
@@ -148,7 +148,7 @@ def _activity_as_text(activity: "Activity") -> str:
 
 
 def _caller(row: "Load | LaggingWatch") -> tuple[str, ...]:
-    return row.address, printable(row.user), printable(row.certificate)
+    return row.address, row.user, row.certificate
 
 
 def _without_empty_columns(rows: Sequence[Sequence[str]]) -> list[tuple[str, ...]]:

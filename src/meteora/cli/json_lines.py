@@ -21,7 +21,13 @@ _BASE64: Final = "_base64"
 def encode_pair(key: bytes, value: bytes) -> bytes:
     """Return the line for a key and its value, with its end."""
     fields = dict((field_of("key", key), field_of("value", value)))
-    return json.dumps(fields, ensure_ascii=False).encode() + b"\n"
+    return json_line(fields).encode() + b"\n"
+
+
+def json_line(fields: dict[str, Any]) -> str:
+    """Return an object of JSON without unprintable characters. JSON itself escapes only those below the space."""
+    line = json.dumps(fields, ensure_ascii=False)
+    return line if line.isprintable() else json.dumps(fields)
 
 
 def decode_pair(line: bytes) -> tuple[bytes, bytes]:

@@ -11,10 +11,11 @@ from meteora.cli.connection import with_client
 from meteora.cli.exit_status import SUCCESS
 from meteora.cli.help_text import examples
 from meteora.cli.history import with_moment
-from meteora.cli.output import readable, write_line, write_output
+from meteora.cli.output import write_line, write_output
 from meteora.cli.standard_input import is_terminal, read_bytes
 from meteora.config import HIGHEST_MAX_REQUEST_BYTES
 from meteora.errors import RequestError
+from meteora.escapes import readable, readable_key
 
 if TYPE_CHECKING:
     from meteora.client import Client, SerializableRead
@@ -68,8 +69,8 @@ def get(
     The value goes to stdout byte for byte, with a newline only on a terminal. The exit status is 1 if there is no such
     key.
 
-    With --prefix, a line has the revision, the key and its value, with control characters escaped. `meteora export`
-    writes the exact bytes.
+    With --prefix, a line has the revision, the key and its value, with escapes for backslashes, control characters and
+    spaces in the key. `meteora export` writes the exact bytes.
     """
     is_past = revision is not None or at is not None
     if serializable and is_past:
@@ -78,7 +79,7 @@ def get(
         if serializable:
             raise click.UsageError("--prefix and --serializable exclude each other")
         for entry in client.entries(os.fsencode(key), revision=revision, at=at):
-            write_line(f"{entry.revision} {readable(os.fsencode(entry.key))} {readable(entry.value)}")
+            write_line(f"{entry.revision} {readable_key(entry.key)} {readable(entry.value)}")
         return SUCCESS
     if serializable:
         read = client.get_serializable(os.fsencode(key))
@@ -87,10 +88,10 @@ def get(
     else:
         value = client.get(os.fsencode(key), revision=revision, at=at)
     if value is None and is_past:
-        raise click.ClickException(f"there was no key {_readable(os.fsencode(key))} then")
+        raise click.ClickException(f"there was no key '{readable(os.fsencode(key))}' then")
     if value is None:
         hint = "" if serializable else _hint(client, os.fsencode(key))
-        raise click.ClickException(f"there is no key {_readable(os.fsencode(key))}{hint}")
+        raise click.ClickException(f"there is no key '{readable(os.fsencode(key))}'{hint}")
     write_output(value + b"\n" if sys.stdout.isatty() else value)
     return SUCCESS
 
@@ -130,11 +131,3 @@ def _age_of(read: "SerializableRead") -> str:
     if read.staleness_seconds is None:
         return f"as of entry {read.applied_index}; its age is unknown: the node has had no leader since its start"
     return f"as of entry {read.applied_index}; writes of the last {read.staleness_seconds:.3f} s may be missing"
-
-
-def _readable(key: bytes) -> str:
-    """Return a key as text in quotes, or as bytes if it is not UTF-8."""
-    try:
-        return repr(key.decode())
-    except UnicodeDecodeError:
-        return repr(key)

@@ -7,8 +7,9 @@ import click
 from meteora.cli.connection import with_client
 from meteora.cli.exit_status import SUCCESS
 from meteora.cli.help_text import examples
-from meteora.cli.output import readable, write_line
+from meteora.cli.output import write_line
 from meteora.cli.parameters import TEXT
+from meteora.escapes import readable_key
 
 if TYPE_CHECKING:
     from meteora.client import Client
@@ -24,7 +25,7 @@ def lease() -> None:
 def list_(client: "Client") -> int:
     """Print all leases: the id, the seconds left, and the keys."""
     for each in client.leases():
-        keys = " ".join(readable(key.encode(errors="surrogateescape")) for key in each.keys)
+        keys = " ".join(map(readable_key, each.keys))
         write_line(f"{each.lease_id:x} {each.seconds_left} {keys}".rstrip())
     return SUCCESS
 

@@ -10,8 +10,9 @@ import click
 from meteora.cli.connection import with_async_client
 from meteora.cli.exit_status import SUCCESS
 from meteora.cli.help_text import examples
-from meteora.cli.output import readable, write_line
+from meteora.cli.output import write_line
 from meteora.cli.parameters import TEXT, seconds
+from meteora.escapes import readable
 
 if TYPE_CHECKING:
     from meteora.cli.locked_command import LockedCommand

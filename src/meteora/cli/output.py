@@ -1,4 +1,7 @@
-"""Output of commands: bytes and lines on stdout, readable keys and values, and a progress bar."""
+"""Output of commands: bytes, lines and tables on stdout, and a progress bar.
+
+Rule: only `write_output` passes controls to a terminal. Keys and values go through `meteora.escapes` first.
+"""
 
 import os
 import sys
@@ -30,15 +33,11 @@ def progress(label: str, *, is_quiet: bool) -> Iterator[Show]:
         bar.update(max((bar.length or 1) - bar.pos, 0))
 
 
-def readable(data: bytes) -> str:
-    """Return bytes as text, with unprintable characters and bytes that are not UTF-8 escaped."""
-    return printable(data.decode(errors="backslashreplace"))
-
-
 def table(rows: Sequence[Sequence[str]]) -> str:
     """Return rows as lines with aligned columns."""
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    return "\n".join("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)
+    cells = [list(map(printable, row)) for row in rows]
+    widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
+    return "\n".join("  ".join(map(str.ljust, row, widths)).rstrip() for row in cells)
 
 
 def write_output(data: bytes) -> None:
@@ -60,5 +59,10 @@ def warn(message: str) -> None:
 
 
 def write_line(line: str) -> None:
-    """Write one line of text to stdout."""
-    write_output(f"{line}\n".encode())
+    """Write one line of text to stdout, with all unprintable characters escaped."""
+    write_output(f"{printable(line)}\n".encode())
+
+
+def write_lines(text: str) -> None:
+    """Write each line of a text as `write_line` does, all at once."""
+    write_output("".join(f"{printable(line)}\n" for line in text.split("\n")).encode())

@@ -13,8 +13,9 @@ from typing import Final
 
 import click
 
+from meteora.cli.output import warn
 from meteora.cli.standard_input import NAME, is_terminal, read_line
-from meteora.errors import ConfigurationError
+from meteora.errors import ConfigurationError, printable
 from meteora.text_files import TextLines, decoded, read_file, without_traces_of_files
 
 VARIABLE: Final = "METEORA_PASSWORD"
@@ -51,9 +52,7 @@ def new_password(name: str, file: Path | None) -> str:
     if file is not None:
         password = read_password(file)
         if password != password.strip():
-            click.echo(
-                f"meteora: warning: the password in {file} begins or ends with a space, which is part of it", err=True
-            )
+            warn(f"the password in {file} begins or ends with a space, which is part of it")
         return password
     password = asked_for(f"New password of {name}", "--new-password-file")
     if is_terminal() and password != asked_for("Again", "--new-password-file"):
@@ -84,7 +83,7 @@ def asked_for(prompt: str, option: str) -> str:
     """
     if _has_terminal():
         try:
-            return str(click.prompt(prompt, hide_input=True, err=True))
+            return str(click.prompt(printable(prompt), hide_input=True, err=True))
         except UnicodeDecodeError:
             raise click.UsageError("the input is not in the encoding of this terminal: check its locale") from None
     line = read_line(MAX_FILE_BYTES)

@@ -1,6 +1,5 @@
 """The command that shows changes of keys as they happen."""
 
-import json
 import os
 from typing import TYPE_CHECKING, Any
 
@@ -9,8 +8,9 @@ import click
 from meteora.cli.connection import with_client
 from meteora.cli.exit_status import SUCCESS
 from meteora.cli.help_text import examples
-from meteora.cli.json_lines import field_of
-from meteora.cli.output import readable, write_line
+from meteora.cli.json_lines import field_of, json_line
+from meteora.cli.output import write_line
+from meteora.escapes import readable, readable_key
 
 if TYPE_CHECKING:
     from meteora.client import Change, Client
@@ -56,7 +56,7 @@ def watch(client: "Client", key: str, is_prefix: bool, after: int | None, output
 
 def as_text(change: "Change") -> str:
     """Return a change as a line for people."""
-    key = readable(os.fsencode(change.key))
+    key = readable_key(change.key)
     if change.entry is None:
         return f"{change.revision} delete {key}"
     return f"{change.revision} put {key} {readable(change.entry.value)}"
@@ -64,7 +64,7 @@ def as_text(change: "Change") -> str:
 
 def as_json(change: "Change") -> str:
     """Return a change as a line of JSON."""
-    return json.dumps(as_fields(change), ensure_ascii=False)
+    return json_line(as_fields(change))
 
 
 def as_fields(change: "Change") -> dict[str, Any]:

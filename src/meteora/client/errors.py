@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from meteora.errors import HistoryGone as HistoryGone  # noqa: PLC0414  programs import it from here, too
 from meteora.errors import OutcomeUnknown, RequestError
+from meteora.escapes import readable_key
 
 if TYPE_CHECKING:
     from meteora.client.entries import Entry
@@ -32,7 +33,10 @@ class Conflict(RequestError):
     """A condition does not hold. Nothing was done."""
 
     def __init__(self, found: "Mapping[str, Entry | None]") -> None:
-        places = (f"{key} is {'absent' if at is None else f'at revision {at.revision}'}" for key, at in found.items())
+        places = (
+            f"{readable_key(key)} is {'absent' if at is None else f'at revision {at.revision}'}"
+            for key, at in found.items()
+        )
         super().__init__(f"nothing was done, because {'; '.join(places)}")
         self.found = found
         """The current entries of all keys with conditions. None: there is no such key."""

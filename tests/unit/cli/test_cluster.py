@@ -2,6 +2,8 @@ import json
 
 import grpc
 
+from meteora.cli.cluster import as_table
+from meteora.client import ClusterStatus, MemberStatus
 from meteora.pb import common_pb2, raft_pb2
 from tests.unit.cli.conftest import Run
 from tests.unit.client.remote import Remote, aborts, answers, dead_endpoint, remotes
@@ -144,3 +146,21 @@ def test_a_refused_transfer_fails_with_the_reason(run: Run, node: Remote) -> Non
     ended = run("transfer", "-i", "4", "-a", node.endpoint)
     assert (ended.status, ended.out) == (1, b"")
     assert "node 4 is a learner" in ended.err
+
+
+def test_status_escapes_what_members_report() -> None:
+    member = MemberStatus(
+        node_id=1,
+        role="unreachable",
+        kv_address="a\x1bc:9",
+        raft_address="b\n:9",
+        is_voter=True,
+        progress=None,
+        room=None,
+    )
+    cluster = ClusterStatus(
+        cluster_id="f", leader_id=2, members=(member,), level=3, older_members="", alarms=("c\n\x9b",)
+    )
+    lines = as_table(cluster).split("\n")
+    assert len(lines) == 3
+    assert all(map(str.isprintable, lines))

@@ -277,3 +277,10 @@ def test_what_is_shown_as_toml_leads_to_the_same_settings(config: NodeConfig) ->
         file.write(text)
         file.flush()
         assert node_config(show.make_context("show", ["--config", file.name])) == config
+
+
+@pytest.mark.parametrize("form", ["text", "json", "toml"])
+def test_settings_are_shown_without_controls(run: Run, form: str) -> None:
+    status, out, _ = run("config", "show", "--format", form, "-d", "/a\x1b\x7f\x9b\u202e")
+    assert status == 0
+    assert out.decode().replace("\n", "").isprintable()

@@ -23,7 +23,7 @@ def test_option_stands_behind_the_phrase_that_it_helps_with(phrase: str, option:
 
 
 def test_error_of_a_request_escapes_its_keys() -> None:
-    assert r"ä\x1b[2J\n\udcff is absent" in str(Conflict({"ä\x1b[2J\n\udcff": None}))
+    assert r"ä\x1b[2J\n\xff is absent" in str(Conflict({"ä\x1b[2J\n\udcff": None}))
 
 
 def test_command_escapes_control_characters_in_errors(run: Run) -> None:

@@ -78,7 +78,7 @@ def test_get_of_an_absent_key_fails_and_names_it(run: Run, node: Remote) -> None
 def test_get_of_an_absent_key_that_is_no_text_names_its_bytes(run: Run, node: Remote) -> None:
     # So Python hands over the bytes FF FE of a command line.
     ended = run("get", "\udcff\udcfe", "-a", node.endpoint)
-    assert ended == (1, b"", "meteora: error: there is no key b'\\xff\\xfe'\n")
+    assert ended == (1, b"", "meteora: error: there is no key '\\xff\\xfe'\n")
 
 
 def test_get_of_an_empty_value_succeeds(run: Run, node: Remote) -> None:

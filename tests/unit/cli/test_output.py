@@ -2,7 +2,7 @@ import io
 
 import pytest
 
-from meteora.cli.output import progress
+from meteora.cli.output import progress, table, write_line
 
 
 class Terminal(io.StringIO):
@@ -29,3 +29,12 @@ def test_nothing_is_shown_where_nobody_looks(name: str, monkeypatch: pytest.Monk
     with progress("backing up", is_quiet=False) as show:
         show(1, 0)
     assert terminal.getvalue() + file.getvalue() == ""
+
+
+def test_line_has_no_controls(capsysbinary: pytest.CaptureFixture[bytes]) -> None:
+    write_line("a\n\x1b[2J\x9b\udcff")
+    assert capsysbinary.readouterr().out == rb"a\n\x1b[2J\x9b\udcff" + b"\n"
+
+
+def test_table_aligns_escaped_cells() -> None:
+    assert table([("a\n", "b"), ("c", "d")]) == "a\\n  b\nc    d"

@@ -14,3 +14,7 @@ def test_error_can_be_pickled(error: Exception) -> None:
     error.add_note("a note")
     copy = pickle.loads(pickle.dumps(error))
     assert (type(copy), str(copy), vars(copy)) == (type(error), str(error), vars(error))
+
+
+def test_conflict_names_different_keys_differently() -> None:
+    assert str(Conflict({"a\n": None})) != str(Conflict({r"a\n": None}))

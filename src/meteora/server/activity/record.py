@@ -14,6 +14,7 @@ from google.protobuf.message import DecodeError
 
 from meteora.addresses import Address
 from meteora.errors import OutcomeUnknown, PermissionDenied, RequestError, Unauthenticated
+from meteora.escapes import readable
 from meteora.observability.logs import get_logger
 from meteora.rpc.host import Remote
 from meteora.rpc.host.fast_path import Observer
@@ -272,5 +273,5 @@ def _fields(record: Record, named: list[Named]) -> dict[str, str]:
     fields = {**record.caller_fields(), "call": record.rpc.name}
     for name, key in (("key", named[0].key), ("end", named[0].end)) if named else ():
         if key:
-            fields[name] = key[:SHOWN_KEY_BYTES].decode(errors="backslashreplace")
+            fields[name] = readable(key[:SHOWN_KEY_BYTES])
     return fields
