@@ -104,13 +104,12 @@ sim: $(develop_ready) ## 300 simulated clusters under faults; sim_seeds=N sim_fi
 sim-mutants: $(develop_ready) ## the simulation against classic mistakes: each must be found
 	$(python) -m tests.simulation.mutants
 
-bench: $(bench_ready) ## all of it, beside etcd, redis and PySyncObj: more than an hour; ARGS="throughput" for a part
+bench: $(bench_ready) ## all of it, beside etcd and PySyncObj: more than an hour; ARGS="throughput" for a part
 	@bench/install.sh
 	@$(MAKE) --no-print-directory $(compiled_ready)
 	PYTHONPATH=$(compiled) $(python) -m bench $(or $(ARGS),--full all)
 
 bench-quick: $(bench_ready) ## whether every part of the benchmark works; its numbers mean nothing
-	@bench/install.sh
 	$(python) -m bench --quick --output .bench/quick $(or $(ARGS),all)
 
 soak: $(bench_ready) ## 30 minutes under load and random kills: whether memory, handles and disk stay flat; ARGS="--minutes 120"

@@ -10,20 +10,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from bench import (
-    growth,
-    machine,
-    python_client,
-    recovery,
-    report,
-    request_shapes,
-    shapes,
-    shared_state,
-    throughput,
-    workloads,
-)
-from bench.h2load import LoadFailed
-from bench.load import LoadGenerator
+from bench import machine, python_client, recovery, report, request_shapes, shapes, shared_state, throughput, workloads
+from bench.calls import LoadFailed
 from bench.meteora_system import MeteoraCluster
 from bench.plan import DEFAULT, FULL, QUICK, Bench, Plan
 from bench.processes import NotReady
@@ -42,9 +30,9 @@ PARTS: Final[Mapping[str, Callable[[Bench], None]]] = {
     "python": python_client.run,
     "shared": shared_state.run,
     "shapes": shapes.run,
-    "keys": growth.run_keys,
-    "connections": growth.run_connections,
-    "nodes": growth.run_nodes,
+    "keys": throughput.run_keys,
+    "connections": throughput.run_connections,
+    "nodes": throughput.run_nodes,
     "restart": recovery.run_restart,
     "catch-up": recovery.run_catch_up,
 }
@@ -74,7 +62,7 @@ def parser() -> argparse.ArgumentParser:
     """The options."""
     made = argparse.ArgumentParser(
         prog="python -m bench",
-        description="Meteora beside etcd, redis and PySyncObj.",
+        description="Meteora beside etcd and PySyncObj.",
         epilog="\n".join(["parts:", *(f"  {part:13} {MEASURED[part]}" for part in PARTS)]),
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
@@ -173,7 +161,7 @@ def run(parts: Sequence[str], plan: Plan, data: Path, output: Path) -> int:
         if plan.baseline is not None:
             versions["baseline"] = MeteoraCluster.version(plan.baseline)
         results = Results(machine.machine(Path(folder)), versions, described)
-        bench = Bench(plan, Path(folder), LoadGenerator(Path(folder)), results)
+        bench = Bench(plan, Path(folder), results)
         for part in parts:
             try:
                 PARTS[part](bench)

@@ -1,25 +1,24 @@
 """Unary gRPC calls on plain sockets, each with headers of its own, encoded as Go's gRPC encodes them.
 
-h2load repeats one method with the same headers. Here every call is encoded before the load, and every answer is decoded
-after it. So the load itself takes little CPU.
+Every call is encoded before the load, and every answer is decoded after it. So the load itself takes little CPU.
 """
 
 import socket
-from collections import deque
+import struct
+from collections import Counter, deque
 from collections.abc import Iterable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from functools import lru_cache
 from selectors import EVENT_READ, DefaultSelector
 from ssl import SSLContext
+from time import monotonic
 from typing import Final, NamedTuple, Self
 
 from hpack.huffman import HuffmanEncoder
 from hpack.huffman_constants import REQUEST_CODES, REQUEST_CODES_LENGTH
 from hpack.table import HeaderTable
 
-from bench.h2load import LoadFailed, Shape
-from bench.payloads import FRAME_BYTES, framed
 from meteora.http2 import frames
 from meteora.http2.header_decoder import HeaderDecoder
 
@@ -28,6 +27,9 @@ Header = tuple[bytes, bytes]
 SILENCE_SECONDS: Final = 30.0
 RECEIVE_BYTES: Final = 1 << 20
 WINDOW_BYTES: Final = 1 << 30
+FRAME_BYTES: Final = 16_384
+PREFIX_BYTES: Final = 5
+"""Bytes before each gRPC message: one for compression, four for the length."""
 ENTRY_OVERHEAD_BYTES: Final = 32
 """Bytes that an entry of the dynamic table takes beside its name and value (RFC 7541, section 4.1)."""
 
@@ -36,12 +38,31 @@ _STATIC: Final = {header: index for index, header in enumerate(HeaderTable.STATI
 _STATIC_NAMES: Final = {name: index for (name, _), index in _STATIC.items()}
 
 
+class LoadFailed(Exception):
+    """A system has not answered as it should. The numbers of such a run mean nothing."""
+
+
+class Shape(NamedTuple):
+    """Closed loops of requests: one for each stream of each connection."""
+
+    connections: int
+    streams: int
+
+    def __str__(self) -> str:
+        return f"{self.connections} x {self.streams}"
+
+
 class Call(NamedTuple):
     """One request."""
 
     path: str
     message: bytes
     metadata: tuple[Header, ...] = ()
+
+
+def numbered_key(number: int) -> bytes:
+    """Return the key with this number: 16 digits."""
+    return b"%016d" % number
 
 
 def timeout_header(microseconds: int) -> Header:
@@ -119,16 +140,19 @@ class _Connection:
         self._authority = address.encode()
         self._encoder = IndexingEncoder()
         self._free_streams = streams
-        self._window_bytes = frames.DEFAULT_WINDOW_BYTES
+        self._window_bytes = self._stream_window_bytes = frames.DEFAULT_WINDOW_BYTES
+        self._granted_bytes: Counter[int] = Counter()
+        """By stream id: the bytes that the server has added to the stream's window."""
         self._next_stream_id = 1
-        self._unsent: deque[tuple[bytes, int]] = deque()
-        """The frames of each call, and the bytes of the window that they take."""
+        self._unsent: deque[tuple[bytes, int, int, int]] = deque()
+        """Each DATA frame, the first one behind its HEADERS; its stream id; and its begin and end in the body."""
+        self._sent_at: dict[int, float] = {}
         self._received = b""
         self._answer_frames: list[tuple[int, int, bytes]] = []
 
     def queue(self, call: Call) -> int:
-        """Encode a call whose message fits into one frame, and return its stream id."""
-        stream_id, body = self._next_stream_id, framed(call.message)
+        """Encode a call, and return its stream id."""
+        stream_id, body = self._next_stream_id, len(call.message).to_bytes(PREFIX_BYTES, "big") + call.message
         self._next_stream_id += 2
         headers = (
             (b":method", b"POST"),
@@ -141,29 +165,39 @@ class _Connection:
             *call.metadata,
         )
         head = frames.frame(frames.HEADERS, frames.END_HEADERS, stream_id, self._encoder.encode(headers))
-        self._unsent.append((head + frames.frame(frames.DATA, frames.END_STREAM, stream_id, body), len(body)))
+        for begin in range(0, len(body), FRAME_BYTES):
+            end = min(begin + FRAME_BYTES, len(body))
+            data = frames.frame(frames.DATA, frames.END_STREAM * (end == len(body)), stream_id, body[begin:end])
+            self._unsent.append((data if begin else head + data, stream_id, begin, end))
         return stream_id
 
     def send(self, most: int) -> int:
-        """Send as many calls as streams and window allow, and return their number."""
+        """Send as much as streams and windows allow, and return the number of calls that have begun."""
         pieces: list[bytes] = []
-        for _ in range(min(most, self._free_streams, len(self._unsent))):
-            if self._unsent[0][1] > self._window_bytes:
+        begun, now = 0, monotonic()
+        while self._unsent:
+            piece, stream_id, begin, end = self._unsent[0]
+            if end - begin > self._window_bytes or end > self._stream_window_bytes + self._granted_bytes[stream_id]:
                 break
-            piece, body_bytes = self._unsent.popleft()
-            self._window_bytes -= body_bytes
+            if not begin:
+                if begun == min(most, self._free_streams):
+                    break
+                begun += 1
+                self._sent_at[stream_id] = now
+            self._unsent.popleft()
+            self._window_bytes -= end - begin
             pieces.append(piece)
         if pieces:
-            self._free_streams -= len(pieces)
+            self._free_streams -= begun
             self.socket.sendall(b"".join(pieces))
-        return len(pieces)
+        return begun
 
-    def receive(self) -> int:
-        """Read from the socket, and return the number of calls that have ended."""
+    def receive(self) -> list[float]:
+        """Read from the socket, and return the seconds of each call that has ended."""
         received = self.socket.recv(RECEIVE_BYTES)
         if not received:
             raise LoadFailed("the server closed the connection")
-        data, at, ended = self._received + received, 0, 0
+        data, at, now, ended = self._received + received, 0, monotonic(), []
         while at + frames.HEAD_BYTES <= len(data):
             high, low, kind, flags, stream_id = frames.HEAD.unpack_from(data, at)
             end = at + frames.HEAD_BYTES + (high << 16 | low)
@@ -172,15 +206,21 @@ class _Connection:
             payload, at = data[at + frames.HEAD_BYTES : end], end
             if kind in (frames.DATA, frames.HEADERS):
                 self._answer_frames.append((kind, stream_id, payload))
-                ended += flags & frames.END_STREAM
+                if flags & frames.END_STREAM:
+                    ended.append(now - self._sent_at.pop(stream_id))
             else:
                 self._control(kind, flags, stream_id, payload)
         self._received = data[at:]
-        self._free_streams += ended
+        self._free_streams += len(ended)
         return ended
 
     def _control(self, kind: int, flags: int, stream_id: int, payload: bytes) -> None:
-        if kind == frames.WINDOW_UPDATE and not stream_id:
+        if kind == frames.SETTINGS:
+            settings = dict(struct.iter_unpack(">HI", payload))
+            self._stream_window_bytes = settings.get(frames.Setting.INITIAL_WINDOW_SIZE, self._stream_window_bytes)
+        if kind == frames.WINDOW_UPDATE and stream_id:
+            self._granted_bytes[stream_id] += frames.word_of(payload)
+        elif kind == frames.WINDOW_UPDATE:
             self._window_bytes += frames.word_of(payload)
         elif kind in (frames.PING, frames.SETTINGS) and not flags & frames.ACK:
             self.socket.sendall(frames.frame(kind, frames.ACK, 0, payload if kind == frames.PING else b""))
@@ -225,8 +265,9 @@ class Caller:
     def __exit__(self, *error: object) -> None:
         self._opened.close()
 
-    def make(self, count: int) -> None:
-        """Make the next calls, and wait for their answers. Raises `LoadFailed`."""
+    def make(self, count: int) -> list[float]:
+        """Make the next calls, and return the seconds until each was answered. Raises `LoadFailed`."""
+        latencies: list[float] = []
         unsent = dict.fromkeys(self._connections, 0)
         for number in range(self._made, self._made + count):
             unsent[self._connections[number % len(unsent)]] += 1
@@ -234,14 +275,15 @@ class Caller:
         try:
             for connection in self._connections:
                 unsent[connection] -= connection.send(unsent[connection])
-            while count:
+            while len(latencies) < count:
                 if not (ready := self._selector.select(SILENCE_SECONDS)):
                     raise LoadFailed(f"no answer came for {SILENCE_SECONDS:g} s")
                 for key, _ in ready:
-                    count -= key.data.receive()
+                    latencies += key.data.receive()
                     unsent[key.data] -= key.data.send(unsent[key.data])
         except OSError as error:
             raise LoadFailed(f"a connection broke: {error}") from error
+        return latencies
 
     def replies(self) -> list[bytes]:
         """Return the message of each call's answer. Raises `LoadFailed` unless every status is OK."""
@@ -252,7 +294,7 @@ class Caller:
             if (status := answer.headers.get(b"grpc-status", b"none")) != b"0":
                 reason = answer.headers.get(b"grpc-message", b"").decode(errors="replace")
                 raise LoadFailed(f"{call.path} failed with status {status.decode()}: {reason}")
-            replies.append(answer.body[FRAME_BYTES:])
+            replies.append(answer.body[PREFIX_BYTES:])
         return replies
 
 

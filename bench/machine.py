@@ -11,7 +11,7 @@ from pathlib import Path
 from statistics import median
 from typing import Final
 
-from bench import etcd_system, meteora_system, pysyncobj_system, redis_system
+from bench import etcd_system, meteora_system, pysyncobj_system
 
 FSYNCS: Final = 200
 BLOCK_BYTES: Final = 4096
@@ -42,8 +42,6 @@ def versions() -> dict[str, str]:
         "meteora": f"{meteora_system.MeteoraCluster.version()}{_commit()}",
         "python": f"{platform.python_version()}, {_optimisation()}",
         "etcd": etcd_system.EtcdCluster.version(),
-        "redis": redis_system.version(),
-        "h2load": subprocess.run(["h2load", "--version"], capture_output=True, text=True, check=True).stdout.strip(),
         **{package: _package(package) for package in PACKAGES},
     }
 
@@ -53,7 +51,6 @@ def settings() -> dict[str, str]:
     return {
         "meteora": meteora_system.SETTINGS,
         "etcd": etcd_system.SETTINGS,
-        "redis": redis_system.SETTINGS,
         "pysyncobj": pysyncobj_system.SETTINGS,
     }
 

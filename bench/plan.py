@@ -4,8 +4,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
-from bench.h2load import Shape
-from bench.load import LoadGenerator
+from bench.calls import Shape
 from bench.results import Results
 
 PEAK: Final = Shape(connections=8, streams=32)
@@ -89,17 +88,11 @@ class Bench:
     plan: Plan
     folder: Path
     """For the data of the systems, all on one disk."""
-    generator: LoadGenerator
     results: Results
 
     def say(self, text: str) -> None:
         """Tells whoever watches."""
         print(text, flush=True)
-
-
-def workload(what: str, nodes: int, value_bytes: int, shape: Shape) -> str:
-    """The name of a load, the same in results, targets and reports."""
-    return f"{what}, {named_nodes(nodes)}, {value_bytes} B, {shape}"
 
 
 def named_nodes(nodes: int) -> str:

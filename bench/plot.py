@@ -12,7 +12,7 @@ from matplotlib import pyplot as plt
 from bench.results import Results, Timeline
 from bench.targets import TARGETS, Target
 
-COLOURS: Final = {"meteora": "#0b7285", "etcd": "#adb5bd", "redis": "#e8590c", "pysyncobj": "#9775fa"}
+COLOURS: Final = {"meteora": "#0b7285", "etcd": "#adb5bd", "behind": "#e8590c"}
 BAR_INCHES: Final = 0.28
 BASE_INCHES: Final = 1.2
 TIMELINE_INCHES: Final = 2.6
@@ -41,7 +41,7 @@ def _draw_targets(panel: Any, reached: Sequence[tuple[Target, float]]) -> None:
     for place, (target, ratio) in enumerate(reached):
         # Less is better for a latency: so a longer bar is always better.
         advantage = ratio if target.measure.higher_is_better else 1 / ratio
-        panel.barh(place, advantage - 1, left=1, height=0.7, color=COLOURS["meteora" if advantage >= 1 else "redis"])
+        panel.barh(place, advantage - 1, left=1, height=0.7, color=COLOURS["meteora" if advantage >= 1 else "behind"])
         panel.text(max(advantage, 1), place, f"  {advantage:.2f}", va="center", fontsize=8)
     panel.set_xscale("log")
     panel.set_xticks([0.25, 0.5, 1, 2, 4, 8, 16], ["1/4", "1/2", "1", "2", "4", "8", "16"])

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from dataclasses import asdict, dataclass
 from typing import Final
 
-from bench import payloads
+from bench.calls import numbered_key
 from bench.figures import percentile
 from bench.requests import Request, by_aetcd, by_meteora
 
@@ -51,7 +51,7 @@ async def drive(request: Request, task: Task, now: Callable[[], float] = time.pe
     async def ask(random_numbers: random.Random) -> None:
         values = [random_numbers.randbytes(task.value_bytes) for _ in range(PIECES // task.tasks + 1)]
         while (sent := now()) < end:
-            await request(payloads.key(random_numbers.randrange(task.keys)), random_numbers.choice(values))
+            await request(numbered_key(random_numbers.randrange(task.keys)), random_numbers.choice(values))
             answered = now()
             if begin <= answered < end:
                 latencies.append((answered - sent) * 1000)

@@ -3,15 +3,14 @@
 from functools import partial
 from typing import Final
 
-import grpc
-
-from bench import payloads
-from bench.load import CHANNEL_OPTIONS
-from bench.plan import Bench, named_nodes
+from bench.calls import Call, LoadFailed, call_all, numbered_key
+from bench.plan import LONE, Bench, named_nodes
 from bench.results import DURATION, MEMORY, Sample
-from bench.systems import SYSTEMS, Cluster, leader_address, memory_mib, running
+from bench.systems import SYSTEMS, Cluster, memory_mib, running
+from bench.throughput import fill
 from bench.turns import take_turns
 from meteora.embedded.process import wait_until
+from meteora.pb.etcd.rpc_pb2 import RangeRequest
 
 RESTART_PART: Final = "restart"
 CATCH_UP_PART: Final = "catch-up"
@@ -19,7 +18,6 @@ CATCH_UP_PART: Final = "catch-up"
 RESTART_VALUE_BYTES: Final = 64
 CATCH_UP_VALUE_BYTES: Final = 64 * 1024
 CATCH_UP_SECONDS: Final = 1200.0
-ASK_SECONDS: Final = 1.0
 
 
 def run_restart(bench: Bench) -> None:
@@ -39,7 +37,7 @@ def run_catch_up(bench: Bench) -> None:
 def _restart_turn(bench: Bench, system: str) -> Sample:
     keys = bench.plan.restart_keys
     with running(system, 1, bench.folder) as cluster:
-        bench.generator.fill(leader_address(cluster), cluster.put_path, keys, RESTART_VALUE_BYTES)
+        fill(cluster, keys, RESTART_VALUE_BYTES)
         before = memory_mib(cluster)
         cluster.nodes[0].kill()
         cluster.nodes[0].start()
@@ -53,12 +51,11 @@ def _restart_turn(bench: Bench, system: str) -> Sample:
 
 def _answers(cluster: Cluster, number: int) -> bool:
     """Whether the first node answers a linearizable read of this key, and has it."""
-    with grpc.insecure_channel(cluster.addresses[0], options=CHANNEL_OPTIONS) as channel:
-        ask = channel.unary_unary(cluster.get_path, request_serializer=bytes, response_deserializer=bytes)
-        try:
-            return len(ask(payloads.get(number).message, timeout=ASK_SECONDS)) > RESTART_VALUE_BYTES
-        except grpc.RpcError:
-            return False
+    call = Call(cluster.get_path, RangeRequest(key=numbered_key(number)).SerializeToString())
+    try:
+        return len(call_all(cluster.addresses[0], LONE, [call])[0]) > RESTART_VALUE_BYTES
+    except (LoadFailed, OSError):
+        return False
 
 
 def _catch_up_turn(bench: Bench, system: str) -> Sample:
@@ -66,7 +63,7 @@ def _catch_up_turn(bench: Bench, system: str) -> Sample:
     nodes = max(bench.plan.nodes)
     with running(system, nodes, bench.folder) as cluster:
         writes = max(8, total // CATCH_UP_VALUE_BYTES)
-        bench.generator.fill(leader_address(cluster), cluster.put_path, writes, CATCH_UP_VALUE_BYTES)
+        fill(cluster, writes, CATCH_UP_VALUE_BYTES)
         cluster.put(b"last", b"written")
         place = cluster.add_node()
         seconds = wait_until(lambda: cluster.has_locally(place, b"last"), "it has caught up", CATCH_UP_SECONDS)

@@ -10,8 +10,7 @@ from dataclasses import dataclass, replace
 from random import Random
 from typing import Any, Final
 
-from bench import payloads
-from bench.calls import Call, Header, timeout_header
+from bench.calls import Call, Header, numbered_key, timeout_header
 from bench.plan import PEAK
 from meteora.pb import common_pb2, kv_pb2
 from meteora.pb.etcd import rpc_pb2 as etcd
@@ -247,7 +246,7 @@ def draw(name: str, count: int, keys: int) -> list[Draw]:
     for number, place in enumerate(random.sample(range(count), count)):
         shape, client = random.choice(shapes), clients[number % len(clients)]
         sequences[client] += shape.has_request_id
-        key, other_key = payloads.key(random.randrange(keys)), payloads.key(random.randrange(keys))
+        key, other_key = numbered_key(random.randrange(keys)), numbered_key(random.randrange(keys))
         value = random.randbytes(random.randint(*(LARGE_VALUE_BYTES if shape.is_large else VALUE_BYTES)))
         timeout = random.choice(DEADLINES_MICROSECONDS) - random.randrange(DEADLINE_SPREAD_MICROSECONDS)
         request_id = (client, sequences[client], max(1, sequences[client] - PEAK.streams))

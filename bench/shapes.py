@@ -15,9 +15,8 @@ from pathlib import Path
 from ssl import SSLContext
 from typing import Any, Final, NamedTuple
 
-from bench import payloads, request_shapes
-from bench.calls import Call, Caller, call_all
-from bench.h2load import LoadFailed
+from bench import request_shapes
+from bench.calls import Call, Caller, LoadFailed, call_all, numbered_key
 from bench.meteora_system import MeteoraCluster
 from bench.plan import LONE, PEAK, Bench, Plan
 from bench.request_shapes import PLAIN, PREPARED_VALUE, PUT, RANGE, Draw
@@ -97,7 +96,7 @@ def _draws(name: str, plan: Plan, *, is_etcd: bool) -> list[Draw]:
 
 def fill(address: str, keys: int) -> None:
     """Write the shared keys, and grant the leases."""
-    call_all(address, PEAK, [_prepared(payloads.key(number), b"") for number in range(keys)])
+    call_all(address, PEAK, [_prepared(numbered_key(number), b"") for number in range(keys)])
     grants = [etcd.LeaseGrantRequest(ID=each, TTL=LEASE_SECONDS) for each in request_shapes.lease_ids(keys)]
     call_all(address, PEAK, [_call("/etcdserverpb.Lease/LeaseGrant", grant) for grant in grants])
 

@@ -6,8 +6,8 @@ from functools import partial
 
 import grpc
 
+from bench.calls import LoadFailed
 from bench.certificates import Certificates
-from bench.h2load import LoadFailed
 from bench.plan import Bench
 from bench.results import Sample
 from bench.systems import SYSTEMS, new_folder, started

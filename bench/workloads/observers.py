@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import grpc
 
-from bench.h2load import LoadFailed
+from bench.calls import LoadFailed
 from bench.workloads.store import DEADLINE_SECONDS, OPTIONS, Access, expect, prefixed, watch_request
 from meteora.pb.etcd import rpc_pb2 as etcd
 from meteora.pb.etcd import rpc_pb2_grpc as stubs

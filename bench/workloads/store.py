@@ -8,8 +8,8 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 import grpc
 
+from bench.calls import LoadFailed
 from bench.certificates import Certificates
-from bench.h2load import LoadFailed
 from meteora.pb.etcd import rpc_pb2 as etcd
 from meteora.pb.etcd import rpc_pb2_grpc as stubs
 

@@ -7,8 +7,7 @@ import grpc
 import hpack
 import pytest
 
-from bench.calls import Call, Header, IndexingEncoder, call_all, timeout_header
-from bench.h2load import LoadFailed, Shape
+from bench.calls import Call, Caller, Header, IndexingEncoder, LoadFailed, Shape, call_all, timeout_header
 
 PATH = "/test.Echo/Echo"
 SHAPE = Shape(connections=2, streams=8)
@@ -60,6 +59,16 @@ def test_repeated_headers_take_one_byte_each() -> None:
 def test_replies_keep_the_order_of_calls_beyond_a_window(address: str) -> None:
     messages = [bytes([number]) * 10_000 for number in range(51)]
     assert call_all(address, SHAPE, [Call(PATH, message) for message in messages]) == messages
+
+
+def test_messages_beyond_frame_and_windows_arrive_whole(address: str) -> None:
+    messages = [bytes([number]) * size for number, size in enumerate([16_379, 16_380, 65_536, 300_000] * 5)]
+    assert call_all(address, SHAPE, [Call(PATH, message) for message in messages]) == messages
+
+
+def test_each_call_has_one_latency(address: str) -> None:
+    with Caller(address, SHAPE, [Call(PATH, b"a")] * 50) as caller:
+        assert [len(caller.make(count)) for count in (3, 47)] == [3, 47]
 
 
 def test_one_failed_call_fails_the_load(address: str) -> None:

@@ -8,7 +8,7 @@ import pytest
 
 from bench import meteora_system, report, shapes
 from bench.__main__ import parser
-from bench.h2load import LoadFailed
+from bench.calls import LoadFailed
 from bench.plan import QUICK
 from bench.request_shapes import MIX, ORDINARY, PLAIN, call, chosen, draw, for_etcd, plain_form
 from bench.results import CPU, OF_BASELINE, OF_PLAIN, Results, from_json, to_json
