@@ -155,7 +155,7 @@ MEMORY_BYTES: Final = {
     "writes in progress": writes.MAX_PENDING_BYTES + forwarded.MAX_FORWARDED_BYTES + loop.MAX_UNAPPLIED_BYTES,
     "keys that wait to be read": reads.MAX_LONG_KEYS_BYTES + SHORT_KEYS,
     "values that are being answered": 2 * assembly.READ_BYTES,
-    "cached ranges": runs.MAX_BYTES + runs.MAX_RANGES * runs.MAX_PLACE_BYTES,
+    "cached ranges": runs.MAX_BYTES + runs.MAX_RANGES * runs.MAX_BOUNDS_BYTES,
     "latest changes to cached ranges": runs.MAX_PARTS // 3 * (MAX_KEY_BYTES + 2 * records.INLINE_BYTES),
     "messages to two peers": 2 * queue.MAX_QUEUED_BYTES,
     "incomplete requests and unread answers": (

@@ -48,7 +48,7 @@ class NodeSettings:
     min_free_bytes: int | None = 0
     """Space that has to stay free on the disk; None: the default for its size."""
     watch_progress_seconds: float = 600.0
-    """Seconds after which a quiet watch is told of its progress, and up to a tenth more."""
+    """Seconds after which a quiet watch gets its progress, and up to a tenth more."""
     disk_space: Callable[[], DiskSpace] | None = None
     """Measures the disk, on a thread; None: the disk is not measured."""
 

@@ -23,7 +23,7 @@ class LastPage(NamedTuple):
 
     at: float
     latest_revision: int
-    told_revisions: int
+    sent_revisions: int
 
 
 class Precedence:
@@ -42,12 +42,12 @@ class Precedence:
         now = self._loop.time()
         if not self.holds_writes and now >= self._free_until:
             prompt = [page for page in last_pages if page is not None and now - page.at < PROMPT_SECONDS]
-            self.holds_writes = any(2 * (revision - page.latest_revision) > page.told_revisions for page in prompt)
+            self.holds_writes = any(2 * (revision - page.latest_revision) > page.sent_revisions for page in prompt)
             self._held_at = now
         self._release_in(HOLD_SECONDS)
 
     def end_page(self, *, is_behind: bool) -> None:
-        """Note that the page is told, and whether any of its streams is still behind."""
+        """Note that the page is sent, and whether any of its streams is still behind."""
         self._release_in(GAP_SECONDS if is_behind else 0)
 
     def _release_in(self, seconds: float) -> None:

@@ -15,7 +15,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from meteora.node.watch.precedence import LastPage
-from meteora.state.keyspace.events import Selection, Told
+from meteora.state.keyspace.events import EncodedEvents, Selection
 
 if TYPE_CHECKING:
     from meteora.node.watch.watches import Watches
@@ -39,7 +39,7 @@ class Watch:
         self.stream = stream
         self.selection = selection
         self.next_revision = next_revision
-        """The first revision that the watch has not been told of, unless it is told of each change as it happens."""
+        """The first revision that the watch has not got. A live watch does not update it."""
         self.is_over = False
         self.is_quiet = True
         """Whether no event came since the last answer about its progress was due."""
@@ -51,7 +51,7 @@ class Events(NamedTuple):
     watches: Sequence[Watch]
     first_revision: int
     """The revision of the first event."""
-    responses: Sequence[Told]
+    responses: Sequence[EncodedEvents]
     size_bytes: int
     """Memory that the events take, once for all watches."""
 
@@ -88,7 +88,7 @@ class WatchStream:
         """Whether the stream ends when there is no leader."""
         self.watches: dict[Watch, None] = {}
         self.behind: dict[Watch, None] = {}
-        """Those that are not told of changes as they happen, but from the disk."""
+        """The watches that get their events from the disk."""
         self.size_bytes = 0
         """Bytes of the events that wait."""
         self.last_page: LastPage | None = None
@@ -102,13 +102,13 @@ class WatchStream:
 
     @property
     def revision(self) -> int:
-        """The revision that all watches have been told of, or will be before any later one."""
+        """The revision that all watches have got, or will get before any later one."""
         return self._watches.revision
 
     def watch(self, selection: Selection, start_revision: int = 0, *, notifies: bool = False) -> Watch:
         """Begin a watch at `start_revision`; 0: with the next revision. Raises `Overloaded` if there are too many.
 
-        `notifies`: the watch is told of its progress from time to time while nothing else happens.
+        `notifies`: the watch gets its progress from time to time while nothing else happens.
         """
         return self._watches.add(self, selection, start_revision, notifies=notifies)
 
@@ -171,7 +171,7 @@ class WatchStream:
         return self._ending is not None
 
     def first_unsent(self) -> tuple[int, Watch] | None:
-        """Return the oldest revision that a watch has yet to be told of, with that watch; None if none has."""
+        """Return the oldest revision that a watch has yet to get, with that watch; None if none has."""
         queued = (item for item in self._queue if isinstance(item, Events) and not _is_void(item))
         firsts = [(item.first_revision, item.watches[0]) for item in islice(queued, 1)]
         firsts += ((watch.next_revision, watch) for watch in self.behind)
@@ -207,7 +207,7 @@ class WatchStream:
         self._watches.queued_bytes -= events.size_bytes
 
     def drop_events(self) -> dict[Watch, int]:
-        """Drop all events that wait. Return the revision from which on each watch has to be told again."""
+        """Drop all events that wait. Return the revision from which each watch needs its events again."""
         starts: dict[Watch, int] = {}
         kept: deque[bytes | Events | Progress | Compacted] = deque()
         for item in self._queue:
@@ -233,7 +233,7 @@ class WatchStream:
 
 
 def _is_void(item: bytes | Events | Progress | Compacted) -> bool:
-    """Return whether the watches that an item tells of are over."""
+    """Return whether the watches of an item are over."""
     if isinstance(item, Events):
         return all(watch.is_over for watch in item.watches)
     return isinstance(item, Progress) and item.watch is not None and item.watch.is_over

@@ -1,14 +1,14 @@
-"""The watches of one node: each is told of every change that it wants to know, once and in order.
+"""The watches of one node: each gets every change that it selects, once and in order.
 
-A watch is in one of three places:
+A watch is in one of three states:
 
-- **Live**: in the step of the event loop that applies a change, and before its writer is answered, the watch is told.
-  Live watches with equal selections are a group, and share the encoded events; those of one stream are told at once.
+- **Live**: in the step of the event loop that applies a change, and before its writer is answered, the watch gets it.
+  Live watches with equal selections are a group, and share the encoded events; those of one stream get them at once.
 - **Behind**: it begins in the past, its reader is slow, or a change is too long for the event loop. Then the watch
   knows its next revision, and a thread reads the history for all such watches whose readers wait for more.
 - **Waiting** for a revision that is yet to come.
 
-Rule: a watch goes from one place to another by its next revision alone, within one step of the loop. So no event falls
+Rule: a watch goes from one state to another by its next revision alone, within one step of the loop. So no event falls
 between the two, and none comes twice.
 
 An installed snapshot has the history, too: all live watches are behind then.
@@ -37,14 +37,14 @@ from meteora.node.watch.stream import (
 )
 from meteora.state.keyspace.events import (
     PAGE_BYTES,
+    EncodedEvents,
     Page,
     Selection,
-    Told,
+    encode_events,
     long_values_bytes,
     read_page,
     read_rest,
     selected,
-    told_of,
 )
 from meteora.state.keyspace.history import Span
 from meteora.state.keyspace.range_index import RangeIndex
@@ -132,11 +132,11 @@ class Watches:
         """
         revisions = state_machine.revisions()
         self.revision = 0 if revisions is None else revisions.latest
-        """The latest revision of which live watches have been told."""
+        """The latest revision that live watches have got."""
         self.queued_bytes = 0
         """Bytes of the events that wait, of all streams. Streams count them."""
         self.progress_seconds = progress_seconds
-        """Seconds after which a quiet watch is told of its progress, and up to a tenth more."""
+        """Seconds after which a quiet watch gets its progress, and up to a tenth more."""
         self._state_machine = state_machine
         self._lifecycle = lifecycle
         self._ask_leader = ask_leader
@@ -155,7 +155,7 @@ class Watches:
         self._waiting = Agenda()
         """Watches that begin at a later revision."""
         self._notified = Agenda()
-        """Watches that are told of their progress, by time."""
+        """Watches that get their progress, by time."""
         self._served: dict[WatchStream, None] = {}
         """Streams that wait for more, and have watches that are behind."""
         self._is_reading = False
@@ -207,7 +207,7 @@ class Watches:
         self._watches_bytes += size_bytes
         watch = Watch(stream, selection, start_revision or self.revision + 1)
         stream.watches[watch] = None
-        self._place(watch)
+        self._assign(watch)
         if notifies:
             self._notify_later(watch)
         return watch
@@ -224,10 +224,10 @@ class Watches:
         stream.behind.pop(watch, None)
         self._answer_progress(stream)
 
-    # The three places of a watch
+    # The three states of a watch
 
-    def _place(self, watch: Watch) -> None:
-        """Put a watch where its next revision says."""
+    def _assign(self, watch: Watch) -> None:
+        """Give a watch the state that follows from its next revision."""
         if watch.next_revision <= self.revision:
             self._fall_behind(watch, watch.next_revision)
             return
@@ -277,44 +277,44 @@ class Watches:
     # Live
 
     def _dispatch(self, changes: Iterator[Change] | Span, revision: int) -> None:
-        """Tell of the changes that one write has made. `revision` is the latest one after it."""
+        """Send the changes that one write has made. `revision` is the latest one after it."""
         if isinstance(changes, Span):
             self._dispatch_many(changes, revision)
             return
         if self._waiting.next <= revision:
             changes = self._begin_waiting(list(changes), revision)
         if self._groups:
-            self._tell(changes)
+            self._send(changes)
         self.revision = revision
 
     def _dispatch_many(self, span: Span, revision: int) -> None:
-        """Let the watches that a long command may concern go on from the disk: it has too many changes to tell here."""
+        """Let the watches that a long command may concern go on from the disk: it has too many changes to send here."""
         self.revision = revision
         for selection in [each for each in self._groups if each.meets(span.first_key, span.last_key)]:
             for watch in self._members(selection):
                 self._fall_behind(watch, span.first_revision)
         for watch in list(self._waiting.take(revision + 1)):
-            self._place(watch)
+            self._assign(watch)
 
     def _begin_waiting(self, changes: list[Change], revision: int) -> Iterator[Change]:
-        """Let the watches begin whose revision comes with these changes. Return the changes that are left to tell."""
+        """Let the watches begin whose revision comes with these changes. Return the changes that are left to send."""
         while (start := self._waiting.next) <= revision:
-            self._tell(each for each in changes if revision_of(each.new) < start)
+            self._send(each for each in changes if revision_of(each.new) < start)
             changes = [each for each in changes if revision_of(each.new) >= start]
             for watch in self._waiting.take(start):
                 self._join_group(watch)
         return iter(changes)
 
-    def _tell(self, changes: Iterable[Change]) -> None:
-        room_bytes = LIVE_BYTES
+    def _send(self, changes: Iterable[Change]) -> None:
+        left_bytes = LIVE_BYTES
         for selection, wanted in selected(changes, self._index).items():
-            told, size_bytes = self._encoded(selection, wanted, room_bytes) if room_bytes > 0 else (None, 0)
-            room_bytes -= size_bytes
-            if told is None:
+            encoded, size_bytes = self._encoded(selection, wanted, left_bytes) if left_bytes > 0 else (None, 0)
+            left_bytes -= size_bytes
+            if encoded is None:
                 for watch in self._members(selection):
                     self._fall_behind(watch, revision_of(wanted[0].new))
                 continue
-            parts = _parts(told)
+            parts = _parts(encoded)
             for stream, watches in self._groups[selection].items():
                 self._push(stream, tuple(watches), parts)
 
@@ -323,18 +323,20 @@ class Watches:
             stream.push_events(Events(watches, first_revision, responses, size_bytes))
         self._check_size(stream)
 
-    def _encoded(self, selection: Selection, changes: list[Change], room_bytes: int) -> tuple[list[Told] | None, int]:
+    def _encoded(
+        self, selection: Selection, changes: list[Change], left_bytes: int
+    ) -> tuple[list[EncodedEvents] | None, int]:
         """Return the events with their size; None if they are too long for the event loop."""
-        if long_values_bytes(changes, has_previous=selection.has_previous) > room_bytes:
+        if long_values_bytes(changes, has_previous=selection.has_previous) > left_bytes:
             return None, 0
-        told: list[Told] = []
+        encoded: list[EncodedEvents] = []
         size_bytes = ITEM_BYTES
-        for each in told_of(self._state_machine.database.rocks, selection, changes):
-            told.append(each)
-            size_bytes += _told_bytes(each)
-            if size_bytes > room_bytes:
+        for each in encode_events(self._state_machine.database.rocks, selection, changes):
+            encoded.append(each)
+            size_bytes += _encoded_bytes(each)
+            if size_bytes > left_bytes:
                 return None, size_bytes
-        return told, size_bytes
+        return encoded, size_bytes
 
     # Bounds
 
@@ -398,13 +400,13 @@ class Watches:
         self.precedence.begin_page([stream.last_page for stream in streams], self.revision)
         page = await self._state_machine.database.read_history(partial(_read_page, _by_selection(starts), max_bytes))
         if page is not None:
-            self._take(page, starts)
+            self._send_page(page, starts)
             self._read_rest([watch for watch in starts if self._is_behind(watch)])
         for watch, start in starts.items():
             if self._is_behind(watch):
-                self._place(watch)
-            told = LastPage(self._loop.time(), self.revision, watch.next_revision - start)
-            watch.stream.last_page = told if self._is_behind(watch) else None
+                self._assign(watch)
+            last_page = LastPage(self._loop.time(), self.revision, watch.next_revision - start)
+            watch.stream.last_page = last_page if self._is_behind(watch) else None
         self.precedence.end_page(is_behind=any(stream.behind for stream in streams))
         for stream in streams:
             self._answer_progress(stream)
@@ -421,11 +423,11 @@ class Watches:
             with viewed(self._state_machine.database.rocks) as (view, revisions):
                 page = read_rest(view, revisions, _by_selection(starts))
             if page is not None:
-                self._take(page, starts)
+                self._send_page(page, starts)
 
-    def _take(self, page: Page, starts: dict[Watch, int]) -> None:
-        """Tell the watches what a page has for them, from the revisions on that it was read for."""
-        told: dict[tuple[Selection, int, WatchStream], list[Watch]] = {}
+    def _send_page(self, page: Page, starts: dict[Watch, int]) -> None:
+        """Send each watch its events from a page of history."""
+        receivers: dict[tuple[Selection, int, WatchStream], list[Watch]] = {}
         for watch, start in starts.items():
             # A watch may have ended, or gone back, while the thread was reading.
             if not self._is_behind(watch) or watch.next_revision != start:
@@ -435,9 +437,9 @@ class Watches:
                 watch.stream.push(Compacted(watch, max(page.revisions.compacted, start + 1)))
                 self.remove(watch)
                 continue
-            told.setdefault((watch.selection, start, watch.stream), []).append(watch)
+            receivers.setdefault((watch.selection, start, watch.stream), []).append(watch)
         shared: dict[tuple[Selection, int], list[Events]] = {}
-        for (selection, start, stream), watches in told.items():
+        for (selection, start, stream), watches in receivers.items():
             if stream.size_bytes > MAX_STREAM_BYTES:
                 continue
             if (selection, start) not in shared:
@@ -449,9 +451,10 @@ class Watches:
     def _events_of(self, page: Page, selection: Selection, start: int) -> list[Events]:
         """Return events as one response for each part, which has the current revision in its header."""
         joined = []
-        for part in _parts([each for each in page.told[selection] if each.revision >= start]):
+        for part in _parts([each for each in page.encoded[selection] if each.revision >= start]):
             events = [event for each in part.responses for event in each.events]
-            joined.append(part._replace(responses=[Told(max(self.revision, part.responses[-1].revision), events)]))
+            revision = max(self.revision, part.responses[-1].revision)
+            joined.append(part._replace(responses=[EncodedEvents(revision, events)]))
         return joined
 
     def _restart(self) -> None:
@@ -459,14 +462,14 @@ class Watches:
         revisions = self._state_machine.revisions()
         if revisions is None:
             return
-        told, self.revision = self.revision, revisions.latest
+        sent, self.revision = self.revision, revisions.latest
         for selection in list(self._groups):
             for watch in self._members(selection):
                 self._leave_group(watch)
-                watch.next_revision = told + 1
-                self._place(watch)
+                watch.next_revision = sent + 1
+                self._assign(watch)
         for watch in list(self._waiting.take(self.revision + 1)):
-            self._place(watch)
+            self._assign(watch)
 
     # Progress
 
@@ -519,18 +522,18 @@ def _size_bytes(selection: Selection) -> int:
     return WATCH_BYTES + len(selection.key) + len(selection.end)
 
 
-def _told_bytes(told: Told) -> int:
-    return sum(map(len, told.events)) + EVENT_BYTES * len(told.events)
+def _encoded_bytes(encoded: EncodedEvents) -> int:
+    return sum(map(len, encoded.events)) + EVENT_BYTES * len(encoded.events)
 
 
-def _parts(told: list[Told]) -> list[Events]:
+def _parts(encoded: list[EncodedEvents]) -> list[Events]:
     """Split events between revisions. The parts have no watches yet."""
     parts = []
     first = size_bytes = 0
-    for end, each in enumerate(told, start=1):
-        size_bytes += _told_bytes(each)
-        if size_bytes >= PART_BYTES or end - first == PART_REVISIONS or end == len(told):
-            parts.append(Events((), told[first].revision, told[first:end], ITEM_BYTES + size_bytes))
+    for end, each in enumerate(encoded, start=1):
+        size_bytes += _encoded_bytes(each)
+        if size_bytes >= PART_BYTES or end - first == PART_REVISIONS or end == len(encoded):
+            parts.append(Events((), encoded[first].revision, encoded[first:end], ITEM_BYTES + size_bytes))
             first, size_bytes = end, 0
     return parts
 

@@ -225,9 +225,9 @@ class Keyspace:
         return old
 
     def _put_apart(self, revision: int, key: bytes, value: bytes) -> None:
-        place = large_key(revision, key)
-        self._batch.put(place, value)
-        self.versions.unwritten_values[place] = value
+        record_key = large_key(revision, key)
+        self._batch.put(record_key, value)
+        self.versions.unwritten_values[record_key] = value
 
     def _delete_range(self, operation: Delete, deleted: Covered) -> None:
         """Delete the keys of a range that are still there after the ranges in `deleted`."""
@@ -247,20 +247,20 @@ class Keyspace:
         records = self.versions.records
         all_marks = islice(records.scan(*marks), count)
         while page := [mark for mark, _ in islice(all_marks, PAGE_KEYS)]:
-            places = [LATEST + decode_attached(mark) for mark in page]
-            found = _only_records(records, places) if is_at_once else None
+            record_keys = [LATEST + decode_attached(mark) for mark in page]
+            found = _only_records(records, record_keys) if is_at_once else None
             if found is None:
-                found = records.get_many(places)
-                for place in places:
-                    self._batch.delete(place)
+                found = records.get_many(record_keys)
+                for record_key in record_keys:
+                    self._batch.delete(record_key)
             else:
-                self._batch.delete_range(places[0], places[-1] + b"\x00")
-            for mark, place, record in zip(page, places, found, strict=True):
+                self._batch.delete_range(record_keys[0], record_keys[-1] + b"\x00")
+            for mark, record_key, record in zip(page, record_keys, found, strict=True):
                 if record is None:
                     raise Corruption(f"a key that hangs on lease {lease} is not there")
                 if not is_at_once:
                     self._batch.delete(mark)
-                self._record_deletion(place[1:], record)
+                self._record_deletion(record_key[1:], record)
                 self.versions.step()
 
     def _delete(self, key: bytes, record: bytes, *, is_removed: bool = False) -> None:
@@ -298,7 +298,7 @@ def refusal_of_reads(operations: list[Put | Delete | Read], revision: int, compa
     return None
 
 
-def _only_records(records: Records, places: list[bytes]) -> list[bytes | None] | None:
-    """The records at these places, if there are no others between them."""
-    found = list(islice(records.scan(places[0], places[-1] + b"\x00"), len(places) + 1))
-    return [record for _, record in found] if [place for place, _ in found] == places else None
+def _only_records(records: Records, record_keys: list[bytes]) -> list[bytes | None] | None:
+    """The records under these record keys, if there are no others between them."""
+    found = list(islice(records.scan(record_keys[0], record_keys[-1] + b"\x00"), len(record_keys) + 1))
+    return [record for _, record in found] if [record_key for record_key, _ in found] == record_keys else None

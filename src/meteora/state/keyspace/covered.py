@@ -6,7 +6,7 @@ from meteora.state.keyspace.records import latest_key, latest_range
 
 
 class Covered:
-    """The places of the latest versions of some ranges."""
+    """The record keys of the latest versions of some ranges."""
 
     def __init__(self) -> None:
         self._bounds: list[bytes] = []

@@ -1,4 +1,4 @@
-"""The events of the keyspace: the changes as watchers are told of them.
+"""The events of the keyspace: the changes as watchers get them.
 
 Events come from the changes that a write has just made, or from the records of changes, which hold the same. One page
 of history is read for all watchers that are behind.
@@ -56,7 +56,7 @@ class Event(NamedTuple):
 
 
 class Selection(NamedTuple):
-    """The changes that a watcher wants to be told of, and how. Watchers with equal selections share the work."""
+    """The changes that a watcher wants to get, and how. Watchers with equal selections share the work."""
 
     encode: Callable[[Event], bytes]
     """Makes what the watcher is sent of an event."""
@@ -77,7 +77,7 @@ class Selection(NamedTuple):
         return self.key <= last_key and (self.end == FROM_KEY or first_key < (self.end or self.key + b"\x00"))
 
 
-class Told(NamedTuple):
+class EncodedEvents(NamedTuple):
     """The events of one revision, encoded."""
 
     revision: int
@@ -86,13 +86,13 @@ class Told(NamedTuple):
 
 
 class Page(NamedTuple):
-    """A part of the history, as some selections are told of it."""
+    """A part of the history, encoded for some selections."""
 
     revisions: Revisions
     """Those of the state that the page was read from."""
     next_revisions: Mapping[Selection, int]
     """The first revision after the page, for each selection."""
-    told: Mapping[Selection, Sequence[Told]]
+    encoded: Mapping[Selection, Sequence[EncodedEvents]]
     too_long: Selection | None = None
     """The selection whose next revision exceeds `MAX_REVISION_BYTES`."""
 
@@ -118,11 +118,11 @@ def long_values_bytes(changes: Iterable[Change], *, has_previous: bool) -> int:
     return size_bytes
 
 
-def told_of(values: Values, selection: Selection, changes: Iterable[Change]) -> Iterator[Told]:
+def encode_events(values: Values, selection: Selection, changes: Iterable[Change]) -> Iterator[EncodedEvents]:
     """Encode the changes that a selection wants, revision by revision."""
     for revision, of_revision in groupby(changes, _revision_of):
         events = [_event(values, revision, each, selection.has_previous) for each in of_revision]
-        yield Told(revision, [selection.encode(event) for event in events])
+        yield EncodedEvents(revision, [selection.encode(event) for event in events])
 
 
 def _revision_of(change: Change) -> int:
@@ -191,16 +191,16 @@ def _page(
     next_revision = revisions.latest + 1
     read = size_bytes = 0
     for revision, of_revision in groupby(changes, _revision_of):
-        told: list[_Reader] = []
+        active: list[_Reader] = []
         for change in of_revision:
             read += 1
             for reader in index.find(change[0]):
-                size_bytes += _offer(view, change, reader, told, is_full=size_bytes >= REVISION_BYTES)
+                size_bytes += _offer(view, change, reader, active, is_full=size_bytes >= REVISION_BYTES)
             step()
-            if told and told[0].size_bytes > MAX_REVISION_BYTES:
-                earlier = {selection: reader.told for selection, reader in readers.items()}
-                return Page(revisions, dict.fromkeys(readers, revision), earlier, told[0].selection)
-        for reader in told:
+            if active and active[0].size_bytes > MAX_REVISION_BYTES:
+                earlier = {selection: reader.encoded for selection, reader in readers.items()}
+                return Page(revisions, dict.fromkeys(readers, revision), earlier, active[0].selection)
+        for reader in active:
             reader.end(revision)
         if read >= PAGE_CHANGES or size_bytes >= max_bytes:
             next_revision = revision + 1
@@ -208,21 +208,21 @@ def _page(
     return Page(
         revisions,
         {selection: reader.left_at or next_revision for selection, reader in readers.items()},
-        {selection: reader.told for selection, reader in readers.items()},
+        {selection: reader.encoded for selection, reader in readers.items()},
     )
 
 
-def _offer(view: View, change: Change, reader: "_Reader", told: "list[_Reader]", *, is_full: bool) -> int:
-    """Give a reader the event of a change, and return its length. `told` has the readers of this revision."""
+def _offer(view: View, change: Change, reader: "_Reader", active: "list[_Reader]", *, is_full: bool) -> int:
+    """Give a reader the event of a change, and return its length. `active` has the readers of this revision."""
     revision = _revision_of(change)
     if not reader.wants(change, revision):
         return 0
     if not reader.has_events:
-        told.append(reader)
-    if is_full and reader is not told[0]:
+        active.append(reader)
+    if is_full and reader is not active[0]:
         # One watcher has to take it whole. The others have their turn later.
         reader.leave(revision)
-        told.remove(reader)
+        active.remove(reader)
         return 0
     return reader.add(view, revision, change)
 
@@ -231,19 +231,19 @@ class _Reader:
     """The events of a page for one selection."""
 
     def __init__(self, selection: Selection, start: int) -> None:
-        self.told: list[Told] = []
+        self.encoded: list[EncodedEvents] = []
         self.left_at = 0
-        """The revision that the page has not told; 0 if it tells all."""
+        """The first revision that the page leaves out; 0 if none."""
         self.selection = selection
         self.size_bytes = 0
         self._start = start
         self._joined: list[bytes] = []
-        """Events of the revision that is being read, as `Told` has them."""
+        """Events of the revision that is being read, as `EncodedEvents` has them."""
         self._events: list[bytes] = []
         """The last ones of them."""
 
     def wants(self, change: Change, revision: int) -> bool:
-        """Return whether a change in the range is to be told."""
+        """Return whether a change in the range belongs in the page."""
         return revision >= self._start and not self.left_at and self.selection.wants(change)
 
     @property
@@ -262,13 +262,13 @@ class _Reader:
         return len(event)
 
     def end(self, revision: int) -> None:
-        """Tell the revision that was read."""
+        """Add the revision that was read to the page."""
         events = [*self._joined, b"".join(self._events)] if self._joined else self._events
-        self.told.append(Told(revision, events))
+        self.encoded.append(EncodedEvents(revision, events))
         self._joined, self._events = [], []
 
     def leave(self, revision: int) -> None:
-        """Tell nothing from this revision on."""
+        """Leave out this revision and all later ones."""
         self.left_at = revision
         self._joined, self._events = [], []
 
@@ -279,7 +279,7 @@ def changes_since(view: View, revision: int, revisions: Revisions) -> Iterator[C
     stripped = revision if revision == revisions.compacted and is_fully_compacted(view) else 0
     before = view.scan(CHANGES, changes_key(revision, 1), backwards=True)
     # The record that has the first change of the revision may begin with earlier ones.
-    start = next((place for place, _ in before), changes_key(revision, 0))
+    start = next((record_key for record_key, _ in before), changes_key(revision, 0))
     records = view.scan(start, changes_key(latest + 1, 0))
     for _, record in records:
         for change in decode_changes(record):

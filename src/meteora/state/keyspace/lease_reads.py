@@ -23,7 +23,7 @@ def read_lease(view: View, lease: int) -> Lease | None:
 
 def read_attached(view: View, lease: int) -> Iterator[bytes]:
     """Return the keys that hang on a lease, in order."""
-    return (decode_attached(place) for place, _ in view.scan(*attached_range(lease)))
+    return (decode_attached(record_key) for record_key, _ in view.scan(*attached_range(lease)))
 
 
 def first_attached(view: View, lease: int, start: bytes) -> bytes | None:
@@ -35,4 +35,4 @@ def first_attached(view: View, lease: int, start: bytes) -> bytes | None:
 def read_leases(view: View) -> Iterator[tuple[int, Lease]]:
     """Return all leases with their ids."""
     records = view.scan(LEASES, bytes([LEASES[0] + 1]))
-    return ((decode_lease_key(place), decode_lease(record)) for place, record in records)
+    return ((decode_lease_key(record_key), decode_lease(record)) for record_key, record in records)

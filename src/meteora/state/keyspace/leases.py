@@ -12,8 +12,8 @@ MAX_PREFIX_BYTES: Final = 128
 
 def attached_keys(records: Records) -> Iterator[tuple[bytes, int]]:
     """Yield each key that hangs on a lease, with that lease."""
-    for place, _ in records.scan(ATTACHED, bytes([ATTACHED[0] + 1])):
-        yield decode_attached(place), decode_owner(place)
+    for record_key, _ in records.scan(ATTACHED, bytes([ATTACHED[0] + 1])):
+        yield decode_attached(record_key), decode_owner(record_key)
 
 
 class Leases:

@@ -23,13 +23,13 @@ def values_of(records: Records, keys: Sequence[bytes]) -> list[bytes | None]:
         before, missing = missing, {each for each, value in zip(large.values(), found, strict=True) if value is None}
         if before & missing:
             raise Corruption("a long value that the latest version of a key names is not there")
-    for place, value in zip(large, found, strict=True):
-        values[place] = value
+    for position, value in zip(large, found, strict=True):
+        values[position] = value
     return values
 
 
 def _look_up(records: Records, keys: Sequence[bytes]) -> tuple[list[bytes | None], dict[int, bytes]]:
-    """The values, and where the long ones are, by their places."""
+    """The values, and where the long ones are, by their positions."""
     found = records.get_many([*[LATEST + key for key in keys], UNCONVERTED_KEY])
     old: list[bytes | None] = []
     if found.pop() is not None:
@@ -38,12 +38,12 @@ def _look_up(records: Records, keys: Sequence[bytes]) -> tuple[list[bytes | None
         found, old = found[: len(keys)], found[len(keys) :]
     values: list[bytes | None] = []
     large = {}
-    for place, record in enumerate(found):
+    for position, record in enumerate(found):
         if record is None:
-            values.append(old[place] if old else None)
+            values.append(old[position] if old else None)
         elif is_inline(record):
             values.append(inline_value(record))
         else:
             values.append(None)
-            large[place] = value_key(keys[place], record)
+            large[position] = value_key(keys[position], record)
     return values, large

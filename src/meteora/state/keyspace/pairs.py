@@ -80,6 +80,6 @@ def _end_of_number(data: bytes, at: int) -> int:
 def _end_of_bytes(data: bytes, at: int) -> int:
     """Return the end of the bytes whose length begins here."""
     end, length = _end_of_number(data, at), 0
-    for place in range(end - 1, at - 1, -1):
-        length = length << 7 | data[place] & 0x7F
+    for position in range(end - 1, at - 1, -1):
+        length = length << 7 | data[position] & 0x7F
     return end + length

@@ -29,7 +29,7 @@ SEARCHED_CHANGES: Final = 20_000
 
 
 class Position(NamedTuple):
-    """The place of a change in the history."""
+    """The position of a change in the history."""
 
     revision: int
     number: int
@@ -49,7 +49,7 @@ class Listing(NamedTuple):
 
     changes: list[Listed]
     next: Position | None
-    """The next page has the changes before this place; None if there are none."""
+    """The next page has the changes before this position; None if there are none."""
 
 
 def ensure_readable(revision: int, revisions: Revisions) -> None:
@@ -63,16 +63,16 @@ def ensure_readable(revision: int, revisions: Revisions) -> None:
 
 
 def changes_before(view: View, end: Position, first_revision: int) -> Iterator[tuple[Position, Change]]:
-    """Yield the changes before a place, backwards, down to those of `first_revision`."""
-    for place, record in view.scan(CHANGES, changes_key(*end), backwards=True):
-        revision, number = decode_changes_key(place)
-        placed = []
+    """Yield the changes before a position, backwards, down to those of `first_revision`."""
+    for record_key, record in view.scan(CHANGES, changes_key(*end), backwards=True):
+        revision, number = decode_changes_key(record_key)
+        positioned = []
         for change in decode_changes(record):
             if (changed_at := revision_of(change.new)) != revision:
                 revision, number = changed_at, 0
-            placed.append((Position(revision, number), change))
+            positioned.append((Position(revision, number), change))
             number += 1
-        for position, change in reversed(placed):
+        for position, change in reversed(positioned):
             if position.revision < first_revision:
                 return
             if position < end:
@@ -82,7 +82,7 @@ def changes_before(view: View, end: Position, first_revision: int) -> Iterator[t
 def list_changes(  # noqa: PLR0917  the last two are those of every query
     key: bytes, end: bytes, before: Position | None, limit: int, view: View, revisions: Revisions
 ) -> Listing:
-    """Return the latest changes of a range before a place, `limit` at most; 0: a whole page."""
+    """Return the latest changes of a range before a position, `limit` at most; 0: a whole page."""
     present = Position(revisions.latest + 1, 0)
     found = changes_before(view, min(before or present, present), revisions.compacted)
     limit = min(limit or PAGE_CHANGES, PAGE_CHANGES)

@@ -122,11 +122,11 @@ class _Node(Generic[T]):
 def _added(node: _Node[T] | None, new: _Node[T]) -> _Node[T]:
     if node is None:
         return new
-    place, new_place = (node.start, node.end), (new.start, new.end)
-    if new_place == place:
+    bounds, new_bounds = (node.start, node.end), (new.start, new.end)
+    if new_bounds == bounds:
         node.items |= new.items
         return node
-    if new_place < place:
+    if new_bounds < bounds:
         below = node.left = _added(node.left, new)
         if below.priority > node.priority:
             node.left, below.right = below.right, node
@@ -143,10 +143,10 @@ def _added(node: _Node[T] | None, new: _Node[T]) -> _Node[T]:
 
 def _removed(node: _Node[T] | None, start: bytes, end: bytes, item: T) -> _Node[T] | None:
     assert node is not None
-    place, wanted = (node.start, node.end), (start, end)
-    if wanted < place:
+    bounds, wanted = (node.start, node.end), (start, end)
+    if wanted < bounds:
         node.left = _removed(node.left, start, end, item)
-    elif wanted > place:
+    elif wanted > bounds:
         node.right = _removed(node.right, start, end, item)
     else:
         del node.items[item]

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 from meteora.state.keyspace.budget import Budget
 from meteora.state.keyspace.cache.ranges import Run
-from meteora.state.keyspace.counts import Place
+from meteora.state.keyspace.counts import RangeAt
 from meteora.state.keyspace.pairs import encode_inline, encode_pair, varint, without_value
 from meteora.state.keyspace.query import Order, Query
 from meteora.state.keyspace.reads import Found, Reading, value_of, values_of_page, version_at
@@ -126,15 +126,15 @@ def _rest(has_more: bool, count: int) -> bytes:
 
 
 def _reading(query: Query, view: QueryView, revisions: Revisions) -> Reading:
-    place = Place(query.end, query.revision or revisions.latest, query.key)
-    return Reading(view, query, count_all=partial(view.counts.count, view, revisions, place) if query.end else None)
+    counted = RangeAt(query.end, query.revision or revisions.latest, query.key)
+    return Reading(view, query, count_all=partial(view.counts.count, view, revisions, counted) if query.end else None)
 
 
 def _count_next_page(query: Query, reading: Reading, view: QueryView, revisions: Revisions) -> None:
     """Keep the count for the page after a finished reading."""
     if reading.has_more and reading.next_key is not None:
-        place = Place(query.end, query.revision or revisions.latest, reading.next_key)
-        view.counts.add(revisions, place, reading.count - query.limit)
+        counted = RangeAt(query.end, query.revision or revisions.latest, reading.next_key)
+        view.counts.add(revisions, counted, reading.count - query.limit)
 
 
 def _is_present(query: Query) -> bool:

@@ -218,11 +218,11 @@ def read_replaced(view: View, revision: int, numbers: range) -> Iterator[Found]:
     """Return the keys that some changes of a revision replaced or deleted, as they were before."""
     if not numbers:
         return
-    place, _ = next(view.scan(CHANGES, changes_key(revision, numbers.start + 1), backwards=True))
-    begun_in, number = decode_changes_key(place)
+    record_key, _ = next(view.scan(CHANGES, changes_key(revision, numbers.start + 1), backwards=True))
+    begun_in, number = decode_changes_key(record_key)
     if begun_in < revision:
         number = 0
-    for _, record in view.scan(place, changes_key(revision, numbers.stop)):
+    for _, record in view.scan(record_key, changes_key(revision, numbers.stop)):
         for key, new, old in decode_changes(record):
             if revision_of(new) != revision:
                 continue
@@ -257,7 +257,7 @@ def pages_of(
     following: bytes | None = key
     while following is not None and left > 0:
         count = min(left, PAGE_KEYS)
-        page = [(place[1:], record) for place, record in view.page(latest_key(following), upper, count)]
+        page = [(record_key[1:], record) for record_key, record in view.page(latest_key(following), upper, count)]
         following = page[-1][0] + b"\x00" if len(page) == count else None
         if past is not None:
             page, following = past.page(page, following)
@@ -386,7 +386,7 @@ class Replacements:
     def __init__(self, view: View) -> None:
         self._view = view
         self._last: dict[int, tuple[bytes, dict[bytes, bytes]]] = {}
-        """By revision: the place of that record, and from the second key on its old versions by key."""
+        """By revision: the key of that record, and from the second key on its old versions by key."""
 
     def find(self, key: bytes, revision: int, number: int | None = None) -> bytes:
         """Return the version of a key before a revision that changed it, by the change of this number if known."""
@@ -395,24 +395,24 @@ class Replacements:
             return last[1][key]
         end = changes_key(revision + 1, 0) if number is None else changes_key(revision, number + 1)
         if last is not None and number is None:
-            for place, record in self._view.scan(last[0], end):
+            for record_key, record in self._view.scan(last[0], end):
                 if old := replaced_in(record, key, revision):
-                    self._keep(revision, place, record)
+                    self._keep(revision, record_key, record)
                     return old
-        for place, record in self._view.scan(CHANGES, end, backwards=True):
+        for record_key, record in self._view.scan(CHANGES, end, backwards=True):
             if old := replaced_in(record, key, revision):
-                self._keep(revision, place, record)
+                self._keep(revision, record_key, record)
                 return old
-            if decode_changes_key(place) <= (revision, 0):
+            if decode_changes_key(record_key) <= (revision, 0):
                 break
         raise _missing(revision)
 
-    def _keep(self, revision: int, place: bytes, record: bytes) -> None:
+    def _keep(self, revision: int, record_key: bytes, record: bytes) -> None:
         olds: dict[bytes, bytes] = {}
         # A record that begins with another revision has mostly changes of others.
-        if self._last.pop(revision, None) is not None and decode_changes_key(place)[0] == revision:
+        if self._last.pop(revision, None) is not None and decode_changes_key(record_key)[0] == revision:
             olds = {key: old for key, new, old in decode_changes(record) if old and revision_of(new) == revision}
-        self._last[revision] = place, olds
+        self._last[revision] = record_key, olds
         if len(self._last) > KEPT_RECORDS:
             del self._last[next(iter(self._last))]
 
@@ -465,8 +465,8 @@ def value_of(view: Values, key: bytes, record: bytes) -> bytes:
 
 def values_of_page(view: View, page: list[Found]) -> list[bytes]:
     """Return the values of keys in their order. The long ones are looked up together."""
-    places = [value_key(key, record) for key, record in page if not is_inline(record)]
-    long_values = view.get_fixed(places)[::-1] if places else []
+    record_keys = [value_key(key, record) for key, record in page if not is_inline(record)]
+    long_values = view.get_fixed(record_keys)[::-1] if record_keys else []
     return [inline_value(record) if is_inline(record) else _long_value(long_values.pop(), record) for _, record in page]
 
 

@@ -1,5 +1,18 @@
 """The records of the keyspace, in the state's one column family. Numbers are big-endian.
 
+Two puts and a delete of the key `k` leave these records. `3="y"` is the version that revision 3 made, with its value.
+
+                     after put k x       after put k y         after delete k
+                     (revision 2)        (revision 3)          (revision 4)
+    v k              2="x"               3="y"
+    r 2, 0           k: none -> 2="x"    k: none -> 2="x"      k: none -> 2="x"
+    r 3, 0                               k: 2="x" -> 3="y"     k: 2="x" -> 3="y"
+    r 4, 0                                                     k: 3="y" -> deleted
+    d k, 4                                                     change 0
+
+A get reads `v`. A watch reads `r` forwards. A read at revision 2 goes back: `d` leads to the change of revision 4,
+whose old version leads to that of revision 3, which has `2="x"`. These are all kinds of records:
+
     v key                    the latest version: a header, then the value
     r revision, number       changes in their order, beginning with this one of this revision
     d escaped key, revision  the number of the change that deleted the key then
@@ -56,7 +69,7 @@ _LEASE: Final = struct.Struct(">q")
 _LEASE_RECORD: Final = struct.Struct(">qqQ")
 _REVISION: Final = struct.Struct(">Q")
 _DELETION: Final = struct.Struct(">BQ")
-_PLACE: Final = struct.Struct(">QI")
+_POSITION: Final = struct.Struct(">QI")
 _COUNT: Final = struct.Struct(">I")
 _CHANGES: Final = struct.Struct(">BQI")
 _FORM: Final = 1
@@ -147,8 +160,8 @@ def apart_bytes_in(record: bytes) -> int:
     if is_inline(record):
         return 0
     size_bytes = 0
-    for place in range(record[0] - _APART_BYTES, record[0]):
-        size_bytes = size_bytes << 8 | record[place]
+    for position in range(record[0] - _APART_BYTES, record[0]):
+        size_bytes = size_bytes << 8 | record[position]
     return size_bytes
 
 
@@ -349,14 +362,14 @@ def decode_number(record: bytes) -> int:
 
 def changes_key(revision: int, number: int) -> bytes:
     """Where the changes are that begin with this one of this revision."""
-    return CHANGES + _PLACE.pack(revision, number)
+    return CHANGES + _POSITION.pack(revision, number)
 
 
 def decode_changes_key(record_key: bytes) -> tuple[int, int]:
     """The revision and the number in a key of changes. Raises `Corruption`."""
-    if len(record_key) != 1 + _PLACE.size:
-        raise Corruption(f"{record_key[:50].hex()} is no place of changes")
-    revision, number = _PLACE.unpack_from(record_key, 1)
+    if len(record_key) != 1 + _POSITION.size:
+        raise Corruption(f"{record_key[:50].hex()} is no key of a record of changes")
+    revision, number = _POSITION.unpack_from(record_key, 1)
     return revision, number
 
 
@@ -403,10 +416,10 @@ def decode_changes(record: bytes) -> Iterator[Change]:
     """The changes in a record. Raises `Corruption`."""
     lengths = _lengths(record)
     offset = _CHANGES.size + len(lengths) * _COUNT.size
-    for place in range(0, len(lengths), 3):
-        key_end = offset + lengths[place]
-        new_end = key_end + lengths[place + 1]
-        end = new_end + lengths[place + 2]
+    for position in range(0, len(lengths), 3):
+        key_end = offset + lengths[position]
+        new_end = key_end + lengths[position + 1]
+        end = new_end + lengths[position + 2]
         yield Change(record[offset:key_end], record[key_end:new_end], record[new_end:end])
         offset = end
 
@@ -418,11 +431,11 @@ def replaced_in(record: bytes, key: bytes, revision: int) -> bytes | None:
     """
     lengths = _lengths(record)
     offset, key_bytes = _CHANGES.size + len(lengths) * _COUNT.size, len(key)
-    for place in range(0, len(lengths), 3):
-        key_end = offset + lengths[place]
-        new_end = key_end + lengths[place + 1]
-        end = new_end + lengths[place + 2]
-        is_key = lengths[place] == key_bytes and record.startswith(key, offset)
+    for position in range(0, len(lengths), 3):
+        key_end = offset + lengths[position]
+        new_end = key_end + lengths[position + 1]
+        end = new_end + lengths[position + 2]
+        is_key = lengths[position] == key_bytes and record.startswith(key, offset)
         if is_key and _REVISION.unpack_from(record, key_end + 1)[0] == revision:
             return record[new_end:end]
         offset = end

@@ -82,12 +82,12 @@ def remove_staged(database: Rocks, new_batch: Callable[[], WriteBatch], revision
             database.write(batch)
     _remove_kept_ahead(database, new_batch)
     first = changes_key(revision + 1, 0)
-    for place, record in database.scan(first, _end_of(first)):
+    for record_key, record in database.scan(first, _end_of(first)):
         batch = new_batch()
         for key, new, _ in decode_changes(record):
             if is_deletion(new):
                 batch.delete(deleted_key(key, revision_of(new)))
-        batch.delete(place)
+        batch.delete(record_key)
         database.write(batch)
 
 
@@ -97,10 +97,10 @@ def _remove_kept_ahead(database: Rocks, new_batch: Callable[[], WriteBatch]) -> 
     if next_key is None:
         return
     first = large_key(FIRST_REVISION, b"")
-    for place, _ in database.scan(first + next_key, large_key(FIRST_REVISION + 1, b"")):
-        if database.get(UNCONVERTED + place[len(first) :]) is not None:
+    for record_key, _ in database.scan(first + next_key, large_key(FIRST_REVISION + 1, b"")):
+        if database.get(UNCONVERTED + record_key[len(first) :]) is not None:
             batch = new_batch()
-            batch.delete(place)
+            batch.delete(record_key)
             database.write(batch)
 
 

@@ -172,7 +172,7 @@ class KeyspaceStore:
                 if len(reach.keys) > LONG_KEYS:
                     return True
                 for key, end in reach.ranges:
-                    for lower, upper in self._places(key, end):
+                    for lower, upper in self._record_ranges(key, end):
                         left -= self._records.count(lower, upper, left + 1)
                         if left < 0:
                             return True
@@ -185,10 +185,10 @@ class KeyspaceStore:
                 return self.keyspace.leases.count_keys([each.lease for each in leases]) > LONG_KEYS
         return False
 
-    def _places(self, key: bytes, end: bytes) -> Iterable[tuple[bytes, bytes]]:
-        """Where the keys of a range are."""
-        places = latest_range(key, end)
-        return (places,) if self._unconverted is None else (places, unconverted_range(*places))
+    def _record_ranges(self, key: bytes, end: bytes) -> Iterable[tuple[bytes, bytes]]:
+        """Return the ranges of records that have the keys of a range."""
+        bounds = latest_range(key, end)
+        return (bounds,) if self._unconverted is None else (bounds, unconverted_range(*bounds))
 
     def begin(self, batch: Batch, commands: Iterable[Command], step: Callable[[], None] | None = None) -> None:
         """Put the effects of these commands into `batch`. `step`: see `Keyspace.begin`."""

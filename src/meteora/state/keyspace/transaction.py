@@ -228,32 +228,32 @@ def _changes_of(operations: "Iterable[Operation]") -> tuple[set[bytes], list[Del
     """Return the keys that the operations of one branch may put, and their deletes. Raises `_ChangedTwiceError`."""
     puts: dict[bytes, int] = {}
     deletes: list[tuple[Delete, int]] = []
-    for place, operation in enumerate(operations):
+    for position, operation in enumerate(operations):
         if isinstance(operation, Put):
-            if puts.setdefault(operation.key, place) != place:
+            if puts.setdefault(operation.key, position) != position:
                 raise _ChangedTwiceError
         elif isinstance(operation, Delete):
-            deletes.append((operation, place))
+            deletes.append((operation, position))
         elif isinstance(operation, Transaction):
             # Only one of its branches takes place, so they may change the same keys.
             for keys, ranges in map(_changes_of, (operation.success, operation.failure)):
-                if any(puts.setdefault(key, place) != place for key in keys):
+                if any(puts.setdefault(key, position) != position for key in keys):
                     raise _ChangedTwiceError
-                deletes += [(each, place) for each in ranges]
+                deletes += [(each, position) for each in ranges]
     if puts and deletes:
         _ensure_apart(puts, deletes)
     return set(puts), [each for each, _ in deletes]
 
 
 def _ensure_apart(puts: dict[bytes, int], deletes: list[tuple[Delete, int]]) -> None:
-    """Raise `_ChangedTwiceError` if a delete has a key that the operation at another place puts."""
+    """Raise `_ChangedTwiceError` if a delete has a key that the operation at another position puts."""
     keys = sorted(puts)
     # Neighbouring keys of one operation are a run, so the ends of a range show whether it has keys of several.
     runs = list(accumulate([puts[one] != puts[other] for one, other in pairwise(keys)], initial=0))
-    for (key, end, _), place in deletes:
+    for (key, end, _), position in deletes:
         first = bisect_left(keys, key)
         last = (len(keys) if end == FROM_KEY else bisect_left(keys, end or key + b"\x00")) - 1
-        if first <= last and (puts[keys[first]] != place or runs[first] != runs[last]):
+        if first <= last and (puts[keys[first]] != position or runs[first] != runs[last]):
             raise _ChangedTwiceError
 
 

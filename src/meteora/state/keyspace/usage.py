@@ -47,20 +47,20 @@ class Usage:
         """
         lower, upper = self._history or (CHANGES, changes_key(revisions.latest + 1, 0))
         left_bytes = PAGE_BYTES
-        for place, record in view.scan(lower, upper) if lower < upper else ():
+        for record_key, record in view.scan(lower, upper) if lower < upper else ():
             if left_bytes <= 0:
-                self._history = place, upper
+                self._history = record_key, upper
                 return True
             left_bytes -= len(record)
             self._count_changes(record, revisions.compacted)
             step()
         self._history = upper, upper
-        for place, record in view.scan(self._lower, self._upper):
+        for record_key, record in view.scan(self._lower, self._upper):
             if left_bytes <= 0:
-                self._lower = place
+                self._lower = record_key
                 return True
-            left_bytes -= len(place) + len(record)
-            key = place[1:]
+            left_bytes -= len(record_key) + len(record)
+            key = record_key[1:]
             self._add(key, 1, len(key) + len(inline_value(record)) + apart_bytes_in(record), 0)
             step()
         return False

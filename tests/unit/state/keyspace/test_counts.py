@@ -9,7 +9,7 @@ import pytest
 from meteora.state.command import raise_level
 from meteora.state.keyspace import counts as counts_module
 from meteora.state.keyspace import store
-from meteora.state.keyspace.counts import Counts, Place
+from meteora.state.keyspace.counts import Counts, RangeAt
 from meteora.state.keyspace.query import Query
 from meteora.state.keyspace.store import Revisions
 from meteora.state.keyspace.transaction import FROM_KEY, Delete, Transaction
@@ -48,7 +48,7 @@ def test_counts_are_those_of_a_plain_model(replica, monkeypatch, seed):
                 key, end = random.choice(keys[:3]), random.choice([keys[-2], FROM_KEY])
                 revision = max(revisions.latest - random.choice([0, 0, 1, 5, 20]), revisions.compacted, 1)
                 wanted = len(expected(model, Query(key, end, revision=revision))[0])
-                assert counts.count(view, revisions, Place(end, revision, key)) == wanted
+                assert counts.count(view, revisions, RangeAt(end, revision, key)) == wanted
 
 
 @pytest.fixture
@@ -62,7 +62,7 @@ def counted(replica):
         steps = []
         with viewed(replica.machine.database.rocks) as (records, revisions):
             view = DiskView(records, counts, steps.append)
-            return counts.count(view, revisions, Place(b"l", revision or revisions.latest, key)), sum(steps)
+            return counts.count(view, revisions, RangeAt(b"l", revision or revisions.latest, key)), sum(steps)
 
     return counted
 
@@ -105,7 +105,7 @@ def test_several_threads_keep_counts():
 
     def add(name):
         for number in range(20_000):
-            counts.add(Revisions(2, 0), Place(b"x", 1, b"%d/%d" % (name, number)), number)
+            counts.add(Revisions(2, 0), RangeAt(b"x", 1, b"%d/%d" % (name, number)), number)
 
     interval = sys.getswitchinterval()
     sys.setswitchinterval(1e-6)

@@ -100,7 +100,7 @@ def seen(replica):
         past = range(revisions.compacted, revisions.latest + 1)
         ranges = [read_range(view, Query(b"\x00", FROM_KEY, revision)) for revision in past]
         everything = Selection(lambda event: repr(event).encode(), b"\x00", FROM_KEY, has_previous=True)
-        events = read_page(view, revisions, {everything: revisions.compacted}).told[everything]
+        events = read_page(view, revisions, {everything: revisions.compacted}).encoded[everything]
     scan = Everything(database)
     # The long value of an old key may have two records until the key is converted.
     known = [record for record in scan if not record[0].startswith(large_key(FIRST_REVISION, b""))]

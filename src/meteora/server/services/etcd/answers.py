@@ -38,7 +38,7 @@ MAX_READ_SECONDS: Final = 3.0
 """CPU time after which a transaction begins no further range. A count of keys would miss the deleted ones."""
 
 _Changed = tuple[bytes, bytes, int]
-"""Lower and upper bound of some keys, and the place of the first operation that can change them."""
+"""Lower and upper bound of some keys, and the position of the first operation that can change them."""
 
 
 class Report:
@@ -143,17 +143,17 @@ class _ReadTime:
 class _ChangedLater:
     """The keys that a transaction has changed after one of its operations."""
 
-    def __init__(self, changed: list[_Changed], place: int) -> None:
+    def __init__(self, changed: list[_Changed], position: int) -> None:
         self._changed = changed
-        self._place = place
+        self._position = position
 
     def __contains__(self, key: object) -> bool:
         assert isinstance(key, bytes)
         found = bisect_right(self._changed, latest_key(key), key=lambda each: each[0])
         if not found:
             return False
-        _, upper, place = self._changed[found - 1]
-        return latest_key(key) < upper and place > self._place
+        _, upper, position = self._changed[found - 1]
+        return latest_key(key) < upper and position > self._position
 
 
 class _Answering:
@@ -165,7 +165,7 @@ class _Answering:
         self._view = view
         self._revisions = revisions
         self._budget = budget
-        self._branch = self._place = 0
+        self._branch = self._position = 0
         """The next transaction, and the next operation, that took place."""
         self._time = _ReadTime()
         self._changed: list[_Changed] | None = None
@@ -194,27 +194,27 @@ class _Answering:
         if isinstance(operation, Transaction):
             return self.transaction(operation)
         revision, _, changes, changes_before = self._effect
-        place = self._place
-        self._place += 1
-        before = changes_before[place]
-        after = changes_before[place + 1] if place + 1 < len(changes_before) else changes
+        position = self._position
+        self._position += 1
+        before = changes_before[position]
+        after = changes_before[position + 1] if position + 1 < len(changes_before) else changes
         # The one that the store had once this operation was done.
         found_revision = revision if after or not changes else revision - 1
         if isinstance(operation, Read):
             assert operation.query is not None
-            found = self._read(operation.query, place, after < changes)
+            found = self._read(operation.query, position, after < changes)
             return Answer(found.parts, found.rest, found_revision)
         is_put = isinstance(operation, Put)
         parts: list[bytes] = []
         if operation.shows_previous and after > before:
-            parts = self._encoded(self._previous(operation, place, before, after), b"\x12" if is_put else b"\x1a")
+            parts = self._encoded(self._previous(operation, position, before, after), b"\x12" if is_put else b"\x1a")
         return Answer(parts, b"" if is_put or after == before else b"\x10" + varint(after - before), found_revision)
 
-    def _previous(self, operation: Put | Delete, place: int, first: int, end: int) -> Iterable[Found]:
+    def _previous(self, operation: Put | Delete, position: int, first: int, end: int) -> Iterable[Found]:
         """Return the versions that an operation replaced, by its changes from `first` up to `end`."""
         replaced = self._report.replaced
         if replaced is not None:
-            record = replaced[place]
+            record = replaced[position]
             if record is None or is_inline(record):
                 return [] if record is None else [(operation.key, record)]
             self._ensure_history(self._effect.revision - 1)
@@ -236,13 +236,13 @@ class _Answering:
                 pairs, size_bytes = [], 0
         return [*parts, b"".join(pairs)]
 
-    def _read(self, query: Query, place: int, has_later_changes: bool) -> Answer:
+    def _read(self, query: Query, position: int, has_later_changes: bool) -> Answer:
         if query.end or query.revision:
             self._time.begin_range()
         changed_later = None
         revision = query.revision or self._effect.revision
         if has_later_changes and not query.revision:
-            changed_later = _ChangedLater(self._changed_keys(), place)
+            changed_later = _ChangedLater(self._changed_keys(), position)
         self._ensure_history(revision if changed_later is None else revision - 1)
         if changed_later is not None or revision != self._revisions.latest:
             query = query._replace(revision=revision)
@@ -253,8 +253,8 @@ class _Answering:
         if self._changed is None:
             branches, covered = list(reversed(self._effect.branches)), Covered()
             self._changed = sorted(
-                (lower, upper, place)
-                for place, each in enumerate(taken(self._report.transaction, lambda _: branches.pop()))
+                (lower, upper, position)
+                for position, each in enumerate(taken(self._report.transaction, lambda _: branches.pop()))
                 if not isinstance(each, Read)
                 for lower, upper in covered.add(each.key, each.end if isinstance(each, Delete) else b"")
             )

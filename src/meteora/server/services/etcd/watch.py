@@ -1,6 +1,6 @@
 """`etcdserverpb.Watch`: streams of the changes of keys.
 
-This is translation alone: `meteora.node.watch.watches` knows who is told of what, and in which order.
+This is translation alone: `meteora.node.watch.watches` decides which watch gets which event, and in which order.
 
 Responses are put together from encoded parts, because watchers of the same keys share all but the watch id. In
 protobuf's encoding the parts of a message may follow one another in any order.

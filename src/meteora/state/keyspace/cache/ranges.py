@@ -2,8 +2,8 @@
 
 Without this cache, a range takes 4 times the CPU.
 
-A run has all keys from one place up to another, in their order. A thread has read them for a request, and the run
-follows the changes since. Runs do not overlap. Places and keys are those of the records: they begin with `LATEST`.
+A run has all keys from its lower bound up to its upper one, in their order. A thread has read them for a request,
+and the run follows the changes since. Runs do not overlap. Bounds and keys are record keys: they begin with `LATEST`.
 
 Invariants:
 
@@ -27,8 +27,8 @@ PAIR_BYTES: Final = 200
 
 MAX_RANGES: Final = 16_384
 
-MAX_PLACE_BYTES: Final = 1_024
-"""Bytes of the two places of a run. Longer ones are not worth their memory."""
+MAX_BOUNDS_BYTES: Final = 1_024
+"""Bytes of the two bounds of a run. Longer ones are not worth their memory."""
 
 JOINED_KEYS: Final = 1_000
 """Keys of two neighbouring runs that become one. A run that grows to twice as many is split."""
@@ -126,13 +126,13 @@ class RangeCache:
             self._drop_latest(len(self._latest))
 
     def read(self, lower: bytes, upper: bytes) -> list[bytes] | None:
-        """Return the pairs from one place up to, not including, the other; None if not all are in memory."""
+        """Return the pairs with lower <= record key < upper; None if not all are in memory."""
         if self._changes:
             self._catch_up()
-        place = bisect_right(self._lowers, lower) - 1
-        if place < 0:
+        position = bisect_right(self._lowers, lower) - 1
+        if position < 0:
             return None
-        run = self._runs[place]
+        run = self._runs[position]
         begin = bisect_left(run.keys, lower)
         if lower < upper <= run.upper:
             return run.pairs[begin : bisect_left(run.keys, upper, begin)]
@@ -142,20 +142,20 @@ class RangeCache:
             if upper <= run.upper:
                 return found + run.pairs[begin : bisect_left(run.keys, upper)]
             found += run.pairs[begin:]
-            at, begin, place = run.upper, 0, place + 1
-            if place == len(self._runs):
+            at, begin, position = run.upper, 0, position + 1
+            if position == len(self._runs):
                 break
-            run = self._runs[place]
+            run = self._runs[position]
         return None
 
     def records(self, lower: bytes, upper: bytes, max_count: int) -> list[tuple[bytes, bytes]] | None:
-        """Return the places and records of a range; None if it has too many, or is not within one run."""
+        """Return the record keys and records of a range; None if it has too many, or is not within one run."""
         if self._changes:
             self._catch_up()
-        place = bisect_right(self._lowers, lower) - 1
-        if place < 0 or upper > self._runs[place].upper:
+        position = bisect_right(self._lowers, lower) - 1
+        if position < 0 or upper > self._runs[position].upper:
             return None
-        run = self._runs[place]
+        run = self._runs[position]
         begin, end = bisect_left(run.keys, lower), bisect_left(run.keys, upper)
         return list(zip(run.keys[begin:end], run.records[begin:end], strict=True)) if end - begin <= max_count else None
 
@@ -167,10 +167,10 @@ class RangeCache:
         """Make changes in their order, in the runs that have their keys. Then evict runs beyond the limits."""
         for part in range(0, len(parts), 3):
             key, new = LATEST + parts[part], parts[part + 1]
-            place = bisect_right(self._lowers, key) - 1
-            if place < 0 or key >= self._runs[place].upper:
+            position = bisect_right(self._lowers, key) - 1
+            if position < 0 or key >= self._runs[position].upper:
                 continue
-            run = self._runs[place]
+            run = self._runs[position]
             at = bisect_left(run.keys, key)
             is_there = at < len(run.keys) and run.keys[at] == key
             if is_deletion(new):
@@ -178,7 +178,7 @@ class RangeCache:
                     self._size_bytes -= _size_bytes(key, run.pairs[at])
                     del run.keys[at], run.records[at], run.pairs[at]
             elif not is_inline(new):
-                self._remove(place, place + 1)
+                self._remove(position, position + 1)
             else:
                 pair = encode_pair(parts[part], new, inline_value(new))
                 if is_there:
@@ -195,15 +195,16 @@ class RangeCache:
             self._evict()
 
     def _split(self, at: bytes) -> None:
-        """Have no run that goes on beyond a place."""
-        place = bisect_right(self._lowers, at) - 1
-        if place < 0:
+        """Split the run that has a record key, so that a run begins there."""
+        position = bisect_right(self._lowers, at) - 1
+        if position < 0:
             return
-        run = self._runs[place]
+        run = self._runs[position]
         if run.lower < at < run.upper:
             begin = bisect_left(run.keys, at)
-            self._lowers.insert(place + 1, at)
-            self._runs.insert(place + 1, Run(at, run.upper, run.keys[begin:], run.records[begin:], run.pairs[begin:]))
+            self._lowers.insert(position + 1, at)
+            rest = Run(at, run.upper, run.keys[begin:], run.records[begin:], run.pairs[begin:])
+            self._runs.insert(position + 1, rest)
             run.upper = at
             del run.keys[begin:], run.records[begin:], run.pairs[begin:]
 
@@ -213,32 +214,32 @@ class RangeCache:
         del self._lowers[first:end], self._runs[first:end]
 
     def _add(self, run: Run) -> None:
-        if run.lower >= run.upper or len(run.lower) + len(run.upper) > MAX_PLACE_BYTES:
+        if run.lower >= run.upper or len(run.lower) + len(run.upper) > MAX_BOUNDS_BYTES:
             return
         self._split(run.lower)
         self._split(run.upper)
-        place = bisect_left(self._lowers, run.lower)
-        self._remove(place, bisect_left(self._lowers, run.upper))
-        self._lowers.insert(place, run.lower)
-        self._runs.insert(place, run)
+        position = bisect_left(self._lowers, run.lower)
+        self._remove(position, bisect_left(self._lowers, run.upper))
+        self._lowers.insert(position, run.lower)
+        self._runs.insert(position, run)
         self._size_bytes += run.size_bytes()
-        self._join(place)
-        self._join(place - 1)
+        self._join(position)
+        self._join(position - 1)
 
-    def _join(self, place: int) -> None:
+    def _join(self, position: int) -> None:
         """Make one run of two short ones without a gap between them."""
-        if not 0 <= place < len(self._runs) - 1:
+        if not 0 <= position < len(self._runs) - 1:
             return
-        run, following = self._runs[place], self._runs[place + 1]
+        run, following = self._runs[position], self._runs[position + 1]
         if run.upper == following.lower and len(run.keys) + len(following.keys) <= JOINED_KEYS:
             run.keys += following.keys
             run.records += following.records
             run.pairs += following.pairs
             run.upper = following.upper
-            del self._lowers[place + 1], self._runs[place + 1]
+            del self._lowers[position + 1], self._runs[position + 1]
 
     def _evict(self) -> None:
         """Remove one run: their turns come in the order of the keys, round and round."""
-        place = self._next_evicted % len(self._runs)
-        self._remove(place, place + 1)
-        self._next_evicted = place
+        position = self._next_evicted % len(self._runs)
+        self._remove(position, position + 1)
+        self._next_evicted = position

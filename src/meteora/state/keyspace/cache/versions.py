@@ -2,7 +2,7 @@
 
 A batch that is being made is not in the database yet, so `LatestVersions` has what it writes. It also caches
 versions of earlier batches, because each put needs the one that it replaces. There are two generations of them. The
-younger one has all keys that the current batch names. Once it is full, it takes the place of the older one.
+younger one has all keys that the current batch names. Once it is full, it replaces the older one.
 
 Scans see the database only. So a command that scans has a batch of its own.
 
@@ -79,7 +79,7 @@ class LatestVersions:
             self._remember(key, record)
 
     def scan(self, lower: bytes, upper: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """The keys between two places with their versions, as of the last write."""
+        """The keys between two record keys with their versions, as of the last write."""
         step = self.step
         # A scan that finds no key may still pass many deleted ones.
         step()
@@ -92,10 +92,10 @@ class LatestVersions:
         """The value of a version. Raises `Corruption` if it is not there."""
         if is_inline(record):
             return inline_value(record)
-        place = value_key(key, record)
-        value = self.unwritten_values.get(place)
+        record_key = value_key(key, record)
+        value = self.unwritten_values.get(record_key)
         if value is None:
-            (value,) = self.records.get_many([place])
+            (value,) = self.records.get_many([record_key])
         if value is None:
             raise Corruption(f"the value that revision {revision_of(record)} gave to a key is not there")
         return value
