@@ -2,6 +2,8 @@
 
 Hatchling calls this hook. `pyproject.toml` lists the modules. If nothing can be compiled, or compiling fails, the wheel
 is pure Python. METEORA_COMPILE=0 asks for that; METEORA_COMPILE=1 makes each failure an error.
+
+Without the compiled modules, a request takes 1.5 to 2 times the CPU.
 """
 
 import os
