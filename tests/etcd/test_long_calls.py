@@ -7,7 +7,7 @@ import pytest
 
 from meteora.pb.etcd import lock_pb2
 from meteora.pb.etcd import rpc_pb2 as pb
-from meteora.rpc.host import places
+from meteora.rpc.host import slots
 from tests.etcd.conftest import Store, Watcher
 from tests.etcd.test_bounds import failure, post
 from tests.server.served import CALL_SECONDS, Protection, served_cluster, wait_until
@@ -24,7 +24,7 @@ def can_watch(channel):
 
 @pytest.mark.parametrize("scope", ["connection", "node"])
 def test_watches_leave_places_by_grpc(tmp_path, free_port, monkeypatch, scope):
-    monkeypatch.setattr(places, "MAX_STREAMS", PLACES)
+    monkeypatch.setattr(slots, "MAX_STREAMS", PLACES)
     requests = PLACES if scope == "node" else 2 * PLACES
     with served_cluster(tmp_path, free_port, 1, max_concurrent_requests=requests) as cluster:
         channel = cluster.nodes[0].channel
@@ -46,7 +46,7 @@ def begin(stack, cluster, path, body):
 
 
 def test_watches_and_locks_leave_places_by_http(cluster, store, monkeypatch):
-    monkeypatch.setattr(places, "MAX_CONNECTIONS", PLACES)
+    monkeypatch.setattr(slots, "MAX_CONNECTIONS", PLACES)
     with ExitStack() as stack:
         watches = [begin(stack, cluster, "/v3/watch", WATCH).getresponse() for _ in range(WATCHES + 1)]
         assert [each.status for each in watches] == [200] * WATCHES + [429]

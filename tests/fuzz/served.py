@@ -289,7 +289,7 @@ class Served:
         # Wait for the work on the disk's thread.
         await asyncio.sleep(1.0)
         assert not self.server._application.running.calls
-        assert not self.server._application.running.outcomes
+        assert not self.server._application.running.fast_calls
         for end in self._ends:
             judge(bytes(end.written))
 

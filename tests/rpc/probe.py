@@ -8,7 +8,7 @@ from typing import Any
 import grpc
 import uvloop
 
-from meteora.rpc.host import RpcServer
+from meteora.rpc.host import RpcServer, ServerCall
 
 SERVICE, NAME = "test.Probe", "Call"
 METHOD = f"/{SERVICE}/{NAME}"
@@ -19,7 +19,7 @@ PATIENCE_SECONDS = 20.0
 """For what happens at once, on a machine that may be busy."""
 
 Handler = grpc.RpcMethodHandler
-Context = grpc.aio.ServicerContext
+Context = ServerCall
 
 unary_unary = grpc.unary_unary_rpc_method_handler
 unary_stream = grpc.unary_stream_rpc_method_handler
@@ -40,9 +40,7 @@ async def echo(request: bytes, context: Context) -> bytes:
 
 def register(server: RpcServer, handler: Handler) -> None:
     """Registers one method, as generated code does."""
-    handlers = {NAME: handler}
-    server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(SERVICE, handlers),))
-    server.add_registered_method_handlers(SERVICE, handlers)
+    server.add_registered_method_handlers(SERVICE, {NAME: handler})
 
 
 @asynccontextmanager

@@ -14,7 +14,7 @@ from meteora.pb import common_pb2, kv_pb2, raft_pb2
 from meteora.pb.kv_pb2_grpc import KvServiceServicer, add_KvServiceServicer_to_server
 from meteora.pb.raft_pb2_grpc import RaftServiceServicer, add_RaftServiceServicer_to_server
 from meteora.rpc.host import RpcServer
-from meteora.rpc.host.call import Call
+from meteora.rpc.host.call import ServerCall
 from tests.rpc.http2_client import framed, http2_client
 from tests.rpc.probe import (
     MAX_MESSAGE_BYTES,
@@ -24,7 +24,6 @@ from tests.rpc.probe import (
     Hanging,
     calling,
     channel_to,
-    echo,
     failure_of,
     run,
     running,
@@ -145,13 +144,12 @@ def test_a_call_that_was_answered_in_time_leaves_no_timer(no_leaked_tasks: NoLea
     seen = []
 
     async def note(request: bytes, context: Context) -> bytes:
-        context.add_done_callback(seen.append)
+        seen.append(context)
         return b""
 
     async def story() -> None:
         async with calling(unary_unary(note)) as channel:
             await channel.unary_unary(METHOD)(b"", timeout=LONG_SECONDS)
-            await until(lambda: seen)
             assert seen[0]._timer.cancelled()
 
     run(story())
@@ -351,65 +349,6 @@ def test_our_client_gets_a_write_through_although_its_connection_is_closed_for_w
     run(story())
 
 
-@pytest.mark.parametrize("outcome", ["answered", "failed", "cancelled"])
-def test_done_callbacks_are_told_of_the_end(outcome: str) -> None:
-    done = []
-
-    async def handle(request: bytes, context: Context) -> bytes:
-        context.add_done_callback(done.append)
-        if outcome == "failed":
-            await context.abort(grpc.StatusCode.ABORTED)
-        if outcome == "cancelled":
-            await asyncio.Event().wait()
-        return b""
-
-    async def story() -> None:
-        async with calling(unary_unary(handle)) as channel:
-            await asyncio.wait([asyncio.ensure_future(channel.unary_unary(METHOD)(b"", timeout=SHORT_SECONDS))])
-            await until(lambda: done)
-
-    run(story())
-
-
-@pytest.mark.parametrize(("cancels", "expected"), [(True, True), (False, False)])
-def test_a_context_knows_whether_the_client_cancelled(cancels: bool, expected: bool) -> None:
-    started, ends = asyncio.Event(), []
-
-    async def handle(request: bytes, context: Context) -> bytes:
-        context.add_done_callback(lambda context: ends.append((context.done(), context.cancelled())))
-        started.set()
-        if cancels:
-            await asyncio.Event().wait()
-        return b""
-
-    async def story() -> None:
-        async with calling(unary_unary(handle)) as channel:
-            call = channel.unary_unary(METHOD)(b"")
-            await started.wait()
-            if cancels:
-                call.cancel()
-            await until(lambda: ends)
-            assert ends == [(True, expected)]
-
-    run(story())
-
-
-def test_a_done_callback_that_fails_keeps_nobody_from_being_told() -> None:
-    done = []
-
-    async def handle(request: bytes, context: Context) -> bytes:
-        context.add_done_callback(lambda _: 1 / 0)
-        context.add_done_callback(done.append)
-        return await echo(request, context)
-
-    async def story() -> None:
-        async with calling(unary_unary(handle)) as channel:
-            await channel.unary_unary(METHOD)(b"")
-            await until(lambda: done)
-
-    run(story())
-
-
 def test_an_error_of_a_handler_that_was_cancelled_is_logged(caplog: pytest.LogCaptureFixture) -> None:
     async def fail_late(request: bytes, context: Context) -> bytes:
         try:
@@ -458,4 +397,4 @@ def test_a_call_that_did_not_end_well_is_out_of_memory_without_the_garbage_colle
 
 
 def calls_in_memory() -> list[object]:
-    return [each for each in gc.get_objects() if isinstance(each, Call) and each.method.path == METHOD]
+    return [each for each in gc.get_objects() if isinstance(each, ServerCall) and each.method.path == METHOD]

@@ -25,7 +25,7 @@ from meteora.pb import common_pb2, kv_pb2
 from meteora.pb.kv_pb2_grpc import KvServiceServicer, add_KvServiceServicer_to_server
 from meteora.rpc.host import Parts, RpcServer, admission, longest_body_bytes
 from meteora.rpc.host.json.plain_call import MAX_OBJECTS, THREAD_BYTES
-from meteora.tls import Certificates, IncomingTls, OutgoingTls
+from meteora.tls import Certificates, IncomingTls, OutgoingTls, PeerCertificate
 from meteora.web import WebApplication
 from tests.certificates import Authority
 from tests.rpc.probe import MAX_MESSAGE_BYTES, Context, run
@@ -51,11 +51,11 @@ class Service(KvServiceServicer):
     def __init__(self, answer: Callable[[kv_pb2.GetReq, Context], Any]) -> None:
         self._answer = answer
         self.metadata: dict[str, str | bytes] = {}
-        self.client: tuple[object, ...] = ()
+        self.client: PeerCertificate | None = None
 
     async def Get(self, request: kv_pb2.GetReq, context: Any) -> kv_pb2.GetReply:
         self.metadata = dict(context.invocation_metadata())
-        self.client = (context.peer_identity_key(), context.peer_identities(), context.auth_context())
+        self.client = context.stream.certificate
         return await self._answer(request, context)
 
 
@@ -342,16 +342,6 @@ def test_an_error_has_its_code_its_message_and_its_metadata() -> None:
     assert answer.headers["trailer-meteora-outcome"] == "not-applied"
 
 
-def test_metadata_before_and_behind_the_response_arrive() -> None:
-    async def tell(request: kv_pb2.GetReq, context: Context) -> kv_pb2.GetReply:
-        await context.send_initial_metadata((("x-before", "1"),))
-        context.set_trailing_metadata((("x-behind", "2"),))
-        return await echo(request, context)
-
-    headers = answer_to("{}", answer=tell).headers
-    assert (headers["x-before"], headers["trailer-x-behind"]) == ("1", "2")
-
-
 def test_a_bug_of_a_handler_is_an_unknown_error() -> None:
     async def fail(_: kv_pb2.GetReq, __: Context) -> None:
         raise KeyError("k")
@@ -383,11 +373,7 @@ def test_headers_reach_the_handler_as_metadata() -> None:
 
 # Callers
 
-ALICE = (
-    "x509_subject_alternative_name",
-    [b"a.example"],
-    {"x509_common_name": [b"alice"], "x509_subject_alternative_name": [b"a.example"]},
-)
+ALICE = PeerCertificate("alice", ("a.example",))
 
 
 @pytest.fixture
@@ -448,6 +434,6 @@ def test_nobody_is_known_in_the_clear() -> None:
         service = Service(echo)
         async with serving(service) as port:
             await asyncio.to_thread(ask, port, "{}", JSON)
-        assert service.client == (None, None, {})
+        assert service.client is None
 
     run(story())

@@ -9,13 +9,13 @@ import grpc
 import pytest
 
 from meteora.rpc.host import each_request
-from meteora.rpc.host.call import Call
+from meteora.rpc.host.call import ServerCall
 from tests.rpc.http2_client import framed, http2_client
 from tests.rpc.probe import METHOD, Context, calling, echo, run, serving, stream_stream, until
 
 
-def calls_left() -> list[Call]:
-    return [each for each in gc.get_objects() if isinstance(each, Call) and each.method.path == METHOD]
+def calls_left() -> list[ServerCall]:
+    return [each for each in gc.get_objects() if isinstance(each, ServerCall) and each.method.path == METHOD]
 
 
 class Taker:

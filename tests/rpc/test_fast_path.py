@@ -1,4 +1,4 @@
-"""Methods that are on the fast path: by a future, past the handler."""
+"""Methods that are on the fast path: their handlers run without a task."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -8,7 +8,8 @@ from typing import Any
 import grpc
 import pytest
 
-from meteora.rpc.host import FastMethod, Parts, RpcServer, Step, Wait, admission
+from meteora.rpc.host import Parts, RpcServer, admission
+from meteora.rpc.wire.status import CallFailed, StatusCode
 from tests.rpc.http2_client import framed, http2_client
 from tests.rpc.probe import (
     MAX_MESSAGE_BYTES,
@@ -29,13 +30,8 @@ SHORT_SECONDS = 0.2
 LONG_SECONDS = 3600.0
 
 
-class Bent(Exception):
-    """Explain the probe's errors."""
-
-
-async def explain(context: Context, error: Exception) -> None:
-    if isinstance(error, Bent):
-        await context.abort(grpc.StatusCode.DATA_LOSS, str(error), (("what", "bent"),))
+def bent() -> CallFailed:
+    return CallFailed(StatusCode.DATA_LOSS, "all bent", (("what", "bent"),))
 
 
 async def handle(request: bytes, context: Context) -> bytes:
@@ -50,20 +46,20 @@ class Probe:
         self.timeouts: list[float | None] = []
         self.refuses: Exception | None = None
 
-    def begin(self, request: bytes, headers: dict[bytes, bytes], timeout_seconds: float | None, _: object) -> Step:
+    async def serve(self, message: bytes, headers: object, timeout_seconds: float | None, _: object) -> bytes | Parts:
         if self.refuses is not None:
             raise self.refuses
         self.timeouts.append(timeout_seconds)
         self.waiting.append(asyncio.get_running_loop().create_future())
-        return Wait(self.waiting[-1], self.finish)
+        return await self.finish(await self.waiting[-1])
 
-    def finish(self, outcome: bytes) -> bytes | Parts:
+    async def finish(self, outcome: bytes) -> bytes | Parts:
         return b"direct " + outcome
 
     def server(self) -> RpcServer:
         server = RpcServer("127.0.0.1", 0, max_message_bytes=MAX_MESSAGE_BYTES)
         register(server, unary_unary(handle))
-        server.add_fast_methods(SERVICE, {NAME: FastMethod(self.begin, explain)})
+        server.add_fast_methods(SERVICE, {NAME: self.serve})
         return server
 
 
@@ -92,7 +88,7 @@ def test_the_answer_is_what_comes_of_the_future() -> None:
 def test_long_answer_arrives_whole(monkeypatch: pytest.MonkeyPatch) -> None:
     async def story() -> None:
         probe = Probe()
-        monkeypatch.setattr(probe, "finish", lambda outcome: Parts((outcome, b"", outcome)))
+        monkeypatch.setattr(probe, "finish", lambda outcome: asyncio.sleep(0, Parts((outcome, b"", outcome))))
         async with calling(probe) as channel:
             call = called(channel)
             await until(lambda: probe.waiting)
@@ -107,8 +103,12 @@ def test_response_may_need_several_futures() -> None:
         probe = Probe()
         second: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
         server = probe.server()
+
+        async def finish(first: bytes) -> bytes:
+            return first + await second
+
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(probe, "finish", lambda first: Wait(second, lambda last: first + last))
+            patch.setattr(probe, "finish", finish)
             async with running(server) as address, channel_to(address) as channel:
                 call = called(channel)
                 await until(lambda: probe.waiting)
@@ -128,7 +128,10 @@ def test_method_gets_its_headers_and_may_answer_at_once() -> None:
     async def story() -> None:
         server = RpcServer("127.0.0.1", 0, max_message_bytes=MAX_MESSAGE_BYTES)
         register(server, unary_unary(handle))
-        method = FastMethod(lambda message, headers, *_: message + headers.get(b"id", b""), explain)
+
+        async def method(message: bytes, headers: dict[bytes, bytes], *_: object) -> bytes:
+            return message + headers.get(b"id", b"")
+
         server.add_fast_methods(SERVICE, {NAME: method})
         async with running(server) as address, channel_to(address) as channel:
             answers = [await called(channel, metadata=each) for each in ([("id", "1")], [("id", "2")], [])]
@@ -181,10 +184,10 @@ def test_long_requests_count_until_they_are_answered() -> None:
     run(story())
 
 
-def test_nothing_is_kept_of_a_call_that_its_client_gives_up_before_its_task_begins() -> None:
+def test_failed_call_that_its_client_gives_up_is_not_kept() -> None:
     async def story() -> None:
         probe = Probe()
-        probe.refuses = Bent("all bent")
+        probe.refuses = bent()
         server = probe.server()
         async with running(server) as address, http2_client(address) as client:
             client.give_up(client.send(framed(b"request")))
@@ -228,15 +231,15 @@ def test_a_deadline_that_makes_no_sense_is_an_error() -> None:
 
 
 @pytest.mark.parametrize("is_late", [False, True], ids=["at once", "by the future"])
-def test_what_the_method_raises_is_explained_by_it(is_late: bool) -> None:
+def test_status_that_the_handler_raises_ends_the_call(is_late: bool) -> None:
     async def story() -> None:
         probe = Probe()
-        probe.refuses = None if is_late else Bent("all bent")
+        probe.refuses = None if is_late else bent()
         async with calling(probe) as channel:
             call = called(channel)
             if is_late:
                 await until(lambda: probe.waiting)
-                probe.waiting[0].set_exception(Bent("all bent"))
+                probe.waiting[0].set_exception(bent())
             error = await failure_of(call)
             assert (error.code(), error.details()) == (grpc.StatusCode.DATA_LOSS, "all bent")
             assert error.trailing_metadata()["what"] == "bent"
@@ -244,7 +247,7 @@ def test_what_the_method_raises_is_explained_by_it(is_late: bool) -> None:
     run(story())
 
 
-def test_what_nobody_explains_ends_the_call_as_a_handler_s_error_would() -> None:
+def test_other_error_of_the_handler_is_unknown() -> None:
     async def story() -> None:
         probe = Probe()
         probe.refuses = ZeroDivisionError("so what")
@@ -252,22 +255,6 @@ def test_what_nobody_explains_ends_the_call_as_a_handler_s_error_would() -> None
             error = await failure_of(called(channel))
             assert error.code() is grpc.StatusCode.UNKNOWN
             assert error.details() == "Unexpected <class 'ZeroDivisionError'>: so what"
-
-    run(story())
-
-
-def test_error_of_the_explanation_ends_the_call(monkeypatch: pytest.MonkeyPatch) -> None:
-    """As one does that looks at malformed metadata."""
-
-    async def explain_by_metadata(context: Context, error: Exception) -> None:
-        await context.abort(grpc.StatusCode.DATA_LOSS, str(context.invocation_metadata()))
-
-    async def story() -> None:
-        probe = Probe()
-        probe.refuses = Bent("all bent")
-        monkeypatch.setattr(f"{__name__}.explain", explain_by_metadata)
-        async with running(probe.server()) as address, http2_client(address) as client:
-            assert (await client.request(framed(b"request"), x_bin="!!")).grpc_status == 13
 
     run(story())
 
@@ -328,15 +315,42 @@ def test_calls_end_after_the_grace_of_a_server_that_stops() -> None:
     run(story())
 
 
-def test_a_call_that_has_ended_is_kept_nowhere() -> None:
+@pytest.mark.parametrize("ending", ["answer", "error", "cancellation"])
+def test_call_that_has_ended_is_kept_nowhere(ending: str) -> None:
     async def story() -> None:
         probe = Probe()
         server = probe.server()
         async with running(server) as address, channel_to(address) as channel:
             call = called(channel)
             await until(lambda: probe.waiting)
-            probe.waiting[0].set_result(b"")
-            await call
-            await server.stop(LONG_SECONDS)
+            assert len(server._application.running.fast_calls) == 1
+            if ending == "answer":
+                probe.waiting[0].set_result(b"")
+            elif ending == "error":
+                probe.waiting[0].set_exception(bent())
+            else:
+                call.cancel()
+            await asyncio.gather(call, return_exceptions=True)
+            await until(lambda: not server._application.running.fast_calls)
 
     run(story())
+
+
+def test_handler_that_needs_a_task_fails_and_is_logged(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def finish(outcome: bytes) -> bytes:
+        async with asyncio.timeout(LONG_SECONDS):
+            return await asyncio.sleep(0, outcome)
+
+    async def story() -> None:
+        probe = Probe()
+        monkeypatch.setattr(probe, "finish", finish)
+        async with calling(probe) as channel:
+            call = called(channel)
+            await until(lambda: probe.waiting)
+            probe.waiting[0].set_result(b"")
+            assert "inside a task" in str((await failure_of(call)).details())
+
+    run(story())
+    assert "handler failed" in caplog.text

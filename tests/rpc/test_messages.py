@@ -125,8 +125,8 @@ def test_what_the_deserializer_does_not_take_is_an_error() -> None:
     run(story())
 
 
-async def read_each(_: object, context: Context) -> None:
-    while (request := await context.read()) is not grpc.aio.EOF:
+async def read_each(requests: AsyncIterator[bytes], context: Context) -> None:
+    async for request in requests:
         await context.write(request)
 
 
@@ -202,19 +202,6 @@ def test_a_compressed_message_is_measured_unpacked() -> None:
     run(story())
     assert response is not None
     assert response.grpc_status == grpc.StatusCode.RESOURCE_EXHAUSTED.value[0]
-
-
-def test_a_handler_may_ask_for_compressed_responses() -> None:
-    async def compress(request: bytes, context: Context) -> bytes:
-        context.set_compression(grpc.Compression.Gzip)
-        context.disable_next_message_compression()
-        return request
-
-    async def story() -> None:
-        async with calling(unary_unary(compress)) as channel:
-            assert await channel.unary_unary(METHOD)(b"message") == b"message"
-
-    run(story())
 
 
 INTERNAL = grpc.StatusCode.INTERNAL

@@ -3,7 +3,6 @@
 import asyncio
 import logging
 from collections.abc import AsyncIterator
-from typing import NamedTuple
 
 import grpc
 import pytest
@@ -14,14 +13,6 @@ from meteora.rpc.host import RpcServer
 from tests.rpc.probe import METHOD, Context, calling, channel_to, failure_of, run, running, unary_stream, unary_unary
 
 NOT_ASCII = "Schlüssel „Ö“ 100 % ☃\n\x00"
-
-
-class Status(NamedTuple):
-    """A status for `abort_with_status`."""
-
-    code: grpc.StatusCode
-    details: str
-    trailing_metadata: tuple[tuple[str, str], ...]
 
 
 async def fail(request: bytes, context: Context) -> bytes:
@@ -37,73 +28,6 @@ def test_an_aborted_call_ends_with_code_and_details() -> None:
         async with calling(unary_unary(abort)) as channel:
             error = await failure_of(channel.unary_unary(METHOD)(b""))
             assert (error.code(), error.details()) == (grpc.StatusCode.FAILED_PRECONDITION, NOT_ASCII)
-
-    run(story())
-
-
-def test_a_call_may_be_aborted_with_a_status() -> None:
-    async def abort_with_status(request: bytes, context: Context) -> bytes:
-        await context.abort_with_status(Status(grpc.StatusCode.ABORTED, "no", (("key", "value"),)))
-
-    async def story() -> None:
-        async with calling(unary_unary(abort_with_status)) as channel:
-            error = await failure_of(channel.unary_unary(METHOD)(b""))
-            assert (error.code(), error.details()) == (grpc.StatusCode.ABORTED, "no")
-            assert ("key", "value") in tuple(error.trailing_metadata())
-
-    run(story())
-
-
-def test_details_that_were_set_before_are_kept_by_abort() -> None:
-    async def set_and_abort(request: bytes, context: Context) -> bytes:
-        context.set_details("set before")
-        await context.abort(grpc.StatusCode.ABORTED)
-
-    async def story() -> None:
-        async with calling(unary_unary(set_and_abort)) as channel:
-            assert (await failure_of(channel.unary_unary(METHOD)(b""))).details() == "set before"
-
-    run(story())
-
-
-def test_an_abort_that_is_swallowed_ends_the_call_all_the_same() -> None:
-    async def swallow(request: bytes, context: Context) -> bytes:
-        with pytest.raises(grpc.aio.AbortError):
-            await context.abort(grpc.StatusCode.ABORTED, "no")
-        return b"yes"
-
-    async def story() -> None:
-        async with calling(unary_unary(swallow)) as channel:
-            error = await failure_of(channel.unary_unary(METHOD)(b""))
-            assert (error.code(), error.details()) == (grpc.StatusCode.ABORTED, "no")
-
-    run(story())
-
-
-def test_an_aborted_call_sends_no_more() -> None:
-    async def write_after_abort(request: bytes, context: Context) -> None:
-        with pytest.raises(grpc.aio.AbortError):
-            await context.abort(grpc.StatusCode.ABORTED, "no")
-        await context.write(b"yes")
-
-    async def story() -> None:
-        async with calling(unary_stream(write_after_abort)) as channel:
-            error = await failure_of(channel.unary_stream(METHOD)(b"").read())
-            assert (error.code(), error.details()) == (grpc.StatusCode.ABORTED, "no")
-
-    run(story())
-
-
-def test_a_code_that_was_set_takes_the_place_of_the_response() -> None:
-    async def not_found(request: bytes, context: Context) -> bytes:
-        context.set_code(grpc.StatusCode.NOT_FOUND)
-        context.set_details("no such key")
-        return b"dropped"
-
-    async def story() -> None:
-        async with calling(unary_unary(not_found)) as channel:
-            error = await failure_of(channel.unary_unary(METHOD)(b""))
-            assert (error.code(), error.details()) == (grpc.StatusCode.NOT_FOUND, "no such key")
 
     run(story())
 
@@ -143,18 +67,6 @@ def test_an_exception_is_logged(caplog: pytest.LogCaptureFixture) -> None:
     assert [record.levelno for record in caplog.records] == [logging.ERROR]
     assert METHOD in caplog.text
     assert "ValueError: boom" in caplog.text.replace("\\n", "\n")
-
-
-def test_an_exception_keeps_a_code_that_was_set() -> None:
-    async def set_and_fail(request: bytes, context: Context) -> bytes:
-        context.set_code(grpc.StatusCode.DATA_LOSS)
-        raise ValueError("boom")
-
-    async def story() -> None:
-        async with calling(unary_unary(set_and_fail)) as channel:
-            assert (await failure_of(channel.unary_unary(METHOD)(b""))).code() is grpc.StatusCode.DATA_LOSS
-
-    run(story())
 
 
 def test_a_response_that_is_none_is_an_error() -> None:
@@ -206,48 +118,6 @@ def test_details_of_any_length_arrive() -> None:
             error = await failure_of(channel.unary_unary(METHOD)(b""))
             assert error.code() is grpc.StatusCode.ABORTED
             assert str(error.details()).startswith("ööö")
-
-    run(story())
-
-
-@pytest.mark.parametrize(
-    ("key", "value"), [("Upper", "x"), ("grpc-status", "0"), ("text", "ö"), ("text", "line\nline"), ("", "x")]
-)
-def test_metadata_that_can_t_be_sent_is_an_error_of_the_handler(key: str, value: str) -> None:
-    async def end(request: bytes, context: Context) -> bytes:
-        context.set_trailing_metadata(((key, value),))
-        return b""
-
-    async def story() -> None:
-        async with calling(unary_unary(end)) as channel:
-            error = await failure_of(channel.unary_unary(METHOD)(b""))
-            assert str(error.details()).startswith("Unexpected <class 'ValueError'>")
-
-    run(story())
-
-
-def test_a_call_can_t_be_aborted_with_ok() -> None:
-    async def abort_with_ok(request: bytes, context: Context) -> bytes:
-        await context.abort(grpc.StatusCode.OK, "fine")
-
-    async def story() -> None:
-        async with calling(unary_unary(abort_with_ok)) as channel:
-            assert (await failure_of(channel.unary_unary(METHOD)(b""))).code() is grpc.StatusCode.UNKNOWN
-
-    run(story())
-
-
-def test_a_call_can_t_be_aborted_twice() -> None:
-    async def abort_twice(request: bytes, context: Context) -> bytes:
-        with pytest.raises(grpc.aio.AbortError):
-            await context.abort(grpc.StatusCode.ABORTED, "first")
-        with pytest.raises(grpc.aio.UsageError):
-            await context.abort(grpc.StatusCode.DATA_LOSS, "second")
-        return b""
-
-    async def story() -> None:
-        async with calling(unary_unary(abort_twice)) as channel:
-            assert (await failure_of(channel.unary_unary(METHOD)(b""))).details() == "first"
 
     run(story())
 

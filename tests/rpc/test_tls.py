@@ -1,6 +1,6 @@
 """TLS on a server, with grpcio's own client."""
 
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -8,7 +8,7 @@ import grpc
 import pytest
 
 from meteora.rpc.host import RpcServer
-from meteora.tls import Certificates, IncomingTls, Refusal
+from meteora.tls import Certificates, IncomingTls, PeerCertificate, Refusal
 from tests.certificates import LONG_AGO, UNREADABLE_NAMES, YESTERDAY, Authority, Pair, self_signed
 from tests.rpc.probe import MAX_MESSAGE_BYTES, METHOD, Context, Handler, echo, failure_of, register, run, unary_unary
 
@@ -129,17 +129,10 @@ def test_who_is_on_the_list_is_served(authority: Authority) -> None:
 
 
 def test_a_handler_knows_who_calls(authority: Authority) -> None:
-    def plain(values: Iterable[bytes] | None) -> list[bytes]:
-        return list(values or ())
-
     seen: list[object] = []
 
     async def look(request: bytes, context: Context) -> bytes:
-        found = context.auth_context()
-        seen.append(plain(found.get("x509_common_name")))
-        seen.append(plain(found.get("x509_subject_alternative_name")))
-        seen.append(context.peer_identity_key())
-        seen.append(plain(context.peer_identities()))
+        seen.append(context.stream.certificate)
         return b""
 
     async def story() -> None:
@@ -147,14 +140,14 @@ def test_a_handler_knows_who_calls(authority: Authority) -> None:
             await call(address, authority, authority.issue("client", "a.example", common_name="alice"))
 
     run(story())
-    assert seen == [[b"alice"], [b"a.example"], "x509_subject_alternative_name", [b"a.example"]]
+    assert seen == [PeerCertificate("alice", ("a.example",))]
 
 
 def test_a_handler_knows_nobody_who_has_shown_nothing(authority: Authority) -> None:
     seen: list[object] = []
 
     async def look(request: bytes, context: Context) -> bytes:
-        seen.append(context.peer_identity_key())
+        seen.append(context.stream.certificate)
         return b""
 
     async def story() -> None:

@@ -1,49 +1,56 @@
 """Mistakes on the path of a request through the server."""
 
 from functools import partial
-from typing import Any
 
-from meteora.node.node import Node
-from meteora.rpc.host import Step, Wait
+from meteora.features import LEVEL_OF_REVISIONS
+from meteora.pb.etcd import rpc_pb2
+from meteora.rpc.host import Parts
 from meteora.server.requests.request import Request
-from meteora.server.services.etcd import operations
 from meteora.server.services.etcd.answers import read_keys
-from meteora.server.services.etcd.operations import KvOperations, _Write
+from meteora.server.services.etcd.operations import KvOperations
 from meteora.server.services.etcd.requests import query_of
 from meteora.state.keyspace.transaction import Transaction
+from meteora.state.users import Access
 from tests.simulation.patches import Mutant, instead
 
-_ensure_may = operations._ensure_may
-_propose = _Write._propose
+_authorize = Request.authorize
+_put = KvOperations.put
 _read = KvOperations.read
 
 
-def _checks_one_branch(request: Request, transaction: Transaction) -> None:
-    _ensure_may(request, transaction._replace(failure=()))
+def _checks_one_branch(request: Request) -> None:
+    subject = request.subject
+    request.subject = subject._replace(failure=()) if isinstance(subject, Transaction) else subject
+    try:
+        _authorize(request)
+    finally:
+        request.subject = subject
 
 
-def _answers_at_once(write: _Write) -> Step:
-    step: Any = _propose(write)
-    if step.then != write._respond_to_plain_put:
-        return step
-    step.future.add_done_callback(lambda done: done.cancelled() or done.exception())
-    return write._service.headers.alone(write._service.node.revision + 1)
+async def _answers_at_once(service: KvOperations, message: rpc_pb2.PutRequest, request: Request) -> bytes | Parts:
+    if request.request_id() is not None or message != rpc_pb2.PutRequest(key=message.key, value=message.value):
+        return await _put(service, message, request)
+    await request.admit_write()
+    request.ensure_may(Access.WRITE, message.key)
+    service.node.feature_level.ensure(LEVEL_OF_REVISIONS)
+    written = service.node.put(message.key, message.value, request.deadline)
+    written.add_done_callback(lambda done: done.cancelled() or done.exception())
+    return service.headers.alone(service.node.revision + 1)
 
 
-def _reads_the_cache_first(service: KvOperations, message: bytes, request: Request) -> Step:
-    step, node = _read(service, message, request), service.node
-    assert isinstance(step, Wait)
-    query = query_of(message)
-    answer = Node.report_now(node, partial(read_keys, query, service.buffered_bytes)) if query.end else None
-    if answer is None:
-        return step
-    step.future.cancel()
-    return step.then(answer)
+async def _reads_the_cache_first(
+    service: KvOperations, message: rpc_pb2.RangeRequest, request: Request
+) -> bytes | Parts:
+    query = request.subject = query_of(message)
+    await request.admit_read(serializable=query.is_serializable)
+    request.authorize()
+    answer = service.node.report_now(partial(read_keys, query, service.buffered_bytes)) if query.end else None
+    return await _read(service, message, request) if answer is None else service.headers.encoded(answer)
 
 
 REQUEST_MUTANTS: dict[str, Mutant] = {
-    "skips the permissions of a transaction's second branch": instead(operations, "_ensure_may", _checks_one_branch),
-    "answers a put before it is committed": instead(_Write, "_propose", _answers_at_once),
+    "skips the permissions of a transaction's second branch": instead(Request, "authorize", _checks_one_branch),
+    "answers a put before it is committed": instead(KvOperations, "put", _answers_at_once),
     "answers from a cached range without asking the leader": instead(KvOperations, "read", _reads_the_cache_first),
 }
 """Each by what it does wrong."""

@@ -2,8 +2,9 @@
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
-from contextlib import aclosing
-from typing import Any, Final, NamedTuple, NoReturn
+from contextlib import aclosing, suppress
+from functools import partial
+from typing import Any, Final, NamedTuple, TypeVar
 from weakref import WeakKeyDictionary
 
 from argon2 import PasswordHasher
@@ -23,7 +24,7 @@ from meteora.pb.etcd.rpc_pb2_grpc import (
 from meteora.pb.history_pb2_grpc import add_HistoryServiceServicer_to_server
 from meteora.pb.kv_pb2_grpc import add_KvServiceServicer_to_server
 from meteora.pb.raft_pb2_grpc import add_RaftServiceServicer_to_server
-from meteora.rpc.host import FastMethod, Parts, each_message
+from meteora.rpc.host import Driver, FastHandler, Parts, each_message
 from meteora.server.access.administration import Administration
 from meteora.server.access.passwords import Logins, Passwords
 from meteora.server.leases import LeaseRequests
@@ -52,43 +53,32 @@ LEADER_SECONDS: Final = 2.0
 
 Metadata = Sequence[tuple[str, str]]
 
-
-class Ended(Exception):
-    """A call has ended with an error."""
-
-    def __init__(self, code: int, details: str, trailing_metadata: Metadata) -> None:
-        super().__init__(details)
-        self.code = code
-        self.details = details
-        self.trailing_metadata = dict(trailing_metadata)
+_T = TypeVar("_T")
 
 
-class Context(NamedTuple):
-    """As much of a call's context as the policy and the services use."""
+class _Client(NamedTuple):
+    """The connection of a simulated client."""
 
-    metadata: Metadata
-    deadline: float | None
-    """By the clock of the machine. None: there is none."""
+    peer: tuple[str, int] = ("simulated", 1)
+    certificate: None = None
 
-    def invocation_metadata(self) -> Metadata:
-        """Return what the client has sent with the request."""
-        return self.metadata
+
+class Context:
+    """As much of a `ServerCall` as the policy and the services use."""
+
+    def __init__(self, metadata: Metadata, deadline: float | None) -> None:
+        """`deadline` is by the clock of the machine. None: there is none."""
+        self.metadata = {key.encode(): value.encode() for key, value in metadata}
+        self.stream = _Client()
+        self._deadline = deadline
 
     def peer(self) -> str:
         """Return the client's address."""
         return "simulated:1"
 
-    def auth_context(self) -> Mapping[str, Iterable[bytes]]:
-        """Return the names in the client's certificate: it has none."""
-        return {}
-
     def time_remaining(self) -> float | None:
         """Return the seconds until the deadline."""
-        return None if self.deadline is None else self.deadline - asyncio.get_running_loop().time()
-
-    async def abort(self, code: Any, details: str = "", trailing_metadata: Metadata = ()) -> NoReturn:
-        """End the call with an error."""
-        raise Ended(code.value[0], details, trailing_metadata)
+        return None if self._deadline is None else self._deadline - asyncio.get_running_loop().time()
 
 
 class _CheapHasher(PasswordHasher):
@@ -114,6 +104,7 @@ class Api:
 
     def __init__(self, machine: Machine, node: Node, cluster: Cluster) -> None:
         self._handlers: dict[str, Any] = {}
+        self._fast: dict[str, FastHandler] = {}
         self.leases = LeaseRequests(node, _asking_leader(machine, cluster))
         replies = Replies(node)
         limits = Limits(DEFAULT_MAX_REQUEST_BYTES)
@@ -142,14 +133,18 @@ class Api:
         """Take the handlers of a service."""
         self._handlers.update({f"/{service_name}/{name}": each for name, each in method_handlers.items()})
 
-    def add_fast_methods(self, service_name: str, methods: Mapping[str, FastMethod]) -> None:
-        """Do nothing: the handlers of these methods call the same functions."""
+    def add_fast_methods(self, service_name: str, methods: Mapping[str, FastHandler]) -> None:
+        """Take the handlers that run without a task."""
+        self._fast.update({f"/{service_name}/{name}": each for name, each in methods.items()})
 
     def add_generic_rpc_handlers(self, generic_rpc_handlers: Iterable[Any]) -> None:
-        """Ignore what answers unknown methods: simulated clients call none."""
+        """Do nothing, as the real server."""
 
     async def call(self, path: str, request: bytes, context: Context) -> bytes:
-        """Return the only response to a request. Raises `Ended`."""
+        """Return the only response to a request. Raises `CallFailed`."""
+        if path in self._fast:
+            serve = partial(self._fast[path], request, context.metadata, context.time_remaining(), context.stream)
+            return _whole(await without_task(serve))
         handler = self._handlers[path]
         message = handler.request_deserializer(request)
         if handler.request_streaming:
@@ -158,13 +153,33 @@ class Api:
         return _whole(handler.response_serializer(await handler.unary_unary(message, context)))
 
     async def stream(self, path: str, requests: AsyncIterator[bytes], context: Context) -> AsyncGenerator[bytes, None]:
-        """Return the responses to a stream of requests, as they come. Raises `Ended`."""
+        """Return the responses to a stream of requests, as they come. Raises `CallFailed`."""
         handler = self._handlers[path]
         parsed = (handler.request_deserializer(request) async for request in requests)
         async with aclosing(handler.stream_stream(parsed, context)) as responses:
             async for response in responses:
                 for each in each_message(response):
                     yield each if handler.response_serializer is None else _whole(handler.response_serializer(each))
+
+
+def without_task(work: Callable[[], Awaitable[_T]]) -> asyncio.Future[_T]:
+    """Run a coroutine by the driver of the fast path. Cancelling the future of its result cancels the coroutine."""
+    loop, driver = asyncio.get_running_loop(), Driver()
+    result: asyncio.Future[_T] = loop.create_future()
+
+    async def run() -> None:
+        # The future may be cancelled in the step in which the work ends.
+        with suppress(asyncio.InvalidStateError):
+            try:
+                result.set_result(await work())
+            except asyncio.CancelledError:
+                result.cancel()
+            except Exception as error:  # noqa: BLE001  the future raises it
+                result.set_exception(error)
+
+    result.add_done_callback(lambda _: driver.cancel())
+    loop.call_soon(lambda: driver.start(run()))
+    return result
 
 
 def _whole(message: bytes | Parts) -> bytes:

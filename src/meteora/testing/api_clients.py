@@ -24,8 +24,8 @@ from meteora.client.tls import Target
 from meteora.errors import NotApplied
 from meteora.http2 import Header
 from meteora.rpc.client.call import NO_ANSWER
-from meteora.rpc.wire.status import CallFailed, StatusCode, status_code
-from meteora.testing.api import Apis, Context, Ended, Metadata
+from meteora.rpc.wire.status import CallFailed, StatusCode
+from meteora.testing.api import Apis, Context, Metadata
 from meteora.testing.cluster import Cluster, Machine
 from meteora.testing.loop import Process
 from meteora.testing.network import ConnectionRefused
@@ -149,8 +149,8 @@ class SimulatedPool(AsyncPool):
             deadline = asyncio.get_running_loop().time() + timeout_seconds
             try:
                 return await self._apis.of(machine).call(method.path, message, Context(sent, deadline))
-            except Ended as ended:
-                return _failed(ended)
+            except CallFailed as failure:
+                return failure
 
         machine = self._machine_at(endpoint)
         try:
@@ -253,8 +253,8 @@ class _Stream:
             self._back.send(self._end, None)
         except NotApplied as error:
             self._back.send(self._end, CallFailed(StatusCode.UNAVAILABLE, str(error)))
-        except Ended as ended:
-            self._back.send(self._end, _failed(ended))
+        except CallFailed as failure:
+            self._back.send(self._end, failure)
 
     async def _all_requests(self) -> AsyncIterator[bytes]:
         while True:
@@ -316,7 +316,3 @@ class _Stream:
 
     def end_if_retired(self) -> None:
         """As `NodeConnection`."""
-
-
-def _failed(ended: Ended) -> CallFailed:
-    return CallFailed(status_code(ended.code), ended.details, ended.trailing_metadata.items())

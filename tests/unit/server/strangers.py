@@ -1,9 +1,11 @@
 """A node that is out of touch while users are enabled, and who calls it without being logged in."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine
+import types
+from collections.abc import Awaitable, Callable, Coroutine, Generator
+from functools import partial
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any
 
 import grpc
 import pytest
@@ -11,53 +13,47 @@ import pytest
 from meteora.features import OWN_RELEASE, SUPPORTED_LEVEL
 from meteora.node.node import Node
 from meteora.node.requests import staleness
-from meteora.rpc.host import RpcServer, remote_of
+from meteora.rpc.host import RpcServer
+from meteora.rpc.wire.status import CallFailed
 from meteora.server.requests.call import OwnCall
 from meteora.server.requests.gate import Gate
 from meteora.server.requests.limits import Limits
 from meteora.server.requests.methods import rpc_of
 from meteora.server.requests.policy import Policy
-from meteora.server.requests.request import FastEntry
+from meteora.server.requests.request import Request
 from meteora.server.requests.server import PolicyServer
 from meteora.state.users import ROOT, Change, User
+from meteora.testing.api import Context, without_task
 from tests.unit.node.nodes import PATIENCE_SECONDS, Running, Trio, soon, three, until
 
 UNAUTHENTICATED = grpc.StatusCode.UNAUTHENTICATED
 
 
-class Ended(Exception):
-    """With a code."""
-
-
-class Stranger:
-    """The context of a call that is not logged in."""
+class Stranger(Context):
+    """A call that is not logged in."""
 
     def __init__(self, seconds: float = PATIENCE_SECONDS, **metadata: str) -> None:
+        super().__init__(tuple(metadata.items()), None)
         self._seconds = seconds
-        self._metadata = tuple(metadata.items())
-
-    def invocation_metadata(self) -> tuple[tuple[str, str], ...]:
-        return self._metadata
-
-    def peer(self) -> str:
-        return "ipv4:192.0.2.1:40000"
-
-    def auth_context(self) -> dict[str, list[bytes]]:
-        return {}
 
     def time_remaining(self) -> float:
         return self._seconds
 
-    async def abort(self, code: grpc.StatusCode, *_: object) -> NoReturn:
-        raise Ended(code)
+
+def request_of(node: Node, service: str, method: str, **metadata: str) -> Request:
+    """Return the request of a call with a task."""
+    call: Any = Stranger(**metadata)
+    request = Request(policy_of(node), rpc_of(service, method), call.metadata, call.time_remaining(), call.stream)
+    request.attach(call, takes_members=False)
+    return request
 
 
 async def code_of(call: Awaitable[Any]) -> grpc.StatusCode:
     """Return the error of a handler."""
     try:
         await call
-    except Ended as error:
-        return error.args[0]
+    except CallFailed as failure:
+        return grpc.StatusCode[failure.code.name]
     return grpc.StatusCode.OK
 
 
@@ -94,11 +90,11 @@ def policy_of(node: Node, *, forwards: bool = True) -> Policy:
     return Policy(node, Gate(node), Limits(1024), timeout_seconds=PATIENCE_SECONDS, forwards=forwards)
 
 
-def begin(node: Node, service: str, operation: Any, request: Any, **metadata: str) -> Any:
-    """Begin a call on the fast path, and return its first step."""
+def begin(node: Node, service: str, handler: Any, message: Any, **metadata: str) -> asyncio.Future[Any]:
+    """Run a handler without a task, and return the future of its response or of its own error."""
     headers = {key.encode(): value.encode() for key, value in metadata.items()}
-    entry = FastEntry(policy_of(node), rpc_of(service, "Put"), operation)
-    return entry.begin(request.SerializeToString(), headers, None, remote_of(Stranger()))
+    request = Request(policy_of(node), rpc_of(service, "Put"), headers, None, Stranger().stream)
+    return without_task(partial(handler, message, request))
 
 
 class Served:
@@ -112,3 +108,30 @@ class Served:
     def __getattr__(self, method: str) -> Callable[[Any, Any], Awaitable[Any]]:
         methods = self._server._application.methods
         return next(each.behaviour for path, each in methods.items() if path.endswith(f"/{method}"))
+
+
+class Paused:
+    """A handler that counts how often it waits, and calls `on_wait` with its coroutine and the awaited future."""
+
+    def __init__(self, handler: Any, on_wait: Callable[[Any, Any], object] = lambda *_: None) -> None:
+        self._handler = handler
+        self._on_wait = on_wait
+        self.awaits = 0
+
+    @types.coroutine
+    def __call__(self, *arguments: Any) -> Generator[Any, None, Any]:
+        coroutine = self._handler(*arguments)
+        steps = coroutine.__await__()
+        try:
+            awaited = next(steps)
+            while True:
+                self.awaits += 1
+                self._on_wait(coroutine, awaited)
+                try:
+                    yield awaited
+                except asyncio.CancelledError as error:
+                    awaited = steps.throw(error)
+                else:
+                    awaited = next(steps)
+        except StopIteration as end:
+            return end.value

@@ -3,9 +3,9 @@
 A message stays in memory until its call is answered, that is, as long as the node waits for others.
 """
 
+from collections.abc import Sequence
 from typing import Final
 
-from meteora.http2 import Headers
 from meteora.rpc.wire.status import CallFailed, StatusCode
 
 LONG_BYTES: Final = 4 << 10
@@ -16,10 +16,10 @@ MAX_BYTES: Final = 128 << 20
 
 
 class Admission:
-    """The counter of one server. Rejected calls get `refusal_headers` after the status."""
+    """The counter of one server. Rejected calls get `refusal_metadata` after the status."""
 
-    def __init__(self, refusal_headers: Headers) -> None:
-        self.refusal_headers = refusal_headers
+    def __init__(self, refusal_metadata: Sequence[tuple[str, str]]) -> None:
+        self._refusal_metadata = refusal_metadata
         self.bytes = 0
 
     def enter(self, count: int) -> int:
@@ -27,17 +27,11 @@ class Admission:
         if count <= LONG_BYTES:
             return 0
         if self.bytes + count > MAX_BYTES:
-            raise TurnedAway
+            reason = "too many long requests: try again later"
+            raise CallFailed(StatusCode.RESOURCE_EXHAUSTED, reason, self._refusal_metadata)
         self.bytes += count
         return count
 
     def leave(self, count: int) -> None:
         """Subtract the message of an answered call."""
         self.bytes -= count
-
-
-class TurnedAway(CallFailed):
-    """There are too many long requests. Nothing was done."""
-
-    def __init__(self) -> None:
-        super().__init__(StatusCode.RESOURCE_EXHAUSTED, "too many long requests: try again later")

@@ -4,8 +4,7 @@ Rule: requests that are not gRPC's get a plain HTTP response, others a gRPC stat
 way.
 """
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from typing import Final
 
@@ -13,24 +12,16 @@ import grpc
 
 from meteora.http2 import Header, Headers, Route, ServerStream, encode_headers
 from meteora.rpc.host.call import send_status
-from meteora.rpc.host.fast_path import FastMethod, FastRoute
-from meteora.rpc.host.method import Handler, Method, method_of, methods_of
+from meteora.rpc.host.fast_path import FastHandler, FastRoute
+from meteora.rpc.host.method import Handler, Method, methods_of
 from meteora.rpc.host.running import Running, stopping
 from meteora.rpc.host.serving import serve_streaming, serve_unary
-from meteora.rpc.wire.metadata import MetadataValue, decode_metadata, encode_metadata
+from meteora.rpc.wire.metadata import encode_metadata
 from meteora.rpc.wire.status import CallFailed, StatusCode, number_of, status_headers
 
 _EXHAUSTED: Final = number_of(grpc.StatusCode.RESOURCE_EXHAUSTED)
 
 _TEXT: Final = (b"content-type", b"text/plain; charset=utf-8")
-
-
-@dataclass(slots=True)
-class CallDetails:
-    """A call as generic handlers see it: a `grpc.HandlerCallDetails`."""
-
-    method: str
-    invocation_metadata: tuple[tuple[str, MetadataValue], ...]
 
 
 class Application:
@@ -46,10 +37,9 @@ class Application:
         """Requests for `reserved_services` are served beyond the limit; others are rejected with `refusal_metadata`."""
         self._reserved = frozenset(reserved_services)
         self._refusal_headers = encode_metadata(refusal_metadata)
-        self.running = Running(max_message_bytes, self._refusal_headers)
+        self.running = Running(max_message_bytes, refusal_metadata)
         self._methods: dict[str, Method] = {}
         self._fast: dict[str, FastRoute] = {}
-        self._generic_handlers: list[grpc.GenericRpcHandler] = []
         self.route_other: Callable[[Headers], Route] | None = None
         """Returns the route of a request that is not gRPC's. Without it, such requests are rejected."""
 
@@ -58,16 +48,12 @@ class Application:
         """Return the registered methods by path."""
         return self._methods
 
-    def add_generic_rpc_handlers(self, generic_rpc_handlers: Iterable[grpc.GenericRpcHandler]) -> None:
-        """Register handlers, as `grpc.aio.Server`."""
-        self._generic_handlers.extend(generic_rpc_handlers)
-
     def add_registered_method_handlers(self, service_name: str, method_handlers: Mapping[str, Handler]) -> None:
         """Register the methods of a service, as `grpc.aio.Server`."""
         self._methods.update(methods_of(service_name, method_handlers))
 
-    def add_fast_methods(self, service_name: str, methods: Mapping[str, FastMethod]) -> None:
-        """Give registered methods a fast path, as `meteora.rpc.host.server.RpcServer`."""
+    def add_fast_methods(self, service_name: str, methods: Mapping[str, FastHandler]) -> None:
+        """Give registered methods a fast path."""
         for name, fast in methods.items():
             path = f"/{service_name}/{name}"
             self._fast[path] = FastRoute(self._methods[path], fast, self.running)
@@ -99,28 +85,25 @@ class Application:
         send_status(stream, status_headers(_EXHAUSTED, reason, self._refusal_headers))
 
     def _serve(self, path: str, stream: ServerStream) -> None:
-        headers = stream.known.headers
         try:
-            method = self._find(path, headers)
+            method = self._find(path)
         except CallFailed as failure:
             send_status(stream, status_headers(number_of(failure.code), failure.details))
             return
-        context = self.running.context(method, stream, headers)
+        call = self.running.new_call(method, stream, stream.known.headers)
         is_streaming = method.request_streaming or method.response_streaming
-        self.running.serve(stream, serve_streaming(context) if is_streaming else serve_unary(context))
+        self.running.serve(stream, serve_streaming(call) if is_streaming else serve_unary(call))
 
-    def _find(self, path: str, headers: Headers) -> Method:
-        """Return the method at a path, including those of generic handlers. Raise `CallFailed` if there is none."""
+    def _find(self, path: str) -> Method:
+        """Return the method at a path. Raise `CallFailed` if there is none, in the words of etcd and of Go's gRPC."""
         if self.running.is_stopping:
             raise stopping()
         if path in self._methods:
             return self._methods[path]
-        details = CallDetails(path, decode_metadata(headers))
-        offers = (generic.service(details) for generic in self._generic_handlers)
-        handler = next((offer for offer in offers if offer is not None), None)
-        if handler is None:
-            raise CallFailed(StatusCode.UNIMPLEMENTED, "Method not found!")
-        return method_of(path, handler)
+        service, _, name = path.removeprefix("/").rpartition("/")
+        is_known = any(each.startswith(f"/{service}/") for each in self._methods)
+        details = f"unknown method {name} for service {service}" if is_known else f"unknown service {service}"
+        raise CallFailed(StatusCode.UNIMPLEMENTED, details)
 
 
 def _is_grpc(content_type: bytes) -> bool:

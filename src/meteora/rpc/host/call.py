@@ -9,15 +9,17 @@ Invariants:
 """
 
 import asyncio
-from collections.abc import Callable
-from typing import Any, Final
+import re
+from collections.abc import Iterable
+from typing import Any, Final, NoReturn
+from urllib.parse import quote
 
 import grpc
 
-from meteora.http2 import Header, Headers, ServerStream, StreamEnded, encode_headers
+from meteora.http2 import Headers, ServerStream, StreamEnded, encode_headers
 from meteora.observability.histogram import MEASURED_OF
 from meteora.observability.logs import get_logger
-from meteora.rpc.host.admission import Admission, TurnedAway
+from meteora.rpc.host.admission import Admission
 from meteora.rpc.host.method import Method
 from meteora.rpc.wire.deadline import expiry, parse_timeout_seconds
 from meteora.rpc.wire.framing import (
@@ -27,23 +29,23 @@ from meteora.rpc.wire.framing import (
     UnknownEncoding,
     frame,
 )
+from meteora.rpc.wire.metadata import AUTHORITY, Metadatum, decode_metadata, response_headers
 from meteora.rpc.wire.parts import Messages, Parts
-from meteora.rpc.wire.status import OK, CallFailed, number_of, status_headers
+from meteora.rpc.wire.status import OK, CallFailed, StatusCode, number_of, status_headers
 
 _START_HEADERS: Final[Headers] = [(b":status", b"200"), (b"content-type", b"application/grpc")]
 
 START: Final = encode_headers(_START_HEADERS)
-"""Encoded start of each response with messages but without initial metadata."""
+"""Encoded start of each response with messages."""
 
 TRAILERS_OK: Final = encode_headers(status_headers(OK, ""))
 
-_CANCELLED: Final = number_of(grpc.StatusCode.CANCELLED)
-_UNKNOWN: Final = number_of(grpc.StatusCode.UNKNOWN)
+Metadata = Iterable[tuple[str, str]]
 
 _log = get_logger("rpc")
 
 
-class Call:
+class ServerCall:
     """One call of a method, from the headers of its request to the trailers of its response."""
 
     __slots__ = (
@@ -51,21 +53,17 @@ class Call:
         "_admitted_bytes",
         "_awaits_end",
         "_deadline",
-        "_done_callbacks",
         "_has_ended",
         "_has_started",
         "_headers",
         "_interruption",
-        "_is_aborted",
-        "_is_plain",
         "_loop",
         "_reader",
         "_running",
         "_status",
-        "_status_details",
         "_timer",
-        "_trailers",
         "max_message_bytes",
+        "metadata",
         "method",
         "stream",
         "task",
@@ -78,7 +76,7 @@ class Call:
         headers: Headers,
         *,
         max_message_bytes: int,
-        running: "set[Call]",
+        running: "set[ServerCall]",
         admission: Admission,
         loop: asyncio.AbstractEventLoop,
     ) -> None:
@@ -86,8 +84,8 @@ class Call:
         self.stream = stream
         self.max_message_bytes = max_message_bytes
         self.task: asyncio.Task[Any] | None = None
-        # The handler has changed nothing: the response is one message, OK, and no metadata.
-        self._is_plain = True
+        self.metadata = dict(headers)
+        """The last value of each header."""
         self._headers = headers
         self._reader: MessageReader | None = None
         self._running = running
@@ -95,16 +93,12 @@ class Call:
         self._admitted_bytes = 0
         self._loop = loop
         self._status = OK
-        self._status_details = ""
-        self._trailers: list[Header] = []
         self._awaits_end = False
         self._has_started = False
         self._has_ended = False
-        self._is_aborted = False
         self._interruption: CallFailed | None = None
         self._deadline: float | None = None
         self._timer: asyncio.TimerHandle | None = None
-        self._done_callbacks: list[Callable[[], None]] | None = None
 
     # The request
 
@@ -112,7 +106,7 @@ class Call:
     def reader(self) -> MessageReader:
         """Return the reader of the request's messages."""
         if self._reader is None:
-            encoding = self._header(b"grpc-encoding") or b"identity"
+            encoding = self.metadata.get(b"grpc-encoding") or b"identity"
             self._reader = MessageReader(self._read, encoding, self.max_message_bytes, self.stream.keep)
         return self._reader
 
@@ -123,15 +117,33 @@ class Call:
             # The client has disconnected: the stream has cancelled this task, or is about to.
             raise asyncio.CancelledError from None
 
-    def _header(self, name: bytes) -> bytes | None:
-        return dict(self._headers).get(name)
+    def invocation_metadata(self) -> tuple[Metadatum, ...]:
+        """Return the client's metadata as text. Raise `CallFailed` if they are malformed."""
+        return decode_metadata(self._headers)
+
+    def peer(self) -> str:
+        """Return the client's address as `ipv4:host:port` or `ipv6:%5Bhost%5D:port`."""
+        client = self.stream.peer
+        if client is None:
+            return "unknown:"
+        host, port = client
+        return f"ipv6:{quote(f'[{host}]', safe=':')}:{port}" if ":" in host else f"ipv4:{host}:{port}"
+
+    def called_host(self) -> str:
+        """Return the host that the client has called, without port and brackets; empty if it has named none."""
+        authority = (self.metadata.get(AUTHORITY) or self.metadata.get(b"host") or b"").decode("latin-1")
+        return re.sub(r":\d*$", "", authority).strip("[]")
+
+    def time_remaining(self) -> float | None:
+        """Return the seconds until the deadline, 0 after it; None without a deadline."""
+        return None if self._deadline is None else max(self._deadline - self._loop.time(), 0.0)
 
     def begin(self) -> None:
         """Register the call. Runs first, in the task of the call. Raise `CallFailed` if the deadline is malformed."""
         self.task = asyncio.current_task(self._loop)
         self._running.add(self)
         self._measure()
-        timeout = self._header(b"grpc-timeout")
+        timeout = self.metadata.get(b"grpc-timeout")
         if timeout is not None:
             self._limit_time(parse_timeout_seconds(timeout))
 
@@ -177,24 +189,18 @@ class Call:
         """Cancel the handler. The call ends with `reason`, whatever the handler does."""
         if self._interruption is None and not self._has_ended and self.task is not None:
             self._interruption = reason
-            self._is_plain = False
             self.task.cancel()
 
     # The response
 
-    def start(self, metadata: Headers) -> None:
-        """Send the headers of the response."""
-        self._is_plain = False
-        self._has_started = True
-        self.stream.send_headers(encode_headers(_START_HEADERS + metadata) if metadata else START)
-
-    async def respond(self, response: Any) -> None:
+    async def write(self, response: Any) -> None:
         """Send a message; wait while the client has too many to read."""
         await self._send(self.method.serialize(response))
 
     async def _send(self, message: bytes | Parts | Messages) -> None:
         if not self._has_started:
-            self.start([])
+            self._has_started = True
+            self.stream.send_headers(START)
         self.method.counts.sent_bytes += len(message) if isinstance(message, bytes) else sum(map(len, message))
         if isinstance(message, Parts):
             for piece in message.framed():
@@ -209,8 +215,8 @@ class Call:
     # The end
 
     async def answer(self, response: Any) -> None:
-        """Send the only response, if the handler left the status at OK, and end the call."""
-        if self._is_plain:
+        """Send the only response, unless the call is interrupted, and end the call."""
+        if self._interruption is None:
             message = self.method.serialize(response)
             if isinstance(message, bytes):
                 self._has_ended = True
@@ -218,16 +224,25 @@ class Call:
                 self.stream.respond(START, frame(message), TRAILERS_OK)
                 return
             await self._send(message)
-        elif self._interruption is None and self._status == OK:
-            await self.respond(response)
         self.finish()
 
+    async def abort(self, code: grpc.StatusCode, details: str = "", metadata: Metadata = ()) -> NoReturn:
+        """Raise `CallFailed`, for servicers that are written against grpcio."""
+        raise aborted(code, details, metadata)
+
+    def set_code(self, code: grpc.StatusCode) -> NoReturn:
+        """Raise `CallFailed`. Only generated servicers call this, for a method that their subclass leaves out."""
+        raise aborted(code, "Method not implemented!")
+
     def finish(self) -> None:
-        """End the call with the status that its handler has set."""
-        if self._interruption is not None:
-            self._fail_with(self._interruption)
-        else:
-            self._end(self._status, self._status_details)
+        """End the call with OK, or with the reason of its interruption."""
+        if self._interruption is None:
+            self._end(OK, "", [])
+            return
+        if self.task is not None:
+            # This class requested the cancellation, and it is complete, so the task continues.
+            self.task.uncancel()
+        self._end(self._interruption.code, self._interruption.details, trailers_of(self._interruption))
 
     def fail(self, error: BaseException) -> bool:
         """End the call after an error. Return False if the caller must raise it, because no client waits.
@@ -235,20 +250,16 @@ class Call:
         This method does not raise it. An error with a traceback to a frame that holds the error would keep the whole
         call, with its request, in memory until the next garbage collection.
         """
-        if self._has_ended:
+        if self._has_ended or not isinstance(error, Exception | asyncio.CancelledError):
             return False
-        if isinstance(error, Exception) and not isinstance(error, CallFailed | grpc.aio.AbortError):
-            _log.exception("handler failed", method=self.method.path)
-        if self._interruption is not None or self._is_aborted:
+        failure = failure_of(error, self.method.path)
+        if self._interruption is not None:
             self.finish()
-        elif isinstance(error, CallFailed):
-            self._fail_with(error)
-        elif isinstance(error, asyncio.CancelledError):
-            return self._fail_cancelled()
-        elif isinstance(error, Exception):
-            self._end(self._status or _UNKNOWN, f"Unexpected {type(error)}: {error}")
-        else:
+        elif isinstance(error, asyncio.CancelledError) and self.task is not None and self.task.cancelling():
+            self._status = StatusCode.CANCELLED
             return False
+        else:
+            self._end(failure.code, failure.details, trailers_of(failure))
         return True
 
     def leave(self) -> None:
@@ -266,38 +277,39 @@ class Call:
         self.task = self._reader = None
         if self._timer is not None:
             self._timer.cancel()
-        for callback in self._done_callbacks or ():
-            try:
-                callback()
-            except Exception:  # noqa: BLE001  the other callbacks must run, too
-                _log.exception("done callback failed", method=self.method.path)
 
-    def _fail_with(self, failure: CallFailed) -> None:
-        if failure is self._interruption and self.task is not None:
-            # This class requested the cancellation, and it is complete, so the task continues.
-            self.task.uncancel()
-        if isinstance(failure, TurnedAway):
-            self._trailers += self._admission.refusal_headers
-        if isinstance(failure, UnknownEncoding):
-            self._trailers.append((b"grpc-accept-encoding", ACCEPTED_ENCODINGS))
-        self._end(number_of(failure.code), failure.details)
-
-    def _fail_cancelled(self) -> bool:
-        self._status = _CANCELLED
-        if self.task is not None and self.task.cancelling():
-            return False
-        # The handler awaited a task that another one has cancelled. Without an answer, the client would wait on.
-        self._end(_CANCELLED, "the call was cancelled by the server")
-        return True
-
-    def _end(self, code: int, details: str) -> None:
+    def _end(self, code: int, details: str, trailers: Headers) -> None:
         self._has_ended = True
         self._status = code
-        headers = status_headers(code, details, self._trailers)
+        headers = status_headers(code, details, trailers)
         if self._has_started:
             self.stream.send_headers(encode_headers(headers), is_end=True)
         else:
             send_status(self.stream, headers)
+
+
+def aborted(code: grpc.StatusCode, details: str, metadata: Metadata = ()) -> CallFailed:
+    """Return the error that ends a call with one of grpcio's codes."""
+    return CallFailed(StatusCode(number_of(code)), details, metadata)
+
+
+def failure_of(error: BaseException, path: str) -> CallFailed:
+    """Return the status for an error of the handler at `path`, and log an unexpected one. Call it in `except`."""
+    if isinstance(error, CallFailed):
+        return error
+    if isinstance(error, asyncio.CancelledError):
+        # The handler awaited a future that another task has cancelled. Without an answer, the client would wait on.
+        return CallFailed(StatusCode.CANCELLED, "the call was cancelled by the server")
+    _log.exception("handler failed", method=path)
+    return CallFailed(StatusCode.UNKNOWN, f"Unexpected {type(error)}: {error}")
+
+
+def trailers_of(failure: CallFailed) -> Headers:
+    """Return the headers that follow the status of a failed call."""
+    trailers = response_headers(failure.metadata)
+    if isinstance(failure, UnknownEncoding):
+        trailers.append((b"grpc-accept-encoding", ACCEPTED_ENCODINGS))
+    return trailers
 
 
 def send_status(stream: ServerStream, headers: Headers) -> None:

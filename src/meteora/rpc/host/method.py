@@ -1,6 +1,5 @@
 """A registered method: how to read its requests, call its handler, and write its responses."""
 
-import inspect
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, TypeAlias
@@ -21,8 +20,8 @@ class Method:
 
     path: str
     behaviour: Callable[[Any, Any], Any]
-    """Takes the request, or an iterator of requests, and the context. Returns an awaitable of the response. For a
-    stream of responses, it returns an asynchronous iterator, or an awaitable of None if it writes to the context."""
+    """Takes the request, or an iterator of requests, and the call. Returns an awaitable of the response. For a
+    stream of responses, it returns an asynchronous iterator, or an awaitable of None if it writes to the call."""
     request_streaming: bool
     response_streaming: bool
     deserialize: Callable[[bytes], Any]
@@ -44,7 +43,7 @@ def method_of(path: str, handler: Handler) -> Method:
     behaviour: Any = handler.unary_unary or handler.unary_stream or handler.stream_unary or handler.stream_stream
     return Method(
         path=path,
-        behaviour=behaviour if handler.response_streaming else _awaited(behaviour),
+        behaviour=behaviour,
         request_streaming=handler.request_streaming,
         response_streaming=handler.response_streaming,
         deserialize=handler.request_deserializer or bytes,
@@ -56,18 +55,3 @@ def methods_of(service_name: str, handlers: Mapping[str, Handler]) -> dict[str, 
     """Return the methods of a service by their paths."""
     paths = {f"/{service_name}/{name}": handler for name, handler in handlers.items()}
     return {path: method_of(path, handler) for path, handler in paths.items()}
-
-
-def _awaited(behaviour: Callable[[Any, Any], Any]) -> Callable[[Any, Any], Any]:
-    """Return the behaviour, made asynchronous if it isn't.
-
-    Generated base classes reject unimplemented methods by synchronous functions. Others would block the event loop.
-    """
-    if inspect.iscoroutinefunction(behaviour):
-        return behaviour
-
-    async def call(request: Any, context: Any) -> Any:
-        response = behaviour(request, context)
-        return await response if inspect.isawaitable(response) else response
-
-    return call

@@ -4,17 +4,19 @@ Rule: after `stop`, no call begins. Calls that exceed their grace period end wit
 """
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Sequence
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from meteora.http2 import Headers, ServerStream
 from meteora.observability.logs import get_logger
 from meteora.rpc.host.admission import Admission
-from meteora.rpc.host.call import Call
-from meteora.rpc.host.context import CallContext
+from meteora.rpc.host.call import ServerCall
 from meteora.rpc.host.method import Method
 from meteora.rpc.wire.status import CallFailed, StatusCode
+
+if TYPE_CHECKING:
+    from meteora.rpc.host.fast_path import FastCall
 
 _log = get_logger("rpc")
 
@@ -22,23 +24,22 @@ _log = get_logger("rpc")
 class Running:
     """The calls of one server. `max_message_bytes` is the longest request that they take, compressed or not."""
 
-    def __init__(self, max_message_bytes: int, refusal_headers: Headers | None = None) -> None:
+    def __init__(self, max_message_bytes: int, refusal_metadata: Sequence[tuple[str, str]] = ()) -> None:
         self.max_message_bytes = max_message_bytes
-        self.admission = Admission(refusal_headers or [])
+        self.admission = Admission(refusal_metadata)
         self.converted_bytes = 0
         """Bytes of the responses that wait for their conversion to plain HTTP."""
         self.is_stopping = False
         self.loop: asyncio.AbstractEventLoop
         """The event loop, set before the first request. Each call would otherwise look it up several times."""
-        self.outcomes: set[asyncio.Future[Any]] = set()
-        """Futures of calls on the fast path."""
-        self.calls: set[Call] = set()
-        """Calls with handlers."""
+        self.fast_calls: set[FastCall] = set()
+        self.calls: set[ServerCall] = set()
+        """Calls with tasks."""
         self._tasks: set[asyncio.Task[None]] = set()
 
-    def context(self, method: Method, stream: ServerStream, headers: Headers) -> CallContext:
-        """Return the context for a call with a handler."""
-        return CallContext(
+    def new_call(self, method: Method, stream: ServerStream, headers: Headers) -> ServerCall:
+        """Return a call that needs a task."""
+        return ServerCall(
             method,
             stream,
             headers,
@@ -70,20 +71,24 @@ class Running:
         # Calls that were accepted in this iteration of the loop begin first.
         await asyncio.sleep(0)
         ends = self.loop.time() + grace_seconds
-        while waited_for := [*(call.task for call in self.calls if call.task is not None), *self.outcomes]:
-            # A call on the fast path may need one outcome after another.
+        while waited_for := [*(call.task for call in self.calls if call.task is not None), *self._awaited()]:
+            # A call on the fast path may await one future after another.
             await asyncio.wait(waited_for, timeout=max(ends - self.loop.time(), 0.0))
             if self.loop.time() >= ends:
                 break
         for call in tuple(self.calls):
             call.interrupt(stopping())
-        for outcome in tuple(self.outcomes):
-            outcome.cancel()
+        for fast_call in tuple(self.fast_calls):
+            fast_call.interrupt(stopping())
+
+    def _awaited(self) -> list[asyncio.Future[Any]]:
+        """Return the futures that the calls on the fast path wait for."""
+        return [call.awaited for call in self.fast_calls if call.awaited is not None]
 
     async def wait_for_end(self) -> None:
         """Wait until all calls have ended. Call it after all streams have ended."""
-        while self._tasks:
-            await asyncio.wait(self._tasks)
+        while waited_for := [*self._tasks, *self._awaited()]:
+            await asyncio.wait(waited_for)
 
 
 def stopping() -> CallFailed:

@@ -1,4 +1,4 @@
-"""gRPC on Meteora's own HTTP/2, within the event loop. No call wakes a thread, and only handlers have tasks."""
+"""gRPC on Meteora's own HTTP/2, within the event loop. No call wakes a thread."""
 
 import asyncio
 import socket
@@ -15,7 +15,7 @@ from meteora.http2 import Bounds, Endpoint
 from meteora.observability.histogram import CallCounts
 from meteora.rpc.host import listener
 from meteora.rpc.host.application import Application
-from meteora.rpc.host.fast_path import FastMethod
+from meteora.rpc.host.fast_path import FastHandler
 from meteora.rpc.host.json.connect import add_connect_methods
 from meteora.rpc.host.json.gateway import add_gateway_methods
 from meteora.rpc.host.method import Handler
@@ -75,14 +75,13 @@ class RpcServer:
         self._is_started = False
 
     def add_generic_rpc_handlers(self, generic_rpc_handlers: Iterable[grpc.GenericRpcHandler]) -> None:
-        """Register handlers before `start`."""
-        self._application.add_generic_rpc_handlers(generic_rpc_handlers)
+        """Do nothing: generated code registers the same handlers by `add_registered_method_handlers`."""
 
     def add_registered_method_handlers(self, service_name: str, method_handlers: Mapping[str, Handler]) -> None:
         """Register the methods of a service before `start`."""
         self._application.add_registered_method_handlers(service_name, method_handlers)
 
-    def add_fast_methods(self, service_name: str, methods: Mapping[str, FastMethod]) -> None:
+    def add_fast_methods(self, service_name: str, methods: Mapping[str, FastHandler]) -> None:
         """Give registered methods a fast path, before `start`."""
         self._application.add_fast_methods(service_name, methods)
 

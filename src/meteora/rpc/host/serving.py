@@ -1,50 +1,51 @@
-"""Serves a call by its handler, from the first byte of the request to the last one of the response."""
+"""Serves a call by its handler in a task, from the request to the end of the response."""
 
 from contextlib import aclosing
 from typing import Any
 
-from meteora.rpc.host.context import CallContext, Requests
+from meteora.rpc.host.call import ServerCall
+from meteora.rpc.host.request_stream import Requests
 
 
-async def serve_unary(context: CallContext) -> None:
+async def serve_unary(call: ServerCall) -> None:
     """Serve a method with one request and one response."""
-    method = context.method
+    method = call.method
     try:
-        context.begin()
-        message = await context.read_only()
-        await context.answer(await method.behaviour(method.parse(message), context))
+        call.begin()
+        message = await call.read_only()
+        await call.answer(await method.behaviour(method.parse(message), call))
     except BaseException as error:
-        if not context.fail(error):
+        if not call.fail(error):
             raise
     finally:
-        context.leave()
+        call.leave()
 
 
-async def serve_streaming(context: CallContext) -> None:
+async def serve_streaming(call: ServerCall) -> None:
     """Serve a method with a stream of requests or responses."""
-    method = context.method
+    method = call.method
     try:
-        context.begin()
-        request = Requests(context) if method.request_streaming else method.parse(await context.read_only())
-        outcome = method.behaviour(request, context)
+        call.begin()
+        request = Requests(call) if method.request_streaming else method.parse(await call.read_only())
+        outcome = method.behaviour(request, call)
         if method.response_streaming:
-            await _write_all(outcome, context)
-            context.finish()
+            await _write_all(outcome, call)
+            call.finish()
         else:
-            await context.answer(await outcome)
+            await call.answer(await outcome)
     except BaseException as error:
-        if not context.fail(error):
+        if not call.fail(error):
             raise
     finally:
-        context.leave()
+        call.leave()
 
 
-async def _write_all(responses: Any, context: CallContext) -> None:
+async def _write_all(responses: Any, call: ServerCall) -> None:
     """Write the responses that a handler yields. If the handler writes them itself, only await it."""
     if not hasattr(responses, "__aiter__"):
         await responses
         return
     async with aclosing(responses):
         async for response in responses:
-            await context.write(response)
+            await call.write(response)
             del response  # An idle stream must not keep it.

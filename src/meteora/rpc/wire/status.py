@@ -70,7 +70,7 @@ class CallFailed(Exception):
         self.code = code
         self.details = details
         self.metadata = tuple(metadata)
-        """The trailing metadata that the caller received."""
+        """The trailing metadata."""
         self.is_sent = is_sent
         """Whether the server can have seen the whole request."""
         self.is_cut = is_cut

@@ -17,7 +17,6 @@ from meteora.errors import OutcomeUnknown, PermissionDenied, RequestError, Unaut
 from meteora.escapes import readable
 from meteora.observability.logs import get_logger
 from meteora.rpc.host import Remote
-from meteora.rpc.host.fast_path import Observer
 from meteora.state.keyspace.effects import Effect
 from meteora.state.keyspace.query import Query
 from meteora.state.keyspace.transaction import Delete, Put, Read, Transaction, parts_of, taken
@@ -67,7 +66,7 @@ class Named:
         self.end = end
 
 
-class Record(Observer):
+class Record:
     """One request, or one operation of a batch."""
 
     def __init__(self, journal: "Journal", rpc: Rpc, remote: Remote, began_at: float) -> None:

@@ -3,10 +3,10 @@
 A request passes these steps, whichever way it comes:
 
 1. `methods` says what each method of each service needs. A method that it does not name is served to nobody.
-2. `server` stands between the services and the host, and makes a `Request` of each call.
+2. `server` stands between the services and the host, and makes a `Request` of each call; `fast_entry` does so for the
+   handlers that run without a task.
 3. `request` answers the questions of a service: its deadline, access to keys, and whether this node may serve it.
-4. `call` adds what only handlers need: the host's context, root, and streams that outlast their token.
-5. `errors` turns what a service raises into a status.
+4. `errors` turns what a service raises into a status.
 
 Below these, `gate` tells who calls, by the users and roles that are applied on this node, and `limits` holds sizes.
 """

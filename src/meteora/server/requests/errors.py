@@ -4,9 +4,10 @@ To retry safely, a client must know whether a write may have happened. So the tr
 `not-applied` or `unknown` beside the code. An operation in a batch has a `Failure` that says the same.
 """
 
-from typing import Any, NoReturn
+from collections.abc import Mapping
 
 import grpc
+from google.protobuf.message import DecodeError
 
 from meteora.errors import (
     NO_ROOM,
@@ -24,6 +25,7 @@ from meteora.errors import (
 )
 from meteora.observability.logs import get_logger
 from meteora.pb import kv_pb2
+from meteora.rpc.host import aborted
 
 OUTCOME_KEY = "meteora-outcome"
 
@@ -56,20 +58,17 @@ def outcome_of(error: RequestError) -> str:
     return _UNKNOWN if isinstance(error, OutcomeUnknown) else _NOT_APPLIED
 
 
-async def explain(context: "grpc.aio.ServicerContext[Any, Any]", error: Exception) -> None:
-    """End the call with the status of what a service raised; return if it is no error of a request."""
+def raise_status(error: BaseException, _metadata: Mapping[bytes, bytes]) -> None:
+    """Raise `CallFailed` with the status for a handler's error; return if it is no error of a request."""
     if isinstance(error, RequestError):
-        await abort(context, error)
+        code, outcome = _status_of(error)
+        raise aborted(code, str(error), ((OUTCOME_KEY, outcome),))
+    if isinstance(error, DecodeError):
+        raise aborted(grpc.StatusCode.INTERNAL, f"Exception deserializing request! {error}")
     if isinstance(error, StorageError):
         # The node goes on: it stops by itself if it needs the same bytes to serve.
         _log.error("the state could not be read for a request", cause=str(error))
-        await context.abort(grpc.StatusCode.DATA_LOSS, str(error))
-
-
-async def abort(context: grpc.aio.ServicerContext[Any, Any], error: RequestError) -> NoReturn:
-    """End the call with the status of `error`."""
-    code, outcome = _status_of(error)
-    await context.abort(code, str(error), ((OUTCOME_KEY, outcome),))
+        raise aborted(grpc.StatusCode.DATA_LOSS, str(error))
 
 
 def _status_of(error: RequestError) -> tuple[grpc.StatusCode, str]:
@@ -77,7 +76,7 @@ def _status_of(error: RequestError) -> tuple[grpc.StatusCode, str]:
 
 
 def failure_of(error: RequestError) -> kv_pb2.Failure:
-    """Return the status that `abort` would send, for an operation without a call of its own."""
+    """Return the status that `raise_status` would give, for an operation without a call of its own."""
     code, outcome = _status_of(error)
     number: int = code.value[0]
     return kv_pb2.Failure(code=number, message=str(error), outcome=outcome)

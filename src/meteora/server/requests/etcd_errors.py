@@ -1,8 +1,8 @@
 """etcd's errors. Clients compare whole texts, so each stands here to the letter, without the common beginning."""
 
-from collections.abc import Mapping, Set
+from collections.abc import Mapping
 from enum import Enum
-from typing import Any, Final
+from typing import Final
 
 import grpc
 
@@ -17,7 +17,8 @@ from meteora.errors import (
     TooCostly,
     Unauthenticated,
 )
-from meteora.server.requests.errors import OUTCOME_KEY, abort, outcome_of
+from meteora.rpc.host import aborted
+from meteora.server.requests import errors
 from meteora.server.requests.gate import AUTHORIZATION_KEY, TOKEN_KEY
 from meteora.server.requests.request_ids import REQUEST_ID_KEY
 from meteora.state.keyspace.compares import MAX_KEYS, MAX_VALUES_BYTES
@@ -141,28 +142,22 @@ _NOT_APPLIED: Final = {
 """etcd's text for a `NotApplied` by a phrase in its message, which may be another node's. Others keep their message."""
 
 
-def _has_any(context: "grpc.aio.ServicerContext[Any, Any]", keys: Set[str]) -> bool:
-    return any(key in keys for key, _ in context.invocation_metadata() or ())
-
-
-async def explain(context: "grpc.aio.ServicerContext[Any, Any]", error: Exception) -> None:
-    """End the call with etcd's status for what a service raised; return if it is no error of a request.
+def raise_status(error: BaseException, metadata: Mapping[bytes, bytes]) -> None:
+    """Raise `CallFailed` with etcd's status for a handler's error; return if it is no error of a request.
 
     A client that gives its writes request ids is Meteora's: it gets the reasons in full, as by Meteora's own API.
     """
-    if not isinstance(error, RequestError):
-        return
-    if not isinstance(error, EtcdError) and _has_any(context, {REQUEST_ID_KEY}):
-        await abort(context, error)
-    await context.abort(*status_of(context, error), ((OUTCOME_KEY, outcome_of(error)),))
+    if isinstance(error, EtcdError) or (isinstance(error, RequestError) and REQUEST_ID_KEY.encode() not in metadata):
+        raise aborted(*status_of(metadata, error), ((errors.OUTCOME_KEY, errors.outcome_of(error)),))
+    errors.raise_status(error, metadata)
 
 
-def status_of(context: "grpc.aio.ServicerContext[Any, Any]", error: RequestError) -> tuple[grpc.StatusCode, str]:
+def status_of(metadata: Mapping[bytes, bytes], error: RequestError) -> tuple[grpc.StatusCode, str]:
     """Return etcd's status code and text for an error of a request."""
     if isinstance(error, EtcdError):
         return error.reason.code, error.reason.text
-    if isinstance(error, Unauthenticated) and not _has_any(context, {AUTHORIZATION_KEY, TOKEN_KEY}):
-        return status_of(context, EtcdError(Reason.USER_NAME_EMPTY))
+    if isinstance(error, Unauthenticated) and not metadata.keys() & {AUTHORIZATION_KEY.encode(), TOKEN_KEY.encode()}:
+        return status_of(metadata, EtcdError(Reason.USER_NAME_EMPTY))
     if isinstance(error, TooCostly):
         return _Code.INVALID_ARGUMENT, BEGINNING + str(error)
     code, text = _STATUSES.get(type(error), (_Code.UNAVAILABLE, str(error)))
@@ -171,7 +166,7 @@ def status_of(context: "grpc.aio.ServicerContext[Any, Any]", error: RequestError
     return code, BEGINNING + text
 
 
-def in_words(context: "grpc.aio.ServicerContext[Any, Any]", error: RequestError) -> str:
+def in_words(metadata: Mapping[bytes, bytes], error: RequestError) -> str:
     """Return the same as one text, as Go writes an error: for a response that says why only a part was refused."""
-    code, text = status_of(context, error)
+    code, text = status_of(metadata, error)
     return f"rpc error: code = {code.name.title().replace('_', '')} desc = {text}"

@@ -3,15 +3,13 @@
 Rule: a service or a method that is missing here can't be registered, and so is served to nobody.
 """
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Mapping
 from enum import Enum
 from typing import Any, Final, NamedTuple
 
-import grpc
-
 from meteora.server.activity.record import Rpc
-from meteora.server.requests.errors import explain
-from meteora.server.requests.etcd_errors import explain as explain_to_etcd
+from meteora.server.requests import errors, etcd_errors
+from meteora.server.requests.deep_transactions import parse_transaction
 from meteora.server.requests.long_calls import SHARES
 
 
@@ -20,7 +18,7 @@ class Needs(Enum):
 
     NOTHING = "nothing"
     LOGIN = "a login"
-    KEYS = "access to the keys that the request names: the service asks for each by `Call.ensure_may`"
+    KEYS = "access to the keys that the request names: the service asks for each by `Request.ensure_may`"
     ROOT = "the role root"
 
 
@@ -33,13 +31,15 @@ class Service(NamedTuple):
     while_closed: frozenset[str] = frozenset()
     """Methods that a new member serves before it has caught up. They show clients no keys, members or users."""
     with_context: frozenset[str] = frozenset()
-    """Methods whose handlers take the host's context and no `Call`: those of other projects, and streams of peers."""
+    """Methods whose handlers take the `ServerCall` and no `Request`: those of other projects, and streams of peers."""
     encoded: frozenset[str] = frozenset()
     """Methods whose handlers may give responses as bytes or `Parts`: long ones, and those that many clients get."""
     fast: frozenset[str] = frozenset()
-    """Methods on the fast path: functions that take the encoded message and a `Request`, and return a `Step`."""
-    explain: Callable[["grpc.aio.ServicerContext[Any, Any]", Exception], Awaitable[None]] = explain
-    """Ends a call with the status and the words that clients of this API expect for an error."""
+    """Methods whose handlers run without a task: see `meteora.rpc.host.driver`. They return encoded responses."""
+    parsers: Mapping[str, Callable[[bytes], Any]] = {}
+    """Replacements for the generated parsers of some of those methods."""
+    raise_status: Callable[[BaseException, Mapping[bytes, bytes]], None] = errors.raise_status
+    """Raises the status and the words that clients of this API expect for an error."""
     is_of_etcd: bool = False
     """Whether metadata mean what they mean to etcd: `token` has the caller's token, `hasleader` asks for a leader."""
 
@@ -51,7 +51,9 @@ def _of_others(methods: Mapping[str, Needs]) -> Service:
 def _of_etcd(
     methods: Mapping[str, Needs], encoded: frozenset[str] = frozenset(), *, is_of_users: bool = False
 ) -> Service:
-    return Service(methods, is_of_users=is_of_users, encoded=encoded, explain=explain_to_etcd, is_of_etcd=True)
+    return Service(
+        methods, is_of_users=is_of_users, encoded=encoded, raise_status=etcd_errors.raise_status, is_of_etcd=True
+    )
 
 
 _OF_AUTH: Final = {
@@ -60,7 +62,7 @@ _OF_AUTH: Final = {
     "AuthEnable": Needs.ROOT,
     "AuthDisable": Needs.ROOT,
     "UserAdd": Needs.ROOT,
-    # Users may look at themselves and at their own roles: see `Call.ensure_own`.
+    # Users may look at themselves and at their own roles: see `Request.ensure_own`.
     "UserGet": Needs.LOGIN,
     "UserList": Needs.ROOT,
     "UserDelete": Needs.ROOT,
@@ -125,7 +127,7 @@ SERVICES: Final[Mapping[str, Service]] = {
             "Compact": Needs.ROOT,
         },
         encoded=frozenset({"RangeStream"}),
-    )._replace(fast=frozenset({"Range", "Put", "DeleteRange", "Txn"})),
+    )._replace(fast=frozenset({"Range", "Put", "DeleteRange", "Txn"}), parsers={"Txn": parse_transaction}),
     "meteora.round.RoundService": _of_etcd(dict.fromkeys(_OF_ROUNDS, Needs.KEYS))._replace(fast=_OF_ROUNDS),
     "etcdserverpb.Lease": _of_etcd(
         {
@@ -148,7 +150,7 @@ SERVICES: Final[Mapping[str, Service]] = {
     ),
     "etcdserverpb.Maintenance": _of_etcd(
         {
-            # Only root may change an alarm: see `Call.ensure_root`.
+            # Only root may change an alarm: see `Request.ensure_root`.
             "Alarm": Needs.LOGIN,
             "Status": Needs.LOGIN,
             "Defragment": Needs.ROOT,

@@ -2,46 +2,45 @@
 
 Rules:
 
-- A right counts by the state that the request is served from. So a service asks again if `have_users_changed`.
+- A right counts by the state that the request is served from. So a handler calls `recheck` after it has waited.
 - A new member judges no caller until it has caught up: its state may be from before auth was enabled.
 - A write is not judged by a state that is known to be old: the node catches up first.
 """
 
 import asyncio
-from collections.abc import Callable
-from functools import partial
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
+from socket import gethostname
 from typing import Final
 
+import grpc
+
+from meteora.addresses import Address, is_wildcard
 from meteora.errors import NotApplied, OutcomeUnknown, Overloaded, PermissionDenied, RequestError, Unauthenticated
-from meteora.raft.errors import ensure
-from meteora.rpc.host import Remote, Step, Wait
-from meteora.rpc.host.fast_path import size_of
+from meteora.rpc.host import Remote, ServerCall, aborted
 from meteora.server.activity.record import Record, Rpc
-from meteora.server.requests.caller import NOBODY, Caller
+from meteora.server.requests.call import FORWARDED_KEY
+from meteora.server.requests.caller import NOBODY, Caller, Kind
+from meteora.server.requests.errors import OTHER_CLUSTER_METADATA
 from meteora.server.requests.gate import AUTHORIZATION_KEY, TOKEN_KEY, CertificateName, Credential
+from meteora.server.requests.methods import SERVICES, Needs
 from meteora.server.requests.policy import Policy, deadline_after
 from meteora.server.requests.request_ids import REQUEST_ID_KEY, parse_request_id
+from meteora.server.requests.stream_permissions import StreamPermissions
 from meteora.state.command import RequestId
+from meteora.state.keyspace.query import Query
+from meteora.state.keyspace.transaction import Compare, Delete, Put, Transaction, parts_of
 from meteora.state.users import Access
 
 CLUSTER_KEY: Final = b"meteora-cluster"
 """Metadata with the id of the only cluster that may serve the request, in 16 hexadecimal digits."""
 
+PART_TIMEOUT_SECONDS: Final = 60.0
+"""Seconds that a client may take for a part of a snapshot. Until the last one, RocksDB keeps what it replaces."""
+
 _AUTHORIZATION: Final = AUTHORIZATION_KEY.encode()
 _TOKEN: Final = TOKEN_KEY.encode()
 _REQUEST_ID: Final = REQUEST_ID_KEY.encode()
-
-
-class OtherCluster(Exception):
-    """The request names another cluster than this node's."""
-
-
-class MustWait(Exception):
-    """The node can't admit a request before `Request.wait`. The request has had no effect."""
-
-    def __init__(self, needs_leader: bool) -> None:
-        super().__init__()
-        self.needs_leader = needs_leader
 
 
 class Request(Record):
@@ -50,11 +49,12 @@ class Request(Record):
     def __init__(
         self, policy: Policy, rpc: Rpc, metadata: dict[bytes, bytes], timeout_seconds: float | None, remote: Remote
     ) -> None:
-        """Raises `OtherCluster`."""
+        """Raises `CallFailed` if the request names another cluster."""
         Record.__init__(self, policy.journal, rpc, remote, policy.journal.now())
         is_of_etcd = rpc.is_of_etcd
         if CLUSTER_KEY in metadata and metadata[CLUSTER_KEY] != policy.cluster:
-            raise OtherCluster(f"belongs to another cluster, {policy.cluster.decode()}")
+            why = f"belongs to another cluster, {policy.cluster.decode()}"
+            raise aborted(grpc.StatusCode.UNAVAILABLE, why, OTHER_CLUSTER_METADATA)
         self.deadline = deadline_after(timeout_seconds, policy.timeout_seconds, self.began_at)
         """Time in the event loop's clock at which the node gives up."""
         self.is_identified = False
@@ -67,19 +67,49 @@ class Request(Record):
             self._credential = metadata[name].decode("latin-1")
         elif policy.has_cert_users:
             self._credential = _certificate_name(remote, metadata)
-        self._metadata = metadata
+        self.metadata = metadata
         self._policy = policy
         self._forwards = policy.forwards or is_of_etcd
         self._users_revision = policy.users.revision
         self._caller: Caller | None = None
-        self._has_waited = False
+        self._call: ServerCall | None = None
         self._obstacle: NotApplied | Overloaded | None = None
         """The reason why `wait` found no leader, or could not catch up."""
         self._is_here = True
 
+    def attach(self, call: ServerCall, *, takes_members: bool) -> None:
+        """Note the call of a request with a task. `takes_members`: it came by the port on which members prove it."""
+        self._call = call
+        self.is_of_peer = takes_members
+        self.is_forwarded = self.was_forwarded and takes_members
+        if takes_members and isinstance(self._credential, CertificateName):
+            # The CA of the peers names no users.
+            self._credential = None
+
+    @property
+    def call(self) -> ServerCall:
+        """The host's call. A handler on the fast path has none."""
+        assert self._call is not None
+        return self._call
+
+    @property
+    def was_forwarded(self) -> bool:
+        """Whether another node forwarded this request."""
+        return FORWARDED_KEY.encode() in self.metadata
+
+    def reachable(self, address: str) -> str:
+        """Return where the caller reaches a member that advertises `address`.
+
+        One that advertises a wildcard address is on the same machine as this node: nobody else could be its peer.
+        """
+        host, _, port = address.rpartition(":")
+        if not is_wildcard(host.strip("[]")):
+            return address
+        return str(Address(self.call.called_host() or gethostname(), int(port)))
+
     def request_id(self) -> RequestId | None:
         """Return the id that the metadata gives a write; None if it gives none. Raises `InvalidRequest`."""
-        return parse_request_id(self._metadata[_REQUEST_ID]) if _REQUEST_ID in self._metadata else None
+        return parse_request_id(self.metadata[_REQUEST_ID]) if _REQUEST_ID in self.metadata else None
 
     # Permissions
 
@@ -89,9 +119,9 @@ class Request(Record):
         return self._policy.users.revision != self._users_revision
 
     def caller(self) -> Caller:
-        """Return the caller, by the users and roles of this moment."""
-        if self._caller is None or self.have_users_changed:
-            self._caller = self._policy.gate.identify(self._credential)
+        """Return the caller, by the users and roles of this moment. A call with a task may outlast its token."""
+        if self._caller is None or self._call is not None or self.have_users_changed:
+            self._caller = self._policy.gate.identify(self._credential, takes_members=self.is_of_peer)
             self.user = self.user or self._caller.user
         return self._caller
 
@@ -111,17 +141,60 @@ class Request(Record):
         if range_end:
             policy.limits.check_key(range_end)
 
-    def ensure_may_see_result(self, check: Callable[[], None]) -> None:
-        """Repeat the check of an applied write, if users have changed. After a refusal, clients would apply it again.
+    def authorize(self) -> None:
+        """Raise as `ensure_may` unless the caller may do all that the `subject` names: a query, or every branch."""
+        subject = self.subject
+        if isinstance(subject, Query):
+            self.ensure_may(Access.READ, subject.key, subject.end)
+            return
+        assert isinstance(subject, Transaction)
+        for part in parts_of(subject):
+            if isinstance(part, Put):
+                self.ensure_may(Access.READWRITE if part.shows_previous else Access.WRITE, part.key)
+            elif isinstance(part, Compare):
+                self.ensure_may(Access.READ, part.key, part.end)
+            elif isinstance(part, Delete):
+                self.ensure_may(Access.READWRITE if part.shows_previous else Access.WRITE, part.key, part.end)
+            else:
+                assert part.query is not None
+                self.ensure_may(Access.READ, part.query.key, part.query.end)
 
-        So this raises `OutcomeUnknown`.
-        """
+    def recheck(self) -> None:
+        """Authorize the request again if users have changed: the entries that it waited for may have ended a right."""
         if self.have_users_changed:
-            try:
-                check()
-            except (Unauthenticated, PermissionDenied):
-                lost = "the write may be applied, but its caller lost the right to the response while it waited"
-                raise OutcomeUnknown(lost) from None
+            self.authorize()
+
+    def recheck_applied(self) -> None:
+        """Do the same for an applied write, but raise `OutcomeUnknown`: a client would repeat a refused write."""
+        try:
+            self.recheck()
+        except (Unauthenticated, PermissionDenied):
+            lost = "the write may be applied, but its caller lost the right to the response while it waited"
+            raise OutcomeUnknown(lost) from None
+
+    def ensure_allowed(self) -> None:
+        """Raise `Unauthenticated` or `PermissionDenied` unless the caller is still what the method needs."""
+        needs = SERVICES[self.rpc.service].methods[self.rpc.method]
+        if needs is Needs.ROOT:
+            self._policy.gate.ensure_root(self.caller(), self._credential)
+        elif needs is Needs.LOGIN and self.caller().kind is Kind.NOBODY:
+            raise self.refusal("is not logged in")
+
+    @property
+    def may_have_lost_rights(self) -> bool:
+        """Whether this node is so far behind that the caller's rights count only after a linearizable read."""
+        node = self._policy.node
+        return node.users.is_enabled and node.staleness.is_behind
+
+    def ensure_own(self, is_own: Callable[[Caller], bool]) -> None:
+        """Raise the same unless the caller may do everything, or asks about what is its own."""
+        caller = self.caller()
+        if not (caller.may_everything or (caller.kind is Kind.USER and is_own(caller))):
+            raise self._policy.gate.refusal(caller, self._credential, "may look at itself and its own roles only")
+
+    async def ensure_root(self) -> None:
+        """Raise as `admit` unless the caller has the role root: for a method of which only some requests need it."""
+        await self._policy.gate.admit(self._credential, self.deadline, is_root_needed=True)
 
     def refusal(self, why: str) -> RequestError:
         """Return the error for a caller that lacks a right. `why` continues "user NAME"."""
@@ -131,6 +204,35 @@ class Request(Record):
         """Raise `InvalidRequest` for a value that is too long."""
         self._policy.limits.check_value(value)
 
+    def ensure_count(self, operations: int) -> None:
+        """Raise `InvalidRequest` for a batch of too many operations."""
+        self._policy.limits.check_batch(operations)
+
+    # Streams
+
+    @contextmanager
+    def part_timeout(self) -> Iterator[None]:
+        """Cancel the call if its client takes too long for the part of a response that is yielded within."""
+        task = self.call.task
+        assert task is not None
+        timer = asyncio.get_running_loop().call_later(PART_TIMEOUT_SECONDS, task.cancel)
+        try:
+            yield
+        finally:
+            timer.cancel()
+
+    def next_deadline(self) -> float:
+        """Return when to give up the next request of a lasting stream, in the loop's time."""
+        return self._policy.deadline(None)
+
+    def using_token(self) -> AbstractContextManager[None]:
+        """Keep the caller's token alive while a block runs, if it is one of etcd's API."""
+        return self._policy.gate.using(self._credential)
+
+    def permissions(self) -> StreamPermissions:
+        """Return what the caller may do from now on, for a stream that outlasts its token."""
+        return StreamPermissions(self._policy.gate, self._credential)
+
     # Admission
 
     @property
@@ -138,46 +240,84 @@ class Request(Record):
         """Whether this node believes that it leads."""
         return self._policy.node.leads
 
-    def admit_read(self, serializable: bool) -> bool:
-        """Return whether this node serves a read; False if the client has to ask the leader itself.
+    async def admit(self) -> None:
+        """Let only a caller pass that is what the method needs. Raises as `Gate.admit`."""
+        policy, service = self._policy, SERVICES[self.rpc.service]
+        needs = service.methods[self.rpc.method]
+        await self.wait_for_wanted_leader()
+        if self.rpc.method not in service.while_closed:
+            await policy.node.opening.wait(self.deadline)
+        if needs in (Needs.NOTHING, Needs.KEYS):
+            return
+        if service.is_of_users and needs is Needs.LOGIN:
+            await policy.node.catch_up(self.deadline)
+        if not policy.node.users.is_enabled and not service.is_of_users:
+            # Auth may be enabled without this node knowing it. Requests that change data catch up, and are checked
+            # again.
+            return
+        is_root_needed = needs is Needs.ROOT
+        caller = await policy.gate.admit(
+            self._credential, self.deadline, is_root_needed=is_root_needed, takes_members=self.is_of_peer
+        )
+        self.user = caller.user
 
-        Raises `MustWait`, or the `NotApplied` or `Overloaded` that `wait` came to.
+    async def admit_read(self, *, serializable: bool = False) -> bool:
+        """Identify the caller, and wait until this node may serve a read. Returns and raises as `reads_here`."""
+        if self._must_wait(not serializable):
+            await self.wait(not serializable)
+        return self.reads_here(serializable)
+
+    async def admit_write(self, *, is_retry: bool = False) -> bool:
+        """Do the same for a write. Returns and raises as `writes_here`."""
+        if self._must_wait(True):
+            await self.wait(True)
+        return self.writes_here(is_retry)
+
+    async def take_write(self) -> RequestId | None:
+        """Wait until this node may take a write that names itself in the metadata, if at all. Return that name.
+
+        Raises as `admit_write` and `ensure_allowed`, and `InvalidRequest`.
         """
-        self._ensure_ready(not serializable)
+        request_id = self.request_id()
+        await self.admit_write(is_retry=request_id is not None and request_id.retry)
+        self.ensure_allowed()
+        return request_id
+
+    def reads_here(self, serializable: bool) -> bool:
+        """Return whether this node serves an admitted read; False if the client has to ask the leader itself.
+
+        Raises the `NotApplied` or `Overloaded` that `wait` came to.
+        """
         if serializable:
             return True
         if self._obstacle is not None:
             raise type(self._obstacle)(str(self._obstacle))
         return self._is_here
 
-    def admit_write(self, is_retry: bool) -> bool:
+    def writes_here(self, is_retry: bool) -> bool:
         """Do the same for a write. A retry may be applied whatever happens here, and so gets `OutcomeUnknown`."""
-        self._ensure_ready(True)
         if self._obstacle is not None:
             raise self.unserved(self._obstacle, may_be_applied=is_retry)
         return self._is_here
 
-    def _ensure_ready(self, needs_leader: bool) -> None:
+    def _must_wait(self, needs_leader: bool) -> bool:
         self.is_identified = True
-        if self._has_waited:
-            return
         policy = self._policy
         node = policy.node
-        if (
+        return (
             not node.opening.is_open
             or (needs_leader and (node.staleness.is_behind or not (self._forwards or node.leads)))
             or (self.wants_leader and not node.leader_id)
             or (policy.users.is_enabled and self.caller() is NOBODY)
-        ):
-            raise MustWait(needs_leader)
+        )
 
     async def wait(self, needs_leader: bool) -> None:
         """Wait until this node knows the caller and, with `needs_leader`, until its state is recent.
 
-        Raises `Unauthenticated`. With `needs_leader`, `admit_read` and `admit_write` raise the other errors.
+        Raises `Unauthenticated`. With `needs_leader`, `reads_here` and `writes_here` raise the other errors.
         """
         await self.wait_for_wanted_leader()
-        self._has_waited, self._obstacle = True, None
+        self._obstacle = None
         try:
             await self.identify()
             if needs_leader:
@@ -218,41 +358,3 @@ def _certificate_name(remote: Remote, metadata: dict[bytes, bytes]) -> Certifica
     if certificate is None or not certificate.common_name or is_other_page:
         return None
     return CertificateName(certificate.common_name)
-
-
-class FastEntry:
-    """The entry to one operation, for all its requests."""
-
-    def __init__(self, policy: Policy, rpc: Rpc, operation: Callable[[bytes, Request], Step]) -> None:
-        self._policy = policy
-        self._rpc = rpc
-        self._operation = operation
-
-    def begin(
-        self, message: bytes, metadata: dict[bytes, bytes], timeout_seconds: float | None, remote: Remote
-    ) -> Step:
-        """Run the operation: at once, or when the node can admit the request."""
-        request = Request(self._policy, self._rpc, metadata, timeout_seconds, remote)
-        request.size_bytes = len(message)
-        try:
-            step = self._first_step(message, request)
-        except Exception as error:
-            request.end(error, 0)
-            raise
-        if isinstance(step, Wait):
-            step.observer = request
-        else:
-            request.end(None, size_of(step))
-        return step
-
-    def _first_step(self, message: bytes, request: Request) -> Step:
-        try:
-            return self._run(message, request)
-        except MustWait as obstacle:
-            needs_leader = obstacle.needs_leader
-        return Wait(asyncio.ensure_future(request.wait(needs_leader)), partial(self._run, message, request))
-
-    def _run(self, message: bytes, request: Request, _: object = None) -> Step:
-        step = self._operation(message, request)
-        ensure(request.is_identified, "an operation answers without asking who calls")
-        return step

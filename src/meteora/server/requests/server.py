@@ -3,29 +3,26 @@
 Rules:
 
 - A method that `methods` does not name can't be registered.
-- A handler gets a `Call` in place of the host's context, and raises its errors: this module ends the call with them.
-- A method on the fast path is one function. If the node must wait before it can admit the request, it is called again.
+- A handler is a coroutine that takes the message and a `Request`. It raises its errors, and the policy gives them their
+  status.
 - A method whose callers need access to keys must ask who calls, or its answer is not sent.
 """
 
 import inspect
-from collections.abc import Callable, Collection, Iterable, Mapping
-from contextlib import aclosing, nullcontext
-from functools import partial
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import aclosing, contextmanager, nullcontext
 from typing import Any, Final
 
 import grpc
-from google.protobuf.message import DecodeError
 
 from meteora.raft.errors import ensure
-from meteora.rpc.host import FastMethod, Messages, Parts, RpcServer, finished, remote_of
+from meteora.rpc.host import FastHandler, Messages, Parts, RpcServer, ServerCall
 from meteora.server.activity.record import Rpc
-from meteora.server.requests.call import Call, metadata_of
-from meteora.server.requests.errors import OTHER_CLUSTER_METADATA
+from meteora.server.requests.fast_entry import FastEntry
 from meteora.server.requests.long_calls import SHARES, LongCalls
 from meteora.server.requests.methods import SERVICES, Needs, Service, rpc_of
 from meteora.server.requests.policy import Policy
-from meteora.server.requests.request import FastEntry, OtherCluster
+from meteora.server.requests.request import Request
 
 
 class PolicyServer:
@@ -39,8 +36,6 @@ class PolicyServer:
         self._policy = policy
         self._takes_members = takes_members
         self._long_calls = long_calls
-        self._services: set[str] = set()
-        server.add_generic_rpc_handlers((_Unknown(self._services),))
 
     def serve(self, add: Callable[[Any, Any], None], service: object) -> None:
         """Serve a service by the function that is generated for it. Its handlers take what `methods` says of them."""
@@ -52,74 +47,70 @@ class PolicyServer:
     def add_registered_method_handlers(self, service_name: str, method_handlers: Mapping[str, Any]) -> None:
         """Serve these methods to callers that are what the methods need."""
         service = SERVICES.get(service_name, Service({}))
-        self._services.add(service_name)
         for name in method_handlers:
             ensure(name in service.methods, f"no rule says what /{service_name}/{name} needs of its callers")
         fast = {
-            name: FastMethod(
-                FastEntry(self._policy, rpc_of(service_name, name), handler.unary_unary).begin,
-                partial(_explain, service),
-            )
+            name: FastEntry(
+                self._policy,
+                rpc_of(service_name, name),
+                service.parsers.get(name, handler.request_deserializer),
+                handler.unary_unary,
+            ).serve
             for name, handler in method_handlers.items()
             if name in service.fast
         }
         handlers = {
-            name: _handler_of(fast[name]) if name in fast else self._judged(service_name, name, handler)
+            name: _in_task(fast[name]) if name in fast else self._judged(service_name, name, handler)
             for name, handler in method_handlers.items()
         }
         self._server.add_registered_method_handlers(service_name, handlers)
         self._server.add_fast_methods(service_name, fast)
 
-    def _call(self, rpc: Rpc, request: object, context: Any) -> Call:
-        call = Call(self._policy, rpc, context, takes_members=self._takes_members)
-        call.message = request
-        return call
+    @contextmanager
+    def _request(self, rpc: Rpc, message: object, call: ServerCall) -> Iterator[Request]:
+        """Yield the request of a call. At its end, pass its record to the journal, and give its error a status."""
+        request = Request(self._policy, rpc, call.metadata, call.time_remaining(), call.stream)
+        request.attach(call, takes_members=self._takes_members)
+        request.message = message
+        share, long_calls = SHARES.get(rpc.method), self._long_calls
+        try:
+            with nullcontext() if share is None or long_calls is None else long_calls.counting(share, call):
+                yield request
+        except BaseException as error:
+            request.end(error, 0)
+            SERVICES[rpc.service].raise_status(error, call.metadata)
+            raise
+        request.end(None, 0)
 
     def _judged(self, service_name: str, method: str, handler: Any) -> Any:
         service = SERVICES[service_name]
         needs = service.methods[method]
         takes_context = method in service.with_context
-        share = SHARES.get(method)
-        if takes_context and needs is Needs.NOTHING and share is None:
+        if takes_context and needs is Needs.NOTHING and method not in SHARES:
             return handler
         behaviour: Any = handler.unary_unary or handler.unary_stream or handler.stream_unary or handler.stream_stream
 
         rpc = rpc_of(service_name, method, is_stream=handler.request_streaming or handler.response_streaming)
 
-        async def admitted(call: Call) -> Any:
-            """Return what the handler takes beside the request."""
-            if share is not None and self._long_calls is not None:
-                await self._long_calls.enter(share, call.context)
-            await call.admit()
-            return call.context if takes_context else call
+        def ensure_asked(request: Request) -> None:
+            ensure(needs is not Needs.KEYS or request.is_identified, f"{method} answers without asking who calls")
 
-        def ensure_asked(call: Call) -> None:
-            ensure(needs is not Needs.KEYS or call.is_identified, f"{method} answers without asking who calls")
+        async def answer(message: Any, call: ServerCall) -> Any:
+            with self._request(rpc, message, call) as request:
+                await request.admit()
+                request.response = await behaviour(message, call if takes_context else request)
+            ensure_asked(request)
+            return request.response
 
-        async def answer(request: Any, context: Any) -> Any:
-            try:
-                with self._call(rpc, request, context) as call:
-                    response = behaviour(request, await admitted(call))
-                    response = call.response = await response if inspect.isawaitable(response) else response
-            except Exception as error:
-                await _explain(service, context, error)
-                raise
-            ensure_asked(call)
-            return response
-
-        async def stream(request: Any, context: Any) -> Any:
-            try:
-                with self._call(rpc, request, context) as call:
-                    argument = await admitted(call)
-                    with nullcontext() if takes_context else call.using_token():
-                        async with aclosing(behaviour(request, argument)) as responses:
-                            async for response in responses:
-                                ensure_asked(call)
-                                yield response
-                                del response  # An idle stream must not keep it.
-            except Exception as error:
-                await _explain(service, context, error)
-                raise
+        async def stream(message: Any, call: ServerCall) -> Any:
+            with self._request(rpc, message, call) as request:
+                await request.admit()
+                with nullcontext() if takes_context else request.using_token():
+                    async with aclosing(behaviour(message, call if takes_context else request)) as responses:
+                        async for response in responses:
+                            ensure_asked(request)
+                            yield response
+                            del response  # An idle stream must not keep it.
 
         is_generator = inspect.isasyncgenfunction(behaviour)
         return _FACTORIES[handler.request_streaming, handler.response_streaming](
@@ -129,47 +120,15 @@ class PolicyServer:
         )
 
 
-def _handler_of(method: FastMethod) -> "grpc.RpcMethodHandler[Any, Any]":
+def _in_task(serve: FastHandler) -> Any:
     """Return the handler for the requests to a fast method that don't arrive on the fast path."""
 
-    async def answer(request: Any, context: Any) -> bytes | Parts:
+    async def answer(message: Any, call: ServerCall) -> bytes | Parts:
         # Plain HTTP passes a message that it has made from JSON.
-        message = request if isinstance(request, bytes) else request.SerializeToString()
-        try:
-            metadata, remote = metadata_of(context), remote_of(context)
-            return await finished(method.begin(message, metadata, context.time_remaining(), remote))
-        except Exception as error:
-            await method.explain(context, error)
-            raise
+        encoded = message if isinstance(message, bytes) else message.SerializeToString()
+        return await serve(encoded, call.metadata, call.time_remaining(), call.stream)
 
-    return grpc.unary_unary_rpc_method_handler(answer, bytes, _kept_encoded(bytes))
-
-
-async def _explain(service: Service, context: Any, error: Exception) -> None:
-    """End a call with the status for an error; return if nothing knows the error."""
-    if isinstance(error, OtherCluster):
-        await context.abort(grpc.StatusCode.UNAVAILABLE, str(error), OTHER_CLUSTER_METADATA)
-    if isinstance(error, DecodeError):
-        await context.abort(grpc.StatusCode.INTERNAL, f"Exception deserializing request! {error}")
-    await service.explain(context, error)
-
-
-class _Unknown(grpc.GenericRpcHandler):
-    """Refuses calls of methods that are not there, in the words of etcd and of other servers in Go."""
-
-    def __init__(self, services: Collection[str]) -> None:
-        self._services = services
-
-    def service(self, handler_call_details: grpc.HandlerCallDetails) -> "grpc.RpcMethodHandler[Any, Any]":
-        """Return the handler of a method that has none."""
-        service, _, method = handler_call_details.method.removeprefix("/").rpartition("/")
-        is_known = service in self._services
-        what = f"unknown method {method} for service {service}" if is_known else f"unknown service {service}"
-
-        async def refuse(_: Any, context: Any) -> None:
-            await context.abort(grpc.StatusCode.UNIMPLEMENTED, what)
-
-        return grpc.stream_stream_rpc_method_handler(refuse)
+    return _FACTORIES[False, False](answer, bytes, _kept_encoded(bytes))
 
 
 def _kept_encoded(serialize: Any) -> Any:
@@ -177,7 +136,7 @@ def _kept_encoded(serialize: Any) -> Any:
     return lambda response: response if isinstance(response, bytes | Parts | Messages) else serialize(response)
 
 
-_FACTORIES: Final = {
+_FACTORIES: Final[dict[tuple[bool, bool], Callable[..., Any]]] = {
     (False, False): grpc.unary_unary_rpc_method_handler,
     (False, True): grpc.unary_stream_rpc_method_handler,
     (True, False): grpc.stream_unary_rpc_method_handler,

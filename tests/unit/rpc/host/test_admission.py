@@ -1,7 +1,8 @@
 import pytest
 
 from meteora.rpc.host import admission as module
-from meteora.rpc.host.admission import LONG_BYTES, Admission, TurnedAway
+from meteora.rpc.host.admission import LONG_BYTES, Admission
+from meteora.rpc.wire.status import CallFailed
 
 
 @pytest.fixture
@@ -14,7 +15,7 @@ def admission(monkeypatch: pytest.MonkeyPatch) -> Admission:
 def test_long_messages_are_let_in_up_to_the_bound(admission: Admission) -> None:
     admission.enter(LONG_BYTES + 1)
     admission.enter(LONG_BYTES + 1)
-    with pytest.raises(TurnedAway, match="too many long requests"):
+    with pytest.raises(CallFailed, match="too many long requests"):
         admission.enter(LONG_BYTES + 1)
 
 
@@ -30,6 +31,6 @@ def test_who_was_answered_makes_room(admission: Admission) -> None:
 
 
 def test_who_was_turned_away_takes_no_room(admission: Admission) -> None:
-    with pytest.raises(TurnedAway):
+    with pytest.raises(CallFailed):
         admission.enter(3 * LONG_BYTES + 3)
     assert admission.bytes == 0

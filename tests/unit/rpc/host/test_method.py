@@ -1,5 +1,3 @@
-import asyncio
-import functools
 from collections.abc import AsyncIterator
 
 import grpc
@@ -54,13 +52,3 @@ def test_what_can_t_be_deserialized_ends_the_call() -> None:
     with pytest.raises(CallFailed, match="Exception deserializing request!") as caught:
         method_of("/path", handler).parse(b"\xff")
     assert caught.value.code is StatusCode.INTERNAL
-
-
-def plain(request: bytes, context: object) -> bytes:
-    return request
-
-
-@pytest.mark.parametrize("behaviour", [plain, functools.partial(plain), functools.partial(answer)])
-def test_whatever_the_behaviour_is_it_can_be_awaited(behaviour: object) -> None:
-    method = method_of("/path", grpc.unary_unary_rpc_method_handler(behaviour))
-    assert asyncio.run(method.behaviour(b"request", None)) == b"request"

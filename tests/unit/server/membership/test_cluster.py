@@ -15,12 +15,11 @@ from meteora.pb import common_pb2, peer_pb2, raft_pb2
 from meteora.server.membership import cluster
 from meteora.server.membership.cluster import Cluster
 from meteora.server.membership.joining import join_request
-from meteora.server.requests.call import Call
-from meteora.server.requests.methods import rpc_of
 from meteora.state.users import Change
 from meteora.transport.dialler import Dialler
 from tests.unit.node.nodes import Network, Trio, running, soon, three, until
-from tests.unit.server.strangers import Stranger, own, policy_of
+from tests.unit.server import strangers
+from tests.unit.server.strangers import own
 
 
 async def outcome_of(request: Coroutine[Any, Any, object]) -> object:
@@ -278,8 +277,7 @@ def test_who_was_let_in_because_users_were_not_enabled_is_refused_once_they_are(
             await until(lambda: all(each.node.feature_level.current == SUPPORTED_LEVEL for each in trio.nodes))
             # It has yet to hear that users are enabled.
             members = Cluster(asked.node, 1, Dialler())
-            rpc = rpc_of("meteora.raft.RaftService", "ChangeConfig")
-            call = Call(policy_of(asked.node), rpc, Stranger(), takes_members=False)
+            call = strangers.request_of(asked.node, "meteora.raft.RaftService", "ChangeConfig")
             await call.admit()
             await trio.leader.node.change_users(Change(0, enabled=True, secret=b"secret"), soon())
             await until(lambda: asked.node.users.is_enabled)

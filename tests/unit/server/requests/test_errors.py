@@ -1,6 +1,3 @@
-import asyncio
-from typing import Any, NoReturn
-
 import grpc
 import pytest
 
@@ -20,7 +17,8 @@ from meteora.errors import (
     TooCostly,
     Unauthenticated,
 )
-from meteora.server.requests.errors import OUTCOME_KEY, abort, error_of
+from meteora.rpc.wire.status import CallFailed
+from meteora.server.requests.errors import OUTCOME_KEY, error_of, raise_status
 
 CODES = {
     InvalidRequest: (grpc.StatusCode.INVALID_ARGUMENT, "not-applied"),
@@ -35,17 +33,6 @@ CODES = {
 }
 
 
-class Aborted(Exception):
-    pass
-
-
-class Context:
-    """A servicer's context that remembers how the call ended."""
-
-    async def abort(self, code: grpc.StatusCode, details: str, metadata: Any) -> NoReturn:
-        raise Aborted(code, details, dict(metadata))
-
-
 def failure(code: grpc.StatusCode, details: str, outcome: str | None) -> grpc.aio.AioRpcError:
     trailing = grpc.aio.Metadata(*(((OUTCOME_KEY, outcome),) if outcome else ()))
     return grpc.aio.AioRpcError(code, grpc.aio.Metadata(), trailing, details)
@@ -55,10 +42,15 @@ def failure(code: grpc.StatusCode, details: str, outcome: str | None) -> grpc.ai
 def test_an_error_ends_the_call_with_its_status_its_words_and_what_is_known_of_the_outcome(
     kind: type[RequestError],
 ) -> None:
-    with pytest.raises(Aborted) as ended:
-        asyncio.run(abort(Context(), kind("what happened")))
+    with pytest.raises(CallFailed) as ended:
+        raise_status(kind("what happened"), {})
     code, outcome = CODES[kind]
-    assert ended.value.args == (code, "what happened", {OUTCOME_KEY: outcome})
+    status = ended.value
+    assert (status.code.name, status.details, status.metadata) == (
+        code.name,
+        "what happened",
+        ((OUTCOME_KEY, outcome),),
+    )
 
 
 def test_every_error_of_a_request_has_a_status() -> None:

@@ -9,7 +9,7 @@ from meteora.server.requests.etcd_errors import status_of
 
 def test_read_without_an_answer_of_the_disk_is_a_time_out():
     status = (grpc.StatusCode.UNAVAILABLE, "etcdserver: request timed out")
-    assert status_of(None, NotRead("the disk has not answered in time")) == status
+    assert status_of({}, NotRead("the disk has not answered in time")) == status
 
 
 @pytest.mark.parametrize(
@@ -22,4 +22,4 @@ def test_read_without_an_answer_of_the_disk_is_a_time_out():
     ],
 )
 def test_only_a_node_without_a_leader_says_no_leader(message, text):
-    assert status_of(None, NotApplied(message)) == (grpc.StatusCode.UNAVAILABLE, f"etcdserver: {text}")
+    assert status_of({}, NotApplied(message)) == (grpc.StatusCode.UNAVAILABLE, f"etcdserver: {text}")

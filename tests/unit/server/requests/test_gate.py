@@ -9,7 +9,6 @@ from meteora.errors import PermissionDenied, Unauthenticated
 from meteora.features import OWN_RELEASE, SUPPORTED_LEVEL
 from meteora.node.node import Node
 from meteora.pb import kv_pb2
-from meteora.server.requests.call import metadata_of
 from meteora.server.requests.gate import Gate, digest_of
 from meteora.server.requests.methods import SERVICES
 from meteora.server.services.meteora.kv_service import KvService
@@ -128,28 +127,6 @@ def test_a_member_is_let_in_where_members_are_by_what_only_members_know(tmp_path
     with_gate(tmp_path, story)
 
 
-@pytest.mark.parametrize(
-    ("metadata", "authorization"),
-    [
-        (None, None),
-        ((("x", "1"),), None),
-        ((("authorization", "Bearer a"),), "Bearer a"),
-        ((("authorization", "Bearer a"), ("x", "1"), ("authorization", "Bearer b")), "Bearer b"),
-    ],
-)
-def test_last_authorization_counts_as_on_the_fast_path(
-    metadata: tuple[tuple[str, str], ...] | None, authorization: str | None
-) -> None:
-    class Context:
-        """Of grpcio's."""
-
-        def invocation_metadata(self) -> tuple[tuple[str, str], ...] | None:
-            return metadata
-
-    context: Any = Context()
-    assert metadata_of(context).get(b"authorization") == (authorization and authorization.encode())
-
-
 @pytest.mark.parametrize("authorization", [None, "Bearer alice"])
 def test_read_that_waited_while_auth_was_enabled_needs_a_login(tmp_path: Path, authorization: str | None) -> None:
     async def run() -> None:
@@ -169,15 +146,14 @@ def test_read_that_waited_while_auth_was_enabled_needs_a_login(tmp_path: Path, a
             await until(lambda: node.status().commit_index > node.status().applied_index)
             metadata = {"authorization": authorization} if authorization else {}
             get = KvService(node, Replies(node)).Get
-            step = begin(node, "meteora.kv.KvService", get, kv_pb2.GetReq(key=b"a"), **metadata)
-            asked, finish = step.future, step.then
+            asked = begin(node, "meteora.kv.KvService", get, kv_pb2.GetReq(key=b"a"), **metadata)
+            await asyncio.sleep(0)
             one.state_machine.database.is_write_stalled = is_write_stalled
             await enabling
-            value = await asked
             if authorization:
-                assert b"secret" in finish(value)
+                assert b"secret" in await asked
                 return
             with pytest.raises(Unauthenticated, match="enabled"):
-                finish(value)
+                await asked
 
     asyncio.run(run())

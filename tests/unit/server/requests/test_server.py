@@ -12,13 +12,14 @@ from meteora.errors import NotApplied, Unauthenticated
 from meteora.features import OWN_RELEASE, SUPPORTED_LEVEL
 from meteora.raft.errors import InvariantViolation
 from meteora.rpc.host import RpcServer
-from meteora.server.requests.call import Call
-from meteora.server.requests.methods import SERVICES, Needs, rpc_of
+from meteora.rpc.wire.status import CallFailed, StatusCode
+from meteora.server.requests.methods import SERVICES, Needs
+from meteora.server.requests.request import Request
 from meteora.server.requests.server import PolicyServer
 from meteora.state.users import Access, Change
 from tests.house.source import PACKAGE
 from tests.unit.node.nodes import Network, Running, running, soon, until
-from tests.unit.server.strangers import Stranger, policy_of
+from tests.unit.server.strangers import Stranger, policy_of, request_of
 
 PROTOS = [import_module(f"meteora.pb.{path.stem}") for path in sorted((PACKAGE / "pb").glob("*_pb2.py"))]
 
@@ -89,7 +90,9 @@ class Port:
 
     def register(self, service: str, method: str, behaviour: Any) -> Any:
         """Return the function that the server calls for a request."""
-        self.policed.add_registered_method_handlers(service, {method: grpc.unary_unary_rpc_method_handler(behaviour)})
+        self.policed.add_registered_method_handlers(
+            service, {method: grpc.unary_unary_rpc_method_handler(behaviour, bytes)}
+        )
         return self.server._application.methods[f"/{service}/{method}"].behaviour
 
 
@@ -107,32 +110,15 @@ def test_a_method_that_no_rule_names_is_served_to_nobody(tmp_path: Path, service
     asyncio.run(run())
 
 
-@pytest.mark.parametrize(("method", "serve"), [("Batch", answer), ("Get", lambda message, request: b"")])
-def test_no_answer_about_keys_without_asking_who_calls(tmp_path: Path, method: str, serve: Any) -> None:
+@pytest.mark.parametrize("method", ["Batch", "Get"])
+def test_no_answer_about_keys_without_asking_who_calls(tmp_path: Path, method: str) -> None:
     async def run() -> None:
         async with running(tmp_path, Network()) as one:
-            behaviour = Port(one).register("meteora.kv.KvService", method, serve)
+            behaviour = Port(one).register("meteora.kv.KvService", method, answer)
             with pytest.raises(InvariantViolation, match="without asking who calls"):
-                await behaviour(b"", Context())
+                await behaviour(b"", Stranger())
 
     asyncio.run(run())
-
-
-class Aborted(Exception):
-    """As grpcio ends a call."""
-
-
-class Context:
-    """Of a call of nobody's, by grpcio."""
-
-    def invocation_metadata(self) -> tuple[tuple[str, str], ...]:
-        return ()
-
-    def time_remaining(self) -> float | None:
-        return None
-
-    async def abort(self, code: grpc.StatusCode, details: str = "", trailing_metadata: Any = ()) -> None:
-        raise Aborted(code)
 
 
 def test_users_are_changed_by_nobody_who_asks_where_it_is_not_known_yet_that_they_were_enabled(tmp_path: Path) -> None:
@@ -148,11 +134,12 @@ def test_users_are_changed_by_nobody_who_asks_where_it_is_not_known_yet_that_the
             )
             enabling = node.change_users(Change(0, enabled=True, secret=b"secret"), soon())
             await until(lambda: node.status().commit_index > node.status().applied_index)
-            asked = asyncio.ensure_future(behaviour(b"", Context()))
+            asked = asyncio.ensure_future(behaviour(b"", Stranger()))
             await asyncio.sleep(0)
             one.state_machine.database.is_write_stalled = is_write_stalled
-            with pytest.raises(Aborted, match="UNAUTHENTICATED"):
+            with pytest.raises(CallFailed) as failure:
                 await asked
+            assert failure.value.code is StatusCode.UNAUTHENTICATED
             await enabling
 
     asyncio.run(run())
@@ -163,8 +150,7 @@ def test_a_call_that_stays_is_judged_again_once_auth_is_enabled(tmp_path: Path) 
         async with running(tmp_path, Network(), release=OWN_RELEASE) as one:
             node = one.node
             await until(lambda: node.feature_level.current == SUPPORTED_LEVEL)
-            context: Any = Context()
-            call = Call(policy_of(node), rpc_of("meteora.kv.KvService", "Batch"), context, takes_members=False)
+            call = request_of(node, "meteora.kv.KvService", "Batch")
             call.ensure_may(Access.READ, b"a", b"b")
             await node.change_users(Change(0, enabled=True, secret=b"secret"), soon())
             with pytest.raises(Unauthenticated):
@@ -173,9 +159,8 @@ def test_a_call_that_stays_is_judged_again_once_auth_is_enabled(tmp_path: Path) 
     asyncio.run(run())
 
 
-def asking_for_a_leader(one: Running) -> Call:
-    context = Stranger(hasleader="true")
-    return Call(policy_of(one.node), rpc_of("etcdserverpb.Watch", "Watch"), context, takes_members=False)
+def asking_for_a_leader(one: Running) -> Request:
+    return request_of(one.node, "etcdserverpb.Watch", "Watch", hasleader="true")
 
 
 def test_call_that_needs_a_leader_outlasts_an_election(tmp_path: Path) -> None:

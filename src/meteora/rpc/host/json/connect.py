@@ -81,8 +81,7 @@ class ConnectMethod(PlainMethod):
         await self._run(call, request, kind)
         if (failed := call.failure) is not None:
             return _error(failed, call.headers)
-        body = call.response
-        return Response(200, [(b"content-type", kind), (b"cache-control", b"no-store"), *call.headers], body)
+        return Response(200, [(b"content-type", kind), (b"cache-control", b"no-store")], call.response)
 
     async def _run(self, call: PlainCall, request: Request, kind: bytes) -> None:
         try:

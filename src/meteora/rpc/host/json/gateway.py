@@ -78,7 +78,7 @@ class GatewayMethod(PlainMethod):
             call.leave()
         if (failed := call.failure) is not None:
             return _response(failed, _error(failed))
-        return Response(200, [*_HEADERS, *call.headers], call.response)
+        return Response(200, [*_HEADERS], call.response)
 
     async def serve_stream(self, request: Request) -> Response:
         """Answer a request to a method with a stream of responses. The HTTP status is that of the first one."""

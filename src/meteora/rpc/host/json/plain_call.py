@@ -21,7 +21,7 @@ from google.protobuf.message import Message
 
 from meteora.descriptors import POOL
 from meteora.http2 import Headers, ServerStream
-from meteora.rpc.host.context import CallContext
+from meteora.rpc.host.call import ServerCall
 from meteora.rpc.host.method import Method
 from meteora.rpc.host.running import Running
 from meteora.rpc.wire.parts import Parts
@@ -71,10 +71,10 @@ class _Client:
     certificate: PeerCertificate | None
 
 
-class PlainCall(CallContext):
+class PlainCall(ServerCall):
     """A unary call that keeps its response for the HTTP protocol."""
 
-    __slots__ = ("leading", "response")
+    __slots__ = ("_details", "headers", "response")
 
     def __init__(self, method: Method, request: Request, headers: Headers, running: Running) -> None:
         stream = cast(ServerStream, _Client(request.peer, request.certificate))
@@ -87,34 +87,26 @@ class PlainCall(CallContext):
             admission=running.admission,
             loop=running.loop,
         )
-        self.leading: Headers = []
+        self._details = ""
+        self.headers: Headers = []
+        """The trailing metadata, as headers of the response."""
         self.response: Any = None
 
-    def start(self, metadata: Headers) -> None:
-        """Keep the headers of the response."""
-        self._is_plain = False
-        self._has_started = True
-        self.leading = metadata
-
     async def answer(self, response: Any) -> None:
-        """Keep the response, if the handler left the status at OK, and end the call."""
+        """Keep the response, and end the call."""
         self.response = response
         self.finish()
 
-    def _end(self, code: int, details: str) -> None:
+    def _end(self, code: int, details: str, trailers: Headers) -> None:
         self._has_ended = True
         self._status = code
-        self._status_details = details
+        self._details = details
+        self.headers = [(b"trailer-" + name, value) for name, value in trailers]
 
     @property
     def failure(self) -> CallFailed | None:
         """Return the error of the call; None if it succeeded."""
-        return None if self._status == OK else CallFailed(StatusCode(self._status), self._status_details)
-
-    @property
-    def headers(self) -> Headers:
-        """Return the initial and trailing metadata of the response."""
-        return [*self.leading, *((b"trailer-" + name, value) for name, value in self._trailers)]
+        return None if self._status == OK else CallFailed(StatusCode(self._status), self._details)
 
 
 class PlainMethod:
@@ -141,8 +133,7 @@ class PlainMethod:
         try:
             if size_bytes > THREAD_BYTES and self.running.converted_bytes > MAX_RESPONSE_BYTES:
                 raise _unanswered()
-            # A handler that has set an error may have no response.
-            await call.answer(b"" if response is None else await self.written(response, write))
+            await call.answer(await self.written(response, write))
         finally:
             self.running.converted_bytes -= size_bytes
 
@@ -154,10 +145,10 @@ class PlainMethod:
         return body
 
 
-def _size_bytes(response: Message | bytes | Parts | None) -> int:
+def _size_bytes(response: Message | bytes | Parts) -> int:
     if isinstance(response, Message):
         return response.ByteSize()
-    return sum(map(len, response)) if isinstance(response, Parts) else len(response or b"")
+    return sum(map(len, response)) if isinstance(response, Parts) else len(response)
 
 
 def joined_json(parts: Iterator[dict[str, Any]], encode: Callable[[object], bytes]) -> bytes:

@@ -14,8 +14,8 @@ from meteora.node.node import Node
 from meteora.pb.etcd import auth_pb2, rpc_pb2
 from meteora.server.access.administration import Administration
 from meteora.server.access.refusals import Obstacle, UsersChangeRefused
-from meteora.server.requests.call import Call
 from meteora.server.requests.etcd_errors import EtcdError, Reason
+from meteora.server.requests.request import Request
 from meteora.server.services.etcd.headers import Headers
 from meteora.state.users import Access, Permission
 
@@ -54,41 +54,41 @@ class AuthService:
 
     async def AuthEnable(  # noqa: N802  this and the others are the names in the proto
         self,
-        request: rpc_pb2.AuthEnableRequest,  # noqa: ARG002  it is empty
-        call: Call,
+        message: rpc_pb2.AuthEnableRequest,  # noqa: ARG002  it is empty
+        request: Request,
     ) -> rpc_pb2.AuthEnableResponse:
         """Let only those in who have logged in."""
-        return await self._done(self._administration.enable(call), rpc_pb2.AuthEnableResponse())
+        return await self._done(self._administration.enable(request), rpc_pb2.AuthEnableResponse())
 
     async def AuthDisable(  # noqa: N802
         self,
-        request: rpc_pb2.AuthDisableRequest,  # noqa: ARG002  it is empty
-        call: Call,
+        message: rpc_pb2.AuthDisableRequest,  # noqa: ARG002  it is empty
+        request: Request,
     ) -> rpc_pb2.AuthDisableResponse:
         """Let everybody in."""
-        return await self._done(self._administration.disable(call), rpc_pb2.AuthDisableResponse())
+        return await self._done(self._administration.disable(request), rpc_pb2.AuthDisableResponse())
 
     async def AuthStatus(  # noqa: N802
         self,
-        request: rpc_pb2.AuthStatusRequest,  # noqa: ARG002  it is empty
-        call: Call,
+        message: rpc_pb2.AuthStatusRequest,  # noqa: ARG002  it is empty
+        request: Request,
     ) -> rpc_pb2.AuthStatusResponse:
         """Tell whether auth is enabled."""
-        await self._node.catch_up(call.deadline)
+        await self._node.catch_up(request.deadline)
         # etcd begins with 1.
         return self._answer(
             rpc_pb2.AuthStatusResponse(enabled=self._users.is_enabled, authRevision=self._users.revision + 1)
         )
 
     async def Authenticate(  # noqa: N802
-        self, request: rpc_pb2.AuthenticateRequest, call: Call
+        self, message: rpc_pb2.AuthenticateRequest, request: Request
     ) -> rpc_pb2.AuthenticateResponse:
         """Log a user in."""
-        address = call.context.peer().rpartition(":")[0]
+        address = request.call.peer().rpartition(":")[0]
         with _explained():
             try:
                 login = await self._administration.log_in(
-                    request.name, request.password, address, call.deadline, is_renewable=True
+                    message.name, message.password, address, request.deadline, is_renewable=True
                 )
             except Unauthenticated:
                 raise EtcdError(Reason.LOGIN_FAILED) from None
@@ -97,52 +97,52 @@ class AuthService:
     # Users
 
     async def UserAdd(  # noqa: N802
-        self, request: rpc_pb2.AuthUserAddRequest, call: Call
+        self, message: rpc_pb2.AuthUserAddRequest, request: Request
     ) -> rpc_pb2.AuthUserAddResponse:
         """Add a user. One without a password can't log in."""
-        if not request.name:
+        if not message.name:
             raise EtcdError(Reason.USER_NAME_EMPTY)
-        password = "" if request.options.no_password else request.password
-        work = self._administration.add_user(request.name, password, call)
+        password = "" if message.options.no_password else message.password
+        work = self._administration.add_user(message.name, password, request)
         return await self._done(work, rpc_pb2.AuthUserAddResponse())
 
     async def UserGet(  # noqa: N802
-        self, request: rpc_pb2.AuthUserGetRequest, call: Call
+        self, message: rpc_pb2.AuthUserGetRequest, request: Request
     ) -> rpc_pb2.AuthUserGetResponse:
         """List the roles of a user."""
-        call.ensure_own(lambda caller: caller.user == request.name)
-        user = self._users.users.get(request.name)
+        request.ensure_own(lambda caller: caller.user == message.name)
+        user = self._users.users.get(message.name)
         if user is None:
             raise EtcdError(Reason.NO_USER)
         return self._answer(rpc_pb2.AuthUserGetResponse(roles=sorted(user.roles)))
 
     async def UserList(  # noqa: N802
         self,
-        request: rpc_pb2.AuthUserListRequest,  # noqa: ARG002  it is empty
-        call: Call,  # noqa: ARG002  only root gets here
+        message: rpc_pb2.AuthUserListRequest,  # noqa: ARG002  it is empty
+        request: Request,  # noqa: ARG002  only root gets here
     ) -> rpc_pb2.AuthUserListResponse:
         """List all users."""
         return self._answer(rpc_pb2.AuthUserListResponse(users=sorted(self._users.users)))
 
     async def UserDelete(  # noqa: N802
-        self, request: rpc_pb2.AuthUserDeleteRequest, call: Call
+        self, message: rpc_pb2.AuthUserDeleteRequest, request: Request
     ) -> rpc_pb2.AuthUserDeleteResponse:
         """Remove a user."""
-        work = self._administration.delete_user(request.name, call)
+        work = self._administration.delete_user(message.name, request)
         return await self._done(work, rpc_pb2.AuthUserDeleteResponse())
 
     async def UserChangePassword(  # noqa: N802
-        self, request: rpc_pb2.AuthUserChangePasswordRequest, call: Call
+        self, message: rpc_pb2.AuthUserChangePasswordRequest, request: Request
     ) -> rpc_pb2.AuthUserChangePasswordResponse:
         """Give a user another password."""
-        work = self._administration.change_password(request.name, request.password, call)
+        work = self._administration.change_password(message.name, message.password, request)
         return await self._done(work, rpc_pb2.AuthUserChangePasswordResponse())
 
     async def UserGrantRole(  # noqa: N802
-        self, request: rpc_pb2.AuthUserGrantRoleRequest, call: Call
+        self, message: rpc_pb2.AuthUserGrantRoleRequest, request: Request
     ) -> rpc_pb2.AuthUserGrantRoleResponse:
         """Give a user a role. It may have that already."""
-        work = self._administration.grant_role(request.user, request.role, call)
+        work = self._administration.grant_role(message.user, message.role, request)
         try:
             await work
         except UsersChangeRefused as refusal:
@@ -151,29 +151,29 @@ class AuthService:
         return self._answer(rpc_pb2.AuthUserGrantRoleResponse())
 
     async def UserRevokeRole(  # noqa: N802
-        self, request: rpc_pb2.AuthUserRevokeRoleRequest, call: Call
+        self, message: rpc_pb2.AuthUserRevokeRoleRequest, request: Request
     ) -> rpc_pb2.AuthUserRevokeRoleResponse:
         """Take a role from a user."""
-        work = self._administration.revoke_role(request.name, request.role, call)
+        work = self._administration.revoke_role(message.name, message.role, request)
         return await self._done(work, rpc_pb2.AuthUserRevokeRoleResponse())
 
     # Roles
 
     async def RoleAdd(  # noqa: N802
-        self, request: rpc_pb2.AuthRoleAddRequest, call: Call
+        self, message: rpc_pb2.AuthRoleAddRequest, request: Request
     ) -> rpc_pb2.AuthRoleAddResponse:
         """Add a role."""
-        if not request.name:
+        if not message.name:
             raise EtcdError(Reason.ROLE_NAME_EMPTY)
-        work = self._administration.add_role(request.name, call, takes_root=True)
+        work = self._administration.add_role(message.name, request, takes_root=True)
         return await self._done(work, rpc_pb2.AuthRoleAddResponse())
 
     async def RoleGet(  # noqa: N802
-        self, request: rpc_pb2.AuthRoleGetRequest, call: Call
+        self, message: rpc_pb2.AuthRoleGetRequest, request: Request
     ) -> rpc_pb2.AuthRoleGetResponse:
         """List the permissions of a role."""
-        call.ensure_own(lambda caller: request.role in caller.roles)
-        role = self._users.roles.get(request.role)
+        request.ensure_own(lambda caller: message.role in caller.roles)
+        role = self._users.roles.get(message.role)
         if role is None:
             raise EtcdError(Reason.NO_ROLE)
         response = rpc_pb2.AuthRoleGetResponse()
@@ -183,35 +183,35 @@ class AuthService:
 
     async def RoleList(  # noqa: N802
         self,
-        request: rpc_pb2.AuthRoleListRequest,  # noqa: ARG002  it is empty
-        call: Call,  # noqa: ARG002  only root gets here
+        message: rpc_pb2.AuthRoleListRequest,  # noqa: ARG002  it is empty
+        request: Request,  # noqa: ARG002  only root gets here
     ) -> rpc_pb2.AuthRoleListResponse:
         """List all roles."""
         return self._answer(rpc_pb2.AuthRoleListResponse(roles=sorted(self._users.roles)))
 
     async def RoleDelete(  # noqa: N802
-        self, request: rpc_pb2.AuthRoleDeleteRequest, call: Call
+        self, message: rpc_pb2.AuthRoleDeleteRequest, request: Request
     ) -> rpc_pb2.AuthRoleDeleteResponse:
         """Remove a role."""
-        work = self._administration.delete_role(request.role, call)
+        work = self._administration.delete_role(message.role, request)
         return await self._done(work, rpc_pb2.AuthRoleDeleteResponse())
 
     async def RoleGrantPermission(  # noqa: N802
-        self, request: rpc_pb2.AuthRoleGrantPermissionRequest, call: Call
+        self, message: rpc_pb2.AuthRoleGrantPermissionRequest, request: Request
     ) -> rpc_pb2.AuthRoleGrantPermissionResponse:
         """Give a role access to keys."""
-        access = _ACCESS.get(request.perm.permType)
-        if access is None or not request.HasField("perm"):
+        access = _ACCESS.get(message.perm.permType)
+        if access is None or not message.HasField("perm"):
             raise EtcdError(Reason.NO_PERMISSION_GIVEN)
-        permission = Permission(access, request.perm.key, request.perm.range_end)
-        work = self._administration.grant_permission(request.name, permission, call)
+        permission = Permission(access, message.perm.key, message.perm.range_end)
+        work = self._administration.grant_permission(message.name, permission, request)
         return await self._done(work, rpc_pb2.AuthRoleGrantPermissionResponse())
 
     async def RoleRevokePermission(  # noqa: N802
-        self, request: rpc_pb2.AuthRoleRevokePermissionRequest, call: Call
+        self, message: rpc_pb2.AuthRoleRevokePermissionRequest, request: Request
     ) -> rpc_pb2.AuthRoleRevokePermissionResponse:
         """Take access to keys from a role."""
-        work = self._administration.revoke_permission(request.role, request.key, request.range_end, call)
+        work = self._administration.revoke_permission(message.role, message.key, message.range_end, request)
         return await self._done(work, rpc_pb2.AuthRoleRevokePermissionResponse())
 
     async def _done(self, work: Awaitable[None], response: _Response) -> _Response:

@@ -15,8 +15,8 @@ from typing import Any, Final, NamedTuple
 from meteora.errors import NotApplied, OutcomeUnknown, Overloaded, RequestError
 from meteora.node.node import Node
 from meteora.node.watch.stream import Ending, WatchStream
-from meteora.server.requests.call import Call
 from meteora.server.requests.etcd_errors import REASONS, EtcdError, Reason
+from meteora.server.requests.request import Request
 from meteora.server.requests.stream_permissions import StreamPermissions
 from meteora.server.services.etcd.answers import effect_of
 from meteora.server.services.etcd.lease_access import ensure_may_write_keys_of
@@ -72,68 +72,68 @@ class Claims:
         if self._withdrawals:
             await asyncio.wait(self._withdrawals)
 
-    async def change(self, transaction: Transaction, call: Call) -> Effect:
+    async def change(self, transaction: Transaction, request: Request) -> Effect:
         """Apply a transaction. Raises `EtcdError`, and as `KeyspaceChanges` does."""
-        call.subject = transaction
-        effect = effect_of(await self._node.keyspace.transact(transaction, call.next_deadline()), _REASONS)
-        call.note_effect(effect)
+        request.subject = transaction
+        effect = effect_of(await self._node.keyspace.transact(transaction, request.next_deadline()), _REASONS)
+        request.note_effect(effect)
         return effect
 
-    async def read(self, query: Query, call: Call) -> tuple[list[KeyValue], int]:
+    async def read(self, query: Query, request: Request) -> tuple[list[KeyValue], int]:
         """Return the pairs that a query finds, and the revision of the state."""
 
         def read(view: View, revisions: Revisions) -> tuple[list[KeyValue], int]:
             return read_range(view, query).pairs, revisions.latest
 
-        return await self._node.read_keyspace(read, call.next_deadline())
+        return await self._node.read_keyspace(read, request.next_deadline())
 
-    async def oldest(self, name: Name, call: Call) -> tuple[KeyValue | None, int]:
+    async def oldest(self, name: Name, request: Request) -> tuple[KeyValue | None, int]:
         """Return the claim that has the name, and the revision of the state."""
-        pairs, revision = await self.read(Query(*name, limit=1, order=Order.CREATE_REVISION), call)
+        pairs, revision = await self.read(Query(*name, limit=1, order=Order.CREATE_REVISION), request)
         return (pairs[0] if pairs else None), revision
 
     @asynccontextmanager
-    async def claimed(self, name: Name, lease: int, value: bytes, call: Call) -> AsyncIterator[tuple[Claim, int]]:
+    async def claimed(self, name: Name, lease: int, value: bytes, request: Request) -> AsyncIterator[tuple[Claim, int]]:
         """Claim a name, and wait until no older claim is there. Yields the claim, and the revision of the state.
 
         The claim is withdrawn if the caller goes, or if anything fails before the end of the body.
         """
-        await call.is_written_here(is_retry=False)
-        lease = lease or await self._new_lease(call)
+        await request.admit_write()
+        lease = lease or await self._new_lease(request)
         key = name.start + b"%x" % lease
-        call.ensure_may(Access.READ, *name)
-        call.ensure_may(Access.READWRITE, key)
-        permissions = call.permissions()
-        await ensure_may_write_keys_of(self._node, call, (lease,))
+        request.ensure_may(Access.READ, *name)
+        request.ensure_may(Access.READWRITE, key)
+        permissions = request.permissions()
+        await ensure_may_write_keys_of(self._node, request, (lease,))
         claim = Claim(key, 0)
         try:
-            effect = await self.change(if_made_in(claim, Put(key, value, lease)), call)
-            claim = Claim(key, effect.revision if effect.branches[0] else await self._known(key, value, call))
-            with call.using_token():
-                yield claim, await self._wait(name, claim, call, permissions)
+            effect = await self.change(if_made_in(claim, Put(key, value, lease)), request)
+            claim = Claim(key, effect.revision if effect.branches[0] else await self._known(key, value, request))
+            with request.using_token():
+                yield claim, await self._wait(name, claim, request, permissions)
         except BaseException as error:
-            self._own(self._withdraw(claim, call))
+            self._own(self._withdraw(claim, request))
             if isinstance(error, NotApplied | Overloaded) and claim.revision:
                 raise OutcomeUnknown(f"the claim was made, and is being withdrawn: {error}") from None
             raise
 
-    async def _new_lease(self, call: Call) -> int:
+    async def _new_lease(self, request: Request) -> int:
         lease = secrets.randbelow(2**63 - 1) + 1
-        await self._node.keyspace.grant_lease(lease, LEASE_SECONDS, call.next_deadline())
+        await self._node.keyspace.grant_lease(lease, LEASE_SECONDS, request.next_deadline())
         return lease
 
-    async def _known(self, key: bytes, value: bytes, call: Call) -> int:
+    async def _known(self, key: bytes, value: bytes, request: Request) -> int:
         """Return the revision that made a claim which is there already, and give it another value."""
-        pairs, _ = await self.read(Query(key), call)
+        pairs, _ = await self.read(Query(key), request)
         if not pairs:
             raise EtcdError(Reason.SESSION_EXPIRED)
         ((_, version, known),) = pairs
         if known != value:
             put = Put(key, value, keeps_lease=True)
-            await self.change(if_made_in(Claim(key, version.create_revision), put), call)
+            await self.change(if_made_in(Claim(key, version.create_revision), put), request)
         return version.create_revision
 
-    async def _wait(self, name: Name, claim: Claim, call: Call, permissions: StreamPermissions) -> int:
+    async def _wait(self, name: Name, claim: Claim, request: Request, permissions: StreamPermissions) -> int:
         """Wait until no older claim is there. Return the revision of the state that says so."""
         before = Query(
             *name,
@@ -150,7 +150,7 @@ class Claims:
             return is_there, read_range(view, before).pairs, revisions.latest
 
         while True:
-            is_there, older, revision = await self._node.read_keyspace(read, call.next_deadline())
+            is_there, older, revision = await self._node.read_keyspace(read, request.next_deadline())
             permissions.ensure_may(Access.READ, *name)
             if not is_there:
                 raise EtcdError(Reason.SESSION_EXPIRED)
@@ -175,10 +175,10 @@ class Claims:
         self._withdrawals.add(task)
         task.add_done_callback(self._withdrawals.discard)
 
-    async def _withdraw(self, claim: Claim, call: Call) -> None:
+    async def _withdraw(self, claim: Claim, request: Request) -> None:
         """Delete a claim that nobody waits for. If that fails, its lease ends it."""
         with suppress(RequestError):
-            await self._node.delete(claim.key, call.next_deadline())
+            await self._node.delete(claim.key, request.next_deadline())
 
 
 def _nothing(_: Event) -> bytes:

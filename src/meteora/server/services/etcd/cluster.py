@@ -16,8 +16,8 @@ from meteora.observability.logs import get_logger
 from meteora.pb import common_pb2, raft_pb2
 from meteora.pb.etcd import rpc_pb2
 from meteora.server.membership.cluster import Cluster
-from meteora.server.requests.call import Call
 from meteora.server.requests.etcd_errors import EtcdError, Reason
+from meteora.server.requests.request import Request
 from meteora.server.services.etcd.headers import Headers
 from meteora.server.services.etcd.members import Schemes, address_in, listed
 
@@ -43,92 +43,92 @@ class ClusterService:
         self._headed = Headers(node, cluster.cluster_id).headed
 
     async def MemberList(  # noqa: N802  this and the others are the names in the proto
-        self, request: rpc_pb2.MemberListRequest, call: Call
+        self, message: rpc_pb2.MemberListRequest, request: Request
     ) -> rpc_pb2.MemberListResponse:
         """List the members."""
-        if request.linearizable:
-            await self._node.catch_up(call.deadline)
-        await self._node.membership_changes.spread_promotions(call.deadline)
-        return self._response(rpc_pb2.MemberListResponse(), self._members, call)
+        if message.linearizable:
+            await self._node.catch_up(request.deadline)
+        await self._node.membership_changes.spread_promotions(request.deadline)
+        return self._response(rpc_pb2.MemberListResponse(), self._members, request)
 
     async def MemberAdd(  # noqa: N802
-        self, request: rpc_pb2.MemberAddRequest, call: Call
+        self, message: rpc_pb2.MemberAddRequest, request: Request
     ) -> rpc_pb2.MemberAddResponse:
         """Announce a member. It gets the id in the response, and votes once it has caught up."""
-        address = address_in(request.peerURLs)
-        await self._node.catch_up(call.deadline)
+        address = address_in(message.peerURLs)
+        await self._node.catch_up(request.deadline)
         while True:
             self._ensure_free(address)
             node_id = self._node.members.free_id()
-            kind = raft_pb2.AddLearnerNode if request.isLearner else raft_pb2.AddNode
+            kind = raft_pb2.AddLearnerNode if message.isLearner else raft_pb2.AddNode
             change = _addition(kind, node_id, common_pb2.NodeAddress(raft_address=address))
             change.is_new = True
             try:
-                await self._cluster.change(change, call)
+                await self._cluster.change(change, request)
                 break
             except ChangeRefused as refusal:
-                await self._node.catch_up(call.deadline)
+                await self._node.catch_up(request.deadline)
                 if node_id not in self._members:
                     self._ensure_free(address)
                     raise _unhealthy(refusal) from None
-        member = Member("", address, promote=not request.isLearner)
-        response = self._response(rpc_pb2.MemberAddResponse(), {**self._members, node_id: member}, call)
+        member = Member("", address, promote=not message.isLearner)
+        response = self._response(rpc_pb2.MemberAddResponse(), {**self._members, node_id: member}, request)
         response.member.CopyFrom(next(each for each in response.members if node_id == each.ID))
         return response
 
     async def MemberRemove(  # noqa: N802
-        self, request: rpc_pb2.MemberRemoveRequest, call: Call
+        self, message: rpc_pb2.MemberRemoveRequest, request: Request
     ) -> rpc_pb2.MemberRemoveResponse:
         """Remove a member."""
-        await self._member(request.ID, call)
-        if self._node.members.configuration.voters == {request.ID}:
+        await self._member(message.ID, request)
+        if self._node.members.configuration.voters == {message.ID}:
             raise EtcdError(Reason.TOO_FEW_STARTED)
-        await self._change(raft_pb2.ConfChange(change_type=raft_pb2.RemoveNode, node_id=request.ID), call)
-        others = {node_id: member for node_id, member in self._members.items() if node_id != request.ID}
-        return self._response(rpc_pb2.MemberRemoveResponse(), others, call)
+        await self._change(raft_pb2.ConfChange(change_type=raft_pb2.RemoveNode, node_id=message.ID), request)
+        others = {node_id: member for node_id, member in self._members.items() if node_id != message.ID}
+        return self._response(rpc_pb2.MemberRemoveResponse(), others, request)
 
     async def MemberUpdate(  # noqa: N802
-        self, request: rpc_pb2.MemberUpdateRequest, call: Call
+        self, message: rpc_pb2.MemberUpdateRequest, request: Request
     ) -> rpc_pb2.MemberUpdateResponse:
         """Record the address at which a member is to be restarted."""
-        address = address_in(request.peerURLs)
-        member = await self._member(request.ID, call)
-        if address in (member.raft_address, call.reachable(member.raft_address)):
-            return self._response(rpc_pb2.MemberUpdateResponse(), self._members, call)
+        address = address_in(message.peerURLs)
+        member = await self._member(message.ID, request)
+        if address in (member.raft_address, request.reachable(member.raft_address)):
+            return self._response(rpc_pb2.MemberUpdateResponse(), self._members, request)
         self._ensure_free(address)
-        is_running = member.instance_id and request.ID not in self._disconnected()
+        is_running = member.instance_id and message.ID not in self._disconnected()
         if is_running and self._node.feature_level.current < LEVEL_OF_NAMES:
             # It would record its own address again.
             raise EtcdError(Reason.MEMBER_RUNS)
-        is_learner = request.ID in self._node.members.configuration.learners and not member.promote
+        is_learner = message.ID in self._node.members.configuration.learners and not member.promote
         kind = raft_pb2.AddLearnerNode if is_learner else raft_pb2.AddNode
         place = common_pb2.NodeAddress(kv_address=member.kv_address, raft_address=address)
-        change = _addition(kind, request.ID, place)
+        change = _addition(kind, message.ID, place)
         change.is_move = True
-        await self._change(change, call)
-        members = {**self._members, request.ID: member._replace(raft_address=address)}
-        return self._response(rpc_pb2.MemberUpdateResponse(), members, call)
+        await self._change(change, request)
+        members = {**self._members, message.ID: member._replace(raft_address=address)}
+        return self._response(rpc_pb2.MemberUpdateResponse(), members, request)
 
     async def MemberPromote(  # noqa: N802
-        self, request: rpc_pb2.MemberPromoteRequest, call: Call
+        self, message: rpc_pb2.MemberPromoteRequest, request: Request
     ) -> rpc_pb2.MemberPromoteResponse:
         """Make a learner a voter, and answer once it is one."""
-        member = await self._member(request.ID, call)
-        if request.ID not in self._node.members.configuration.learners:
+        member = await self._member(message.ID, request)
+        if message.ID not in self._node.members.configuration.learners:
             raise EtcdError(Reason.NO_LEARNER)
         if not member.instance_id:
             raise EtcdError(Reason.LEARNER_NOT_READY)
-        await self._change(_addition(raft_pb2.AddNode, request.ID, common_pb2.NodeAddress()), call)
-        await self._node.membership_changes.wait_for_promotion(request.ID, call.deadline)
-        return self._response(rpc_pb2.MemberPromoteResponse(), self._members, call)
+        await self._change(_addition(raft_pb2.AddNode, message.ID, common_pb2.NodeAddress()), request)
+        await self._node.membership_changes.wait_for_promotion(message.ID, request.deadline)
+        return self._response(rpc_pb2.MemberPromoteResponse(), self._members, request)
 
     @property
     def _members(self) -> Mapping[int, Member]:
         return self._node.members.by_id
 
-    async def _member(self, node_id: int, call: Call) -> Member:
+    async def _member(self, node_id: int, request: Request) -> Member:
         # Another node may have added it, or this one for the leader, which has applied it first.
-        await self._node.catch_up(call.deadline)
+        await self._node.catch_up(request.deadline)
         if node_id not in self._members:
             raise EtcdError(Reason.NO_MEMBER)
         return self._members[node_id]
@@ -137,16 +137,16 @@ class ClusterService:
         if any(member.raft_address == raft_address for member in self._members.values()):
             raise EtcdError(Reason.MEMBER_URLS_EXIST)
 
-    async def _change(self, change: raft_pb2.ConfChange, call: Call) -> None:
+    async def _change(self, change: raft_pb2.ConfChange, request: Request) -> None:
         try:
-            state = await self._cluster.change(change, call)
+            state = await self._cluster.change(change, request)
         except ChangeRefused as refusal:
             raise _unhealthy(refusal) from None
         if state == common_pb2.NOT_FOUND:
             raise EtcdError(Reason.NO_MEMBER)
 
-    def _response(self, response: _Response, members: Mapping[int, Member], call: Call) -> _Response:
-        response.members.extend(listed(self._node.members, members, self._schemes, call))
+    def _response(self, response: _Response, members: Mapping[int, Member], request: Request) -> _Response:
+        response.members.extend(listed(self._node.members, members, self._schemes, request))
         return self._headed(response, NO_REVISION)
 
 

@@ -6,8 +6,8 @@ from typing import Any, Final
 from meteora.node.node import Node
 from meteora.node.watch.stream import Events, WatchStream
 from meteora.pb.etcd import election_pb2, kv_pb2, rpc_pb2
-from meteora.server.requests.call import Call
 from meteora.server.requests.etcd_errors import EtcdError, Reason
+from meteora.server.requests.request import Request
 from meteora.server.services.etcd.answers import encode_event, fill
 from meteora.server.services.etcd.claims import Claim, Claims, if_made_in, next_item, range_of
 from meteora.server.services.etcd.headers import Headers
@@ -27,46 +27,48 @@ class ElectionService:
         self._headed = Headers(node, cluster_id).headed
 
     async def Campaign(  # noqa: N802  this and the others are the names in the proto
-        self, request: election_pb2.CampaignRequest, call: Call
+        self, message: election_pb2.CampaignRequest, request: Request
     ) -> election_pb2.CampaignResponse:
         """Wait until the caller leads."""
-        claimed = self._claims.claimed(range_of(request.name), request.lease, request.value, call)
+        claimed = self._claims.claimed(range_of(message.name), message.lease, message.value, request)
         async with claimed as (claim, revision):
             lease = int(claim.key.rpartition(b"/")[2], 16)
-            leader = election_pb2.LeaderKey(name=request.name, key=claim.key, rev=claim.revision, lease=lease)
+            leader = election_pb2.LeaderKey(name=message.name, key=claim.key, rev=claim.revision, lease=lease)
             return self._headed(election_pb2.CampaignResponse(leader=leader), revision)
 
     async def Proclaim(  # noqa: N802
-        self, request: election_pb2.ProclaimRequest, call: Call
+        self, message: election_pb2.ProclaimRequest, request: Request
     ) -> election_pb2.ProclaimResponse:
         """Give the leader another value."""
-        has_led, revision = await self._change(request, Put(request.leader.key, request.value, keeps_lease=True), call)
+        has_led, revision = await self._change(
+            message, Put(message.leader.key, message.value, keeps_lease=True), request
+        )
         if not has_led:
             raise EtcdError(Reason.NOT_ELECTED)
         return self._headed(election_pb2.ProclaimResponse(), revision)
 
-    async def Resign(self, request: election_pb2.ResignRequest, call: Call) -> election_pb2.ResignResponse:  # noqa: N802
+    async def Resign(self, message: election_pb2.ResignRequest, request: Request) -> election_pb2.ResignResponse:  # noqa: N802
         """Let another one lead. The caller may have ceased to lead."""
-        _, revision = await self._change(request, Delete(request.leader.key, b""), call)
+        _, revision = await self._change(message, Delete(message.leader.key, b""), request)
         return self._headed(election_pb2.ResignResponse(), revision)
 
-    async def _change(self, request: Any, operation: Operation, call: Call) -> tuple[bool, int]:
+    async def _change(self, message: Any, operation: Operation, request: Request) -> tuple[bool, int]:
         """Do this if the leader in the request still leads. Return whether it did, and the revision."""
-        if not request.HasField("leader"):
+        if not message.HasField("leader"):
             raise EtcdError(Reason.LEADER_MISSING)
-        await call.is_written_here(is_retry=False)
-        leader = request.leader
-        call.ensure_may(Access.READWRITE, leader.key)
-        effect = await self._claims.change(if_made_in(Claim(leader.key, leader.rev), operation), call)
+        await request.admit_write()
+        leader = message.leader
+        request.ensure_may(Access.READWRITE, leader.key)
+        effect = await self._claims.change(if_made_in(Claim(leader.key, leader.rev), operation), request)
         return effect.branches[0], effect.revision
 
-    async def Leader(self, request: election_pb2.LeaderRequest, call: Call) -> election_pb2.LeaderResponse:  # noqa: N802
+    async def Leader(self, message: election_pb2.LeaderRequest, request: Request) -> election_pb2.LeaderResponse:  # noqa: N802
         """Return the leader's key and value."""
-        name = range_of(request.name)
-        await call.is_served_here()
-        call.ensure_may(Access.READ, *name)
-        leader, revision = await self._claims.oldest(name, call)
-        call.ensure_may(Access.READ, *name)
+        name = range_of(message.name)
+        await request.admit_read()
+        request.ensure_may(Access.READ, *name)
+        leader, revision = await self._claims.oldest(name, request)
+        request.ensure_may(Access.READ, *name)
         if leader is None:
             raise EtcdError(Reason.NOBODY_ELECTED)
         return self._response(leader, revision)
@@ -77,17 +79,17 @@ class ElectionService:
         return self._headed(response, revision)
 
     async def Observe(  # noqa: N802
-        self, request: election_pb2.LeaderRequest, call: Call
+        self, message: election_pb2.LeaderRequest, request: Request
     ) -> AsyncIterator[election_pb2.LeaderResponse]:
         """Return the leader, and then each new value and each new leader."""
-        name = range_of(request.name)
-        await call.is_served_here()
-        call.ensure_may(Access.READ, *name)
-        permissions = call.permissions()
+        name = range_of(message.name)
+        await request.admit_read()
+        request.ensure_may(Access.READ, *name)
+        permissions = request.permissions()
         while True:
-            leader, revision = await self._claims.oldest(name, call)
+            leader, revision = await self._claims.oldest(name, request)
             permissions.ensure_may(Access.READ, *name)
-            async with self._claims.watching(needs_leader=call.wants_leader) as stream:
+            async with self._claims.watching(needs_leader=request.wants_leader) as stream:
                 if leader is None:
                     stream.watch(Selection(encode_event, *name, has_deletes=False), revision + 1)
                     await next_item(stream)

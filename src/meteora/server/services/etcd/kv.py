@@ -5,8 +5,8 @@ from functools import partial
 
 from meteora.node.node import Node
 from meteora.pb.etcd import rpc_pb2
-from meteora.server.requests.call import Call
 from meteora.server.requests.etcd_errors import REASONS, EtcdError, Reason
+from meteora.server.requests.request import Request
 from meteora.server.services.etcd.answers import read_chunk
 from meteora.server.services.etcd.operations import KvOperations
 from meteora.server.services.etcd.requests import query_of
@@ -30,17 +30,17 @@ class KvService:
         self._headers = operations.headers
 
     async def RangeStream(  # noqa: N802  the name in the proto
-        self, request: rpc_pb2.RangeRequest, call: Call
+        self, message: rpc_pb2.RangeRequest, request: Request
     ) -> AsyncIterator[bytes]:
         """Read keys in chunks, each when the client has taken the one before. The last key comes with the header."""
-        query = query_of(request.SerializeToString())
+        query = query_of(message)
         if query.order is not Order.KEY or query.is_descending or query.has_filters:
             raise EtcdError(Reason.STREAM_OPTIONS)
-        await call.is_served_here(needs_leader=not query.is_serializable)
-        call.ensure_may(Access.READ, query.key, query.end)
-        permissions = call.permissions()
+        await request.admit_read(serializable=query.is_serializable)
+        request.ensure_may(Access.READ, query.key, query.end)
+        permissions = request.permissions()
         read = partial(read_chunk, query, 0)
-        chunk = await self._node.read_keyspace(read, call.deadline, serializable=query.is_serializable)
+        chunk = await self._node.read_keyspace(read, request.deadline, serializable=query.is_serializable)
         revision = chunk.answer.revision
         while True:
             permissions.ensure_may(Access.READ, query.key, query.end)
@@ -50,12 +50,12 @@ class KvService:
             if chunk.following is None:
                 return
             read = partial(read_chunk, chunk.following, chunk.keys)
-            chunk = await self._node.read_keyspace(read, call.next_deadline(), serializable=True)
+            chunk = await self._node.read_keyspace(read, request.next_deadline(), serializable=True)
 
-    async def Compact(self, request: rpc_pb2.CompactionRequest, call: Call) -> rpc_pb2.CompactionResponse:  # noqa: N802
+    async def Compact(self, message: rpc_pb2.CompactionRequest, request: Request) -> rpc_pb2.CompactionResponse:  # noqa: N802
         """Remove the history before a revision."""
-        request_id = await call.take_write()
-        result = await self._node.keyspace.compact(request.revision, call.deadline, request_id)
+        request_id = await request.take_write()
+        result = await self._node.keyspace.compact(message.revision, request.deadline, request_id)
         if isinstance(result.effect, Refusal):
             raise EtcdError(REASONS[result.effect])
         return self._headers.headed(rpc_pb2.CompactionResponse(), result.revision)

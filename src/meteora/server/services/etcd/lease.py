@@ -15,9 +15,9 @@ from meteora.node.lease.leases import GONE
 from meteora.node.node import Node
 from meteora.pb.etcd import rpc_pb2
 from meteora.server.leases import MAX_IN_MESSAGE, LeaseRequests
-from meteora.server.requests.call import Call
 from meteora.server.requests.caller import Caller
 from meteora.server.requests.etcd_errors import REASONS, EtcdError, Reason
+from meteora.server.requests.request import Request
 from meteora.server.requests.stream_permissions import StreamPermissions
 from meteora.server.services.etcd.headers import Headers
 from meteora.server.services.etcd.lease_access import (
@@ -75,15 +75,15 @@ class LeaseService:
             renewals.put_nowait(EtcdError(Reason.STOPPED))
 
     async def LeaseGrant(  # noqa: N802  this and the others are the names in the proto
-        self, request: rpc_pb2.LeaseGrantRequest, call: Call
+        self, message: rpc_pb2.LeaseGrantRequest, request: Request
     ) -> rpc_pb2.LeaseGrantResponse:
         """Begin a lease."""
-        if request.TTL > MAX_TTL_SECONDS:
+        if message.TTL > MAX_TTL_SECONDS:
             raise EtcdError(Reason.TTL_TOO_LARGE)
-        request_id = await call.take_write()
-        ttl_seconds = max(request.TTL, self._node.min_lease_seconds)
-        lease = request.ID or secrets.randbelow(2**63 - 1) + 1
-        result = await self._node.keyspace.grant_lease(lease, ttl_seconds, call.deadline, request_id)
+        request_id = await request.take_write()
+        ttl_seconds = max(message.TTL, self._node.min_lease_seconds)
+        lease = message.ID or secrets.randbelow(2**63 - 1) + 1
+        result = await self._node.keyspace.grant_lease(lease, ttl_seconds, request.deadline, request_id)
         if isinstance(result.effect, Refusal):
             raise EtcdError(REASONS[result.effect])
         assert isinstance(result.effect, Grant)
@@ -92,27 +92,27 @@ class LeaseService:
         return self._headed(response, result.revision)
 
     async def LeaseRevoke(  # noqa: N802
-        self, request: rpc_pb2.LeaseRevokeRequest, call: Call
+        self, message: rpc_pb2.LeaseRevokeRequest, request: Request
     ) -> rpc_pb2.LeaseRevokeResponse:
         """End a lease and delete its keys."""
-        request_id = await call.take_write()
-        await ensure_may_write_keys_of(self._node, call, (request.ID,))
-        result = await self._node.keyspace.revoke_lease(request.ID, call.deadline, request_id)
+        request_id = await request.take_write()
+        await ensure_may_write_keys_of(self._node, request, (message.ID,))
+        result = await self._node.keyspace.revoke_lease(message.ID, request.deadline, request_id)
         if isinstance(result.effect, Refusal):
             raise EtcdError(REASONS[result.effect])
         if isinstance(result.effect, Effect):
-            call.note_effect(result.effect)
+            request.note_effect(result.effect)
         return self._headed(rpc_pb2.LeaseRevokeResponse(), result.revision)
 
     async def LeaseKeepAlive(  # noqa: N802
-        self, requests: AsyncIterator[rpc_pb2.LeaseKeepAliveRequest], call: Call
+        self, messages: AsyncIterator[rpc_pb2.LeaseKeepAliveRequest], request: Request
     ) -> AsyncIterator[rpc_pb2.LeaseKeepAliveResponse]:
         """Let leases begin again: one response for each request, in order."""
         self._node.feature_level.ensure(LEVEL_OF_REVISIONS)
         renewals, room = _Renewals(), asyncio.Semaphore(MAX_AHEAD)
         self._streams[renewals] = None
-        work: list[asyncio.Future[Any]] = [asyncio.create_task(self._renew_all(requests, call, renewals, room))]
-        if call.wants_leader:
+        work: list[asyncio.Future[Any]] = [asyncio.create_task(self._renew_all(messages, request, renewals, room))]
+        if request.wants_leader:
             work.append(asyncio.create_task(self._end_without_leader(renewals)))
         try:
             while (renewal := await renewals.get()) is not None:
@@ -140,23 +140,23 @@ class LeaseService:
 
     async def _renew_all(
         self,
-        requests: AsyncIterator[rpc_pb2.LeaseKeepAliveRequest],
-        call: Call,
+        messages: AsyncIterator[rpc_pb2.LeaseKeepAliveRequest],
+        request: Request,
         renewals: _Renewals,
         room: asyncio.Semaphore,
     ) -> None:
-        permissions = call.permissions()
+        permissions = request.permissions()
         try:
-            async for request in requests:
+            async for message in messages:
                 await room.acquire()
-                call.count_message(None)
-                if permissions.caller().may_everything and not call.may_have_lost_rights:
-                    ttl_seconds = self._leases.renew(request.ID, call.next_deadline())
+                request.count_message(None)
+                if permissions.caller().may_everything and not request.may_have_lost_rights:
+                    ttl_seconds = self._leases.renew(message.ID, request.next_deadline())
                 else:
                     ttl_seconds = asyncio.create_task(
-                        self._renew_checked(request.ID, permissions, call.next_deadline())
+                        self._renew_checked(message.ID, permissions, request.next_deadline())
                     )
-                renewals.put_nowait(_Renewal(request.ID, self._node.revision, ttl_seconds))
+                renewals.put_nowait(_Renewal(message.ID, self._node.revision, ttl_seconds))
         except Exception as error:  # noqa: BLE001  whatever it is, the stream ends with it
             renewals.put_nowait(error)
         else:
@@ -167,41 +167,41 @@ class LeaseService:
         return await self._leases.renew(lease, deadline)
 
     async def LeaseTimeToLive(  # noqa: N802
-        self, request: rpc_pb2.LeaseTimeToLiveRequest, call: Call
+        self, message: rpc_pb2.LeaseTimeToLiveRequest, request: Request
     ) -> rpc_pb2.LeaseTimeToLiveResponse:
         """Tell how long a lease has left, and which keys hang on it."""
-        await call.is_served_here()
+        await request.admit_read()
         self._node.feature_level.ensure(LEVEL_OF_REVISIONS)
-        permissions = call.permissions()
-        remaining_seconds = await self._leases.remaining(request.ID, call.deadline)
+        permissions = request.permissions()
+        remaining_seconds = await self._leases.remaining(message.ID, request.deadline)
 
         def read(view: QueryView, caller: Caller) -> tuple[Lease | None, list[bytes]] | None:
-            if not (may_read if request.keys else may_see)(view, caller, request.ID):
+            if not (may_read if message.keys else may_see)(view, caller, message.ID):
                 return None
             keys, budget = [], Budget(self._buffered_bytes, is_whole=True)
-            for key in read_attached(view, request.ID) if request.keys else ():
+            for key in read_attached(view, message.ID) if message.keys else ():
                 budget.spend(ITEM_BYTES + len(key))
                 keys.append(key)
-            return read_lease(view, request.ID), keys
+            return read_lease(view, message.ID), keys
 
-        found, revision = await read_as(self._node, permissions, read, call.deadline)
+        found, revision = await read_as(self._node, permissions, read, request.deadline)
         if found is None:
             raise permissions.refusal("may not see this lease: no role of it permits reading all its keys")
         lease, keys = found
         if remaining_seconds == GONE or lease is None:
-            return self._headed(rpc_pb2.LeaseTimeToLiveResponse(ID=request.ID, TTL=GONE), revision)
+            return self._headed(rpc_pb2.LeaseTimeToLiveResponse(ID=message.ID, TTL=GONE), revision)
         response = rpc_pb2.LeaseTimeToLiveResponse(
-            ID=request.ID, TTL=remaining_seconds, grantedTTL=lease.ttl_seconds, keys=keys
+            ID=message.ID, TTL=remaining_seconds, grantedTTL=lease.ttl_seconds, keys=keys
         )
         return self._headed(response, revision)
 
     async def LeaseLeases(  # noqa: N802
         self,
-        request: rpc_pb2.LeaseLeasesRequest,  # noqa: ARG002  it is empty
-        call: Call,
+        message: rpc_pb2.LeaseLeasesRequest,  # noqa: ARG002  it is empty
+        request: Request,
     ) -> rpc_pb2.LeaseLeasesResponse:
         """List the leases that the caller may see, by their remaining seconds and then by their grants."""
-        await call.is_served_here()
+        await request.admit_read()
         self._node.feature_level.ensure(LEVEL_OF_REVISIONS)
 
         def read(view: QueryView, caller: Caller) -> list[tuple[int, int]]:
@@ -214,14 +214,14 @@ class LeaseService:
 
         # A list takes the memory of all leases, and keepalives wait behind its questions to the leader.
         async with self._listing:
-            leases, revision = await read_as(self._node, call.permissions(), read, call.deadline)
-            return self._headed(await self._by_end(leases, call), revision)
+            leases, revision = await read_as(self._node, request.permissions(), read, request.deadline)
+            return self._headed(await self._by_end(leases, request), revision)
 
-    async def _by_end(self, leases: list[tuple[int, int]], call: Call) -> rpc_pb2.LeaseLeasesResponse:
+    async def _by_end(self, leases: list[tuple[int, int]], request: Request) -> rpc_pb2.LeaseLeasesResponse:
         """List leases, given as the index of the grant and the id. Other calls get turns in between."""
         ends: list[tuple[int, int, int]] = []
         for first in range(0, len(leases), MAX_IN_MESSAGE):
-            part, deadline = leases[first : first + MAX_IN_MESSAGE], call.next_deadline()
+            part, deadline = leases[first : first + MAX_IN_MESSAGE], request.next_deadline()
             remaining = await asyncio.gather(*(self._leases.remaining(lease, deadline) for _, lease in part))
             for seconds, each in zip(remaining, part, strict=True):
                 heappush(ends, (seconds, *each))

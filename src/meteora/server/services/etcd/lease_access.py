@@ -7,15 +7,12 @@ Rule: a check reads one key for each of the caller's permissions at most. It rea
 permission covers the common prefix of the lease's keys.
 """
 
-import asyncio
 from collections.abc import Callable, Collection
 from functools import partial
 from typing import Final, TypeVar
 
 from meteora.node.node import Node
 from meteora.node.requests.keyspace_changes import before_retry
-from meteora.rpc.host import Step, Wait, finished
-from meteora.server.requests.call import Call
 from meteora.server.requests.caller import Caller, Ranges
 from meteora.server.requests.request import Request
 from meteora.server.requests.stream_permissions import StreamPermissions
@@ -91,31 +88,18 @@ def leader_allows(node: Node, request: Request, leases: list[int]) -> bool:
     return request.is_at_leader and bool(node.report_now(lambda view, _: _may_write_all(leases, view, caller)))
 
 
-def after_lease_check(node: Node, request: Request, leases: Collection[int], then: Callable[[], Step]) -> Step:
-    """Do the same for a write, and go on with `then`."""
-    caller, distinct, request_id = request.caller(), set(leases), request.request_id()
-    read = partial(node.read_keyspace, partial(_read_as, caller, distinct), request.deadline)
-    is_retry = request_id is not None and request_id.retry
-    checked = asyncio.ensure_future(before_retry(read)) if is_retry else read()
-    return Wait(checked, partial(_judge, node, request, distinct, then))
+async def ensure_may_write_keys_of(node: Node, request: Request, leases: Collection[int]) -> None:
+    """Raise `Unauthenticated` or `PermissionDenied` unless a write's caller may write every key of these leases."""
+    request_id = request.request_id()
+    while leases and not (caller := request.caller()).may_everything:
+        read = partial(node.read_keyspace, partial(_read_as, caller, set(leases)), request.deadline)
+        is_allowed = await (before_retry(read) if request_id is not None and request_id.retry else read())
+        # The entries that the read has waited for may have changed the caller's roles.
+        if request.caller() is caller:
+            if not is_allowed:
+                raise request.refusal(_REFUSAL)
+            return
 
 
-def _read_as(caller: Caller, leases: Collection[int], view: QueryView, _: Revisions) -> tuple[Caller, bool]:
-    return caller, _may_write_all(leases, view, caller)
-
-
-def _judge(
-    node: Node, request: Request, leases: Collection[int], then: Callable[[], Step], checked: tuple[Caller, bool]
-) -> Step:
-    caller, is_allowed = checked
-    if request.caller() is not caller:
-        return after_lease_check(node, request, leases, then)
-    if not is_allowed:
-        raise request.refusal(_REFUSAL)
-    return then()
-
-
-async def ensure_may_write_keys_of(node: Node, call: Call, leases: Collection[int]) -> None:
-    """Do the same in a handler."""
-    if leases and not call.caller().may_everything:
-        await finished(after_lease_check(node, call, leases, bytes))
+def _read_as(caller: Caller, leases: Collection[int], view: QueryView, _: Revisions) -> bool:
+    return _may_write_all(leases, view, caller)

@@ -9,7 +9,8 @@ from contextlib import contextmanager
 from typing import Final
 
 from meteora.node.watch.stream import Events
-from meteora.rpc.host import HeldBytes, interrupt
+from meteora.rpc.host import HeldBytes, ServerCall
+from meteora.rpc.wire.status import CallFailed, StatusCode
 from meteora.state.keyspace.events import MAX_REVISION_BYTES
 
 MAX_BYTES: Final = 2 * MAX_REVISION_BYTES
@@ -21,11 +22,12 @@ class _Senders:
 
     def __init__(self) -> None:
         self.owner = object()
-        self.contexts: list[object] = []
+        self.calls: list[ServerCall] = []
 
     def let_go(self) -> None:
-        while self.contexts:
-            interrupt(self.contexts.pop(), f"long events that wait for clients exceed {MAX_BYTES} bytes: watch again")
+        reason = f"long events that wait for clients exceed {MAX_BYTES} bytes: watch again"
+        while self.calls:
+            self.calls.pop().interrupt(CallFailed(StatusCode.UNAVAILABLE, reason))
 
 
 class LongEvents:
@@ -37,18 +39,18 @@ class LongEvents:
         """By the identity of the shared responses."""
 
     @contextmanager
-    def sending(self, events: Events, context: object) -> Iterator[None]:
+    def sending(self, events: Events, call: ServerCall) -> Iterator[None]:
         """Count events while a call sends them. At the limit this call or others end with `UNAVAILABLE`."""
         key = id(events.responses)
         senders = self._senders.setdefault(key, _Senders())
-        senders.contexts.append(context)
-        if len(senders.contexts) == 1:
+        senders.calls.append(call)
+        if len(senders.calls) == 1:
             self._held.hold(senders, events.size_bytes)
         try:
             yield
         finally:
-            if context in senders.contexts:
-                senders.contexts.remove(context)
-            if not senders.contexts:
+            if call in senders.calls:
+                senders.calls.remove(call)
+            if not senders.calls:
                 self._held.drop(senders)
                 self._senders.pop(key, None)

@@ -14,8 +14,8 @@ from meteora.node.node import Node
 from meteora.node.requests.backup import sealed_pieces
 from meteora.pb.etcd import rpc_pb2
 from meteora.server.membership.cluster import Cluster
-from meteora.server.requests.call import Call
 from meteora.server.requests.etcd_errors import EtcdError, Reason
+from meteora.server.requests.request import Request
 from meteora.server.services.etcd.answers import ensure_kept
 from meteora.server.services.etcd.headers import Headers
 from meteora.server.services.etcd.version import MINOR_VERSION, VERSION
@@ -49,8 +49,8 @@ class MaintenanceService:
 
     async def Status(  # noqa: N802  this and the others are the names in the proto
         self,
-        request: rpc_pb2.StatusRequest,  # noqa: ARG002  it is empty
-        call: Call,  # noqa: ARG002  any node answers for itself
+        message: rpc_pb2.StatusRequest,  # noqa: ARG002  it is empty
+        request: Request,  # noqa: ARG002  any node answers for itself
     ) -> rpc_pb2.StatusResponse:
         """Tell where this node stands."""
         node = self._node
@@ -77,24 +77,24 @@ class MaintenanceService:
         for alarm in self._alarms():
             yield f"memberID:{alarm.memberID} alarm:{rpc_pb2.AlarmType.Name(alarm.alarm)} "
 
-    async def Alarm(self, request: rpc_pb2.AlarmRequest, call: Call) -> rpc_pb2.AlarmResponse:  # noqa: N802
+    async def Alarm(self, message: rpc_pb2.AlarmRequest, request: Request) -> rpc_pb2.AlarmResponse:  # noqa: N802
         """List alarms, raise one, or end it. One that a node has raised about its disk ends with the reason."""
-        call.is_audited = request.action != rpc_pb2.AlarmRequest.GET
-        await self._node.raised_alarms.learn(call.deadline)
+        request.is_audited = message.action != rpc_pb2.AlarmRequest.GET
+        await self._node.raised_alarms.learn(request.deadline)
         alarms = list(self._alarms())
-        if request.action != rpc_pb2.AlarmRequest.GET:
-            await call.ensure_root()
-            wanted = rpc_pb2.AlarmMember(memberID=request.memberID, alarm=request.alarm)
-            is_raised = request.action == rpc_pb2.AlarmRequest.ACTIVATE
+        if message.action != rpc_pb2.AlarmRequest.GET:
+            await request.ensure_root()
+            wanted = rpc_pb2.AlarmMember(memberID=message.memberID, alarm=message.alarm)
+            is_raised = message.action == rpc_pb2.AlarmRequest.ACTIVATE
             alarms = [wanted] if is_raised else [each for each in alarms if each == wanted]
-            await self._set_alarm(wanted, call, is_raised=is_raised)
+            await self._set_alarm(wanted, request, is_raised=is_raised)
         return self._headed(rpc_pb2.AlarmResponse(alarms=alarms), self._node.revision)
 
-    async def _set_alarm(self, alarm: rpc_pb2.AlarmMember, call: Call, *, is_raised: bool) -> None:
+    async def _set_alarm(self, alarm: rpc_pb2.AlarmMember, request: Request, *, is_raised: bool) -> None:
         if is_raised and len(self._node.disk_space.alarms) >= MAX_ALARMS:
             raise TooCostly(f"a cluster has at most {MAX_ALARMS} alarms: disarm some")
         if alarm.alarm == rpc_pb2.NOSPACE:
-            await self._node.raised_alarms.change(AlarmChange(alarm.memberID, is_raised), call.deadline)
+            await self._node.raised_alarms.change(AlarmChange(alarm.memberID, is_raised), request.deadline)
         elif is_raised:
             # A node whose data differ from those of the others stops by itself.
             raise EtcdError(Reason.NOT_CAPABLE)
@@ -105,47 +105,47 @@ class MaintenanceService:
 
     async def Defragment(  # noqa: N802
         self,
-        request: rpc_pb2.DefragmentRequest,  # noqa: ARG002  it is empty
-        call: Call,  # noqa: ARG002  there is nothing to do
+        message: rpc_pb2.DefragmentRequest,  # noqa: ARG002  it is empty
+        request: Request,  # noqa: ARG002  there is nothing to do
     ) -> rpc_pb2.DefragmentResponse:
         """Do nothing: each node reclaims its space by itself."""
         return rpc_pb2.DefragmentResponse()
 
     async def Hash(  # noqa: N802
         self,
-        request: rpc_pb2.HashRequest,  # noqa: ARG002  it is empty
-        call: Call,
+        message: rpc_pb2.HashRequest,  # noqa: ARG002  it is empty
+        request: Request,
     ) -> rpc_pb2.HashResponse:
         """Return a checksum of the keys as this node has them."""
-        checksum, revisions = await self._checksum(0, call)
+        checksum, revisions = await self._checksum(0, request)
         return self._headed(rpc_pb2.HashResponse(hash=checksum), revisions.latest)
 
-    async def HashKV(self, request: rpc_pb2.HashKVRequest, call: Call) -> rpc_pb2.HashKVResponse:  # noqa: N802
+    async def HashKV(self, message: rpc_pb2.HashKVRequest, request: Request) -> rpc_pb2.HashKVResponse:  # noqa: N802
         """Return a checksum of the keys at a revision, as this node has them."""
-        checksum, revisions = await self._checksum(max(request.revision, 0), call)
+        checksum, revisions = await self._checksum(max(message.revision, 0), request)
         response = rpc_pb2.HashKVResponse(
             hash=checksum,
             compact_revision=revisions.compacted or NEVER_COMPACTED,
-            hash_revision=request.revision if request.revision > 0 else revisions.latest,
+            hash_revision=message.revision if message.revision > 0 else revisions.latest,
         )
         return self._headed(response, revisions.latest)
 
-    async def _checksum(self, revision: int, call: Call) -> tuple[int, Revisions]:
+    async def _checksum(self, revision: int, request: Request) -> tuple[int, Revisions]:
         def read(view: View, revisions: Revisions) -> tuple[int, Revisions]:
             ensure_kept(revision, revisions)
             return checksum_at(view, revision), revisions
 
-        return await self._node.read_keyspace(read, call.deadline, serializable=True)
+        return await self._node.read_keyspace(read, request.deadline, serializable=True)
 
     async def Snapshot(  # noqa: N802
         self,
-        request: rpc_pb2.SnapshotRequest,  # noqa: ARG002  it is empty
-        call: Call,
+        message: rpc_pb2.SnapshotRequest,  # noqa: ARG002  it is empty
+        request: Request,
     ) -> AsyncIterator[rpc_pb2.SnapshotResponse]:
         """Send a backup for `meteora restore`, sealed as etcd's clients expect it: padded, and with its SHA-256."""
         scans = self._node.scans
-        async with scans.everything(call.deadline, serializable=False) as scan:
-            call.ensure_allowed()
+        async with scans.everything(request.deadline, serializable=False) as scan:
+            request.ensure_allowed()
             remaining_bytes = self._node.disk_space.usage.stored_bytes
             async with aclosing(sealed_pieces(scan, self._cluster.cluster_id, self._node.node_id)) as pieces:
                 async for data in pieces:
@@ -157,29 +157,29 @@ class MaintenanceService:
                         response = rpc_pb2.SnapshotResponse(
                             blob=blob, remaining_bytes=remaining_bytes, version=MINOR_VERSION
                         )
-                        with call.part_timeout():
+                        with request.part_timeout():
                             yield self._headed(response, self._node.revision)
         self._node.counts.backup_sent_at = time.time()
 
     async def MoveLeader(  # noqa: N802
-        self, request: rpc_pb2.MoveLeaderRequest, call: Call
+        self, message: rpc_pb2.MoveLeaderRequest, request: Request
     ) -> rpc_pb2.MoveLeaderResponse:
         """Let another member lead, if this one does."""
         if self._node.leader_id != self._node.node_id:
             raise EtcdError(Reason.NOT_LEADER)
         try:
-            await self._cluster.transfer(request.targetID, call)
+            await self._cluster.transfer(message.targetID, request)
         except (ChangeRefused, InvalidRequest):
             raise EtcdError(Reason.BAD_TRANSFEREE) from None
         return rpc_pb2.MoveLeaderResponse()
 
     async def Downgrade(  # noqa: N802
         self,
-        request: rpc_pb2.DowngradeRequest,
-        call: Call,  # noqa: ARG002  nothing is done
+        message: rpc_pb2.DowngradeRequest,
+        request: Request,  # noqa: ARG002  nothing is done
     ) -> rpc_pb2.DowngradeResponse:
         """Refuse: an older release of Meteora is started in place of this one, if it knows the feature level."""
-        if request.action == rpc_pb2.DowngradeRequest.CANCEL:
+        if message.action == rpc_pb2.DowngradeRequest.CANCEL:
             raise EtcdError(Reason.NO_DOWNGRADE)
-        is_version = _VERSION.fullmatch(request.version) is not None
+        is_version = _VERSION.fullmatch(message.version) is not None
         raise EtcdError(Reason.INVALID_VERSION if is_version else Reason.INVALID_VERSION_FORMAT)

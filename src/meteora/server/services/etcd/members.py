@@ -11,8 +11,8 @@ from meteora.addresses import parse_url
 from meteora.errors import ConfigurationError
 from meteora.node.cluster.members import Member, Members
 from meteora.pb.etcd import rpc_pb2
-from meteora.server.requests.call import Call
 from meteora.server.requests.etcd_errors import EtcdError, Reason
+from meteora.server.requests.request import Request
 
 
 class Schemes(NamedTuple):
@@ -22,7 +22,9 @@ class Schemes(NamedTuple):
     peers: str = "http://"
 
 
-def listed(members: Members, by_id: Mapping[int, Member], schemes: Schemes, call: Call) -> Iterable[rpc_pb2.Member]:
+def listed(
+    members: Members, by_id: Mapping[int, Member], schemes: Schemes, request: Request
+) -> Iterable[rpc_pb2.Member]:
     """Return the members in `by_id`, whose roles are those of `members`, for the list that the caller gets."""
     for node_id, member in sorted(by_id.items()):
         is_started = member.instance_id != 0
@@ -30,8 +32,10 @@ def listed(members: Members, by_id: Mapping[int, Member], schemes: Schemes, call
         yield rpc_pb2.Member(
             ID=node_id,
             name=(member.name or f"node-{node_id}") if is_started else "",
-            peerURLs=[schemes.peers + call.reachable(member.raft_address)],
-            clientURLs=[f"{scheme}://{call.reachable(address)}" for scheme, _, address in urls] if is_started else [],
+            peerURLs=[schemes.peers + request.reachable(member.raft_address)],
+            clientURLs=[f"{scheme}://{request.reachable(address)}" for scheme, _, address in urls]
+            if is_started
+            else [],
             # An announced member has the role that was asked for. A started one is a learner until it votes: tools wait
             # for that before they stop another member.
             isLearner=node_id not in members.configuration.voters and (is_started or not member.promote),

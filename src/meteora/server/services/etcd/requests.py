@@ -3,12 +3,12 @@
 Pure. Raises `EtcdError`, `TooCostly`, or protobuf's `DecodeError`.
 """
 
-from typing import Final
+from typing import Any, Final
 
 from meteora.errors import TooCostly
 from meteora.pb.etcd import rpc_pb2
+from meteora.server.requests.deep_transactions import parse_transaction
 from meteora.server.requests.etcd_errors import EtcdError, Reason
-from meteora.server.services.fields import Fields, Unusual, parsed
 from meteora.state.keyspace.query import Order, Query
 from meteora.state.keyspace.transaction import (
     Compare,
@@ -38,154 +38,72 @@ MAX_RANGES: Final = 3 * MAX_OPERATIONS
 _ORDERS: Final = list(Order)
 _TARGETS: Final = [each for each in Target if each <= Target.LEASE]
 _RELATIONS: Final = list(Relation)
-_DESCEND: Final = 2
-_VALUE: Final = 3
+_TARGET_FIELDS: Final = ["version", "create_revision", "mod_revision", "value", "lease"]
+"""The field of a compare for each of these targets."""
 
-_FIRST_TARGET_FIELD: Final = 4
-"""The field of a compare with the number for target 0. Those of the other targets follow."""
-
-_COUNT: Final = 100
-"""Our own target, far from those that etcd may add."""
+_DESCEND: Final = rpc_pb2.RangeRequest.DESCEND
+_VALUE: Final = rpc_pb2.Compare.VALUE
+_COUNT: Final = rpc_pb2.Compare.COUNT
 
 # As in `meteora.state.command`: half the time of a class's own constructor.
 _new = tuple.__new__
 
 
-def query_of(message: bytes) -> Query:
-    """Return the query of an encoded `RangeRequest`."""
-    return parsed(message, _query, rpc_pb2.RangeRequest)
-
-
-def put_of(message: bytes) -> Put:
-    """Return the operation of an encoded `PutRequest`."""
-    return parsed(message, _put, rpc_pb2.PutRequest)
-
-
-def delete_of(message: bytes) -> Delete:
-    """Return the operation of an encoded `DeleteRangeRequest`."""
-    return parsed(message, _delete, rpc_pb2.DeleteRangeRequest)
-
-
-def transaction_of(message: bytes) -> Transaction:
-    """Return the transaction of an encoded `TxnRequest`."""
-    return parsed(message, _whole_transaction, rpc_pb2.TxnRequest)
-
-
-def _query(fields: Fields) -> Query:
-    key = end = b""
-    numbers = [0] * 14
-    while field := fields.next():
-        fields.once(field)
-        if field == 1:
-            key = fields.text()
-        elif field == 2:
-            end = fields.text()
-        elif field < len(numbers):
-            numbers[field] = fields.enum() if field in (5, 6) else fields.number()
-        else:
-            raise Unusual
-    _ensure_key(key)
-    limit, revision, direction, order = numbers[3], numbers[4], numbers[5], numbers[6]
-    if direction > _DESCEND or order >= len(_ORDERS):
+def query_of(message: rpc_pb2.RangeRequest) -> Query:
+    """Return the query of a range request."""
+    key, direction, order = _key_of(message), message.sort_order, message.sort_target
+    if not (0 <= direction <= _DESCEND and 0 <= order < len(_ORDERS)):
         raise EtcdError(Reason.INVALID_SORT_OPTION)
-    is_serializable, keys_only, count_only = numbers[7] != 0, numbers[8] != 0, numbers[9] != 0
     return _new(
         Query,
         (
             key,
-            end,
-            max(revision, 0),
-            max(limit, 0),
+            message.range_end,
+            max(message.revision, 0),
+            max(message.limit, 0),
             _ORDERS[order],
             direction == _DESCEND,
-            keys_only,
-            count_only,
-            numbers[10],
-            numbers[11],
-            numbers[12],
-            numbers[13],
-            is_serializable,
+            message.keys_only,
+            message.count_only,
+            message.min_mod_revision,
+            message.max_mod_revision,
+            message.min_create_revision,
+            message.max_create_revision,
+            message.serializable,
         ),
     )
 
 
-def _put(fields: Fields) -> Put:
-    key = value = b""
-    lease = 0
-    shows_previous = keeps_value = keeps_lease = False
-    while field := fields.next():
-        fields.once(field)
-        if field == 1:
-            key = fields.text()
-        elif field == 2:
-            value = fields.text()
-        elif field == 3:
-            lease = fields.number()
-        elif field == 4:
-            shows_previous = fields.number() != 0
-        elif field == 5:
-            keeps_value = fields.number() != 0
-        elif field == 6:
-            keeps_lease = fields.number() != 0
-        else:
-            raise Unusual
-    _ensure_key(key)
+def put_of(message: rpc_pb2.PutRequest) -> Put:
+    """Return the operation of a put request."""
+    key, value, lease = _key_of(message), message.value, message.lease
+    keeps_value, keeps_lease = message.ignore_value, message.ignore_lease
     if (keeps_value and value) or (keeps_lease and lease):
         raise EtcdError(Reason.VALUE_PROVIDED if keeps_value and value else Reason.LEASE_PROVIDED)
-    return _new(Put, (key, value, lease, keeps_value, keeps_lease, shows_previous))
+    return _new(Put, (key, value, lease, keeps_value, keeps_lease, message.prev_kv))
 
 
-def _delete(fields: Fields) -> Delete:
-    key = end = b""
-    shows_previous = False
-    while field := fields.next():
-        fields.once(field)
-        if field == 1:
-            key = fields.text()
-        elif field == 2:
-            end = fields.text()
-        elif field == 3:
-            shows_previous = fields.number() != 0
-        else:
-            raise Unusual
-    _ensure_key(key)
-    return _new(Delete, (key, end, shows_previous))
+def delete_of(message: rpc_pb2.DeleteRangeRequest) -> Delete:
+    """Return the operation of a delete request."""
+    return _new(Delete, (_key_of(message), message.range_end, message.prev_kv))
 
 
-def _compare(fields: Fields) -> Compare:
-    key = end = value = b""
-    relation = target = number = given = 0
-    while field := fields.next():
-        is_given = 0 <= field - _FIRST_TARGET_FIELD < len(_TARGETS) or field - _FIRST_TARGET_FIELD == _COUNT
-        fields.once(_FIRST_TARGET_FIELD if is_given else field)
-        if is_given:
-            given = field - _FIRST_TARGET_FIELD
-            value, number = (fields.text(), 0) if given == _VALUE else (b"", fields.number())
-        elif field == 1:
-            relation = fields.enum()
-        elif field == 2:
-            target = fields.enum()
-        elif field == 3:
-            key = fields.text()
-        elif field == 64:
-            end = fields.text()
-        else:
-            raise Unusual
-    _ensure_key(key)
+def _compare_of(message: rpc_pb2.Compare) -> Compare:
+    key, end, result, target = _key_of(message), message.range_end, message.result, message.target
     # As in etcd, an unknown enum counts as 0, and a value for another target is ignored.
-    relation = relation if relation < len(_RELATIONS) else 0
+    relation = _RELATIONS[result if 0 <= result < len(_RELATIONS) else 0]
     if target == _COUNT:
-        number = number if given == _COUNT else 0
-        return _new(Compare, (Target.COUNT, _RELATIONS[relation], key, end or key + b"\x00", number, b""))
-    target = target if target < len(_TARGETS) else 0
-    if given != target:
-        value, number = b"", 0
-    return _new(Compare, (_TARGETS[target], _RELATIONS[relation], key, end, number, value))
+        return _new(Compare, (Target.COUNT, relation, key, end or key + b"\x00", message.count, b""))
+    if target == _VALUE:
+        return _new(Compare, (Target.VALUE, relation, key, end, 0, message.value))
+    position = target if 0 <= target < len(_TARGETS) else 0
+    return _new(Compare, (_TARGETS[position], relation, key, end, getattr(message, _TARGET_FIELDS[position]), b""))
 
 
-def _whole_transaction(fields: Fields) -> Transaction:
+def transaction_of(message: rpc_pb2.TxnRequest) -> Transaction:
+    """Return the transaction of a request."""
     parser = _TransactionParser()
-    transaction = parser.transaction(fields, MAX_OPERATIONS)
+    transaction = parser.transaction(message, MAX_OPERATIONS)
     if parser.parts > MAX_RANGES and len(Reach(transaction).ranges) > MAX_RANGES:
         raise TooCostly(f"too many operations in txn request: at most {MAX_RANGES} compare or delete a range")
     if may_change_twice(transaction):
@@ -199,51 +117,41 @@ class _TransactionParser:
     def __init__(self) -> None:
         self.parts = 0
 
-    def transaction(self, fields: Fields, max_operations: int) -> Transaction:
-        compares: list[Fields] = []
-        success: list[Fields] = []
-        failure: list[Fields] = []
-        longest = 0
-        while field := fields.next():
-            if field > 3:
-                raise Unusual
-            parts = compares if field == 1 else success if field == 2 else failure
-            parts.append(fields.message())
-            longest = max(longest, len(parts))
-            if longest > max_operations:
-                raise EtcdError(Reason.TOO_MANY_OPERATIONS)
-            self.parts += 1
+    def transaction(self, message: rpc_pb2.TxnRequest, max_operations: int) -> Transaction:
+        compares, success, failure = message.compare, message.success, message.failure
+        left = max_operations - max(len(compares), len(success), len(failure))
+        if left < 0:
+            raise EtcdError(Reason.TOO_MANY_OPERATIONS)
+        self.parts += len(compares) + len(success) + len(failure)
         if self.parts > MAX_PARTS:
             raise TooCostly(f"too many operations in txn request: at most {MAX_PARTS} with nested ones and compares")
-        left = max_operations - longest
+        # A slice is a list. Iterating over the field itself ends with an `IndexError`, which is slow.
         return _new(
             Transaction,
             (
-                tuple(_compare(each) for each in compares),
-                tuple(self._operation(each, left) for each in success),
-                tuple(self._operation(each, left) for each in failure),
+                tuple(_compare_of(each) for each in compares[:]),
+                tuple(self._operation(each, left) for each in success[:]),
+                tuple(self._operation(each, left) for each in failure[:]),
             ),
         )
 
-    def _operation(self, fields: Fields, max_operations: int) -> Operation:
-        field = fields.next()
-        if not field:
-            raise EtcdError(Reason.KEY_NOT_FOUND)
-        inner = fields.message()
-        if fields.next():
-            raise Unusual
-        if field == 1:
-            query = _query(inner)
+    def _operation(self, message: rpc_pb2.RequestOp, max_operations: int) -> Operation:
+        kind = message.WhichOneof("request")
+        if kind == "request_put":
+            return put_of(message.request_put)
+        if kind == "request_range":
+            query = query_of(message.request_range)
             return _new(Read, (query.revision, query))
-        if field == 2:
-            return _put(inner)
-        if field == 3:
-            return _delete(inner)
-        if field == 4:
-            return self.transaction(inner, max_operations)
-        raise Unusual
+        if kind == "request_delete_range":
+            return delete_of(message.request_delete_range)
+        if kind == "request_txn":
+            nested: Any = message.request_txn
+            return self.transaction(parse_transaction(nested) if isinstance(nested, bytes) else nested, max_operations)
+        raise EtcdError(Reason.KEY_NOT_FOUND)
 
 
-def _ensure_key(key: bytes) -> None:
+def _key_of(message: Any) -> bytes:
+    key: bytes = message.key
     if not key:
         raise EtcdError(Reason.KEY_NOT_PROVIDED)
+    return key

@@ -17,8 +17,8 @@ from meteora.node.node import Node
 from meteora.node.watch.stream import Compacted, Ending, Events, Progress, Watch, WatchStream
 from meteora.pb.etcd import rpc_pb2
 from meteora.rpc.host import Messages, Parts
-from meteora.server.requests.call import Call
 from meteora.server.requests.etcd_errors import EtcdError, Reason, in_words
+from meteora.server.requests.request import Request
 from meteora.server.services.etcd.answers import encode_event
 from meteora.server.services.etcd.headers import Headers
 from meteora.server.services.etcd.long_events import LongEvents
@@ -49,20 +49,20 @@ class WatchService:
         self._node = node
         self._headers = Headers(node, cluster_id)
         self._long_events = LongEvents()
-        self.watchers: dict[WatchStream, Call] = {}
+        self.watchers: dict[WatchStream, Request] = {}
         """The open streams, with their calls."""
 
     async def Watch(  # noqa: N802  the name in the proto
-        self, requests: AsyncIterator[rpc_pb2.WatchRequest], call: Call
+        self, messages: AsyncIterator[rpc_pb2.WatchRequest], request: Request
     ) -> AsyncIterator[bytes | Parts | Messages]:
         """Create and cancel watches as the client asks, and send it their events."""
         self._node.feature_level.ensure(LEVEL_OF_REVISIONS)
         # The refusal of an unknown caller is a response to each watch that it asks for.
         with suppress(Unauthenticated):
-            await call.identify()
-        client = _Client(self._node, call, self._headers)
-        self.watchers[client.stream] = call
-        receiving = asyncio.create_task(client.take_all(requests))
+            await request.identify()
+        client = _Client(self._node, request, self._headers)
+        self.watchers[client.stream] = request
+        receiving = asyncio.create_task(client.take_all(messages))
         try:
             async with aclosing(client.responses(self._long_events)) as responses:
                 async for response in responses:
@@ -98,11 +98,11 @@ class _Known(NamedTuple):
 class _Client:
     """The stream of one client."""
 
-    def __init__(self, node: Node, call: Call, headers: Headers) -> None:
-        needs_leader = call.wants_leader
-        self._call = call
+    def __init__(self, node: Node, request: Request, headers: Headers) -> None:
+        needs_leader = request.wants_leader
+        self._request = request
         self._headers = headers
-        self._permissions = call.permissions()
+        self._permissions = request.permissions()
         self.stream = node.watches.open(needs_leader=needs_leader)
         self._known: dict[int, _Known] = {}
         self._known_by_watch: dict[Watch, _Known] = {}
@@ -134,12 +134,12 @@ class _Client:
             raise
 
     def _create(self, request: rpc_pb2.WatchCreateRequest) -> None:
-        self._call.count_message(request.key)
+        self._request.count_message(request.key)
         revision = self.stream.revision
         try:
             watch = self._begin(request)
         except RequestError as error:
-            self._refuse(in_words(self._call.context, error))
+            self._refuse(in_words(self._request.metadata, error))
         except _Refused as refusal:
             self._refuse(str(refusal))
         else:
@@ -155,7 +155,7 @@ class _Client:
     def _begin(self, request: rpc_pb2.WatchCreateRequest) -> Watch:
         """Begin a watch. Raises `_Refused` or a `RequestError`."""
         key, end = request.key or b"\x00", request.range_end
-        self._call.ensure_may(Access.READ, key, end)
+        self._request.ensure_may(Access.READ, key, end)
         if end not in (b"", FROM_KEY) and end <= key:
             raise _Refused(_EMPTY_RANGE)
         if request.watch_id and request.watch_id in self._known:
@@ -201,7 +201,7 @@ class _Client:
             if self._permissions.has_changed():
                 for refusal in self._judge_again():
                     yield refusal
-            with long_events.sending(item, self._call.context) if _is_long(item) else nullcontext():
+            with long_events.sending(item, self._request.call) if _is_long(item) else nullcontext():
                 for response in self._translated(item):
                     yield response
                     del response
@@ -213,7 +213,7 @@ class _Client:
             try:
                 self._permissions.ensure_may(Access.READ, watch.selection.key, watch.selection.end)
             except RequestError as error:
-                reason = in_words(self._call.context, error)
+                reason = in_words(self._request.metadata, error)
                 self._forget(watch_id)
                 yield self._response(self.stream.revision, watch_id=watch_id, canceled=True, cancel_reason=reason)
 

@@ -7,7 +7,7 @@ from meteora.errors import ChangeRefused, InvalidRequest
 from meteora.node.node import Node
 from meteora.pb import auth_pb2, common_pb2
 from meteora.server.access.administration import Administration
-from meteora.server.requests.call import Call
+from meteora.server.requests.request import Request
 from meteora.server.services.meteora.replies import Replies
 from meteora.state.users import ROOT, Access, Permission
 
@@ -38,67 +38,67 @@ class AuthService:
         self._replies = replies
 
     async def Authenticate(  # noqa: N802  the method's name in the proto
-        self, request: auth_pb2.AuthenticateReq, call: Call
+        self, message: auth_pb2.AuthenticateReq, request: Request
     ) -> auth_pb2.AuthenticateReply:
         """A token."""
-        address = call.context.peer().rpartition(":")[0]
-        login = await self._administration.log_in(request.name, request.password, address, call.deadline)
+        address = request.call.peer().rpartition(":")[0]
+        login = await self._administration.log_in(message.name, message.password, address, request.deadline)
         reply = self._reply(auth_pb2.AuthenticateReply)
         reply.token, reply.ttl_milliseconds = login.token, int(login.ttl_seconds * 1000)
         return reply
 
     async def AuthStatus(  # noqa: N802  the method's name in the proto
         self,
-        request: common_pb2.Null,  # noqa: ARG002  the servicer's signature
-        call: Call,
+        message: common_pb2.Null,  # noqa: ARG002  the servicer's signature
+        request: Request,
     ) -> auth_pb2.AuthStatusReply:
         """Whether users are enabled."""
-        await self._node.catch_up(call.deadline)
+        await self._node.catch_up(request.deadline)
         reply = self._reply(auth_pb2.AuthStatusReply)
         reply.enabled, reply.revision = self._node.users.is_enabled, self._node.users.revision
         return reply
 
     async def AuthEnable(  # noqa: N802  the method's name in the proto
         self,
-        request: common_pb2.Null,  # noqa: ARG002  the servicer's signature
-        call: Call,
+        message: common_pb2.Null,  # noqa: ARG002  the servicer's signature
+        request: Request,
     ) -> auth_pb2.AuthReply:
         """Let only those in who have logged in."""
-        return await self._done(self._administration.enable(call))
+        return await self._done(self._administration.enable(request))
 
     async def AuthDisable(  # noqa: N802  the method's name in the proto
         self,
-        request: common_pb2.Null,  # noqa: ARG002  the servicer's signature
-        call: Call,
+        message: common_pb2.Null,  # noqa: ARG002  the servicer's signature
+        request: Request,
     ) -> auth_pb2.AuthReply:
         """Let everybody in."""
-        return await self._done(self._administration.disable(call))
+        return await self._done(self._administration.disable(request))
 
     # Users
 
     async def UserAdd(  # noqa: N802  the method's name in the proto
-        self, request: auth_pb2.UserAddReq, call: Call
+        self, message: auth_pb2.UserAddReq, request: Request
     ) -> auth_pb2.AuthReply:
         """Add a user."""
-        work = self._administration.add_user(request.name, request.password, call)
+        work = self._administration.add_user(message.name, message.password, request)
         return await self._done(work)
 
     async def UserGet(  # noqa: N802  the method's name in the proto
-        self, request: auth_pb2.UserReq, call: Call
+        self, message: auth_pb2.UserReq, request: Request
     ) -> auth_pb2.UserGetReply:
         """The roles of a user."""
-        call.ensure_own(lambda caller: caller.user == request.name)
-        user = self._node.users.users.get(request.name)
+        request.ensure_own(lambda caller: caller.user == message.name)
+        user = self._node.users.users.get(message.name)
         if user is None:
-            raise ChangeRefused(f"there is no user {request.name!r}")
+            raise ChangeRefused(f"there is no user {message.name!r}")
         reply = self._reply(auth_pb2.UserGetReply)
         reply.roles.extend(sorted(user.roles))
         return reply
 
     async def UserList(  # noqa: N802  the method's name in the proto
         self,
-        request: common_pb2.Null,  # noqa: ARG002  the servicer's signature
-        call: Call,  # noqa: ARG002  likewise
+        message: common_pb2.Null,  # noqa: ARG002  the servicer's signature
+        request: Request,  # noqa: ARG002  likewise
     ) -> auth_pb2.NamesReply:
         """All users."""
         reply = self._reply(auth_pb2.NamesReply)
@@ -106,48 +106,48 @@ class AuthService:
         return reply
 
     async def UserDelete(  # noqa: N802  the method's name in the proto
-        self, request: auth_pb2.UserReq, call: Call
+        self, message: auth_pb2.UserReq, request: Request
     ) -> auth_pb2.AuthReply:
         """Remove a user."""
-        return await self._done(self._administration.delete_user(request.name, call))
+        return await self._done(self._administration.delete_user(message.name, request))
 
     async def UserChangePassword(  # noqa: N802  the method's name in the proto
-        self, request: auth_pb2.UserAddReq, call: Call
+        self, message: auth_pb2.UserAddReq, request: Request
     ) -> auth_pb2.AuthReply:
         """Give a user another password."""
-        work = self._administration.change_password(request.name, request.password, call)
+        work = self._administration.change_password(message.name, message.password, request)
         return await self._done(work)
 
     async def UserGrantRole(  # noqa: N802  the method's name in the proto
-        self, request: auth_pb2.UserRoleReq, call: Call
+        self, message: auth_pb2.UserRoleReq, request: Request
     ) -> auth_pb2.AuthReply:
         """Give a user a role."""
-        work = self._administration.grant_role(request.name, request.role, call)
+        work = self._administration.grant_role(message.name, message.role, request)
         return await self._done(work)
 
     async def UserRevokeRole(  # noqa: N802  the method's name in the proto
-        self, request: auth_pb2.UserRoleReq, call: Call
+        self, message: auth_pb2.UserRoleReq, request: Request
     ) -> auth_pb2.AuthReply:
         """Take a role from a user."""
-        work = self._administration.revoke_role(request.name, request.role, call)
+        work = self._administration.revoke_role(message.name, message.role, request)
         return await self._done(work)
 
     # Roles
 
     async def RoleAdd(  # noqa: N802  the method's name in the proto
-        self, request: auth_pb2.RoleReq, call: Call
+        self, message: auth_pb2.RoleReq, request: Request
     ) -> auth_pb2.AuthReply:
         """Add a role."""
-        return await self._done(self._administration.add_role(request.role, call))
+        return await self._done(self._administration.add_role(message.role, request))
 
     async def RoleGet(  # noqa: N802  the method's name in the proto
-        self, request: auth_pb2.RoleReq, call: Call
+        self, message: auth_pb2.RoleReq, request: Request
     ) -> auth_pb2.RoleGetReply:
         """The permissions of a role."""
-        call.ensure_own(lambda caller: request.role in caller.roles)
-        role = self._node.users.roles.get(request.role)
-        if role is None and request.role != ROOT:
-            raise ChangeRefused(f"there is no role {request.role!r}")
+        request.ensure_own(lambda caller: message.role in caller.roles)
+        role = self._node.users.roles.get(message.role)
+        if role is None and message.role != ROOT:
+            raise ChangeRefused(f"there is no role {message.role!r}")
         reply = self._reply(auth_pb2.RoleGetReply)
         for access, key, range_end in role.permissions if role is not None else ():
             reply.permissions.add(type=_TYPES[access], key=key, range_end=range_end)
@@ -155,8 +155,8 @@ class AuthService:
 
     async def RoleList(  # noqa: N802  the method's name in the proto
         self,
-        request: common_pb2.Null,  # noqa: ARG002  the servicer's signature
-        call: Call,  # noqa: ARG002  likewise
+        message: common_pb2.Null,  # noqa: ARG002  the servicer's signature
+        request: Request,  # noqa: ARG002  likewise
     ) -> auth_pb2.NamesReply:
         """All roles."""
         reply = self._reply(auth_pb2.NamesReply)
@@ -164,28 +164,28 @@ class AuthService:
         return reply
 
     async def RoleDelete(  # noqa: N802  the method's name in the proto
-        self, request: auth_pb2.RoleReq, call: Call
+        self, message: auth_pb2.RoleReq, request: Request
     ) -> auth_pb2.AuthReply:
         """Remove a role."""
-        return await self._done(self._administration.delete_role(request.role, call))
+        return await self._done(self._administration.delete_role(message.role, request))
 
     async def RoleGrantPermission(  # noqa: N802  the method's name in the proto
-        self, request: auth_pb2.RolePermissionReq, call: Call
+        self, message: auth_pb2.RolePermissionReq, request: Request
     ) -> auth_pb2.AuthReply:
         """Give a role access to keys."""
-        access = _ACCESS.get(request.permission.type)
+        access = _ACCESS.get(message.permission.type)
         if access is None:
-            raise InvalidRequest(f"a permission of type {request.permission.type} is none")
-        permission = Permission(access, request.permission.key, request.permission.range_end)
-        work = self._administration.grant_permission(request.role, permission, call)
+            raise InvalidRequest(f"a permission of type {message.permission.type} is none")
+        permission = Permission(access, message.permission.key, message.permission.range_end)
+        work = self._administration.grant_permission(message.role, permission, request)
         return await self._done(work)
 
     async def RoleRevokePermission(  # noqa: N802  the method's name in the proto
-        self, request: auth_pb2.RolePermissionReq, call: Call
+        self, message: auth_pb2.RolePermissionReq, request: Request
     ) -> auth_pb2.AuthReply:
         """Take access to keys from a role."""
-        key, range_end = request.permission.key, request.permission.range_end
-        work = self._administration.revoke_permission(request.role, key, range_end, call)
+        key, range_end = message.permission.key, message.permission.range_end
+        work = self._administration.revoke_permission(message.role, key, range_end, request)
         return await self._done(work)
 
     async def _done(self, work: Awaitable[None]) -> auth_pb2.AuthReply:

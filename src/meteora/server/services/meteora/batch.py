@@ -17,9 +17,18 @@ from meteora.node.node import Node
 from meteora.node.requests.keyspace_changes import Written
 from meteora.pb import common_pb2, kv_pb2
 from meteora.server.activity.record import LARGE_DELETE_KEYS, Record, log_batch_of_deletes
-from meteora.server.requests.call import Call
 from meteora.server.requests.errors import failure_of
-from meteora.server.services.meteora.operations import Write, ensure_may_read, queue_get, queue_write, write_of
+from meteora.server.requests.request import Request
+from meteora.server.services.meteora.operations import (
+    Write,
+    ensure_may_read,
+    may_get,
+    may_write,
+    note_write,
+    queue_get,
+    queue_write,
+    write_of,
+)
 from meteora.server.services.meteora.replies import revision_of
 from meteora.state.keyspace.transaction import Delete, Put, Transaction
 from meteora.state.result import WriteResult
@@ -34,18 +43,18 @@ _ELSEWHERE: Final = kv_pb2.Result(state=common_pb2.WRONG_LEADER)
 _ASK_ALONE: Final = kv_pb2.Result(ask_alone=True)
 
 
-async def serve_operations(node: Node, operations: Sequence[kv_pb2.Operation], call: Call) -> list[kv_pb2.Result]:
+async def serve_operations(node: Node, operations: Sequence[kv_pb2.Operation], request: Request) -> list[kv_pb2.Result]:
     """Return the result of each operation, once the last of them has one.
 
-    Raises as `Call.identify`: without knowing the caller, nothing can be said of any operation.
+    Raises as `Request.identify`: without knowing the caller, nothing can be said of any operation.
     """
     try:
-        await _admit(operations, call)
+        await _admit(operations, request)
     except BaseException:
         writes = tuple(_write_in(each) for each in operations if each.HasField("put") or each.HasField("delete"))
-        call.subject, call.is_audited = Transaction((), writes, ()), bool(writes)
+        request.subject, request.is_audited = Transaction((), writes, ()), bool(writes)
         raise
-    batch = _Batch(node, call)
+    batch = _Batch(node, request)
     try:
         for operation in operations:
             batch.begin(operation)
@@ -55,13 +64,13 @@ async def serve_operations(node: Node, operations: Sequence[kv_pb2.Operation], c
         batch.log_deletes()
 
 
-async def _admit(operations: Sequence[kv_pb2.Operation], call: Call) -> None:
+async def _admit(operations: Sequence[kv_pb2.Operation], request: Request) -> None:
     try:
-        await call.identify()
+        await request.identify()
     except (NotApplied, Overloaded) as cause:
         is_retry = any(_is_retry(each) for each in operations)
-        raise call.unserved(cause, may_be_applied=is_retry) from None
-    await call.wait(not all(operation.get.serializable for operation in operations))
+        raise request.unserved(cause, may_be_applied=is_retry) from None
+    await request.wait(not all(operation.get.serializable for operation in operations))
 
 
 def _write_in(operation: kv_pb2.Operation) -> Put | Delete:
@@ -83,41 +92,43 @@ class _Queued(NamedTuple):
 class _Batch:
     """The operations of one call."""
 
-    def __init__(self, node: Node, call: Call) -> None:
+    def __init__(self, node: Node, request: Request) -> None:
         self._node = node
-        self._call = call
+        self._request = request
         self._state = node.stale_reads.state()
         self._begun: list[_Queued | kv_pb2.Result] = []
         self._value_bytes = 0
         self._deletes: list[tuple[bytes, Written]] = []
-        self._parts = call.parts = [] if call.journal.auditor is not None or call.journal.samplers else None
+        self._parts = request.parts = [] if request.journal.auditor is not None or request.journal.samplers else None
 
     def begin(self, operation: kv_pb2.Operation) -> None:
         """Queue an operation, or note at once why not."""
-        call = self._call
+        request = self._request
         try:
             self._begun.append(self._queue(operation))
         except RequestError as error:
             self._begun.append(_failed(error))
-            call.error = error.with_traceback(None)
+            request.error = error.with_traceback(None)
         if self._parts is not None:
-            self._parts.append(call.split())
-        call.error = None
+            self._parts.append(request.split())
+        request.error = None
 
     def _queue(self, operation: kv_pb2.Operation) -> _Queued | kv_pb2.Result:
         match operation.WhichOneof("operation"):
             case "put":
-                return self._queue_write(write_of(operation.put))
+                return self._queue_write(write_of(operation.put, is_put=True))
             case "get":
                 return self._queue_read(operation.get)
             case "delete":
-                return self._queue_delete(write_of(operation.delete))
-        self._call.verb, self._call.subject = "get", None
+                return self._queue_delete(write_of(operation.delete, is_put=False))
+        self._request.verb, self._request.subject = "get", None
         raise InvalidRequest("an operation is a get, a put or a delete; this one is empty, or of a later release")
 
     def _queue_write(self, write: Write) -> _Queued | kv_pb2.Result:
-        result = queue_write(self._node, self._call, write)
-        return _ELSEWHERE if result is None else _Queued(result, _written_at if write.tells_revision else _written)
+        note_write(self._request, write)
+        if not may_write(self._request, write):
+            return _ELSEWHERE
+        return _Queued(queue_write(self._node, self._request, write), _written_at if write.tells_revision else _written)
 
     def _queue_delete(self, write: Write) -> _Queued | kv_pb2.Result:
         queued = self._queue_write(write)
@@ -127,9 +138,11 @@ class _Batch:
 
     def _queue_read(self, get: kv_pb2.GetReq) -> _Queued | kv_pb2.Result:
         key, serializable = get.key, get.serializable
-        value = queue_get(self._node, self._call, key, serializable)
+        self._request.verb, self._request.subject = "get", key
+        if not may_get(self._request, key, serializable):
+            return _ELSEWHERE
         read = self._read_stale if serializable else self._read
-        return _ELSEWHERE if value is None else _Queued(value, partial(read, key))
+        return _Queued(queue_get(self._node, self._request, key, serializable), partial(read, key))
 
     async def results(self) -> list[kv_pb2.Result]:
         """Return what became of each operation, once every one has come to an end."""
@@ -174,7 +187,7 @@ class _Batch:
         deleted: list[Record] = []
         unknown: list[Record] = []
         for key, future in self._deletes:
-            part = self._call.split()
+            part = self._request.split()
             part.verb, part.subject = "delete", key
             _note(part, future)
             if part.revision:
@@ -184,7 +197,7 @@ class _Batch:
         log_batch_of_deletes(deleted, unknown)
 
     def _read(self, key: bytes, value: bytes | None) -> kv_pb2.Result:
-        ensure_may_read(self._call, key)
+        ensure_may_read(self._request, key)
         if value is None:
             return _ABSENT
         if self._value_bytes + len(value) > MAX_REPLY_VALUE_BYTES:

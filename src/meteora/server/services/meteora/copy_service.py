@@ -2,7 +2,7 @@
 
 from meteora.node.node import Node
 from meteora.pb.etcd import copy_pb2
-from meteora.server.requests.call import Call
+from meteora.server.requests.request import Request
 from meteora.server.services.etcd.headers import Headers
 from meteora.server.services.meteora.copying import copied_of, refused
 from meteora.state.keyspace.effects import Refusal
@@ -16,16 +16,16 @@ class CopyService:
         self._node = node
         self._headed = Headers(node, cluster_id).headed
 
-    async def Copy(self, request: copy_pb2.CopyReq, call: Call) -> copy_pb2.CopyReply:  # noqa: N802  the name in the proto
+    async def Copy(self, message: copy_pb2.CopyReq, request: Request) -> copy_pb2.CopyReply:  # noqa: N802  the name in the proto
         """Take over keys or events of another store."""
-        copied = copied_of(request)
-        if call.journal.auditor is not None:
-            call.subject = _keys_in(request)
-        request_id = await call.take_write()
-        result = await self._node.keyspace.copy(copied, call.deadline, request_id)
+        copied = copied_of(message)
+        if request.journal.auditor is not None:
+            request.subject = _keys_in(message)
+        request_id = await request.take_write()
+        result = await self._node.keyspace.copy(copied, request.deadline, request_id)
         if isinstance(result.effect, Refusal):
             raise refused(result.effect, result.revision)
-        call.revision = result.revision
+        request.revision = result.revision
         return self._headed(copy_pb2.CopyReply(), result.revision)
 
 

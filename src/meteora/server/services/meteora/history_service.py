@@ -10,7 +10,7 @@ from meteora.features import LEVEL_OF_UNDO
 from meteora.node.node import Node
 from meteora.node.requests.keyspace_changes import before_retry
 from meteora.pb import history_pb2
-from meteora.server.requests.call import Call
+from meteora.server.requests.request import Request
 from meteora.server.requests.stream_permissions import StreamPermissions
 from meteora.state.command import CommandKind, RequestId, named
 from meteora.state.kept_results import read_result
@@ -53,14 +53,16 @@ class HistoryService:
     def __init__(self, node: Node) -> None:
         self._node = node
 
-    async def History(self, request: history_pb2.HistoryReq, call: Call) -> history_pb2.HistoryReply:  # noqa: N802  the name in the proto
+    async def History(self, message: history_pb2.HistoryReq, request: Request) -> history_pb2.HistoryReply:  # noqa: N802  the name in the proto
         """List a page of changes."""
-        key, end = request.key, request.range_end
-        await call.is_served_here()
-        call.ensure_may(Access.READ, key, end)
-        before = Position(request.before.revision, request.before.number) if request.HasField("before") else None
-        listing = await self._node.read_keyspace(partial(list_changes, key, end, before, request.limit), call.deadline)
-        call.ensure_may(Access.READ, key, end)
+        key, end = message.key, message.range_end
+        await request.admit_read()
+        request.ensure_may(Access.READ, key, end)
+        before = Position(message.before.revision, message.before.number) if message.HasField("before") else None
+        listing = await self._node.read_keyspace(
+            partial(list_changes, key, end, before, message.limit), request.deadline
+        )
+        request.ensure_may(Access.READ, key, end)
         following = None if listing.next is None else history_pb2.Position(**listing.next._asdict())
         reply = history_pb2.HistoryReply(changes=map(_change, listing.changes), next=following)
         # Below its feature level the cluster records no times.
@@ -70,40 +72,40 @@ class HistoryService:
                 change.unix_ms = round((time or 0) * 1000)
         return reply
 
-    async def PlanUndo(self, request: history_pb2.UndoReq, call: Call) -> history_pb2.PlanUndoReply:  # noqa: N802
+    async def PlanUndo(self, message: history_pb2.UndoReq, request: Request) -> history_pb2.PlanUndoReply:  # noqa: N802
         """Tell what an undo would change."""
-        await call.is_served_here()
-        undo, permissions = _undo_of(request, call), call.permissions()
-        steps, reply = await self._read_as(permissions, partial(_plan, undo, request.planned_at), call.deadline)
+        await request.admit_read()
+        undo, permissions = _undo_of(message, request), request.permissions()
+        steps, reply = await self._read_as(permissions, partial(_plan, undo, message.planned_at), request.deadline)
         _ensure_may(permissions, undo, steps)
         return reply
 
-    async def Undo(self, request: history_pb2.UndoReq, call: Call) -> history_pb2.UndoReply:  # noqa: N802
+    async def Undo(self, message: history_pb2.UndoReq, request: Request) -> history_pb2.UndoReply:  # noqa: N802
         """Make the plan again that the caller has seen, and apply it."""
-        request_id = await call.take_write()
-        undo, permissions, planned_at = _undo_of(request, call), call.permissions(), request.planned_at
+        request_id = await request.take_write()
+        undo, permissions, planned_at = _undo_of(message, request), request.permissions(), message.planned_at
         if not planned_at:
             raise InvalidRequest("an undo needs planned_at: call PlanUndo first")
         retried = request_id if request_id is not None and request_id.retry else None
-        read = partial(self._read_as, permissions, partial(_prepare, undo, planned_at, retried), call.deadline)
+        read = partial(self._read_as, permissions, partial(_prepare, undo, planned_at, retried), request.deadline)
         steps, changed, transaction, value, result = await (before_retry(read) if retried else read())
         _ensure_may(permissions, undo, steps)
         if changed or not transaction.success:
-            return _unchanged(changed, call)
-        call.subject = transaction
+            return _unchanged(changed, request)
+        request.subject = transaction
         if result is None:
             self._node.feature_level.ensure(LEVEL_OF_UNDO)
-            deadline = call.next_deadline() + len(steps) * KEY_SECONDS + len(value) * BYTE_SECONDS
+            deadline = request.next_deadline() + len(steps) * KEY_SECONDS + len(value) * BYTE_SECONDS
             result = await self._node.keyspace.write(_KIND, value, deadline, request_id, needs_room=True)
         if isinstance(result.effect, Effect):
-            call.note_effect(result.effect)
+            request.note_effect(result.effect)
             if result.effect.changes:
                 return history_pb2.UndoReply(revision=result.revision)
-        changed = await self._node.report(partial(conflicts, steps, planned_at), call.next_deadline())
+        changed = await self._node.report(partial(conflicts, steps, planned_at), request.next_deadline())
         _ensure_may(permissions, undo, steps)
         if not changed:
             raise ChangeRefused("the keys may have changed since the plan, and their history is compacted")
-        return _unchanged(changed, call)
+        return _unchanged(changed, request)
 
     async def _read_as(
         self, permissions: StreamPermissions, query: Callable[[May, View, Revisions], _T], deadline: float
@@ -118,10 +120,10 @@ class HistoryService:
                     raise permissions.refusal(_REFUSAL) from None
 
 
-def _unchanged(changed: Sequence[bytes], call: Call) -> history_pb2.UndoReply:
+def _unchanged(changed: Sequence[bytes], request: Request) -> history_pb2.UndoReply:
     """Return the reply of an undo that did nothing. With conflicts, the audit log has it as refused."""
     if changed:
-        call.error = ChangeRefused("some keys have changed since the plan")
+        request.error = ChangeRefused("some keys have changed since the plan")
     return history_pb2.UndoReply(conflicts=changed)
 
 
@@ -133,17 +135,17 @@ def _change(listed: Listed) -> history_pb2.Change:
     return change
 
 
-def _undo_of(request: history_pb2.UndoReq, call: Call) -> Undo:
+def _undo_of(message: history_pb2.UndoReq, request: Request) -> Undo:
     """Return what a request asks for, if its caller may read the prefix."""
-    if bool(request.revision) == bool(request.to_revision) or (request.revision and request.prefix):
+    if bool(message.revision) == bool(message.to_revision) or (message.revision and message.prefix):
         raise InvalidRequest("an undo has either a revision, or a prefix and to_revision")
-    if 0 < request.planned_at < (request.revision or request.to_revision):
+    if 0 < message.planned_at < (message.revision or message.to_revision):
         raise InvalidRequest("planned_at is before the revision of the undo: take it from PlanUndo")
-    if request.revision:
-        return Undo(request.revision - 1, None)
-    keys = prefix_range(request.prefix)
-    call.ensure_may(Access.READ, *keys)
-    return Undo(request.to_revision, keys)
+    if message.revision:
+        return Undo(message.revision - 1, None)
+    keys = prefix_range(message.prefix)
+    request.ensure_may(Access.READ, *keys)
+    return Undo(message.to_revision, keys)
 
 
 def _ensure_may(permissions: StreamPermissions, undo: Undo, steps: Sequence[Step]) -> None:

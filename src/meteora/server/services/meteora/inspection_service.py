@@ -13,7 +13,7 @@ from meteora.observability.tally import MAX_PREFIX_BYTES, Grouping
 from meteora.pb import inspection_pb2 as pb
 from meteora.server.activity.record import caller_fields
 from meteora.server.activity.sample import Client, Sample
-from meteora.server.requests.call import Call
+from meteora.server.requests.request import Request
 from meteora.state.keyspace.usage import Usage
 from meteora.state.users import Access
 
@@ -28,45 +28,45 @@ MAX_AT_ONCE: Final = 8
 class InspectionService:
     """Counts for one node."""
 
-    def __init__(self, node: Node, watchers: Mapping[WatchStream, Call]) -> None:
+    def __init__(self, node: Node, watchers: Mapping[WatchStream, Request]) -> None:
         """`watchers` has the open streams of watches, with their calls."""
         self._node = node
         self._watchers = watchers
         self._running = {"du": 0, "top": 0}
 
-    async def Usage(self, request: pb.UsageReq, call: Call) -> AsyncIterator[pb.UsageReply]:  # noqa: N802  the name in the proto
+    async def Usage(self, message: pb.UsageReq, request: Request) -> AsyncIterator[pb.UsageReply]:  # noqa: N802  the name in the proto
         """Count keys and bytes by prefix."""
-        prefix = request.prefix
-        usage = Usage(prefix, _grouping(request.grouping))
+        prefix = message.prefix
+        usage = Usage(prefix, _grouping(message.grouping))
         keys = prefix or b"\x00", usage.end
-        await call.is_served_here()
-        call.ensure_may(Access.READ, *keys)
-        permissions = call.permissions()
+        await request.admit_read()
+        request.ensure_may(Access.READ, *keys)
+        permissions = request.permissions()
         with self._place("du"):
-            await self._node.catch_up(call.deadline)
+            await self._node.catch_up(request.deadline)
             has_more = True
             while has_more:
                 has_more = await self._node.scans.page(usage.count_page)
                 permissions.ensure_may(Access.READ, *keys)
                 total = _usage(prefix, [usage.keys, usage.size_bytes, usage.history_bytes])
-                rows = () if has_more else usage.rows.heaviest(_limit(request.grouping))
-                with call.part_timeout():
+                rows = () if has_more else usage.rows.heaviest(_limit(message.grouping))
+                with request.part_timeout():
                     yield pb.UsageReply(
                         total=total, rows=[_usage(*row) for row in rows], approximate=usage.rows.has_dropped
                     )
 
-    async def Top(self, request: pb.TopReq, call: Call) -> pb.TopReply:  # noqa: N802
+    async def Top(self, message: pb.TopReq, request: Request) -> pb.TopReply:  # noqa: N802
         """Count requests for a while."""
-        if request.milliseconds > MAX_MILLISECONDS:
+        if message.milliseconds > MAX_MILLISECONDS:
             raise InvalidRequest(f"a sample takes {MAX_MILLISECONDS // 1000} seconds at most")
-        sample, limit = Sample(_grouping(request.grouping), by_bytes=request.by_bytes), _limit(request.grouping)
-        permissions, revision = call.permissions(), self._node.watches.revision
+        sample, limit = Sample(_grouping(message.grouping), by_bytes=message.by_bytes), _limit(message.grouping)
+        permissions, revision = request.permissions(), self._node.watches.revision
         with self._place("top"):
-            call.journal.samplers.append(sample.take)
+            request.journal.samplers.append(sample.take)
             try:
-                await asyncio.sleep(request.milliseconds / 1000)
+                await asyncio.sleep(message.milliseconds / 1000)
             finally:
-                call.journal.samplers.remove(sample.take)
+                request.journal.samplers.remove(sample.take)
         if not permissions.caller().may_everything:
             raise permissions.refusal("has lost the role root")
         return pb.TopReply(
@@ -80,11 +80,11 @@ class InspectionService:
 
     def _lagging(self, revision: int, limit: int) -> Iterator[pb.LaggingStream]:
         """Yield the streams that have yet to send an event up to `revision`."""
-        unsent = ((stream.first_unsent(), call) for stream, call in self._watchers.items())
-        lagging = ((*first, call) for first, call in unsent if first is not None and first[0] <= revision)
-        for first_revision, watch, call in nsmallest(limit, lagging, key=lambda each: each[0]):
+        unsent = ((stream.first_unsent(), request) for stream, request in self._watchers.items())
+        lagging = ((*first, request) for first, request in unsent if first is not None and first[0] <= revision)
+        for first_revision, watch, request in nsmallest(limit, lagging, key=lambda each: each[0]):
             yield pb.LaggingStream(
-                caller=pb.Caller(**call.caller_fields()),
+                caller=pb.Caller(**request.caller_fields()),
                 key=watch.selection.key[:MAX_PREFIX_BYTES],
                 revisions=self._node.watches.revision - first_revision + 1,
             )

@@ -11,7 +11,7 @@ from meteora.errors import InvalidRequest, NotApplied
 from meteora.node.node import Node
 from meteora.node.requests.backup import backup_pieces
 from meteora.pb import maintenance_pb2
-from meteora.server.requests.call import Call
+from meteora.server.requests.request import Request
 
 PART_TIMEOUT_SECONDS: Final = 60.0
 """How long a client may take none of what is sent before it is given up: until then RocksDB keeps what it replaces."""
@@ -34,27 +34,27 @@ class MaintenanceService:
         self._cluster_id = cluster_id
 
     async def RevisionTimes(  # noqa: N802  the name in the proto
-        self, request: maintenance_pb2.RevisionTimesReq, call: Call
+        self, message: maintenance_pb2.RevisionTimesReq, request: Request
     ) -> maintenance_pb2.RevisionTimesReply:
         """Return the times of revisions, and the revision at a time."""
-        if len(request.revisions) > MAX_TIMED_REVISIONS:
+        if len(message.revisions) > MAX_TIMED_REVISIONS:
             raise InvalidRequest(f"a request asks for the times of at most {MAX_TIMED_REVISIONS} revisions")
-        await self._node.catch_up(call.deadline)
-        call.ensure_allowed()
+        await self._node.catch_up(request.deadline)
+        request.ensure_allowed()
         times = self._node.revision_times
         return maintenance_pb2.RevisionTimesReply(
-            unix_ms=[round((time or 0) * 1000) for time in times.times_of(request.revisions)],
-            revision=times.revision_at(request.at_unix_ms / 1000) if request.HasField("at_unix_ms") else None,
+            unix_ms=[round((time or 0) * 1000) for time in times.times_of(message.revisions)],
+            revision=times.revision_at(message.at_unix_ms / 1000) if message.HasField("at_unix_ms") else None,
             oldest_unix_ms=round((times.oldest_time() or 0) * 1000),
         )
 
     # Each is a coroutine that writes, and no generator: a generator can't see how long its client takes.
 
-    async def Backup(self, request: maintenance_pb2.BackupReq, call: Call) -> None:  # noqa: N802  the name in the proto
+    async def Backup(self, message: maintenance_pb2.BackupReq, request: Request) -> None:  # noqa: N802  the name in the proto
         """Send the state at one index, as a file."""
         scans = self._node.scans
-        async with scans.everything(call.deadline, serializable=request.serializable) as scan:
-            call.ensure_allowed()
+        async with scans.everything(request.deadline, serializable=message.serializable) as scan:
+            request.ensure_allowed()
             estimated_records = scans.estimated_records()
             async with aclosing(backup_pieces(scan, self._cluster_id, self._node.node_id)) as pieces:
                 async for data, records in pieces:
@@ -64,32 +64,32 @@ class MaintenanceService:
                             records=records,
                             estimated_records=max(estimated_records, records),
                         )
-                        await _send(call, part)
+                        await _send(request, part)
         self._node.counts.backup_sent_at = time.time()
 
-    async def Export(self, request: maintenance_pb2.ExportReq, call: Call) -> None:  # noqa: N802  the name in the proto
+    async def Export(self, message: maintenance_pb2.ExportReq, request: Request) -> None:  # noqa: N802  the name in the proto
         """Send all keys with a prefix; of the past, only those without a lease."""
-        if len(request.prefix) > MAX_KEY_BYTES:
+        if len(message.prefix) > MAX_KEY_BYTES:
             raise InvalidRequest(f"a prefix has at most {MAX_KEY_BYTES} bytes, as a key has")
-        scans, revision = self._node.scans, request.revision
+        scans, revision = self._node.scans, message.revision
         leased = count()
         on_leased = leased.__next__ if revision else None
         async with scans.keys(
-            request.prefix, call.deadline, serializable=request.serializable, revision=revision, on_leased=on_leased
+            message.prefix, request.deadline, serializable=message.serializable, revision=revision, on_leased=on_leased
         ) as scan:
-            call.ensure_allowed()
+            request.ensure_allowed()
             while pairs := await scan.page(list, EXPORT_RECORDS):
                 part = maintenance_pb2.ExportPart(revision=revision)
                 for key, value in pairs:
                     part.pairs.add(key=key, value=value)
-                await _send(call, part)
+                await _send(request, part)
         if revision:
-            await _send(call, maintenance_pb2.ExportPart(revision=revision, leased_keys=next(leased)))
+            await _send(request, maintenance_pb2.ExportPart(revision=revision, leased_keys=next(leased)))
 
 
-async def _send(call: Call, part: Any) -> None:
+async def _send(request: Request, part: Any) -> None:
     try:
         async with asyncio.timeout(PART_TIMEOUT_SECONDS):
-            await call.context.write(part)
+            await request.call.write(part)
     except TimeoutError:
         raise NotApplied(f"nothing was taken here for {PART_TIMEOUT_SECONDS:g} s: given up") from None

@@ -4,7 +4,7 @@ from meteora.node.lease.leases import Leases
 from meteora.observability.logs import OnceLog, get_logger
 from meteora.pb import peer_pb2
 from meteora.server.membership.cluster import Cluster
-from meteora.server.requests.call import Call
+from meteora.server.requests.request import Request
 from meteora.transport.incoming import PeerReceiver
 from meteora.transport.interface import Identity, Inbox
 
@@ -20,27 +20,27 @@ class PeerService(PeerReceiver):
         self._instance_id = identity.instance_id
         self._warnings = OnceLog(get_logger("cluster"))
 
-    async def Join(  # type: ignore[override]  # noqa: N802  it takes a `Call`
-        self, request: peer_pb2.JoinReq, call: Call
+    async def Join(  # type: ignore[override]  # noqa: N802  it takes a `Request`
+        self, message: peer_pb2.JoinReq, request: Request
     ) -> peer_pb2.JoinReply:
         """Add the caller as a learner."""
-        self._warn_of_wildcards(request.address.raft_address, call.context.peer())
-        node_id = await self._cluster.join(request, call)
+        self._warn_of_wildcards(message.address.raft_address, request.call.peer())
+        node_id = await self._cluster.join(message, request)
         return peer_pb2.JoinReply(cluster_id=self._cluster.cluster_id, node_id=node_id)
 
-    async def Meet(  # type: ignore[override]  # noqa: N802  it takes a `Call`
+    async def Meet(  # type: ignore[override]  # noqa: N802  it takes a `Request`
         self,
-        request: peer_pb2.MeetReq,
-        call: Call,  # noqa: ARG002  nothing is refused
+        message: peer_pb2.MeetReq,
+        request: Request,  # noqa: ARG002  nothing is refused
     ) -> peer_pb2.MeetReply:
         """Say which member this node is; to another member also where it reaches the rest."""
-        return self._cluster.introduction(request, self._instance_id)
+        return self._cluster.introduction(message, self._instance_id)
 
-    async def Leases(  # type: ignore[override]  # noqa: N802  it takes a `Call`
-        self, request: peer_pb2.LeasesReq, call: Call
+    async def Leases(  # type: ignore[override]  # noqa: N802  it takes a `Request`
+        self, message: peer_pb2.LeasesReq, request: Request
     ) -> peer_pb2.LeasesReply:
         """Answer for the leases, if this node leads."""
-        ttls, remaining = await self._leases.answer(request.renewed, request.asked, call.deadline)
+        ttls, remaining = await self._leases.answer(message.renewed, message.asked, request.deadline)
         return peer_pb2.LeasesReply(ttl_seconds=ttls, remaining_seconds=remaining)
 
     def _warn_of_wildcards(self, newcomer_address: str, caller: str) -> None:

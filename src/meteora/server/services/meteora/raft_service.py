@@ -10,7 +10,7 @@ from meteora.node.node import Node
 from meteora.pb import common_pb2, raft_pb2
 from meteora.raft import RoleName
 from meteora.server.membership.cluster import Cluster
-from meteora.server.requests.call import Call
+from meteora.server.requests.request import Request
 from meteora.server.services.meteora.replies import Replies
 
 _ROLES = {
@@ -37,16 +37,16 @@ class RaftService:
 
     async def Status(  # noqa: N802  the method's name in the proto
         self,
-        request: common_pb2.Null,  # noqa: ARG002  the servicer's signature
-        call: Call,  # noqa: ARG002  likewise
+        message: common_pb2.Null,  # noqa: ARG002  the servicer's signature
+        request: Request,  # noqa: ARG002  likewise
     ) -> raft_pb2.StatusReply:
         """The members and the leader as this node knows them."""
         return self._replies.status()
 
     async def NodeStatus(  # noqa: N802  the method's name in the proto
         self,
-        request: common_pb2.Null,  # noqa: ARG002  the servicer's signature
-        call: Call,  # noqa: ARG002  likewise
+        message: common_pb2.Null,  # noqa: ARG002  the servicer's signature
+        request: Request,  # noqa: ARG002  likewise
     ) -> raft_pb2.NodeStatusReply:
         """Where this node stands. A new member names no members until it has caught up."""
         status, usage = self._node.status(), self._node.disk_space.usage
@@ -88,16 +88,16 @@ class RaftService:
         )
 
     async def ChangeConfig(  # noqa: N802  the method's name in the proto
-        self, request: raft_pb2.ConfChange, call: Call
+        self, message: raft_pb2.ConfChange, request: Request
     ) -> raft_pb2.ChangeReply:
         """Add, promote or remove a member."""
         with suppress(DecodeError):
-            call.message = request, common_pb2.NodeAddress.FromString(request.context)
-        return self._replies.change(await self._cluster.change(request, call))
+            request.message = message, common_pb2.NodeAddress.FromString(message.context)
+        return self._replies.change(await self._cluster.change(message, request))
 
     async def TransferLeadership(  # noqa: N802  the method's name in the proto
-        self, request: raft_pb2.TransferReq, call: Call
+        self, message: raft_pb2.TransferReq, request: Request
     ) -> raft_pb2.ChangeReply:
         """Let another node lead."""
-        await self._cluster.transfer(request.node_id, call)
+        await self._cluster.transfer(message.node_id, request)
         return self._replies.change(common_pb2.OK)

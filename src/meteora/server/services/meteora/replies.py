@@ -31,7 +31,7 @@ class Replies:
         self._batch = kv_pb2.BatchReply(address_map=members, leader_id=leader_id)
         self._status = raft_pb2.StatusReply(state=state, address_map=members, leader_id=leader_id)
 
-    def written(self, _: object) -> bytes:
+    def written(self) -> bytes:
         """Encode OK for a put or a delete, whose replies have the same fields."""
         self._refresh()
         return self._written
@@ -39,7 +39,7 @@ class Replies:
     def written_at(self, result: WriteResult | None) -> bytes:
         """Encode the same with the revision."""
         # Encoded fields can follow one another in any order, and copying the members' addresses takes long.
-        return self.written(result) + b"\x20" + varint(revision_of(result))
+        return self.written() + b"\x20" + varint(revision_of(result))
 
     def get(self, value: bytes | None, state: AppliedState | None) -> bytes:
         """Encode OK with the value, or NOT_FOUND; and for a stale read, which has a `state`, how old that may be."""

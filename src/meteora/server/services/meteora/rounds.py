@@ -10,11 +10,9 @@ Rules:
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterator
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from meteora.pb.etcd import round_pb2, rpc_pb2
-from meteora.rpc.host import Step, Wait
-from meteora.state.result import WriteResult
 
 ROUND_SECONDS: Final = 0.02
 """Seconds that a transaction waits for later ones at most."""
@@ -33,8 +31,7 @@ class _Waiter(NamedTuple):
 
 class _Held(NamedTuple):
     transaction: rpc_pb2.TxnRequest
-    propose: Callable[[], Step]
-    proposed: "asyncio.Future[Step]"
+    released: "asyncio.Future[None]"
 
 
 class Rounds:
@@ -54,7 +51,7 @@ class Rounds:
         self._held: list[_Held] = []
         self._held_bytes = 0
         self._unapplied = 0
-        """Transactions that were proposed, and have no result yet."""
+        """Transactions that were released, and have no result yet."""
         self._revision = 0
         self._round_timer: asyncio.TimerHandle | None = None
         self._ticket_timer: asyncio.TimerHandle | None = None
@@ -73,15 +70,27 @@ class Rounds:
         """Return whether a ticket is still valid."""
         return number == self._ticket != 0
 
-    def hold(self, transaction: rpc_pb2.TxnRequest, propose: Callable[[], Step]) -> Step:
-        """Take the transaction of the ticket's holder, and call `propose` at the end of the round."""
-        proposed: asyncio.Future[Step] = self._loop.create_future()
-        self._held.append(_Held(transaction, propose, proposed))
+    async def hold(self, transaction: rpc_pb2.TxnRequest) -> None:
+        """Keep the transaction of the ticket's holder until the round ends. Then propose it, and call `finish`."""
+        released: asyncio.Future[None] = self._loop.create_future()
+        self._held.append(_Held(transaction, released))
         self._held_bytes += transaction.ByteSize()
         self.pass_on()
         if self._held and self._round_timer is None:
             self._round_timer = self._loop.call_later(ROUND_SECONDS, self._expire_round)
-        return Wait(proposed, lambda step: step)
+        try:
+            # If this transaction has ended the round, the earlier ones must still be proposed before it.
+            await (asyncio.sleep(0) if released.done() else released)
+        except asyncio.CancelledError:
+            if not released.cancelled():
+                self.finish(0)
+            raise
+
+    def finish(self, revision: int) -> None:
+        """Note the end of a held transaction, and the revision after it; 0 if that is unknown."""
+        self._revision = max(self._revision, revision)
+        self._unapplied -= 1
+        self._advance()
 
     def pass_on(self) -> None:
         """End the ticket of its holder."""
@@ -123,25 +132,10 @@ class Rounds:
         if self._round_timer is not None:
             self._round_timer.cancel()
         held, self._held, self._held_bytes, self._round_timer = self._held, [], 0, None
-        for _, propose, proposed in held:
-            if proposed.cancelled():
-                continue
-            try:
-                step = propose()
-            except Exception as error:  # noqa: BLE001  its call ends with it
-                proposed.set_exception(error)
-                continue
-            proposed.set_result(step)
-            if isinstance(step, Wait):
+        for _, released in held:
+            if not released.cancelled():
                 self._unapplied += 1
-                step.future.add_done_callback(self._note_result)
-
-    def _note_result(self, written: "asyncio.Future[Any]") -> None:
-        result = None if written.cancelled() or written.exception() else written.result()
-        if isinstance(result, WriteResult):
-            self._revision = max(self._revision, result.revision)
-        self._unapplied -= 1
-        self._advance()
+                released.set_result(None)
 
 
 def _give_up(reply: "asyncio.Future[round_pb2.EnterReply]") -> None:

@@ -2,7 +2,6 @@
 
 import asyncio
 import gc
-import weakref
 from contextlib import asynccontextmanager
 from functools import partial
 
@@ -11,12 +10,13 @@ import pytest
 from meteora.errors import OutcomeUnknown
 from meteora.features import OWN_RELEASE, SUPPORTED_LEVEL
 from meteora.pb.etcd import rpc_pb2
-from meteora.rpc.host import Wait, finished
+from meteora.rpc.host import Driver
+from meteora.server.requests.request import Request
 from meteora.server.services.etcd.kv import KvService
 from meteora.state.command import Command, CommandKind
 from meteora.state.keyspace.transaction import Put, alone, encode
 from tests.unit.node.nodes import Network, running, soon, three, until
-from tests.unit.server.strangers import begin
+from tests.unit.server.strangers import Paused, begin
 
 PUT = rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"a"))])
 
@@ -31,16 +31,15 @@ def no_collector():
 @pytest.mark.usefixtures("no_collector")
 @pytest.mark.parametrize("metadata", [{}, {"meteora-request-id": "1-1-1-0"}])
 def test_transaction_leaves_no_work_to_the_garbage_collector(tmp_path, metadata):
+    def count():
+        return sum(isinstance(each, Request | Driver) for each in gc.get_objects())
+
     async def run():
-        async with running(tmp_path, Network(), release=OWN_RELEASE) as one:
-            await until(lambda: one.node.feature_level.current == SUPPORTED_LEVEL)
-            await until(lambda: not one.node.staleness.is_behind)
-            step = begin(one.node, "etcdserverpb.KV", KvService(one.node, 1, 1_024).Txn, PUT, **metadata)
-            assert isinstance(await finished(step), bytes)
-            left = weakref.ref(step.future)
-            del step
+        async with transactions(tmp_path) as (_, transact):
+            before = count()
+            assert isinstance(await transact(PUT, **metadata), bytes)
             await asyncio.sleep(0)
-            assert left() is None
+            assert count() == before
 
     asyncio.run(run())
 
@@ -68,8 +67,8 @@ def test_id_of_another_pending_write_is_refused(tmp_path):
         async with transactions(tmp_path) as (_, transact):
             first = transact(PUT, **NAMED)
             with pytest.raises(OutcomeUnknown, match="another write"):
-                await finished(transact(READ_AND_PUT, **NAMED))
-            await finished(first)
+                await transact(READ_AND_PUT, **NAMED)
+            await first
 
     asyncio.run(run())
 
@@ -86,7 +85,7 @@ def test_id_of_a_write_to_another_node_is_refused(tmp_path):
             first = trio.leader.node.write(Command(CommandKind.TRANSACTION, 1, 1, 1, False, b"", value, True), soon())
             second = begin(node, "etcdserverpb.KV", KvService(node, 1, 1_024).Txn, READ_AND_PUT, **NAMED)
             with pytest.raises(OutcomeUnknown, match="another write"):
-                await finished(second)
+                await second
             await first
 
     asyncio.run(run())
@@ -100,10 +99,11 @@ def test_write_reads_only_a_short_range_at_once(tmp_path, keys, waits):
     async def run():
         async with transactions(tmp_path) as (one, transact):
             await asyncio.gather(*(one.put(b"k%d" % number, b"value") for number in range(keys)))
-            await finished(transact(rpc_pb2.TxnRequest(success=[read])))
-            write = transact(rpc_pb2.TxnRequest(success=[read], failure=PUT.success))
-            step = write.then(await write.future)
-            assert rpc_pb2.TxnResponse.FromString(await finished(step)).responses[0].response_range.count == keys
-            assert isinstance(step, Wait) == waits
+            await transact(rpc_pb2.TxnRequest(success=[read]))
+            write = rpc_pb2.TxnRequest(success=[read], failure=PUT.success)
+            handler = Paused(KvService(one.node, 1, 1_024).Txn)
+            response = await begin(one.node, "etcdserverpb.KV", handler, write)
+            assert rpc_pb2.TxnResponse.FromString(response).responses[0].response_range.count == keys
+            assert handler.awaits == 1 + waits
 
     asyncio.run(run())

@@ -9,7 +9,6 @@ import pytest
 from meteora.errors import OutcomeUnknown, Unauthenticated
 from meteora.features import OWN_RELEASE, SUPPORTED_LEVEL
 from meteora.pb.etcd import rpc_pb2, rpc_pb2_grpc
-from meteora.rpc.host import finished
 from meteora.server.leases import LeaseRequests
 from meteora.server.requests.gate import digest_of
 from meteora.server.services.etcd.kv import KvService
@@ -25,7 +24,7 @@ PUT = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"a"))
 
 async def read(node, request=REQUEST, **metadata):
     operation = getattr(KvService(node, 1, 1_024), type(request).__name__.removesuffix("Request"))
-    return await finished(begin(node, "etcdserverpb.KV", operation, request, **metadata))
+    return await begin(node, "etcdserverpb.KV", operation, request, **metadata)
 
 
 def read_while_auth_is_enabled(folder, way, **metadata):
@@ -41,7 +40,8 @@ def read_while_auth_is_enabled(folder, way, **metadata):
             enabling = node.change_users(Change(0, users, {"hers": role}, tokens, True, b"secret"), soon())
             await until(lambda: node.status().commit_index > node.status().applied_index)
             reading = asyncio.ensure_future(way(node, **metadata))
-            await asyncio.sleep(0)
+            for _ in range(2):
+                await asyncio.sleep(0)
             database.is_write_stalled = is_write_stalled
             await enabling
             return await reading

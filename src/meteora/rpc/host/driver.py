@@ -1,0 +1,58 @@
+"""Runs a coroutine without a task. With a task, a get costs twice the CPU.
+
+Rule: such a coroutine awaits futures and `asyncio.sleep`, and uses nothing that needs the current task, such as
+`asyncio.timeout`, `asyncio.wait_for` and `TaskGroup`. For those, it starts a task and awaits it.
+"""
+
+import asyncio
+from collections.abc import Coroutine, Generator
+from typing import Any, Final
+
+_RETURNED: Final = object()
+
+
+class Driver:
+    """The driver of one coroutine, which handles its own errors and returns nothing."""
+
+    def __init__(self) -> None:
+        self.awaited: asyncio.Future[Any] | None = None
+        """The future that the coroutine waits for; None while it runs, and after its end."""
+        self._steps: Generator[Any, None, None] | None = None
+        self._must_cancel = False
+
+    def start(self, coroutine: Coroutine[Any, Any, None]) -> None:
+        """Run the coroutine until it first waits. Call it from a callback: a task would lend it its identity."""
+        self._steps = coroutine.__await__()
+        self._step(None)
+
+    def cancel(self) -> None:
+        """Cancel the awaited future, and raise `CancelledError` at its `await`, as `Task.cancel` does."""
+        if self.awaited is None or not self.awaited.cancel():
+            self._must_cancel = True
+
+    def _step(self, _: object) -> None:
+        steps, self._steps, self.awaited = self._steps, None, None
+        assert steps is not None
+        # `next` is `send(None)` without the cost of `StopIteration`.
+        awaited = self._throw_cancellation(steps) if self._must_cancel else next(steps, _RETURNED)
+        if awaited is not _RETURNED:
+            self._steps = steps
+            self._wait_for(awaited)
+
+    def _throw_cancellation(self, steps: Generator[Any, None, None]) -> object:
+        self._must_cancel = False
+        try:
+            return steps.throw(asyncio.CancelledError())
+        except StopIteration:
+            return _RETURNED
+
+    def _wait_for(self, future: Any) -> None:
+        if future is None:
+            # `asyncio.sleep(0)` yields None.
+            future = asyncio.get_running_loop().create_future()
+            future.set_result(None)
+        future._asyncio_future_blocking = False  # noqa: SLF001  as a task does: else no other coroutine can await it
+        future.add_done_callback(self._step)
+        self.awaited = future
+        if self._must_cancel and future.cancel():
+            self._must_cancel = False

@@ -1,0 +1,45 @@
+"""The way of a request through the policy to a handler that runs without a task."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from meteora.raft.errors import ensure
+from meteora.rpc.host import Parts, Remote
+from meteora.rpc.host.fast_path import size_of
+from meteora.server.activity.record import Rpc
+from meteora.server.requests.methods import SERVICES
+from meteora.server.requests.policy import Policy
+from meteora.server.requests.request import Request
+
+
+class FastEntry:
+    """The entry to one method, for all its requests."""
+
+    def __init__(
+        self,
+        policy: Policy,
+        rpc: Rpc,
+        parse: Callable[[bytes], Any],
+        handler: Callable[[Any, Request], Awaitable[bytes | Parts]],
+    ) -> None:
+        self._policy = policy
+        self._rpc = rpc
+        self._parse = parse
+        self._handler = handler
+
+    async def serve(
+        self, encoded: bytes, metadata: dict[bytes, bytes], timeout_seconds: float | None, remote: Remote
+    ) -> bytes | Parts:
+        """Return the handler's response, and pass the request's record to the journal. Raises `CallFailed`."""
+        request = Request(self._policy, self._rpc, metadata, timeout_seconds, remote)
+        request.size_bytes = len(encoded)
+        try:
+            response = await self._handler(self._parse(encoded), request)
+            ensure(request.is_identified, "a handler answers without asking who calls")
+        except (Exception, asyncio.CancelledError) as error:
+            request.end(error, 0)
+            SERVICES[self._rpc.service].raise_status(error, metadata)
+            raise
+        request.end(None, size_of(response))
+        return response
