@@ -29,6 +29,7 @@ ANY_NODE_ID: Final = 0
 """As `NodeConfig.node_id`: the node keeps the id of its data directory, or gets one from its cluster."""
 
 ClusterState = Literal["new", "existing"]
+PeerHostCheck = Literal["outgoing", "both"]
 TlsVersion = Literal["TLS1.2", "TLS1.3"]
 RpcServerKind = Literal["http2", "grpcio"]
 LogFormat = Literal["text", "json"]
@@ -138,6 +139,19 @@ class NodeConfig:
     )
     listen_peer_urls: tuple[str, ...] = setting(
         (), "--listen-peer-urls", kind=_URLS, meaning="The same for other nodes, in place of --address and --raft-port."
+    )
+    listen_client_http_urls: tuple[str, ...] = setting(
+        (),
+        "--listen-client-http-urls",
+        kind=_URLS,
+        meaning="URLs that serve clients by HTTP alone. With them, the other URLs and ports for clients serve gRPC "
+        "alone.",
+    )
+    no_http_api: bool = setting(
+        False,
+        "--no-http-api",
+        kind=Flag(),
+        meaning="Serve only metrics and probes by HTTP: no calls, and no pages.",
     )
     advertise_client_urls: tuple[str, ...] = setting(
         (),
@@ -334,7 +348,14 @@ class NodeConfig:
         "--peer-allowed-names",
         kind=Names("NAME[,...]"),
         meaning="Names of which each peer's certificate must have one, as its CN or in its SAN. CN=NAME and "
-        "SAN=NAME count only there.",
+        "SAN=NAME count only there. HOST=NAME asks for a certificate that is valid for that host.",
+    )
+    peer_host_check: PeerHostCheck | None = setting(
+        None,
+        "--peer-host-check",
+        kind=Choice(get_args(PeerHostCheck)),
+        meaning="As in etcd, a peer's certificate must be for its host, even with --peer-allowed-names. outgoing: "
+        "where this node connects. both: also where a peer connects, by its address.",
     )
     peer_auto_tls: bool = setting(
         False,
@@ -394,6 +415,11 @@ class NodeConfig:
         ports = (self.kv_port,) if self.etcd_port is None else (self.kv_port, self.etcd_port)
         by_ports = tuple(Url(Address(self.host, port), self.has_client_tls) for port in ports)
         return _listeners(self.listen_client_urls) or by_ports
+
+    @property
+    def http_listeners(self) -> tuple[Url, ...]:
+        """Return where this node listens for clients without gRPC; nowhere if `client_listeners` serve those too."""
+        return _listeners(self.listen_client_http_urls)
 
     @property
     def peer_listeners(self) -> tuple[Url, ...]:

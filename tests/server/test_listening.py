@@ -4,7 +4,7 @@ import http.client
 import json
 import socket
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing, suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -201,3 +201,36 @@ def test_the_port_is_closed_when_the_node_stops(
         with pytest.raises(ConnectionRefusedError):
             ask(node, "GET", "/livez")
     assert loop_thread.task_count() == 0
+
+
+# --listen-client-http-urls and --no-http-api
+
+
+def http_status(address: str, method: str, path: str) -> int | None:
+    """Return the status of a request by HTTP/1.1; None if the port doesn't answer in that protocol."""
+    with closing(http.client.HTTPConnection(address, timeout=PATIENCE_SECONDS)) as connection:
+        connection.request(method, path, '{"key": "YQ=="}', {"content-type": "application/json"})
+        with suppress(http.client.HTTPException, ConnectionError):
+            return connection.getresponse().status
+    return None
+
+
+def serves_grpc(address: str) -> bool:
+    with grpc.insecure_channel(address, CHANNEL_OPTIONS) as channel, suppress(grpc.RpcError):
+        return bool(RaftServiceStub(channel).NodeStatus(common_pb2.Null(), timeout=PATIENCE_SECONDS))
+    return False
+
+
+@pytest.mark.parametrize(("no_http_api", "status"), [(False, 200), (True, 404)])
+def test_http_and_grpc_have_urls_of_their_own(
+    tmp_path: Path, free_port: Callable[[], int], no_http_api: bool, status: int
+) -> None:
+    web = f"127.0.0.1:{free_port()}"
+    settings = {"listen_client_http_urls": (f"http://{web}",), "no_http_api": no_http_api}
+    with served_cluster(tmp_path, free_port, 1, **settings) as cluster:
+        own = cluster.leader.config.kv_address
+        assert (serves_grpc(own), serves_grpc(web)) == (True, False)
+        assert [http_status(web, "GET", path) for path in ("/livez", "/metrics")] == [200, 200]
+        for method, path in (("POST", "/v3/kv/put"), ("POST", "/meteora.kv.KvService/Put"), ("GET", "/status.json")):
+            assert http_status(web, method, path) == status
+            assert http_status(own, method, path) not in {200, 404}

@@ -100,14 +100,15 @@ def _with_urls(config: NodeConfig) -> NodeConfig:
         raise ConfigurationError("--etcd-port has no effect with --listen-client-urls: add a URL with that port")
     clients = _urls("--listen-client-urls", config.listen_client_urls, min_port=0)
     metrics = _urls("--listen-metrics-urls", config.listen_metrics_urls, min_port=0)
+    http = _urls("--listen-client-http-urls", config.listen_client_http_urls, min_port=0)
     peers = _urls("--listen-peer-urls", config.listen_peer_urls, min_port=0)
-    _check_schemes([*clients, *metrics], "--", has_tls=config.has_client_tls, is_all=bool(clients))
+    _check_schemes([*clients, *http, *metrics], "--", has_tls=config.has_client_tls, is_all=bool(clients))
     _check_schemes(
         [*peers, *_urls("--advertise-peer-url", peer)], "--peer-", has_tls=config.has_peer_tls, is_all=bool(peers)
     )
     if (clients and not config.client_urls[0].address.port) or (peers and not config.peer_url.address.port):
         raise ConfigurationError("port 0 can't be advertised: give --advertise-client-urls, or --advertise-peer-url")
-    addresses = [url.address for url in (*clients, *metrics, *peers) if url.address.port]
+    addresses = [url.address for url in (*clients, *http, *metrics, *peers) if url.address.port]
     if twice := [address for address in addresses if addresses.count(address) > 1]:
         raise ConfigurationError(f"two URLs to listen on have {twice[0]}: each needs an address of its own")
     return config
@@ -246,6 +247,7 @@ def _with_peer_tls(config: NodeConfig) -> NodeConfig:
         "--peer-trusted-ca-file": ca is not None,
         "--peer-client-cert-auth": config.peer_client_cert_auth,
         "--peer-allowed-names": bool(config.peer_allowed_names),
+        "--peer-host-check": config.peer_host_check is not None,
     }
     for option, is_wanted in wants.items():
         if is_wanted and cert is None:

@@ -21,7 +21,7 @@ package processes frames as they arrive, which serves several times as many requ
 from meteora.http2.bounds import Bounds
 from meteora.http2.client import ClientConnection, ClientStream, connect
 from meteora.http2.endpoint import Endpoint
-from meteora.http2.endpoint_state import OtherConnection
+from meteora.http2.endpoint_state import OtherConnection, Protocols
 from meteora.http2.headers import Header, Headers, encode_headers
 from meteora.http2.server_stream import Route, ServerStream
 from meteora.http2.stream import StreamEnded, StreamReset
@@ -34,6 +34,7 @@ __all__ = [
     "Header",
     "Headers",
     "OtherConnection",
+    "Protocols",
     "Route",
     "ServerStream",
     "StreamEnded",

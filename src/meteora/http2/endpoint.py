@@ -2,13 +2,13 @@
 
 import asyncio
 import socket
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from typing import Final
 
 from meteora.http2 import frames
 from meteora.http2.bounds import Bounds
-from meteora.http2.endpoint_state import EndpointState
+from meteora.http2.endpoint_state import EndpointState, Protocols
 from meteora.http2.frames import PREFACE, ErrorCode
 from meteora.http2.headers import Headers
 from meteora.http2.server import ServerConnection
@@ -44,26 +44,32 @@ class Endpoint(EndpointState[ServerConnection]):
         self._servers: list[asyncio.Server] = []
         self._sweeper: asyncio.TimerHandle | None = None
 
-    async def start(self, *listeners: socket.socket, backlog: int = 100, plain: Collection[socket.socket] = ()) -> None:
+    async def start(
+        self,
+        *listeners: socket.socket,
+        backlog: int = 100,
+        plain: Collection[socket.socket] = (),
+        protocols: Mapping[socket.socket, Protocols] | None = None,
+    ) -> None:
         """Accept connections on listening sockets, which `stop` closes; up to `backlog` wait on each of them.
 
-        Those that are also in `plain` speak no TLS.
+        Those that are also in `plain` speak no TLS. Those in `protocols` serve these, and not the endpoint's.
         """
         loop = asyncio.get_running_loop()
         for listener in listeners:
-            accept = partial(self._accept, None if listener in plain else self._tls)
+            accept = partial(self._accept, None if listener in plain else self._tls, (protocols or {}).get(listener))
             self._servers.append(await loop.create_server(accept, sock=listener, backlog=backlog))
         self._sweeper = loop.call_later(SWEEP_SECONDS, self._sweep, loop)
 
-    def _accept(self, tls: IncomingTls | None) -> asyncio.Protocol:
+    def _accept(self, tls: IncomingTls | None, protocols: Protocols | None) -> asyncio.Protocol:
         reason = f"more than {self.bounds.max_connections} at a time"
         if not self._takes_connection(reason):
             self.refused_connections += 1
             self.told.warning("connections are refused", "connections", reason=reason)
             return _TurnedAway()
         if tls is None:
-            return ServerConnection(self)
-        return tls.new_layer(lambda: ServerConnection(self), _farewell)
+            return ServerConnection(self, protocols)
+        return tls.new_layer(lambda: ServerConnection(self, protocols), _farewell)
 
     def _takes_connection(self, reason: str) -> bool:
         """Return whether one more connection fits. If none does, an unfinished handshake is dropped for it."""

@@ -58,11 +58,20 @@ OpenOther = Callable[[asyncio.Transport, tuple[str, int] | None, PeerCertificate
 """Takes a transport, the client's host and port, and its certificate."""
 
 
-class EndpointState(Generic[ConnectionT]):
-    """The part of an endpoint that its connections use."""
+class Protocols:
+    """The service of some listeners."""
+
+    def __init__(self, route: Callable[[Headers], Route], open_other: OpenOther | None = None) -> None:
+        self.routes = KnownRoutes(route)
+        self.open_other = open_other
+        """Takes over connections whose clients speak another protocol. Without it, they are rejected."""
+
+
+class EndpointState(Protocols, Generic[ConnectionT]):
+    """The part of an endpoint that its connections use. Its protocols serve the listeners without their own."""
 
     def __init__(self, route: Callable[[Headers], Route], bounds: Bounds) -> None:
-        self.routes = KnownRoutes(route)
+        super().__init__(route)
         self.bounds = bounds
         self.held = HeldBytes(self.bounds.max_held_bytes)
         self.requests = [0, 0]
@@ -73,7 +82,5 @@ class EndpointState(Generic[ConnectionT]):
         self.refused_connections = self.refused_requests = 0
         """Connections and requests beyond the limits since the endpoint was made."""
         self.told = OnceLog(_log, again_after_seconds=TOLD_AGAIN_SECONDS)
-        self.open_other: OpenOther | None = None
-        """Takes over connections whose clients speak another protocol. Without it, they are rejected."""
         self.connections: set[ConnectionT] = set()
         self.is_stopping = False

@@ -12,7 +12,7 @@ from typing import Final, cast
 from meteora.http2 import frames
 from meteora.http2.bounds import OwnBytes
 from meteora.http2.connection import opening_frames
-from meteora.http2.endpoint_state import EndpointState, OtherConnection
+from meteora.http2.endpoint_state import EndpointState, OtherConnection, Protocols
 from meteora.http2.frames import MAX_STREAM_ID, PING, PREFACE, ConnectionFault, ErrorCode, Setting, StreamFault
 from meteora.http2.headers import Field, check_trailers
 from meteora.http2.known_headers import KnownHeaders
@@ -55,11 +55,12 @@ _NO_HTTP_2: Final = (
 class ServerConnection(Responder):
     """The connection of one client."""
 
-    def __init__(self, endpoint: "EndpointState[ServerConnection]") -> None:
+    def __init__(self, endpoint: "EndpointState[ServerConnection]", protocols: Protocols | None = None) -> None:
         own = OwnBytes(endpoint.held, self)
         super().__init__(endpoint.held, own)
         self._own_bytes = own
         self._endpoint = endpoint
+        self._protocols = endpoint if protocols is None else protocols
         self._missing_preface = PREFACE
         self._last_id = -1
         """The last stream that the client has opened."""
@@ -69,7 +70,7 @@ class ServerConnection(Responder):
         """Streams that the client has passed over, and so never opened: the latest gaps."""
         self._given_up: dict[int, None] = {}
         """The latest streams that this end has ended early, in order. More frames for them may be in transit."""
-        self._known = KnownHeaders(endpoint.routes, self._decoder)
+        self._known = KnownHeaders(self._protocols.routes, self._decoder)
         self._is_leaving = False
         """Whether the final GOAWAY was sent."""
         self.heard: asyncio.Future[None] | None = None
@@ -148,11 +149,11 @@ class ServerConnection(Responder):
         """Pass the connection, with the client's first bytes, to another protocol."""
         if self._is_closing:
             return
-        if self._endpoint.open_other is None:
+        if self._protocols.open_other is None:
             self._write(_NO_HTTP_2)
             self.close()
             return
-        self._other = self._endpoint.open_other(self._transport, self.peer, self.certificate)
+        self._other = self._protocols.open_other(self._transport, self.peer, self.certificate)
         self._other.data_received(said)
 
     # Bytes that are held for the client

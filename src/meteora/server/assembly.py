@@ -395,8 +395,9 @@ class Server:
             _log.warning("--rpc-server grpcio has no effect: the node uses its own gRPC server")
         raft_server = self._create_raft_server()
         kv_server = self.kv_server = _server_at(
-            config.client_listeners,
+            (*config.client_listeners, *config.http_listeners),
             self.tls.kv,
+            http_only=[url.address for url in config.http_listeners],
             max_message_bytes=self._kv_message_bytes,
             bounds=self._kv_bounds,
             reserved_services=_RESERVED_SERVICES,
@@ -557,9 +558,11 @@ class Server:
             node_metrics.add_to(in_the_clear)
             self._metrics_server.serve_web(in_the_clear)
         application = WebApplication(longest_body_bytes(self._kv_message_bytes), self._config.cors)
-        kv_server.serve_web(application, ROUTES)
+        kv_server.serve_web(application, ROUTES, serves_calls=not self._config.no_http_api)
         probes.add_to(application)
         node_metrics.add_to(application)
+        if self._config.no_http_api:
+            return
         peers = PeerStatuses(self._dialler, lambda: self._gate.member_authorization)
         recent = RecentWork(self.node, kv_server)
         page = StatusPage(self.node, self._cluster.cluster_id, self._transport, recent, peers)

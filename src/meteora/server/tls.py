@@ -57,10 +57,13 @@ def open_tls(config: NodeConfig, data_directory: Path) -> NodeTls:
             "whoever has the certificate of a client can be a peer, because one CA has signed both: give "
             "--peer-allowed-names, or a CA of their own to peers"
         )
+    check = config.peer_host_check
     return NodeTls(
         incoming,
-        IncomingTls(certificates, service="raft", allowed_names=names),
-        OutgoingTls(certificates, allowed_names=names) if config.peer_url.is_tls else None,
+        IncomingTls(certificates, service="raft", allowed_names=names, checks_host=check == "both"),
+        OutgoingTls(certificates, allowed_names=names, checks_host=check is not None)
+        if config.peer_url.is_tls
+        else None,
     )
 
 
@@ -92,7 +95,13 @@ def _raft_files(config: NodeConfig, data_directory: Path) -> TlsFiles | None:
 
 def _self_signed(config: NodeConfig, data_directory: Path, service: str) -> tuple[Path, Path]:
     folder = data_directory / AUTO_TLS_FOLDER
-    urls = (*config.client_listeners, *config.client_urls, *config.peer_listeners, config.peer_url)
+    urls = (
+        *config.client_listeners,
+        *config.http_listeners,
+        *config.client_urls,
+        *config.peer_listeners,
+        config.peer_url,
+    )
     hosts = {socket.gethostname(), *(url.address.host for url in urls)}
     try:
         return self_signed_files(folder, service, hosts | set(_LOCAL_HOSTS))

@@ -2,7 +2,8 @@
 
 `certificates` loads and checks the files of one port and makes contexts of them (`contexts`); `self_signed` makes
 certificates for a first try. `layer` is one connection. `incoming` and `outgoing` decide which peers this end accepts.
-`failure` says why a connection failed, and `counters` counts the failures.
+`hosts` compares a certificate with a host. `failure` says why a connection failed, and `counters` counts the
+failures.
 
 Rule: no key, and nothing that is made of a key, is ever part of a message, a log line or a `repr`.
 """

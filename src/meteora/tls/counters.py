@@ -22,7 +22,7 @@ class Refusal(StrEnum):
     UNTRUSTED_CERTIFICATE = "untrusted-certificate"
     """The certificate is not signed by the CA, or not for this purpose."""
     NAME_NOT_ALLOWED = "name-not-allowed"
-    """The certificate is signed by the CA, but none of its names is on the list."""
+    """The certificate is signed by the CA, but none of its names is on the list, or it is for another host."""
     REFUSED_BY_CLIENT = "refused-by-client"
     """The other end rejected this end's certificate, or ended the handshake."""
     TIMEOUT = "timeout"

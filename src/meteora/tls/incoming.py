@@ -27,8 +27,14 @@ _log = get_logger("tls")
 class IncomingTls:
     """The admission of connections to one port."""
 
-    def __init__(self, certificates: Certificates, *, service: str, allowed_names: Sequence[str] = ()) -> None:
-        """`service`: name of the port's service in the log. `allowed_names`: clients need one of them, if any."""
+    def __init__(
+        self, certificates: Certificates, *, service: str, allowed_names: Sequence[str] = (), checks_host: bool = False
+    ) -> None:
+        """`service`: name of the port's service in the log. `allowed_names`: clients need one of them, if any.
+
+        `checks_host`: a certificate that names hosts is accepted only from one of them.
+        """
+        self.checks_host = checks_host
         self.certificates = certificates
         self.allowed_names = tuple(allowed_names)
         self._service = service
@@ -110,17 +116,42 @@ class _Entrance:
         self._tls = tls
         self._inside = inside
         self.farewell = farewell
+        self._lookup: asyncio.Task[bool] | None = None
 
     def began(self, layer: TlsLayer) -> None:
         self._tls.began(layer)
 
-    def opened(self, layer: TlsLayer) -> asyncio.BaseProtocol:
+    def opened(self, layer: TlsLayer) -> asyncio.BaseProtocol | None:
         self._tls.ensure_allowed(layer.certificate)
+        if (
+            self._tls.checks_host
+            and layer.certificate is not None
+            and not self._is_host_known(layer, layer.certificate)
+        ):
+            return None
         self._tls.opened(layer)
         return self._inside()
+
+    def _is_host_known(self, layer: TlsLayer, certificate: PeerCertificate) -> bool:
+        """Return False while DNS is asked. Raise `TlsFailure` if the client is at no host of its certificate."""
+        hosts, address = certificate.hosts, layer.peer[0] if layer.peer else ""
+        if not (hosts.dns_names or hosts.addresses) or hosts.include(address):
+            return True
+        if hosts.dns_names and address:
+            if self._lookup is None:
+                self._lookup = asyncio.create_task(hosts.lead_to(address))
+                self._lookup.add_done_callback(lambda _: layer.ask_again())
+            if not self._lookup.done():
+                return False
+            if self._lookup.result():
+                return True
+        names = ", ".join((*hosts.dns_names, *hosts.addresses))
+        raise TlsFailure(Refusal.NAME_NOT_ALLOWED, f"this certificate comes from {address}, but is for {names}")
 
     def failed(self, layer: TlsLayer, failure: TlsFailure) -> None:
         self._tls.refused(layer.peer, failure)
 
     def gone(self, layer: TlsLayer) -> None:
+        if self._lookup is not None:
+            self._lookup.cancel()
         self._tls.gone(layer)

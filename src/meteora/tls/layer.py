@@ -52,8 +52,11 @@ class Keeper(Protocol):
     def began(self, layer: "TlsLayer") -> None:
         """Take note that a handshake begins."""
 
-    def opened(self, layer: "TlsLayer") -> asyncio.BaseProtocol:
-        """Return the protocol inside after a handshake. Raise `TlsFailure` to reject the connection."""
+    def opened(self, layer: "TlsLayer") -> asyncio.BaseProtocol | None:
+        """Return the protocol inside after a handshake. Raise `TlsFailure` to reject the connection.
+
+        None puts the decision off: the layer reads nothing more, and asks again after `ask_again`.
+        """
 
     def failed(self, layer: "TlsLayer", failure: TlsFailure) -> None:
         """Take note that the handshake failed or the connection was rejected."""
@@ -173,9 +176,22 @@ class TlsLayer(asyncio.Protocol):
             self._send(self._keeper.farewell(b"", str(failure)))
             self.fail(failure.refusal, str(failure), lingers=True)
             return
+        if inner is None:
+            self._transport.pause_reading()
+            return
         self._settle()
         self._inner = cast(asyncio.Protocol, inner)
         self._inner.connection_made(cast(asyncio.Transport, self))
+
+    def ask_again(self) -> None:
+        """Get the decision that the keeper has put off, and pass on the data that has come since the handshake."""
+        if self.is_closing():
+            return
+        self._transport.resume_reading()
+        self._open()
+        if self._inner is not None:
+            opened: list[bytes] = []
+            self._pass_on(self._inner, opened, is_end=self._decrypt(opened))
 
     def fail(self, refusal: Refusal, reason: str, *, lingers: bool = False) -> None:
         """End the handshake. With `lingers`, the other end has a moment to read the messages that were sent before."""

@@ -2,7 +2,7 @@
 
 The CA must have signed the peer's certificate. With a list of allowed names, the certificate must bear one of them, and
 the peer's address does not matter, because addresses change. Without a list, it must bear the name or the address that
-was dialled.
+was dialled. `checks_host` asks for both, as etcd does.
 """
 
 import asyncio
@@ -22,7 +22,10 @@ _THIS_HOST: Final = "localhost"
 class OutgoingTls:
     """Connects to peers, and shows them this node's certificate."""
 
-    def __init__(self, certificates: Certificates, *, allowed_names: Sequence[str] = ()) -> None:
+    def __init__(
+        self, certificates: Certificates, *, allowed_names: Sequence[str] = (), checks_host: bool = False
+    ) -> None:
+        self._checks_host = checks_host
         self._certificates = certificates
         self.allowed_names = tuple(allowed_names)
 
@@ -31,13 +34,17 @@ class OutgoingTls:
 
         The future is done when the connection is open, and raises `TlsFailure` if the connection fails before.
         """
-        dialling = _Dialling(self, inside)
         name = _THIS_HOST if is_wildcard(host) else host
+        dialling = _Dialling(self, inside, name)
         return TlsLayer(self._certificates.current.client, dialling, name), dialling.done
 
-    def ensure_allowed(self, layer: TlsLayer) -> None:
-        """Raise `TlsFailure` unless the peer's certificate bears an allowed name."""
+    def ensure_allowed(self, layer: TlsLayer, host: str) -> None:
+        """Raise `TlsFailure` unless the certificate of the peer at `host` bears an allowed name."""
         certificate = layer.certificate
+        if self._checks_host and certificate is not None and not certificate.hosts.include(host):
+            raise TlsFailure(
+                Refusal.NAME_NOT_ALLOWED, f"its certificate is not valid for {host!r}: put that into its subjectAltName"
+            )
         if self.allowed_names and (certificate is None or not certificate.bears_one_of(self.allowed_names)):
             names = ", ".join(certificate.names) if certificate else "none"
             raise TlsFailure(
@@ -50,8 +57,9 @@ class _Dialling:
 
     is_server = False
 
-    def __init__(self, tls: OutgoingTls, inside: Inside) -> None:
+    def __init__(self, tls: OutgoingTls, inside: Inside, host: str) -> None:
         self._tls = tls
+        self._host = host
         self._inside = inside
         self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
@@ -59,7 +67,7 @@ class _Dialling:
         """Do nothing."""
 
     def opened(self, layer: TlsLayer) -> asyncio.BaseProtocol:
-        self._tls.ensure_allowed(layer)
+        self._tls.ensure_allowed(layer, self._host)
         if not self.done.done():
             self.done.set_result(None)
         return self._inside()

@@ -8,6 +8,7 @@ from typing import NamedTuple, cast
 
 from meteora.tls.counters import Refusal
 from meteora.tls.failure import TlsFailure
+from meteora.tls.hosts import Hosts
 
 _Names = Iterable[tuple[str, str]]
 
@@ -19,6 +20,8 @@ class PeerCertificate(NamedTuple):
     """The CN of the subject, the last of several as in Go; None if it has none."""
     alternative_names: tuple[str, ...]
     """The names and addresses in its subjectAltName."""
+    hosts: Hosts = Hosts()
+    """Those of them that name hosts."""
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -29,12 +32,16 @@ class PeerCertificate(NamedTuple):
         """Return whether the certificate has one of these names. Upper and lower case are the same.
 
         A wildcard in a certificate is a name like any other here: the list must have it as it stands. `CN=name`
-        matches only the common name, exactly, and `SAN=name` only an alternative name.
+        matches only the common name, exactly, and `SAN=name` only an alternative name. `HOST=name` matches a
+        certificate that is valid for that host, also by a wildcard.
         """
         common = f"CN={self.common_name}" if self.common_name else None
-        others = {name.lower() for name in self.names if not name.lower().startswith(("cn=", "san="))}
+        others = {name.lower() for name in self.names if not name.lower().startswith(("cn=", "san=", "host="))}
         others |= {f"san={name.lower()}" for name in self.alternative_names}
-        return any(name == common or name.lower() in others for name in names)
+        return any(
+            self.hosts.include(name[5:]) if name.startswith("HOST=") else name == common or name.lower() in others
+            for name in names
+        )
 
 
 def peer_certificate(connection: ssl.SSLObject) -> PeerCertificate | None:
@@ -59,6 +66,10 @@ def peer_certificate(connection: ssl.SSLObject) -> PeerCertificate | None:
     return PeerCertificate(
         common_names[-1] if common_names else None,
         tuple(_usual(value) if kind == "IP Address" else value for kind, value in names),
+        Hosts(
+            tuple(value for kind, value in names if kind == "DNS"),
+            tuple(value.strip() for kind, value in names if kind == "IP Address"),
+        ),
     )
 
 

@@ -80,7 +80,11 @@ def test_without_flags_a_node_has_etcds_defaults() -> None:
         ("--name --help", "name", "--help"),
         ("--data-dir= --wal-dir ''", "data_directory", Path("default.etcd")),
         ("--listen-client-urls http://a:1 --advertise-client-urls http://b:2/", "kv_address", "b:2"),
-        ("--listen-client-http-urls http://a:1", "listen_client_urls", ("http://localhost:2379", "http://a:1")),
+        ("--listen-client-http-urls http://a:1", "listen_client_http_urls", ("http://a:1",)),
+        ("--enable-grpc-gateway=false", "no_http_api", True),
+        ("--enable-grpc-gateway", "no_http_api", False),
+        (PEERS, "peer_host_check", "both"),
+        (f"{PEERS} --experimental-peer-skip-client-san-verification", "peer_host_check", "outgoing"),
         ("--listen-peer-urls http://localhost:0", "raft_address", "localhost:2380"),
         ("--name b --initial-cluster b=http://b:1,a=http://[::1]:1", "initial_cluster", ("[::1]:1", "b:1")),
         ("--name b --initial-cluster b=http://y:1,b=http://x:1,=http://a:1", "peers_to_ask", ("a:1",)),
@@ -100,7 +104,7 @@ def test_without_flags_a_node_has_etcds_defaults() -> None:
         (f"{CLIENTS} --client-cert-auth", "cert_users", True),
         (f"{CLIENTS} --client-cert-auth=false", "cert_users", False),
         (f"{CLIENTS} --auto-tls", "auto_tls", False),
-        (f"{CLIENTS} --client-cert-allowed-hostname x", "client_allowed_names", ("SAN=x",)),
+        (f"{CLIENTS} --client-cert-allowed-hostname x", "client_allowed_names", ("HOST=x",)),
         (f"{PEERS} --peer-cert-allowed-cn x,y", "peer_allowed_names", ("CN=x", "CN=y")),
     ],
 )
@@ -119,6 +123,12 @@ def test_flag_is_translated(line: str, attribute: str, value: Any) -> None:
         ("--wal-dir /x", "--wal-dir is not supported"),
         ("--peer-crl-file x", "checks no revocation lists"),
         ("--auth-token jwt,priv-key=k", "tokens are no JWTs"),
+        ("--auth-token=", "turns logins off"),
+        ("--bcrypt-cost 11", "argon2id"),
+        ("--experimental-auto-tls", "no flag --experimental-auto-tls"),
+        (f"{PEERS} --peer-cert-allowed-cn ,", "empty names literally"),
+        (f"{CLIENTS} --client-cert-allowed-hostname 'a, b'", "spaces around a name"),
+        ("--listen-client-http-urls http://localhost:2379", "each needs an address of its own"),
         ("--max-txn-ops 129", "at most 128 operations"),
         ("--force-new-cluster", "meteora recover"),
         ("--listen-client-urls unix://a:0", "--listen-client-urls 'unix://a:0' is not a node's URL"),
@@ -221,6 +231,21 @@ def test_file_replaces_flags_and_variables(file: Path, monkeypatch: pytest.Monke
         ("name: {a: b}", "name has settings of its own"),
         ('data-dir: "\\0"', "contains a NUL"),
         ("client-cert-auth: true", "it belongs in client-transport-security"),
+        ("auto-tls: true\nclient-transport-security: {auto-tls: false}", "auto-tls has no effect there"),
+        ("allowed-cn: [a]", "it belongs in client-transport-security or peer-"),
+        ("client-transport-security: {tls-min-version: TLS1.3}", "it belongs in the top level"),
+        ("peer-transport-security: {peer-cert-allowed-cn: a}", "peer-transport-security, as allowed-cn"),
+        ("client-transport-security: {crl-file: x}", "no revocation lists"),
+        ("peer-transport-security: {client-cert-file: x}", "one certificate"),
+        ("peer-transport-security: {allowed-cn: ['Acme,Inc']}", "one with a comma"),
+        ("peer-transport-security: {allowed-cn: ['']}", "an empty name"),
+        ("client-transport-security: {auto-tls: no, Auto-TLS: yes}", "twice"),
+        ("discovery-config: {token: a, Client: {endpoints: [b]}}", "no discovery"),
+        ("ClientTLSInfo: {CRLFile: x}", "ClientTLSInfo is not supported"),
+        ("peertlsinfo: {AllowedCN: x}", "here peer-transport-security"),
+        ("HostWhitelist: {a: {}}", "here host-whitelist"),
+        ("ListenClientUrls: [{Scheme: https, Host: 'a:1'}]", "here listen-client-urls"),
+        ("auth-token: ''", "turns logins off"),
         ("election-timeout: soon", "expected a whole number"),
     ],
     ids=lambda text: text[:20],
@@ -231,6 +256,22 @@ def test_wrong_file_is_named_with_the_cause(run: Run, file: Path, text: str, cau
     assert status == 2
     assert str(file) in err
     assert cause in err
+
+
+def test_file_with_gos_zero_values_asks_for_nothing(file: Path) -> None:
+    file.write_text(
+        "ClientTLSInfo: {CRLFile: '', CipherSuites: null, MinVersion: 0}\nPeerAutoTLS: false\n"
+        "HostWhitelist: {'*': {}}\nclient-transport-security: {skip-client-san-verification: true}\n"
+        "discovery-config: {token: '', client: {endpoints: null, secure: {insecure-transport: true}}}\nauth-token:"
+    )
+    assert (settings(f"--config-file {file}"), warnings(f"--config-file {file}")) == (settings(), [])
+
+
+def test_variable_counts_only_as_etcd_spells_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    names = ("ETCD_EXPERIMENTAL_LISTEN_CLIENT_URLS", "ETCD_LISTEN-CLIENT-URLS")
+    for name in names:
+        monkeypatch.setenv(name, "http://0.0.0.0:1")
+    assert warnings() == [f"etcd has no such variables: {', '.join(names)}"]
 
 
 def test_version_is_etcds_and_names_meteora(run: Run) -> None:

@@ -27,9 +27,11 @@ class Server:
 
 
 @asynccontextmanager
-async def serving(files: TlsFiles, *allowed_names: str, bounds: Bounds | None = None) -> AsyncIterator[Server]:
+async def serving(
+    files: TlsFiles, *allowed_names: str, bounds: Bounds | None = None, checks_host: bool = False
+) -> AsyncIterator[Server]:
     listener = socket.create_server((HOST, 0))
-    tls = IncomingTls(Certificates(files), service="test", allowed_names=allowed_names)
+    tls = IncomingTls(Certificates(files), service="test", allowed_names=allowed_names, checks_host=checks_host)
     application = Application()
     endpoint = Endpoint(application.route, tls, bounds)
     await endpoint.start(listener)

@@ -35,3 +35,7 @@ def test_each_name_is_told_once_the_common_name_first() -> None:
 
 def test_without_a_common_name_there_are_the_others() -> None:
     assert PeerCertificate(None, ("a",)).names == ("a",)
+
+
+def test_name_that_looks_like_a_rule_matches_nothing() -> None:
+    assert not PeerCertificate("host=a", ("HOST=a",)).bears_one_of(("HOST=a", "host=a"))

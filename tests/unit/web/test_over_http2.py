@@ -63,7 +63,7 @@ class Served:
 async def serving() -> AsyncIterator[tuple[Served, str]]:
     served = Served()
     server = RpcServer("127.0.0.1", 0, max_message_bytes=1000)
-    assert server.serve_web(served.application)
+    server.serve_web(served.application)
     try:
         await server.start()
         yield served, f"127.0.0.1:{server.port}"

@@ -40,7 +40,7 @@ def _flags(title: str, flags: Iterable[str]) -> str:
 def etcd(context: click.Context, flags: tuple[str, ...]) -> int:
     """Run a node of Meteora by etcd's flags.
 
-    The flags, the ETCD_ variables and the YAML file of --config-file are those of etcd 3.5 and 3.6, with their
+    The flags, the ETCD_ variables and the YAML file of --config-file are those of etcd 3.5 to 3.7, with their
     defaults. METEORA_ variables set what these leave open. A link named etcd to the program meteora runs this command.
     """
     arguments = parse_arguments(flags)

@@ -1,8 +1,10 @@
-"""All flags of etcd 3.5 and 3.6, by what a node does with them. Each can also have the prefix `experimental-`.
+"""All flags of etcd 3.5 to 3.7, by what a node does with them.
 
-Rule: a flag about security or durability is ignored only if a node is at least as safe without it.
+Rule: a flag about security means the same as in etcd, or stops the start. Such a flag, or one about durability, is
+ignored only if a node is at least as safe without it.
 """
 
+import re
 from typing import Final, NamedTuple
 
 CONFIG_FILE: Final = "config-file"
@@ -26,6 +28,8 @@ AS_GIVEN: Final = {
     **{
         flag: flag
         for flag in (
+            "listen-client-urls",
+            "listen-client-http-urls",
             "listen-peer-urls",
             "listen-metrics-urls",
             "advertise-client-urls",
@@ -42,8 +46,8 @@ AS_GIVEN: Final = {
 """Flags whose values a node takes as they are, with the keys of its settings."""
 
 CONVERTED: Final = {
-    "listen-client-urls": "listen-client-urls",
-    "listen-client-http-urls": "listen-client-urls",
+    "enable-grpc-gateway": "no-http-api",
+    "peer-skip-client-san-verification": "peer-host-check",
     "initial-advertise-peer-urls": "advertise-peer-url",
     "initial-cluster": "initial-cluster",
     "heartbeat-interval": "heartbeat-seconds",
@@ -85,6 +89,7 @@ REFUSED: Final = {
     "wal-dir": Refusal("the log is in the data directory: put --data-dir on the disk that is meant for the log"),
     "force-new-cluster": Refusal("run `meteora recover --force-new-cluster -d DIRECTORY` once instead", "false"),
     "auth-token": Refusal("tokens are no JWTs: leave the flag out, and set their time by --auth-token-ttl", "simple"),
+    "bcrypt-cost": Refusal("passwords are hashed by argon2id, about as hard as cost 10: leave the flag out", r"\d|10"),
     "host-whitelist": Refusal("a node checks no Host header; it refuses all web pages but those of --cors", r"\*"),
     "max-txn-ops": Refusal("a transaction has at most 128 operations", r"\d\d?|1[01]\d|12[0-8]"),
     "proxy": Refusal("there is no proxy mode: give clients the addresses of the members", "off|false"),
@@ -96,7 +101,6 @@ _IGNORED_SWITCHES: Final = (
     "discovery-insecure-skip-tls-verify",
     "discovery-insecure-transport",
     "enable-distributed-tracing",
-    "enable-grpc-gateway",
     "enable-lease-checkpoint",
     "enable-lease-checkpoint-persist",
     "enable-log-rotation",
@@ -105,7 +109,6 @@ _IGNORED_SWITCHES: Final = (
     "initial-corrupt-check",
     "initial-election-tick-advance",
     "memory-mlock",
-    "peer-skip-client-san-verification",
     "pre-vote",
     "socket-reuse-address",
     "socket-reuse-port",
@@ -123,7 +126,6 @@ IGNORED: Final = (
     *(f"distributed-tracing-{part}" for part in ("address", "instance-id", "sampling-rate", "service-name")),
     *(f"grpc-keepalive-{part}" for part in ("interval", "min-time", "timeout")),
     *(f"proxy-{part}-timeout" for part in ("dial", "read", "write")),
-    "bcrypt-cost",  # New passwords are hashed by argon2id.
     "bootstrap-defrag-threshold-megabytes",
     "client-cert-file",  # With these two, etcd's gateway calls its own gRPC server.
     "client-key-file",
@@ -149,7 +151,7 @@ IGNORED: Final = (
     "proxy-refresh-interval",
     "raft-read-timeout",
     "raft-write-timeout",
-    "self-signed-cert-validity",  # A node renews the certificates that it makes.
+    "self-signed-cert-validity",  # Those of a node last a year, etcd's least, and are renewed.
     "snapshot-count",
     "v2-deprecation",
     "warning-apply-duration",
@@ -157,14 +159,28 @@ IGNORED: Final = (
 )
 
 SWITCHES: Final = frozenset(
-    {*_IGNORED_SWITCHES, "auto-tls", "client-cert-auth", "peer-auto-tls", "peer-client-cert-auth", "force-new-cluster"}
+    {
+        *_IGNORED_SWITCHES,
+        *("auto-tls", "client-cert-auth", "peer-auto-tls", "peer-client-cert-auth"),
+        *("enable-grpc-gateway", "force-new-cluster", "peer-skip-client-san-verification"),
+    }
 )
 """Flags that are true without a value, and take one only after `=`."""
 
 FLAGS: Final = frozenset({CONFIG_FILE, *AS_GIVEN, *CONVERTED, *REFUSED, *IGNORED})
 
 
+def flag_named(name: str) -> str | None:
+    """Return the flag of a name, with or without `experimental-`; None if it is none.
+
+    etcd has never had that prefix on a flag that names certificates or listeners, and so ignores such a variable.
+    """
+    flag = name.removeprefix("experimental-")
+    is_stable = flag in (*CLIENT_TLS, *PEER_TLS) or flag.startswith("listen-")
+    return flag if flag in FLAGS and (flag == name or not is_stable) else None
+
+
 def flag_of_variable(variable: str) -> str | None:
     """Return the flag that a variable such as ETCD_DATA_DIR sets; None if it sets none."""
-    flag = variable.removeprefix("ETCD_").lower().replace("_", "-").removeprefix("experimental-")
-    return flag if variable.startswith("ETCD_") and variable.isupper() and flag in FLAGS else None
+    is_variable = re.fullmatch(r"ETCD_[A-Z0-9_]+", variable)
+    return flag_named(variable.removeprefix("ETCD_").lower().replace("_", "-")) if is_variable else None

@@ -3,12 +3,13 @@
 As in etcd, a file replaces the other two, and a flag must not be set by both of those. An empty value counts as none.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from meteora.cli.config_file import MAX_FILE_BYTES, nearest
-from meteora.cli.etcd.flags import CLIENT_TLS, CONFIG_FILE, FLAGS, PEER_TLS, SWITCHES, flag_of_variable
+from meteora.cli.etcd.file_keys import Entry, entries
+from meteora.cli.etcd.flags import CONFIG_FILE, FLAGS, SWITCHES, flag_named, flag_of_variable
 from meteora.errors import ConfigurationError
 from meteora.text_files import read_text, without_traces_of_files
 
@@ -17,23 +18,6 @@ VERSION: Final = "version"
 
 _TRUTHS: Final = {"true": "true", "t": "true", "1": "true", "false": "false", "f": "false", "0": "false"}
 """Go's words for booleans."""
-
-_SECTIONS: Final = {
-    "client-transport-security": "",
-    "peer-transport-security": "peer-",
-    "socket-options": "socket-",
-    "discovery-config": "",
-}
-"""The sections of a file, with the prefix that makes a flag of each key."""
-
-_OTHER_KEYS: Final = {
-    "allowed-cn": "client-cert-allowed-cn",
-    "allowed-hostname": "client-cert-allowed-hostname",
-    "peer-allowed-cn": "peer-cert-allowed-cn",
-    "peer-allowed-hostname": "peer-cert-allowed-hostname",
-    "snapshot-catch-up-entries": "snapshot-catchup-entries",
-}
-"""Keys of a file that differ from their flags."""
 
 
 class Given(NamedTuple):
@@ -55,11 +39,11 @@ def parse_arguments(arguments: Sequence[str]) -> dict[str, str]:
                 f"{word!r} is not a flag: a switch takes its value after =, and there is no gateway or grpc-proxy"
             )
         name, has_value, value = word.removeprefix("-").removeprefix("-").partition("=")
-        flag = name.removeprefix("experimental-")
-        if flag in {"h", HELP, VERSION}:
-            return {VERSION if flag == VERSION else HELP: "true"}
-        if flag not in FLAGS:
-            raise ConfigurationError(f"etcd has no flag --{name}{nearest(flag, set(FLAGS))}")
+        if name in {"h", HELP, VERSION}:
+            return {VERSION if name == VERSION else HELP: "true"}
+        if (flag := flag_named(name)) is None:
+            proposal = nearest(name.removeprefix("experimental-"), set(FLAGS))
+            raise ConfigurationError(f"etcd has no flag --{name}{proposal}")
         found = value if has_value else "true" if flag in SWITCHES else next(words, None)
         if found is None:
             raise ConfigurationError(f"--{name} needs a value")
@@ -78,7 +62,7 @@ def gather(arguments: Mapping[str, str], environment: Mapping[str, str]) -> Give
         replaced = [name for name in others if name not in {"--config-file", "ETCD_CONFIG_FILE"}]
         values, warnings, file = _read_file(Path(path))
         return Given(values, [*warnings, *unknown, *_listed(f"ignored, because {path} replaces them", replaced)], file)
-    values = {flag: value for flag, value in arguments.items() if value}
+    values = _set(arguments)
     for name, flag in flags.items():
         if flag in arguments:
             raise ConfigurationError(f"{name} and --{flag} are both set: etcd takes only one of them")
@@ -98,36 +82,39 @@ def _checked(flag: str, value: str, name: str) -> str:
     return _TRUTHS[value.lower()]
 
 
+def _set(values: Mapping[str, str]) -> dict[str, str]:
+    """Return the flags that are not empty. Raise `ConfigurationError` for one to which etcd gives a meaning then."""
+    if values.get("auth-token") == "":
+        raise ConfigurationError("an empty --auth-token, which turns logins off, is not supported: leave the flag out")
+    return {flag: value for flag, value in values.items() if value}
+
+
 def _read_file(path: Path) -> Given:
-    values: dict[str, str] = {}
-    misplaced, unknown = [], []
-    for section, key, value in _entries(path):
-        name = _SECTIONS.get(section, "") + key.lower().removeprefix("experimental-")
-        flag, place = _OTHER_KEYS.get(name, name), f"{path}: {section and section + '.'}{key}"
-        if flag not in FLAGS:
-            unknown.append(key)
-        elif not section and flag in (*CLIENT_TLS, *PEER_TLS):
-            misplaced += [flag] if value else []
-        elif flag == "watch-progress-notify-interval" and type(value) is int:
-            values[flag] = f"{value}ns"  # Go's durations in a file.
-        elif text := _text(value, place):
-            values[flag] = _checked(flag, text, place)
-    # etcd ignores these without a word, and the node would be less secure than its file says.
-    if lost := [flag for flag in misplaced if flag not in values]:
-        section = "peer" if lost[0] in PEER_TLS else "client"
-        raise ConfigurationError(
-            f"{path}: {lost[0]} has no effect at the top: it belongs in {section}-transport-security"
-        )
+    document = _load(path)
+    try:
+        found = list(entries(document))
+        values = _values(found)
+    except ConfigurationError as error:
+        raise ConfigurationError(f"{path}: {error}") from None
+    unknown = [entry.name for entry in found if entry.flag is None and not entry.place]
     return Given(values, _listed(f"{path} has keys that etcd does not know", unknown), path)
 
 
-def _entries(path: Path) -> Iterator[tuple[str, str, object]]:
-    """Yield the section, key and value of each setting in a file; the section is empty at the top."""
-    for key, value in _mapping(_load(path), str(path)).items():
-        if key.lower() in _SECTIONS:
-            yield from ((key.lower(), *entry) for entry in _mapping(value, f"{path}: {key}").items())
-        else:
-            yield "", key, value
+def _values(found: Sequence[Entry]) -> dict[str, str]:
+    values: dict[str, str] = {}
+    for name, value, flag, place in found:
+        if flag is None or place or value is None:
+            continue
+        is_duration = flag == "watch-progress-notify-interval" and type(value) is int
+        text = f"{value}ns" if is_duration else _text(value, name, is_exact="-allowed-" in flag)
+        text = text and _checked(flag, text, name)
+        if values.setdefault(flag, text) != text:
+            raise ConfigurationError(f"{name} is there twice, in different spellings: keep one")
+    for name, value, flag, place in found:
+        # etcd ignores such a key without a word, and the node would be less secure than its file says.
+        if place and value and values.get(flag or "", "") in {"", "false"}:
+            raise ConfigurationError(f"{name} has no effect there: it belongs in {place}")
+    return _set(values)
 
 
 def _load(path: Path) -> object:
@@ -143,14 +130,8 @@ def _load(path: Path) -> object:
         raise ConfigurationError(f"{path} is not YAML: {error}") from None
 
 
-def _mapping(value: object, place: str) -> dict[str, object]:
-    if value is not None and not isinstance(value, dict):
-        raise ConfigurationError(f"{place} has no settings: expected lines such as `name: value`")
-    return {str(key): each for key, each in (value or {}).items()}
-
-
-def _text(value: object, place: str) -> str:
-    """Return a value of a file as a flag would have it."""
+def _text(value: object, place: str, *, is_exact: bool = False) -> str:
+    """Return a value of a file as a flag would have it. With `is_exact`, each name of a list must stay as it is."""
     match value:
         case None:
             return ""
@@ -159,9 +140,12 @@ def _text(value: object, place: str) -> str:
         case float() if value.is_integer():
             return str(int(value))  # Templates write large numbers with an exponent.
         case list() if not any(isinstance(each, list) for each in value):
-            return ",".join(_text(each, place) for each in value)
+            items = [_text(each, place, is_exact=is_exact) for each in value]
+            if is_exact and any(not item or "," in item for item in items):
+                raise ConfigurationError(f"{place} has an empty name, or one with a comma, which a node can't match")
+            return ",".join(items)
         case list() | dict():
             raise ConfigurationError(f"{place} has settings of its own: expected a value, or a list of values")
     if "\0" in str(value):
         raise ConfigurationError(f"{place} contains a NUL, which no name, address or path may")
-    return str(value).strip()
+    return str(value) if is_exact else str(value).strip()

@@ -94,8 +94,6 @@ def _members(flags: Flags) -> dict[str, list[Url]]:
 
 
 def _addresses(flags: Flags, peer_urls: list[Url]) -> _Settings:
-    if clients := [*_items(flags, "listen-client-urls"), *_items(flags, "listen-client-http-urls")]:
-        yield "listen-client-urls", ",".join(clients if "listen-client-urls" in flags else [_CLIENT_URL, *clients])
     if peer_urls:
         yield "advertise-peer-url", peer_urls[0]
     members = _members(flags)
@@ -122,9 +120,13 @@ def _unused_tls(flags: Flags, peer_urls: list[Url]) -> dict[str, str]:
 def _access(flags: Flags) -> _Settings:
     if flags.get("client-cert-auth") == "true":
         yield "cert-users", "true"
+    if flags.get("enable-grpc-gateway") == "false":
+        yield "no-http-api", "true"
+    if "peer-cert-file" in flags:
+        yield "peer-host-check", "outgoing" if flags.get("peer-skip-client-san-verification") == "true" else "both"
     for side in ("client", "peer"):
-        names = [f"CN={name}" for name in _items(flags, f"{side}-cert-allowed-cn")]
-        hosts = [f"SAN={name}" for name in _items(flags, f"{side}-cert-allowed-hostname")]
+        names = [f"CN={name}" for name in _names(flags, f"{side}-cert-allowed-cn")]
+        hosts = [f"HOST={name}" for name in _names(flags, f"{side}-cert-allowed-hostname")]
         if names and hosts:
             raise ConfigurationError(f"--{side}-cert-allowed-cn and --{side}-cert-allowed-hostname exclude each other")
         if names or hosts:
@@ -161,6 +163,15 @@ def _logs(flags: Flags) -> _Settings:
 
 def _items(flags: Flags, flag: str) -> list[str]:
     return [item.strip() for item in flags.get(flag, "").split(",") if item.strip()]
+
+
+def _names(flags: Flags, flag: str) -> list[str]:
+    names = flags[flag].split(",") if flag in flags else []
+    if any(not name or name != name.strip() for name in names):
+        raise ConfigurationError(
+            f"--{flag} is {flags[flag]!r}: etcd takes spaces around a name and empty names literally, so remove them"
+        )
+    return names
 
 
 def _urls(flags: Flags, flag: str) -> list[Url]:

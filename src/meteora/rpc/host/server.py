@@ -11,7 +11,7 @@ import grpc
 
 from meteora.addresses import Address, Url
 from meteora.http1 import Http1Gateway
-from meteora.http2 import Bounds, Endpoint
+from meteora.http2 import Bounds, Endpoint, Protocols
 from meteora.observability.histogram import CallCounts
 from meteora.rpc.host import listener
 from meteora.rpc.host.application import Application
@@ -54,8 +54,11 @@ class RpcServer:
         reserved_services: Collection[str] = (),
         refusal_metadata: Sequence[tuple[str, str]] = (),
         more: Sequence[Url] = (),
+        http_only: Collection[Address] = (),
     ) -> None:
         """Clients can also connect to the URLs in `more`. Those without TLS are exempt from `tls`.
+
+        If there are addresses in `http_only`, those serve the web application alone, and all others gRPC alone.
 
         Beyond `bounds`, the server rejects all requests with `refusal_metadata`, except a few for `reserved_services`.
         """
@@ -63,13 +66,15 @@ class RpcServer:
         """If it was 0, the real one after `bind`."""
         self._host = host
         self._more = more
+        self._http_only = http_only
         self._bound: dict[socket.socket, Url] = {}
         self._application = Application(
             max_message_bytes, reserved_services=reserved_services, refusal_metadata=refusal_metadata
         )
         self._endpoint = Endpoint(self._application.route, tls, bounds)
         self._web: WebApplication | None = None
-        self._routes: Mapping[str, str] = {}
+        self._routes: Mapping[str, str] | None = None
+        self._web_protocols: Protocols | None = None
         self._http1: Http1Gateway | None = None
         self._thread = ThreadPoolExecutor(1, "json")
         self._is_started = False
@@ -85,16 +90,21 @@ class RpcServer:
         """Give registered methods a fast path, before `start`."""
         self._application.add_fast_methods(service_name, methods)
 
-    def serve_web(self, application: WebApplication, routes: Mapping[str, str] | None = None) -> None:
+    def serve_web(
+        self, application: WebApplication, routes: Mapping[str, str] | None = None, *, serves_calls: bool = True
+    ) -> None:
         """Serve a web application beside gRPC, by HTTP/1.1 and HTTP/2. Call it before `start`.
 
         `routes`: paths at which methods are served as by grpc-gateway, with the paths of these methods.
+        Without `serves_calls`, HTTP reaches no method at any path.
         """
         self._web = application
-        self._routes = routes or {}
-        self._application.route_other = Http2Gateway(application).route
-        self._http1 = Http1Gateway(application)
-        self._endpoint.open_other = self._http1.open
+        self._routes = (routes or {}) if serves_calls else None
+        self._http1, route = Http1Gateway(application), Http2Gateway(application).route
+        if self._http_only:
+            self._web_protocols = Protocols(route, self._http1.open)
+        else:
+            self._application.route_other, self._endpoint.open_other = route, self._http1.open
 
     @property
     def call_counts(self) -> Mapping[str, CallCounts]:
@@ -138,14 +148,16 @@ class RpcServer:
         """Return when clients can connect. Raise `AddressInUse`."""
         self.bind()
         self._application.running.loop = asyncio.get_running_loop()
-        if self._web is not None:
+        if self._web is not None and self._routes is not None:
             methods, running = self._application.methods, self._application.running
             add_connect_methods(self._web, methods, running, self._thread)
             add_gateway_methods(self._web, self._routes, methods, running, self._thread)
         for bound, url in self._bound.items():
             listener.listen([bound], *url.address)
         plain = [bound for bound, url in self._bound.items() if not url.is_tls]
-        await self._endpoint.start(*self._bound, backlog=listener.BACKLOG, plain=plain)
+        web = self._web_protocols
+        apart = {bound: web for bound, url in self._bound.items() if web and url.address in self._http_only}
+        await self._endpoint.start(*self._bound, backlog=listener.BACKLOG, plain=plain, protocols=apart)
         # The endpoint closes them when it stops.
         self._bound = {}
         self._is_started = True
