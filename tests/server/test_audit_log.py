@@ -153,6 +153,33 @@ def test_refusals_name_caller_and_cause(log):
     ]
 
 
+def test_line_of_a_denied_call_is_cut(log):
+    puts = [{"request_put": {"key": b"z%d" % number + b"." * 60_000}} for number in range(20)]
+    log.anybody.refusal("Txn", success=puts)
+    log.anybody.refusal("UserDelete", name="x" * 60_000)
+    log.anybody.refusal("Put", key=b"z" * 256)
+    keys = [put(f"z{number}".ljust(256, ".")) for number in range(8)]
+    assert log.lines("keys", "request", "cut") == [
+        (keys, None, True),
+        (None, None, True),
+        ([put("z" * 256)], None, None),
+    ]
+
+
+def test_flood_of_denied_calls_displaces_no_applied_one(tmp_path, free_port):
+    denied = [{"request_put": {"key": b"%d" % number + b"\x01" * 1_000}} for number in range(8)]
+    with served_cluster(tmp_path, free_port, 1, audit_log=tmp_path / "audit") as cluster:
+        wait_until(lambda: cluster.nodes[0].node.revision, "there are revisions")
+        log = Audited(cluster.nodes[0])
+        for number in range(300):
+            log.anybody.refusal("Txn", success=denied)
+            log.alice.ask("Put", key=b"a%d" % number + b"." * 1_000)
+    lines = [json.loads(line) for line in (tmp_path / "audit").read_text().splitlines()]
+    omitted = sum(line.get("omitted", 0) for line in lines)
+    assert [len(line["keys"][0]["key"]) > 1_000 for line in lines if line.get("user") == "alice"] == [True] * 300
+    assert sum(line.get("outcome") == "denied" for line in lines) == 300 - omitted < 300
+
+
 def test_key_cannot_forge_a_line(log):
     texts = 'a"', "a\\", "a\n", "aü", "a\u2028\x1b"
     for key in (*map(str.encode, texts), b"a\xff"):

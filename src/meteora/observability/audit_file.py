@@ -5,9 +5,11 @@ Rules:
 - Before each write, the thread opens the path again if it names another file, or none. So logrotate needs no signal.
 - If that fails, lines go to the old file. Once that is deleted, they count as lost.
 - A line that a full disk has cut off counts as lost, and the next line begins on a line of its own.
+- Other users of the host lose their rights to a file that exists, because its lines name keys and users.
 """
 
 import os
+import stat
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -19,6 +21,12 @@ from meteora.observability.standard_streams import UnblockedOutput
 
 MAX_WAITING_BYTES: Final = 16 << 20
 """Bytes of lines that wait for the disk, some 80,000 lines."""
+
+SPARE_WAITING_BYTES: Final = 1 << 20
+"""The part of those that lines of little value may take."""
+
+RESERVED_DISK_BYTES: Final = 256 << 20
+"""Disk space that such lines leave free; a tenth of a small disk."""
 
 _FAILED: Final = "the audit log can't be written"
 _NOT_REOPENED: Final = "the audit log can't be opened after its rotation"
@@ -38,8 +46,14 @@ class AuditFile(UnblockedOutput):
         self._path = path
         self._loss_line = loss_line
         self._is_cut = False
+        self._is_disk_low = _is_disk_low(descriptor)
         self._failures = OnceLog(_log)
         super().__init__(descriptor, self._tell_loss, "audit log", MAX_WAITING_BYTES)
+
+    @property
+    def has_spare_room(self) -> bool:
+        """Whether the file keeps up and its disk had space at the last write, so that a line displaces no other."""
+        return self._waiting_bytes < SPARE_WAITING_BYTES and not self._is_disk_low
 
     def finish(self) -> bool:
         """Write what waits as long as the disk makes progress, and close the file. Return False if lines are left."""
@@ -62,6 +76,7 @@ class AuditFile(UnblockedOutput):
         if self._is_cut and super()._write_out(b"\n"):
             return piece
         rest = super()._write_out(piece)
+        self._is_disk_low = _is_disk_low(self._descriptor)
         self._is_cut = 0 < len(rest) < len(piece) and piece[-len(rest) - 1] != ord("\n")
         if rest:
             self._failures.error(_FAILED, None, file=self._path, cause=self.failure)
@@ -81,4 +96,19 @@ class AuditFile(UnblockedOutput):
 
 def _open(path: Path) -> int:
     # Without O_NONBLOCK, opening a named pipe blocks until there is a reader.
-    return os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NONBLOCK | os.O_NOCTTY, 0o600)
+    descriptor = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NONBLOCK | os.O_NOCTTY, 0o600)
+    try:
+        mode = os.fstat(descriptor).st_mode
+        if stat.S_ISREG(mode) and mode & stat.S_IRWXO:
+            os.fchmod(descriptor, stat.S_IMODE(mode) & ~stat.S_IRWXO)
+    except OSError as error:
+        _log.warning("audit log stays open to other users: chmod o-rwx it", file=path, cause=error.strerror)
+    return descriptor
+
+
+def _is_disk_low(descriptor: int) -> bool:
+    try:
+        disk = os.fstatvfs(descriptor)
+    except OSError:
+        return False
+    return disk.f_bavail * disk.f_frsize < min(RESERVED_DISK_BYTES, disk.f_blocks * disk.f_frsize // 10)

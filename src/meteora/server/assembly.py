@@ -57,6 +57,7 @@ from meteora.server.access.passwords import Passwords
 from meteora.server.activity.audit import AuditLog
 from meteora.server.background_errors import monitor_background_errors
 from meteora.server.directory_notes import keep_level_noted, note_failure, note_removal
+from meteora.server.exposure import warn_of_open_ports
 from meteora.server.leases import LeaderLine, LeaseRequests
 from meteora.server.membership.cluster import Cluster, member_of
 from meteora.server.membership.finding import PeerSearch, asking_by
@@ -233,7 +234,7 @@ class Server:
         self._parts.callback(self._directory.close)
         ensure_usable(config, self._directory)
         if config.audit_log is not None:
-            self._audit_log = AuditLog(config.audit_log, config.node_id, lambda name: name in self.node.users.users)
+            self._audit_log = AuditLog(config.audit_log, config.node_id, lambda: self.node.users)
             self._parts.push_async_callback(self._audit_log.close)
         self.tls = await self._open_tls()
         self._dialler = Dialler(self.tls.outgoing, config.peer_routes)
@@ -268,6 +269,7 @@ class Server:
         metrics = {"metrics": addresses} if addresses else {}
         cluster = f"{self._cluster.cluster_id:016x}"
         _log.info("serving", kv=config.kv_address, raft=config.raft_address, **metrics, cluster=cluster)
+        self._run_beside(warn_of_open_ports(config, self.node))
 
     async def _tell_ready(self) -> None:
         config = self._config

@@ -25,7 +25,7 @@ class OutgoingTls:
     def __init__(
         self, certificates: Certificates, *, allowed_names: Sequence[str] = (), checks_host: bool = False
     ) -> None:
-        self._checks_host = checks_host
+        self.checks_host = checks_host
         self._certificates = certificates
         self.allowed_names = tuple(allowed_names)
 
@@ -41,7 +41,7 @@ class OutgoingTls:
     def ensure_allowed(self, layer: TlsLayer, host: str) -> None:
         """Raise `TlsFailure` unless the certificate of the peer at `host` bears an allowed name."""
         certificate = layer.certificate
-        if self._checks_host and certificate is not None and not certificate.hosts.include(host):
+        if self.checks_host and certificate is not None and not certificate.hosts.include(host):
             raise TlsFailure(
                 Refusal.NAME_NOT_ALLOWED, f"its certificate is not valid for {host!r}: put that into its subjectAltName"
             )

@@ -4,11 +4,12 @@ import os
 import stat
 from contextlib import contextmanager
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from meteora.errors import ConfigurationError
-from meteora.observability.audit_file import MAX_WAITING_BYTES, AuditFile
+from meteora.observability.audit_file import MAX_WAITING_BYTES, SPARE_WAITING_BYTES, AuditFile
 from tests.server.served import wait_until
 
 
@@ -88,3 +89,34 @@ def test_lines_go_to_the_old_file_until_it_is_deleted(tmp_path, caplog):
         (tmp_path / "logs").mkdir()
         file.write(b"three\n")
     assert (tmp_path / "logs" / "audit").read_bytes() == b"three\nlost 2\n"
+
+
+def test_file_of_a_rotation_is_closed_to_other_users(tmp_path):
+    path = tmp_path / "audit"
+    with opened(path) as file:
+        path.unlink()
+        path.touch()
+        path.chmod(0o644)
+        file.write(b"line\n")
+    assert stat.S_IMODE(path.stat().st_mode) == 0o640
+
+
+def test_file_that_is_behind_has_no_spare_room(tmp_path):
+    os.mkfifo(tmp_path / "pipe")
+    reader = os.open(tmp_path / "pipe", os.O_RDONLY | os.O_NONBLOCK)
+    with opened(tmp_path / "pipe") as file:
+        before = file.has_spare_room
+        file.write(b"x" * SPARE_WAITING_BYTES + b"\n")
+        after = file.has_spare_room
+        os.close(reader)
+    assert (before, after) == (True, False)
+
+
+def test_nearly_full_disk_has_no_spare_room_until_it_is_freed(tmp_path, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "fstatvfs", lambda _: SimpleNamespace(f_frsize=4096, f_blocks=1000, f_bavail=99))
+        with opened(tmp_path / "audit") as file:
+            assert not file.has_spare_room
+            patch.undo()
+            file.write(b"line\n")
+            wait_until(lambda: file.has_spare_room, "the file has seen the space")

@@ -42,3 +42,16 @@ def test_it_is_told_if_clients_can_be_peers(
     with caplog.at_level(logging.WARNING, logger="meteora"):
         open_tls(NodeConfig(**settings), tmp_path)
     assert any(WARNING in record.getMessage() for record in caplog.records) is is_told
+
+
+@pytest.mark.parametrize(
+    ("check", "checks"), [(None, (False, False)), ("outgoing", (True, False)), ("both", (True, True))]
+)
+def test_hosts_of_peers_are_checked_as_set(tmp_path: Path, check: Any, checks: tuple[bool, bool]) -> None:
+    authority = Authority(tmp_path)
+    cert, key = authority.issue("node")
+    config = NodeConfig(
+        peer_cert_file=cert, peer_key_file=key, peer_trusted_ca_file=authority.ca, peer_host_check=check
+    )
+    _, incoming, outgoing = open_tls(config, tmp_path)
+    assert (outgoing and outgoing.checks_host, incoming and incoming.checks_host) == checks

@@ -1,6 +1,10 @@
 """The audit log: a line of JSON for each write and administrative call, when it ends. docs/inspect.md has the fields.
 
-Rule: a line has only those fields of a message that `_SHOWN` lists. So a new field stays out until somebody adds it.
+Rules:
+
+- A line has only those fields of a message that `_SHOWN` lists. So a new field stays out until somebody adds it.
+- Refused calls never displace applied ones, because anybody can make them. Their lines are short, have a limited rate,
+  and take only spare room in the queue and on the disk. The log counts the others.
 """
 
 import asyncio
@@ -18,6 +22,7 @@ from meteora.observability.audit_file import AuditFile
 from meteora.observability.logs import timestamp
 from meteora.server.activity.record import Named, Record
 from meteora.server.requests.etcd_errors import EtcdError
+from meteora.state.users import Users
 
 FLUSH_SECONDS: Final = 0.02
 """Seconds that lines are collected for one write: waking the thread costs more than many lines."""
@@ -26,6 +31,15 @@ FLUSH_CHARACTERS: Final = 1 << 20
 
 MAX_CALLERS: Final = 10_000
 """Beginnings of lines in the cache. With more, all are made again."""
+
+REFUSED_SECONDS: Final = 10.0
+REFUSED_CHARACTERS: Final = 1 << 20
+"""Characters that the lines of refused calls may have in that time, some 5,000 lines."""
+
+REFUSED_KEYS: Final = 8
+REFUSED_KEY_BYTES: Final = 256
+REFUSED_MESSAGE_CHARACTERS: Final = 2_048
+"""Limits on the parts of such a line."""
 
 _IN_HEX: Final = frozenset({"ID", "lease", "memberID", "targetID"})
 """Ids that etcdctl shows in hexadecimal. As numbers, they would lose digits in most readers of JSON."""
@@ -40,11 +54,11 @@ _SHOWN: Final = _IN_HEX | {
 class AuditLog:
     """Makes the lines of one node."""
 
-    def __init__(self, path: Path, node_id: int, is_user: Callable[[str], bool]) -> None:
+    def __init__(self, path: Path, node_id: int, users: Callable[[], Users]) -> None:
         """Raises `ConfigurationError` if the file can't be opened."""
         self.node_id = node_id
         """A node that joins a cluster may learn it later."""
-        self._is_user = is_user
+        self._users = users
         self._loop = asyncio.get_running_loop()
         self._file = AuditFile(path, self._loss_line)
         self._lines: list[str] = []
@@ -53,6 +67,10 @@ class AuditLog:
         self._callers: dict[object, str] = {}
         self._beginning = ""
         self._beginning_at = -1.0
+        self._period: asyncio.TimerHandle | None = None
+        """The end of the `REFUSED_SECONDS` that a refused call has begun."""
+        self._refused_characters = 0
+        self._omitted = 0
 
     @property
     def lost_lines(self) -> int:
@@ -63,7 +81,46 @@ class AuditLog:
         """Add the line of a record."""
         if record.ended_at != self._beginning_at:
             self._beginning_at, self._beginning = record.ended_at, self._now()
-        line = f"{self._beginning}{self._caller(record)}{self._messages(record)}{_keys(record)}{_outcome(record)}"
+        if record.error is not None and self._is_refused(record):
+            self._take_refused(record)
+        else:
+            keys = _keys(record, record.named())
+            self._add(f"{self._beginning}{self._caller(record)}{self._messages(record)}{keys}{_outcome(record)}")
+
+    def _is_refused(self, record: Record) -> bool:
+        outcome = record.outcome()
+        if outcome == "unknown":
+            # A caller without a login can hang up before its refusal.
+            return self._users().is_enabled and not (record.user or record.is_forwarded)
+        return outcome != "ok"
+
+    def _take_refused(self, record: Record) -> None:
+        if self._period is None:
+            self._period = self._loop.call_later(REFUSED_SECONDS, self._end_period)
+        if self._refused_characters >= REFUSED_CHARACTERS or not self._file.has_spare_room:
+            self._omitted += 1
+            return
+        named, messages = [each for each in record.named() if each.verb != "get"], self._messages(record)
+        is_cut = len(named) > REFUSED_KEYS
+        if len(messages) > REFUSED_MESSAGE_CHARACTERS:
+            messages, is_cut = "", True
+        shown = []
+        for each in named[:REFUSED_KEYS]:
+            is_cut = is_cut or max(len(each.key), len(each.end)) > REFUSED_KEY_BYTES
+            shown.append(Named(each.verb, each.key[:REFUSED_KEY_BYTES], each.end[:REFUSED_KEY_BYTES]))
+        cut = ',"cut":true' if is_cut else ""
+        line = f"{self._beginning}{self._caller(record)}{messages}{_keys(record, shown)}{cut}{_outcome(record)}"
+        self._refused_characters += len(line)
+        self._add(line)
+
+    def _end_period(self) -> None:
+        if self._period is not None:
+            self._period.cancel()
+        if self._omitted:
+            self._add(f'{self._now()},"omitted":{self._omitted}}}\n')
+        self._period, self._refused_characters, self._omitted = None, 0, 0
+
+    def _add(self, line: str) -> None:
         self._lines.append(line)
         self._characters += len(line)
         if self._characters >= FLUSH_CHARACTERS:
@@ -73,6 +130,7 @@ class AuditLog:
 
     async def close(self) -> None:
         """Write the last lines, unless the file takes none for some seconds."""
+        self._end_period()
         self._flush()
         await asyncio.to_thread(self._file.finish)
 
@@ -105,7 +163,7 @@ class AuditLog:
         if record.message is None:
             return ""
         request, response = _shown(record.message), _shown(record.response)
-        if record.rpc.method == "Authenticate" and not self._is_user(request.get("name", "")):
+        if record.rpc.method == "Authenticate" and request.get("name", "") not in self._users().users:
             # It may be a password that was typed in the wrong place.
             request = {}
         if response.get("state") == "OK":
@@ -114,15 +172,14 @@ class AuditLog:
         return "".join([f',"{name}":{json.dumps(fields, separators=(",", ":"))}' for name, fields in both if fields])
 
 
-def _keys(record: Record) -> str:
+def _keys(record: Record, named: list[Named]) -> str:
     """Return the keys that a record writes, and what became of them."""
-    subject, named = record.subject, record.named()
     if len(named) == 1 and record.effect is None and not named[0].end and _is_plain(named[0].key):
         # Most writes, at a third of the cost.
         return f',"keys":[{{"op":"{named[0].verb}","key":"{named[0].key.decode()}"}}]'
     keys = ",".join([_key(each) for each in named if each.verb != "get"])
     deleted = record.deleted(named)
-    text = f',"keys":[{keys}]' if subject is not None else ""
+    text = f',"keys":[{keys}]' if record.subject is not None else ""
     return f'{text},"deleted":{deleted}' if deleted else text
 
 
