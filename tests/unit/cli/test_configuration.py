@@ -240,7 +240,7 @@ def test_no_variable_that_a_command_reads_is_warned_of(run: Run, monkeypatch: py
 FILES = {"cert_file": Path("/certificates/node.crt"), "key_file": Path("/certificates/node.key")}
 CA = {"trusted_ca_file": Path("/certificates/ca.crt"), "client_cert_auth": True}
 
-TLS_ENDINGS = ("cert_file", "key_file", "ca_file", "cert_auth", "cert_users", "allowed_names")
+TLS_ENDINGS = ("cert_file", "key_file", "ca_file", "cert_auth", "cert_users", "allowed_names", "host_check")
 
 TLS = st.sampled_from([{}, FILES, {"auto_tls": True}, FILES | CA])
 PEER_TLS = st.sampled_from([{}, {"auto_tls": True}, FILES | CA, FILES | CA | {"allowed_names": ("node-1", "node-2")}])
@@ -249,6 +249,7 @@ RELATED: dict[str, Any] = {
     "listen_client_urls": ("http://a:1", "https://[::1]:2"),
     "listen_peer_urls": ("http://a:3",),
     "listen_metrics_urls": ("http://a:4",),
+    "listen_client_http_urls": ("http://a:5",),
     "advertise_client_urls": ("https://b:1",),
     "advertise_peer_url": "http://b:3",
     "heartbeat_seconds": 0.25,

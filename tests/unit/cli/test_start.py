@@ -74,7 +74,7 @@ FLAGS = [
     (["--peer-auto-tls"], "METEORA_PEER_AUTO_TLS", "peer_auto_tls"),
 ]
 
-NOT_OPTIONS = {"peer_routes", "tick_seconds"}
+NOT_OPTIONS = {"has_etcd_flags", "peer_routes", "tick_seconds"}
 """Settings that users have not been promised."""
 
 
