@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Iterator
 import pytest
 
 from meteora.client import AsyncClient
+from tests.etcd.real_etcd import Etcds
 from tests.server.served import ServedCluster, served_cluster
 
 PATIENT_SECONDS = 30.0
@@ -22,8 +23,15 @@ def cluster(tmp_path_factory: pytest.TempPathFactory, free_port: Callable[[], in
 
 
 @pytest.fixture(scope="module")
-def endpoints(cluster: ServedCluster) -> str:
-    return ",".join(each.config.kv_address for each in cluster.nodes)
+def endpoints(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory, free_port: Callable[[], int]
+) -> Iterator[str]:
+    """Those of the cluster; under `make test-etcd`, those of three members of an etcd."""
+    if path := request.config.getoption("etcd", None):
+        with Etcds(tmp_path_factory.mktemp("etcd"), free_port, 3, path=path) as etcd:
+            yield etcd.endpoints
+    else:
+        yield ",".join(each.config.kv_address for each in request.getfixturevalue("cluster").nodes)
 
 
 @pytest.fixture

@@ -4,15 +4,16 @@ import os
 import re
 import shutil
 import subprocess
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Self
 
 import grpc
 import pytest
 
 from meteora.pb.etcd import rpc_pb2 as pb
-from meteora.pb.etcd.rpc_pb2_grpc import KVStub
+from meteora.pb.etcd.rpc_pb2_grpc import KVStub, MaintenanceStub
 from tests.server.served import CALL_SECONDS, CHANNEL_OPTIONS, wait_until
 
 
@@ -31,32 +32,76 @@ def etcd_version() -> tuple[int, int]:
     return int(found[1]), int(found[2])
 
 
+class Etcds:
+    """The members of a new etcd, which run from `with` to its end."""
+
+    def __init__(
+        self,
+        folder: Path,
+        free_port: Callable[[], int],
+        members: int = 1,
+        options: Sequence[str] = (),
+        *,
+        path: str | None = None,
+    ) -> None:
+        """`path` names another program than the one in PATH. `options` override those of every member."""
+        self.addresses = [f"127.0.0.1:{free_port()}" for _ in range(members)]
+        self.endpoints = ",".join(self.addresses)
+        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+        self._commands: dict[str, list[str]] = {}
+        peers = {f"etcd{number}": f"http://127.0.0.1:{free_port()}" for number in range(members)}
+        for address, (name, peer) in zip(self.addresses, peers.items(), strict=True):
+            settings = {
+                "name": name,
+                "data-dir": folder / name,
+                "listen-client-urls": f"http://{address}",
+                "advertise-client-urls": f"http://{address}",
+                "listen-peer-urls": peer,
+                "initial-advertise-peer-urls": peer,
+                "initial-cluster": ",".join(map("=".join, peers.items())),
+                "logger": "zap",
+                "log-level": "error",
+            }
+            if members == 1:
+                # A single member waits for one election timeout, too.
+                settings |= {"heartbeat-interval": 10, "election-timeout": 100, "unsafe-no-fsync": "true"}
+            flags = (f"--{flag}={value}" for flag, value in settings.items())
+            self._commands[address] = [path or program("etcd"), *flags, *options]
+
+    def __enter__(self) -> Self:
+        try:
+            for address in self.addresses:
+                self.start(address)
+            wait_until(lambda: all(map(_serves, self.addresses)), "etcd")
+        except BaseException:
+            self.__exit__()
+            raise
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        for address in list(self.processes):
+            self.kill(address)
+
+    def start(self, address: str) -> None:
+        self.processes[address] = subprocess.Popen(self._commands[address])
+
+    def kill(self, address: str) -> None:
+        with self.processes.pop(address) as process:
+            process.kill()
+
+    def leader(self) -> str:
+        """Return the address of the leader, once all members that run serve."""
+        found: list[str] = []
+        wait_until(lambda: all(map(_serves, self.processes)), "all members serve")
+        wait_until(lambda: found.extend(filter(_leads, self.processes)) or found, "a member leads")
+        return found[0]
+
+
 @contextmanager
 def running_etcd(folder: Path, free_port: Callable[[], int], *more_options: str) -> Iterator[str]:
     """Run a new etcd, and give its address."""
-    client, peer = (f"http://127.0.0.1:{free_port()}" for _ in range(2))
-    options = {
-        "data-dir": folder / "etcd",
-        "listen-client-urls": client,
-        "advertise-client-urls": client,
-        "listen-peer-urls": peer,
-        "initial-advertise-peer-urls": peer,
-        "initial-cluster": f"default={peer}",
-        # A single member waits for one election timeout, too.
-        "heartbeat-interval": 10,
-        "election-timeout": 100,
-        "logger": "zap",
-        "log-level": "error",
-        "unsafe-no-fsync": "true",
-    }
-    command = [program("etcd"), *(f"--{name}={value}" for name, value in options.items()), *more_options]
-    address = client.removeprefix("http://")
-    with subprocess.Popen(command) as process:
-        try:
-            wait_until(lambda: _serves(address), "etcd")
-            yield address
-        finally:
-            process.kill()
+    with Etcds(folder, free_port, 1, more_options) as etcd:
+        yield etcd.endpoints
 
 
 def _serves(address: str) -> bool:
@@ -67,3 +112,9 @@ def _serves(address: str) -> bool:
         except grpc.RpcError:
             return False
     return True
+
+
+def _leads(address: str) -> bool:
+    with grpc.insecure_channel(address, CHANNEL_OPTIONS) as channel:
+        status = MaintenanceStub(channel).Status(pb.StatusRequest(), timeout=CALL_SECONDS)
+    return status.leader == status.header.member_id

@@ -410,7 +410,7 @@ def test_import_goes_on_with_another_member(tmp_path, free_port, new_meteora):
 def test_import_reports_a_source_that_is_gone(tmp_path, free_port, new_meteora, monkeypatch):
     with ExitStack() as running:
         address = running.enter_context(running_etcd(tmp_path, free_port))
-        monkeypatch.setattr(etcd_store, "REQUEST_TIMEOUT_SECONDS", 0.0)
+        monkeypatch.setattr(etcd_store, "REQUEST_TIMEOUT_SECONDS", 5.0)
         with pytest.raises(NotApplied, match=address):
             copied(address, new_meteora, MeteoraTarget, running.close)
 

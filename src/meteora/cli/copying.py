@@ -33,15 +33,13 @@ class Etcd(NamedTuple):
 
     def open(self) -> "EtcdStore":
         """Return the etcd as a store. Raise `ConfigurationError`."""
-        from meteora.client import TlsConfig  # noqa: PLC0415  loaded for the client of the command already
-        from meteora.client.core.login import Login  # noqa: PLC0415
-        from meteora.client.tls import target_of  # noqa: PLC0415
-        from meteora.migrate.etcd_store import EtcdStore  # noqa: PLC0415
+        from meteora.client import AsyncClient, TlsConfig  # noqa: PLC0415  loaded for the client of the command already
+        from meteora.migrate.copying import store_of  # noqa: PLC0415
 
         tls = TlsConfig(ca_file=self.ca_file, cert_file=self.cert_file, key_file=self.key_file)
         password = None if self.username is None else password_of(self.username, self.password_file)
-        target = target_of(self.endpoints, None if tls == TlsConfig() else tls)
-        return EtcdStore(target, Login(self.username, password), warn)
+        given_tls = None if tls == TlsConfig() else tls
+        return store_of(AsyncClient(self.endpoints, username=self.username, password=password, tls=given_tls), warn)
 
 
 def with_etcd(option: str, meaning: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:

@@ -128,6 +128,8 @@ def _hint(client: "Client", prefix: bytes) -> str:
 
 
 def _age_of(read: "SerializableRead") -> str:
+    if read.staleness_seconds is None and not read.applied_index:
+        return "the age of this value is unknown"
     if read.staleness_seconds is None:
         return f"as of entry {read.applied_index}; its age is unknown: the node has had no leader since its start"
     return f"as of entry {read.applied_index}; writes of the last {read.staleness_seconds:.3f} s may be missing"

@@ -1,7 +1,7 @@
 """Errors that only clients raise, beside those of `meteora.errors`.
 
 RequestError
-├── NotSupported    the cluster has no revisions: nothing was done
+├── NotSupported    the request needs Meteora, or a later release of it: nothing was done
 ├── Conflict        a condition does not hold: nothing was done
 ├── UndoConflict    an undo would overwrite other changes: nothing was done
 ├── LeaseLost       a lease has ended, or may have: nothing more may be done under it
@@ -15,7 +15,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from meteora.errors import HistoryGone as HistoryGone  # noqa: PLC0414  programs import it from here, too
-from meteora.errors import OutcomeUnknown, RequestError
+from meteora.errors import NoRoom, OutcomeUnknown, RequestError
 from meteora.escapes import readable_key
 
 if TYPE_CHECKING:
@@ -26,7 +26,11 @@ NAMED_KEYS: Final = 20
 
 
 class NotSupported(RequestError):
-    """The cluster has no revisions. Nothing was done; the message names a node that prevents them."""
+    """The cluster is an etcd, or runs an earlier release, and lacks a feature. Nothing was done."""
+
+
+class NoRoomInWrite(NoRoom, OutcomeUnknown):
+    """An etcd is full. It applies the write that fills it, and rejects that with the same error as later ones."""
 
 
 class Conflict(RequestError):

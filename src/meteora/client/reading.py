@@ -12,10 +12,10 @@ class SerializableRead:
     value: bytes | None
     """None: there was no such key."""
     applied_index: int
-    """Last log entry that the node had applied, at least."""
+    """Last log entry that the node had applied, at least; 0 from an etcd."""
     staleness_seconds: float | None
     """Longest age of a write that the read may have missed. Each write acknowledged earlier than this before the answer
-    is included. None: the node can't tell, because it has had no leader since its start."""
+    is included. None: the node can't tell, because it is an etcd, or has had no leader since its start."""
 
 
 def value_of(reply: kv_pb2.GetReply | kv_pb2.Result) -> bytes | None:

@@ -1,38 +1,28 @@
-"""Requests to any store with etcd's API, an etcd or a Meteora cluster, for copies from one to the other.
-
-A store is asked at one endpoint after another until one answers. A Meteora cluster applies a write once, however often
-it is sent; to an etcd, only writes may be sent that can be repeated.
-"""
+"""A store with etcd's API, an etcd or a Meteora cluster, as a copy from one to the other uses it by the client."""
 
 import asyncio
-from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
-from dataclasses import replace
-from functools import partial
-from math import inf
-from time import monotonic
-from typing import Final, TypeVar
+from collections.abc import AsyncGenerator, Callable, Sequence
+from contextlib import closing
+from typing import Final
 
-from meteora.client.core.etcd_methods import ETCD_AUTHENTICATE, RANGE, WATCH
+from meteora.client.aio.calls import AsyncCalls
+from meteora.client.aio.streams import open_stream
+from meteora.client.core.etcd_methods import ETCD_AUTHENTICATE, RANGE, AnswerT
 from meteora.client.core.login import Login
 from meteora.client.core.methods import Method, ReplyT, RequestT
-from meteora.client.core.outcome import AttemptOutcome, Failure
-from meteora.client.core.request_ids import RequestIds, request_id_header
-from meteora.client.net.async_pool import AsyncPool
+from meteora.client.core.outcome import Failure
 from meteora.client.net.bidi_stream import BidiStream
 from meteora.client.tls import Target
 from meteora.config import MAX_KEY_BYTES
-from meteora.errors import ChangeRefused, InvalidRequest, NotApplied, OutcomeUnknown, RequestError, Unauthenticated
-from meteora.http2 import Header
+from meteora.errors import ChangeRefused, InvalidRequest, RequestError
 from meteora.pb.etcd import kv_pb2, rpc_pb2
-from meteora.rpc.client.call import NO_ANSWER
-
-T = TypeVar("T")
 
 ATTEMPT_SECONDS: Final = 10.0
+"""Seconds for a page or an event to arrive, before the copier asks for it in another way."""
 REQUEST_TIMEOUT_SECONDS: Final = 60.0
 """Seconds for a store to answer. A copy that fails must start from the beginning."""
-PAUSE_SECONDS: Final = 0.2
-"""Between two rounds of all endpoints."""
+SILENCE_SECONDS: Final = 3.0
+"""Seconds without an answer after which the user gets a warning."""
 
 PAGE_BYTES: Final = 1 << 20
 MAX_PAGE_BYTES: Final = 16 << 20
@@ -49,8 +39,6 @@ NAMED_BYTES: Final = 200
 
 ALL: Final = b"\x00"
 """The lowest key. As the end of a range, all keys from its start on."""
-
-Watch = BidiStream[rpc_pb2.WatchRequest, rpc_pb2.WatchResponse]
 
 Warn = Callable[[str], object]
 """Shows a warning to the user."""
@@ -76,44 +64,47 @@ class EtcdStore:
 
     def __init__(self, target: Target, login: Login, warn: Warn = lambda _: None) -> None:
         """`login` has a name and a password, or neither. `warn` reports when the store stops answering."""
-        self._endpoints = list(target.endpoints)
-        self._login = login
+        self._calls = AsyncCalls(target, login, REQUEST_TIMEOUT_SECONDS)
+        self._name = ",".join(target.endpoints)
         self._warn = warn
         self._is_silent = False
         self._cluster_id = 0
-        self._token = ""
-        self._logging_in = asyncio.Lock()
-        self._request_ids = RequestIds()
-        self._pool = AsyncPool(target, Login(None, None), self._request_ids.renew)
 
     async def close(self) -> None:
         """End all connections."""
-        await self._pool.close()
+        await self._calls.pool.close()
 
-    async def ask(self, method: Method[RequestT, ReplyT], request: RequestT) -> ReplyT:
+    async def ask(self, method: Method[RequestT, AnswerT], request: RequestT) -> AnswerT:
         """Return the response to a request. Raises a `RequestError`."""
-        with self._request_ids.issue() as name:
+        warning = asyncio.get_running_loop().call_later(SILENCE_SECONDS, self._note_silence, method.name)
+        try:
+            response = await (self._calls.write if method.is_write else self._calls.ask)(method, request)
+        except RequestError as error:
+            raise type(error)(f"{self._name}: {error}") from None
+        finally:
+            warning.cancel()
+        if self._is_silent:
+            self._is_silent = False
+            self._warn(f"{self._name} answers again")
+        return response
 
-            async def attempt(endpoint: str, is_retry: bool) -> ReplyT | Failure:
-                ids = [request_id_header(name(is_retry))] if method.is_write else []
-                return await self._pool.send(
-                    endpoint, method, lambda: request, ATTEMPT_SECONDS, lambda: [*ids, *self._credentials]
-                )
-
-            return await self._answered(method.name, attempt, is_write=method.is_write)
+    def _note_silence(self, name: str) -> None:
+        if not self._is_silent:
+            self._is_silent = True
+            self._warn(f"no answer to the {name} from {self._name}: trying for {REQUEST_TIMEOUT_SECONDS:g} s")
 
     async def revision(self) -> int:
         """Return the latest revision. Raise a `RequestError`, also if another cluster answers than before."""
         header = (await self.ask(RANGE, rpc_pb2.RangeRequest(key=ALL, count_only=True))).header
         self._cluster_id = self._cluster_id or header.cluster_id
         if header.cluster_id != self._cluster_id:
-            raise RequestError(f"{self._endpoints[0]} is of cluster {header.cluster_id:x}, not {self._cluster_id:x}")
+            raise RequestError(f"{self._name} is of cluster {header.cluster_id:x}, not {self._cluster_id:x}")
         return header.revision
 
     async def has_auth(self) -> bool:
         """Return whether auth is enabled. Raise a `RequestError`."""
         await self.revision()
-        if self._token:
+        if self._calls.login.has_token:
             return True
         # A certificate may name the user. etcd 3.4 has no AuthStatus, but says why it rejects a login.
         try:
@@ -132,7 +123,7 @@ class EtcdStore:
         last, width, pages_ahead = b"", 0, PAGES_AHEAD
         while True:
             request.range_end = _ahead(request.key, width * pages_ahead)
-            page = await self._answered(RANGE.name, lambda endpoint, _: self._page(endpoint, request))
+            page = await self._page(request)
             yield [each for each in page.kvs if each.key > last]
             if not page.more:
                 if request.range_end == ALL:
@@ -145,89 +136,20 @@ class EtcdStore:
             request.key = last if len(last) == MAX_KEY_BYTES else last + b"\x00"
             request.limit = min(len(page.kvs) * PAGE_BYTES // page.ByteSize() + 2, 2 * request.limit, MAX_PAGE_KEYS)
 
-    async def _page(self, endpoint: str, request: rpc_pb2.RangeRequest) -> rpc_pb2.RangeResponse | Failure:
-        """Read a page. Lower the limit of `request` after each failure, because the page's size may be the cause."""
-        while True:
-            call = await self._pool.open_stream(endpoint, RANGE, request, self._credentials)
-            if isinstance(call, Failure):
-                return call
-            shorter = max(request.limit // 32, 2)
-            is_shortest = shorter == request.limit
-            try:
-                page = await call.next(ATTEMPT_SECONDS, inf if is_shortest else MAX_PAGE_BYTES)
-            finally:
-                call.close()
-            if is_shortest or isinstance(page, rpc_pb2.RangeResponse):
-                return page or Failure(AttemptOutcome.UNKNOWN, NO_ANSWER)
-            request.limit = shorter
+    async def _page(self, request: rpc_pb2.RangeRequest) -> rpc_pb2.RangeResponse:
+        """Read a page. Lower the limit of `request` after a failure, because the page's size may be the cause."""
+        call = await self.open(RANGE, request)
+        if not isinstance(call, Failure):
+            with closing(call):
+                page = await call.next(ATTEMPT_SECONDS, MAX_PAGE_BYTES)
+            if isinstance(page, rpc_pb2.RangeResponse):
+                return page
+        request.limit = 2
+        return await self.ask(RANGE, request)
 
-    async def watch(self, request: rpc_pb2.WatchRequest) -> Watch:
-        """Begin a stream of watches by its first request. Raises a `RequestError`."""
-
-        async def attempt(endpoint: str, _: bool) -> Watch | Failure:
-            return await self._pool.open_stream(endpoint, WATCH, request, self._credentials, has_more=True)
-
-        return await self._answered(WATCH.name, attempt)
-
-    @property
-    def _credentials(self) -> Sequence[Header]:
-        """The token as etcd's services take it, and as Meteora's own do."""
-        token = self._token.encode()
-        return [(b"token", token), (b"authorization", b"Bearer " + token)] if token else []
-
-    async def _answered(
-        self, name: str, attempt: Callable[[str, bool], Awaitable[T | Failure]], *, is_write: bool = False
-    ) -> T:
-        end_seconds, is_retry = monotonic() + REQUEST_TIMEOUT_SECONDS, False
-        while True:
-            failures: dict[str, Failure] = {}
-            for endpoint in list(self._endpoints):
-                result = await self._logged_in(endpoint, partial(attempt, endpoint, is_retry))
-                if not isinstance(result, Failure):
-                    if self._is_silent:
-                        self._warn(f"{endpoint} answers again")
-                    self._is_silent = False
-                    return result
-                if result.outcome is AttemptOutcome.REFUSED:
-                    raise result.error(f"{endpoint} rejected the {name}: {result.reason}")
-                is_retry |= is_write and result.outcome is AttemptOutcome.UNKNOWN
-                failures[endpoint] = result
-                # Ask the others first from here on.
-                self._endpoints.remove(endpoint)
-                self._endpoints.append(endpoint)
-            reasons = "; ".join(f"{endpoint}: {each.reason}" for endpoint, each in failures.items())
-            if monotonic() > end_seconds:
-                raise (OutcomeUnknown if is_retry else NotApplied)(f"no answer to the {name} ({reasons})")
-            if not self._is_silent:
-                self._warn(f"no answer to the {name} ({reasons}): trying again for {REQUEST_TIMEOUT_SECONDS:g} s")
-            self._is_silent = True
-            await asyncio.sleep(PAUSE_SECONDS)
-
-    async def _logged_in(self, endpoint: str, attempt: Callable[[], Awaitable[T | Failure]]) -> T | Failure:
-        """Make an attempt, and another one after a login if the store asks for that."""
-        token = self._token
-        result = await attempt()
-        if not self._login.is_needed(result):
-            return result
-        async with self._logging_in:
-            if self._token == token and (failure := await self._log_in(endpoint)):
-                return failure
-        result = await attempt()
-        if isinstance(result, Failure) and result.error is Unauthenticated:
-            # The password is right, so the new token has ended already.
-            return replace(result, outcome=AttemptOutcome.NOT_APPLIED)
-        return result
-
-    async def _log_in(self, endpoint: str) -> Failure | None:
-        given = self._login.request
-        request = rpc_pb2.AuthenticateRequest(name=given.name, password=given.password)
-        reply = await self._pool.send(endpoint, ETCD_AUTHENTICATE, lambda: request, ATTEMPT_SECONDS)
-        if not isinstance(reply, Failure):
-            self._token = reply.token
-        elif reply.outcome is not AttemptOutcome.REFUSED:
-            return replace(reply, outcome=AttemptOutcome.NOT_APPLIED)
-        elif reply.error is ChangeRefused:
-            self._token = ""  # Auth was disabled.
-        else:
-            raise Unauthenticated(f"{endpoint} rejected the login: {reply.reason}")
-        return None
+    async def open(
+        self, method: Method[RequestT, ReplyT], request: RequestT, *, has_more: bool = False
+    ) -> BidiStream[RequestT, ReplyT] | Failure:
+        """Make one attempt to begin a call, at the member that the client asks first."""
+        endpoint = self._calls.routes.order(self._calls.clock(), is_read=True)[0]
+        return await open_stream(self._calls, endpoint, method, request, has_more=has_more)

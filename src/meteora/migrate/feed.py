@@ -5,20 +5,24 @@ from bisect import bisect_left
 from time import monotonic
 from typing import Final
 
+from meteora.client.core.etcd_methods import WATCH
 from meteora.client.core.outcome import Failure
 from meteora.client.errors import HistoryGone
+from meteora.client.net.bidi_stream import BidiStream
 from meteora.errors import NotApplied, RequestError
-from meteora.migrate.etcd_store import ALL, ATTEMPT_SECONDS, PAUSE_SECONDS, REQUEST_TIMEOUT_SECONDS, EtcdStore, Watch
+from meteora.migrate.etcd_store import ALL, ATTEMPT_SECONDS, REQUEST_TIMEOUT_SECONDS, EtcdStore
 from meteora.pb.etcd import kv_pb2, rpc_pb2
 
 MAX_WAITING_BYTES: Final = 4 << 20
 """Bytes of events that are returned together, unless one response or revision has more."""
 
 WAIT_SECONDS: Final = 0.2
-"""Longest wait for the next response."""
+"""Longest wait for the next response, and the pause after a watch has ended."""
 
 CHECK_SECONDS: Final = 1.0
-"""Seconds between reads of a quiet source's revision. They also prevent pings, for which an etcd closes connections."""
+"""Seconds between reads of a quiet source's revision."""
+
+Watch = BidiStream[rpc_pb2.WatchRequest, rpc_pb2.WatchResponse]
 
 
 class Feed:
@@ -39,7 +43,11 @@ class Feed:
 
     async def next(self) -> list[kv_pb2.Event]:
         """Return the events of the next revisions; none if the source is quiet. Raise a `RequestError`."""
-        watch = self._watch = self._watch or await self._open()
+        watch = self._watch or await self._open()
+        if isinstance(watch, Failure):
+            await self._pause(watch.reason)
+            return []
+        self._watch = watch
         events: list[kv_pb2.Event] = []
         size_bytes = 0
         while size_bytes < MAX_WAITING_BYTES:
@@ -47,9 +55,7 @@ class Feed:
             if response is None and not watch.is_over:
                 break
             if why := _why_ended(response):
-                self._why_silent = why
-                self.close()
-                await asyncio.sleep(PAUSE_SECONDS)
+                await self._pause(why)
                 break
             assert isinstance(response, rpc_pb2.WatchResponse)
             events += self._completed(response)
@@ -64,7 +70,12 @@ class Feed:
             self._watch.close()
         self._watch, self._incomplete = None, []
 
-    async def _open(self) -> Watch:
+    async def _pause(self, why: str) -> None:
+        self._why_silent = why
+        self.close()
+        await asyncio.sleep(WAIT_SECONDS)
+
+    async def _open(self) -> Watch | Failure:
         # The read finds a member with a leader, and replaces an expired token. A watch does neither.
         await self._check()
         self._why_silent = "the watch is silent"
@@ -72,7 +83,7 @@ class Feed:
         create = rpc_pb2.WatchCreateRequest(
             key=ALL, range_end=ALL, start_revision=self._revision + 1, fragment=not self._has_stalled
         )
-        return await self._source.watch(rpc_pb2.WatchRequest(create_request=create))
+        return await self._source.open(WATCH, rpc_pb2.WatchRequest(create_request=create), has_more=True)
 
     def _completed(self, response: rpc_pb2.WatchResponse) -> list[kv_pb2.Event]:
         """Return the events of the revisions that a response completes."""

@@ -9,14 +9,13 @@ So a lease that the list lacks ends in the copy only once it has no keys there.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import suppress
 from dataclasses import dataclass
 from time import monotonic
 from typing import Final, TypeVar
 
 from meteora.client.core.etcd_methods import LEASE_GRANT, LEASE_KEEP_ALIVE, LEASE_REVOKE, LEASE_TIME_TO_LIVE, LEASES
 from meteora.client.errors import LeaseLost
-from meteora.errors import ChangeRefused, RequestError
+from meteora.errors import ChangeRefused, OutcomeUnknown, RequestError
 from meteora.migrate.etcd_store import EtcdStore
 from meteora.pb.etcd import rpc_pb2
 
@@ -98,8 +97,12 @@ class CopiedLeases:
     async def revoke(self, lease: int) -> None:
         """End a lease in the copy, with its keys."""
         del self._leases[lease]
-        with suppress(LeaseLost):
+        try:
             await self._target.ask(LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=lease))
+        except (LeaseLost, OutcomeUnknown):
+            # An etcd rejects a repeated revocation if the first one was applied.
+            if await _ttl_at(self._target, lease):
+                raise
 
     async def keep(self) -> None:
         """Renew the leases of the copy until cancelled. This never waits for the source, which may be away."""

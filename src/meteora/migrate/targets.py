@@ -3,6 +3,7 @@
 from abc import abstractmethod
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from itertools import groupby
 from typing import Final, Protocol, TypeVar
 
@@ -24,6 +25,9 @@ REQUEST_ITEMS: Final = 500
 
 MAX_TRANSACTIONS: Final = 8
 """Transactions with different keys that an etcd processes at a time."""
+
+_REPEATABLE: Final = replace(TRANSACTION, is_harmless=lambda _: True)
+"""The copier is the only writer, and its final comparison would find a write that an etcd has applied late."""
 
 _Item = TypeVar("_Item", bound=Message)
 
@@ -132,11 +136,11 @@ class EtcdTarget(CopyTarget):
             for part in in_parts(([each] for each in revision), TXN_OPERATIONS):
                 operations = (delete_of(each.kv.key) if is_delete(each) else put_of(each.kv) for each in part)
                 with _naming_longest(each.kv for each in part):
-                    await self._store.ask(TRANSACTION, rpc_pb2.TxnRequest(success=operations))
+                    await self._store.ask(_REPEATABLE, rpc_pb2.TxnRequest(success=operations))
 
     async def _put(self, pairs: Sequence[kv_pb2.KeyValue]) -> None:
         with _naming_longest(pairs):
-            await self._store.ask(TRANSACTION, rpc_pb2.TxnRequest(success=map(put_of, pairs)))
+            await self._store.ask(_REPEATABLE, rpc_pb2.TxnRequest(success=map(put_of, pairs)))
 
 
 @contextmanager

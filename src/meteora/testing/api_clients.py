@@ -109,6 +109,8 @@ class SimulatedPool(AsyncPool):
         request: Callable[[], RequestT],
         timeout_seconds: float,
         metadata: Callable[[], Sequence[Header]] | None = None,
+        *,
+        etcd_id: int = 0,  # noqa: ARG002  no machine runs an etcd
     ) -> ReplyT | Failure:
         """As the real pool, but that a lost packet is not sent again."""
         message = made(lambda: request().SerializeToString())
@@ -173,6 +175,7 @@ class SimulatedPool(AsyncPool):
         metadata: Sequence[Header] = (),
         *,
         has_more: bool = False,  # noqa: ARG002  the stream stays open, as gRPC allows it
+        etcd_id: int = 0,  # noqa: ARG002  no machine runs an etcd
     ) -> BidiStream[RequestT, ReplyT] | Failure:
         """As the real pool."""
         machine = self._machine_at(endpoint)

@@ -10,14 +10,15 @@ from collections.abc import Callable, Generator, Sequence
 from contextlib import closing
 from dataclasses import replace
 from functools import partial
-from typing import Final
+from typing import Final, cast
 
 from meteora.client.core.cluster_choice import (
     Survey,
     choose_cluster,
     endpoints_to_compare,
 )
-from meteora.client.core.etcd_methods import AnswerT
+from meteora.client.core.etcd import ANY_ETCD, TRANSLATIONS, etcd_metadata, etcd_status
+from meteora.client.core.etcd_methods import ETCD_AUTHENTICATE, ETCD_PROBE, AnswerT
 from meteora.client.core.login import Login
 from meteora.client.core.methods import (
     AUTHENTICATE,
@@ -49,6 +50,8 @@ from meteora.client.tls import Target
 from meteora.clocks import monotonic, seconds_awake_or_not
 from meteora.http2 import Header
 from meteora.pb import common_pb2, kv_pb2, raft_pb2
+from meteora.pb.etcd import rpc_pb2
+from meteora.rpc.client.call import NO_ANSWER
 
 
 class Calls:
@@ -111,7 +114,7 @@ class Calls:
         request: RequestT | Callable[[], RequestT],
         timeout_seconds: float | None = None,
     ) -> AnswerT:
-        """Return the reply to a write by etcd's API. It is applied once, however often it is sent.
+        """Return the reply to a write by etcd's API. It is applied once at most, however often it is sent.
 
         If `request` is a function, each attempt sends what that returns at its instant.
         """
@@ -133,7 +136,7 @@ class Calls:
         """
         timeout_seconds = self.timeout_seconds if timeout_seconds is None else timeout_seconds
         began_at = self.clock() if first is None else first.began_at
-        attempts = Attempts(method, self.routes, timeout_seconds, began_at, self.chance)
+        attempts = Attempts(method, self.routes, timeout_seconds, began_at, self.chance, request=request)
         if first is not None:
             attempts.go_on(first, self.clock())
         while True:
@@ -158,18 +161,36 @@ class Calls:
             # Another cluster may refuse the login, which must not end the request.
             found = self._send(attempt, PROBE, common_pb2.Null)
             status = status if isinstance(found, Failure) else found
+        elif isinstance(status, Failure) and status.is_unimplemented:
+            status = self._probe_etcd(attempt.endpoint, attempt.timeout_seconds)
         if not isinstance(status, Failure) and status.cluster_id != routes.cluster_id:
             seconds = attempts.survey_seconds(deadline_seconds, self.clock())
             others = self.survey(PROBE, endpoints_to_compare(routes, attempt.endpoint, status), seconds)
             routes.use(choose_cluster(routes, {attempt.endpoint: status, **others}, seconds))
         return status
 
+    def _probe_etcd(self, endpoint: str, seconds: float) -> raft_pb2.NodeStatusReply | Failure:
+        """Return the status of a server that is not Meteora."""
+        attempt, routes = Attempt(endpoint, 0.0, seconds, True, False, ANY_ETCD), self.routes
+        result, has_leader = self._send(attempt, ETCD_PROBE, rpc_pb2.MemberListRequest), True
+        if isinstance(result, Failure) and result.outcome is AttemptOutcome.NOT_APPLIED:
+            alone = replace(ETCD_PROBE, needs_majority=False)
+            result, has_leader = self._send(attempt, alone, rpc_pb2.MemberListRequest), False
+        if not isinstance(result, Failure):
+            return etcd_status(result, endpoint, routes.endpoints, has_leader=has_leader)
+        # An etcd among the endpoints of a Meteora cluster may refuse the login, which must not end the request.
+        return Failure(AttemptOutcome.UNSERVED, result.reason) if routes.cluster_id != routes.etcd_id else result
+
     def survey(
         self, method: Method[common_pb2.Null, raft_pb2.NodeStatusReply], endpoints: Sequence[str], seconds: float
     ) -> Survey:
         """Ask all these endpoints for their status, at once."""
         results = self.pool.send_each(dict(enumerate(endpoints)), method, common_pb2.Null(), seconds)
-        return dict(zip(endpoints, results.values(), strict=True))
+        survey = dict(zip(endpoints, results.values(), strict=True))
+        for endpoint, result in survey.items():
+            if isinstance(result, Failure) and result.is_unimplemented:
+                survey[endpoint] = self._probe_etcd(endpoint, seconds)
+        return survey
 
     def ask_all(
         self, method: Method[RequestT, ReplyT], request: RequestT, seconds: float
@@ -197,14 +218,20 @@ class Calls:
         metadata: Callable[[], Sequence[Header]] | None = None,
     ) -> ReplyT | Failure:
         token, deadline_seconds = self.login.token, self.clock() + attempt.timeout_seconds
-        result = self._transmit(attempt.endpoint, method, request, attempt.timeout_seconds, metadata)
+        if attempt.etcd_id:
+            result = self._transmit_to_etcd(attempt, method, request, attempt.timeout_seconds)
+        else:
+            result = self._transmit(attempt.endpoint, method, request, attempt.timeout_seconds, metadata)
         if not self.login.is_needed(result):
             return result
         failure = self._log_in(attempt, token)
         if failure is not None:
             return failure
         left_seconds = max(deadline_seconds - self.clock(), MIN_ATTEMPT_SECONDS)
-        result = self._transmit(attempt.endpoint, method, request, left_seconds, metadata)
+        if attempt.etcd_id:
+            result = self._transmit_to_etcd(attempt, method, request, left_seconds)
+        else:
+            result = self._transmit(attempt.endpoint, method, request, left_seconds, metadata)
         if isinstance(result, Failure) and self.login.is_needed(result):
             # Another request's login has failed, or the token expired on its way. Only a refused login is final.
             return Failure(AttemptOutcome.NOT_APPLIED, result.reason)
@@ -221,13 +248,39 @@ class Calls:
         """Send a request once. A subclass may put it into a batch."""
         return self.pool.send(endpoint, method, request, timeout_seconds, metadata)
 
+    def _transmit_to_etcd(
+        self,
+        attempt: Attempt,
+        method: Method[RequestT, ReplyT],
+        request: Callable[[], RequestT],
+        timeout_seconds: float,
+    ) -> ReplyT | Failure:
+        """Send a request once, by etcd's API."""
+        token, translation = self.login.token, TRANSLATIONS.get(method.path)
+        result = self.pool.send(
+            attempt.endpoint,
+            translation.method if translation else method,
+            (lambda: translation.request(request())) if translation else request,
+            timeout_seconds,
+            lambda: etcd_metadata(token, needs_leader=method.needs_majority),
+            etcd_id=attempt.etcd_id,
+        )
+        if not isinstance(result, Failure):
+            return cast("ReplyT", translation.reply(result) if translation else result)
+        if result.reason == NO_ANSWER:
+            # A token names a log entry, and an etcd waits for that one: after a restore, in vain.
+            self.login.forget(token)
+        return result
+
     def _log_in(self, attempt: Attempt, token: str) -> Failure | None:
         """Replace a token that a node has rejected. Return the failure of the login; None if it succeeded."""
         with self.pool.logging_in:
             if self.login.token != token:
                 return None
-            reply = self.pool.send(attempt.endpoint, AUTHENTICATE, lambda: self.login.request, attempt.timeout_seconds)
-            return self.login.took(reply)
+            login, endpoint, seconds = self.login, attempt.endpoint, attempt.timeout_seconds
+            if attempt.etcd_id:
+                return login.took(self.pool.send(endpoint, ETCD_AUTHENTICATE, lambda: login.etcd_request, seconds))
+            return login.took(self.pool.send(endpoint, AUTHENTICATE, lambda: login.request, seconds))
 
     def stream(self, method: Method[RequestT, ReplyT], request: RequestT) -> Generator[ReplyT, None, None]:
         """Yield the replies of the first node that begins to answer."""

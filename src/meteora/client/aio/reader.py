@@ -12,7 +12,7 @@ from meteora.client.core.etcd_methods import RANGE, REVISION_TIMES
 from meteora.client.core.methods import NODE_STATUS
 from meteora.client.core.moments import Time, checked_revision, past_time, time_text
 from meteora.client.entries import Entry, entry_of
-from meteora.client.errors import HistoryGone
+from meteora.client.errors import HistoryGone, NotSupported
 from meteora.client.past import time_of
 from meteora.client.users import end_of_prefix
 from meteora.errors import HISTORY_ADVICE, ConfigurationError, InvalidRequest
@@ -78,7 +78,8 @@ async def past_revision(calls: AsyncCalls, revision: int | None, at: Time | None
 
 async def long_timeout(calls: AsyncCalls, name: str) -> float:
     """Return the seconds for such a request, once a node answers. Without any, raise in the usual time."""
-    await calls.ask(replace(NODE_STATUS, name=name), common_pb2.Null())
+    with suppress(NotSupported):  # An etcd has answered.
+        await calls.ask(replace(NODE_STATUS, name=name), common_pb2.Null())
     return LONG_TIMEOUTS * calls.timeout_seconds
 
 

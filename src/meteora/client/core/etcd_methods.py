@@ -1,5 +1,6 @@
 """The methods that need revisions: most are those of etcd's API, for ranges, watches and leases."""
 
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Final, TypeVar
 
@@ -11,6 +12,7 @@ from meteora.pb.etcd import copy_pb2, round_pb2, rpc_pb2
 
 EtcdResponse = (
     rpc_pb2.RangeResponse
+    | rpc_pb2.AuthenticateResponse
     | rpc_pb2.TxnResponse
     | rpc_pb2.DeleteRangeResponse
     | rpc_pb2.CompactionResponse
@@ -23,7 +25,8 @@ EtcdResponse = (
 """Responses to single requests. The header of each has the node's term."""
 
 PlainReply = (
-    history_pb2.HistoryReply
+    copy_pb2.CopyReply
+    | history_pb2.HistoryReply
     | history_pb2.PlanUndoReply
     | history_pb2.UndoReply
     | maintenance_pb2.RevisionTimesReply
@@ -36,7 +39,9 @@ Answer = MemberReply | EtcdResponse | PlainReply
 AnswerT = TypeVar("AnswerT", bound=Answer)
 
 
-_KV, _AUTH, _WATCH, _LEASE = ((rpc_pb2.DESCRIPTOR, name) for name in ("KV", "Auth", "Watch", "Lease"))
+_KV, _AUTH, _WATCH, _LEASE, _CLUSTER = (
+    (rpc_pb2.DESCRIPTOR, name) for name in ("KV", "Auth", "Watch", "Lease", "Cluster")
+)
 _HISTORY: Final = history_pb2.DESCRIPTOR, "HistoryService"
 _ROUNDS: Final = round_pb2.DESCRIPTOR, "RoundService"
 
@@ -49,31 +54,72 @@ def _method(
     response: type[ReplyT],
     *,
     is_write: bool = False,
+    is_harmless: Callable[[RequestT], bool] | None = None,
 ) -> Method[RequestT, ReplyT]:
-    path = path_of(*service, method)
-    return Method(path, name, request, response, is_write=is_write, needs_revisions=True)
+    path, is_etcds = path_of(*service, method), service[0] is rpc_pb2.DESCRIPTOR
+    return Method(
+        path, name, request, response, is_write, needs_revisions=True, is_etcds=is_etcds, is_harmless=is_harmless
+    )
+
+
+def _excludes_itself(transaction: rpc_pb2.TxnRequest) -> bool:
+    """Return whether the writes of a transaction make one of its conditions false for ever.
+
+    The condition that a key is absent is not enough: it holds again after another client has deleted the key.
+    """
+    if not all(each.HasField("request_range") for each in transaction.failure):
+        return False
+    deleted = {each.request_delete_range.key for each in transaction.success}
+    changed = deleted | {each.request_put.key for each in transaction.success}
+    return any(
+        (each.target == each.MOD and each.mod_revision > 0 and each.key in changed)
+        or (each.target == each.CREATE and each.create_revision > 0 and each.key in deleted)
+        for each in transaction.compare
+        if each.result == each.EQUAL and not each.range_end
+    )
 
 
 RANGE: Final = replace(_method(_KV, "Range", "read", rpc_pb2.RangeRequest, rpc_pb2.RangeResponse), is_read=True)
-TRANSACTION: Final = _method(_KV, "Txn", "transaction", rpc_pb2.TxnRequest, rpc_pb2.TxnResponse, is_write=True)
+ETCD_PUT: Final = _method(_KV, "Put", "put", rpc_pb2.PutRequest, rpc_pb2.PutResponse, is_write=True)
+TRANSACTION: Final = _method(
+    _KV, "Txn", "transaction", rpc_pb2.TxnRequest, rpc_pb2.TxnResponse, is_write=True, is_harmless=_excludes_itself
+)
 READ_TRANSACTION: Final = replace(TRANSACTION, name="read", is_write=False, is_read=True)
 """A transaction that changes nothing."""
 DELETE_RANGE: Final = _method(
     _KV, "DeleteRange", "delete", rpc_pb2.DeleteRangeRequest, rpc_pb2.DeleteRangeResponse, is_write=True
 )
 COMPACT: Final = _method(
-    _KV, "Compact", "compaction", rpc_pb2.CompactionRequest, rpc_pb2.CompactionResponse, is_write=True
+    _KV,
+    "Compact",
+    "compaction",
+    rpc_pb2.CompactionRequest,
+    rpc_pb2.CompactionResponse,
+    is_write=True,
+    is_harmless=lambda _: True,
 )
-ETCD_AUTHENTICATE: Final = _method(
-    _AUTH, "Authenticate", "login", rpc_pb2.AuthenticateRequest, rpc_pb2.AuthenticateResponse
+ETCD_AUTHENTICATE: Final = replace(
+    _method(_AUTH, "Authenticate", "login", rpc_pb2.AuthenticateRequest, rpc_pb2.AuthenticateResponse),
+    names_cluster=False,
 )
+ETCD_PROBE: Final = replace(
+    _method(_CLUSTER, "MemberList", "status request", rpc_pb2.MemberListRequest, rpc_pb2.MemberListResponse),
+    names_cluster=False,
+)
+"""Finds out which cluster an etcd belongs to."""
 WATCH: Final = _method(_WATCH, "Watch", "watch", rpc_pb2.WatchRequest, rpc_pb2.WatchResponse)
 LEASE_GRANT: Final = _method(
     _LEASE, "LeaseGrant", "grant of a lease", rpc_pb2.LeaseGrantRequest, rpc_pb2.LeaseGrantResponse
 )
 """Not a write: if the answer is lost, so is the lease, and it ends unused."""
 LEASE_REVOKE: Final = _method(
-    _LEASE, "LeaseRevoke", "end of a lease", rpc_pb2.LeaseRevokeRequest, rpc_pb2.LeaseRevokeResponse, is_write=True
+    _LEASE,
+    "LeaseRevoke",
+    "end of a lease",
+    rpc_pb2.LeaseRevokeRequest,
+    rpc_pb2.LeaseRevokeResponse,
+    is_write=True,
+    is_harmless=lambda _: True,
 )
 LEASE_KEEP_ALIVE: Final = _method(
     _LEASE, "LeaseKeepAlive", "renewal of a lease", rpc_pb2.LeaseKeepAliveRequest, rpc_pb2.LeaseKeepAliveResponse

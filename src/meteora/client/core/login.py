@@ -7,8 +7,9 @@ from dataclasses import replace
 from typing import Final
 
 from meteora.client.core.outcome import AttemptOutcome, Failure
-from meteora.errors import ChangeRefused, ConfigurationError, Unauthenticated
+from meteora.errors import ChangeRefused, ConfigurationError, InvalidRequest, Unauthenticated
 from meteora.pb import auth_pb2
+from meteora.pb.etcd import rpc_pb2
 
 _ASKS_FOR_LOGIN: Final = "none"
 """A token that no node accepts. Without it, a node with `--cert-users` would serve the user of the certificate."""
@@ -40,12 +41,27 @@ class Login:
         """Return the login request."""
         return auth_pb2.AuthenticateReq(name=self._username or "", password=self._password or "")
 
+    @property
+    def etcd_request(self) -> rpc_pb2.AuthenticateRequest:
+        """Return the login request for an etcd."""
+        return rpc_pb2.AuthenticateRequest(name=self._username or "", password=self._password or "")
+
+    @property
+    def has_token(self) -> bool:
+        """Return whether a login has succeeded."""
+        return self.token != self._no_token
+
+    def forget(self, token: str) -> None:
+        """Drop a token, unless another login has replaced it."""
+        if self.token == token:
+            self.token = self._no_token
+
     def is_needed(self, result: object) -> bool:
         """Return whether a request has failed for lack of a valid token, and a login could help."""
         is_refused = isinstance(result, Failure) and result.error is Unauthenticated
         return is_refused and self._username is not None
 
-    def took(self, result: auth_pb2.AuthenticateReply | Failure) -> Failure | None:
+    def took(self, result: auth_pb2.AuthenticateReply | rpc_pb2.AuthenticateResponse | Failure) -> Failure | None:
         """Keep the token of a login. Return the failure if there is none."""
         if not isinstance(result, Failure):
             self.token = result.token
@@ -53,6 +69,8 @@ class Login:
         self.token = self._no_token
         if result.error is ChangeRefused:
             return None  # Auth was disabled: the request needs no token.
+        if result.error is InvalidRequest:
+            return replace(result, error=Unauthenticated)  # etcd's status for a wrong password.
         if result.outcome in {AttemptOutcome.UNKNOWN, AttemptOutcome.NOT_APPLIED}:
             # The request itself was not sent.
             return replace(result, outcome=AttemptOutcome.NOT_APPLIED, reason=NO_LOGIN + result.reason)

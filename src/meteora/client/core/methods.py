@@ -1,5 +1,6 @@
 """The remote procedures that a client calls: their paths from the protos, and their types."""
 
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Final, Generic, TypeVar
 
@@ -49,7 +50,11 @@ class Method(Generic[RequestT, ReplyT]):
     operation: str = ""
     """Its field in `kv_pb2.Operation`; empty if it can't be part of a batch."""
     needs_revisions: bool = False
-    """Whether it belongs to etcd's API. Its responses name neither the members nor the leader."""
+    """Whether it needs a cluster with revisions. Its responses name neither the members nor the leader."""
+    is_etcds: bool = False
+    """Whether it belongs to etcd's API."""
+    is_harmless: Callable[[RequestT], bool] | None = None
+    """Returns whether a write can be sent twice without a request id; None if it never can."""
     names_cluster: bool = True
     """Whether only the client's cluster may serve it. False for requests that come before the choice of one."""
 

@@ -61,6 +61,8 @@ class Failure:
     """Whether another attempt at the same endpoint would fail, too, because of its certificates or the use of TLS."""
     is_foreign: bool = False
     """Whether the node belongs to another cluster than the client's."""
+    is_unimplemented: bool = False
+    """Whether the server lacks the method. It may be an etcd."""
 
     @property
     def is_silence(self) -> bool:
@@ -70,6 +72,8 @@ class Failure:
 
 CLIENT_CLOSED: Final = Failure(AttemptOutcome.REFUSED, "this client is closed")
 CLIENT_CLOSING: Final = Failure(AttemptOutcome.UNKNOWN, "this client was closed before the answer came")
+UNVERIFIED: Final = Failure(AttemptOutcome.UNSERVED, "a new connection has not shown which server is there")
+"""The failure of a request that needs a status request on its connection first."""
 
 _REFUSALS: Final[Mapping[StatusCode, type[RequestError]]] = {
     StatusCode.INVALID_ARGUMENT: InvalidRequest,
@@ -97,8 +101,19 @@ _OF_ETCD: Final[Mapping[str, type[RequestError]]] = {
     _COMPACTED: HistoryGone,
     f"{_ETCD}mvcc: required revision is a future revision": InvalidRequest,
     f"{_ETCD}mvcc: database space exceeded": NoRoom,
+    f"{_ETCD}too large lease TTL": InvalidRequest,
 }
 """Errors of etcd's API that mean more than their status code."""
+
+_UNPROPOSED: Final[Mapping[str, AttemptOutcome]] = {
+    f"{_ETCD}no leader": AttemptOutcome.NOT_APPLIED,
+    f"{_ETCD}not leader": AttemptOutcome.NOT_APPLIED,
+    f"{_ETCD}not capable": AttemptOutcome.NOT_APPLIED,
+    "raft proposal dropped": AttemptOutcome.NOT_APPLIED,
+    f"{_ETCD}too many requests": AttemptOutcome.OVERLOADED,
+    f"{_ETCD}rpc not supported for learner": AttemptOutcome.UNSERVED,
+}
+"""An etcd reports no outcome. It returns these errors only for a request that is in no log."""
 
 _TOO_LONG: Final = "message larger than max"
 """Part of the messages of both RPC servers for a request that exceeds gRPC's limit."""
@@ -138,6 +153,8 @@ def failure_of_status(code: StatusCode, details: str, outcome: str | None) -> Fa
         return Failure(AttemptOutcome.UNSERVED, details, is_foreign=True)
     if outcome == OUTCOME_UNKNOWN:
         return Failure(AttemptOutcome.UNKNOWN, details or reason)
+    if outcome is None and details in _UNPROPOSED:
+        return Failure(_UNPROPOSED[details], details.removeprefix(_ETCD))
     refusal = _refusal(code, details, outcome)
     if refusal is not None:
         # An etcd reports no outcome, and has no such option.
@@ -148,7 +165,8 @@ def failure_of_status(code: StatusCode, details: str, outcome: str | None) -> Fa
     if outcome == OUTCOME_NOT_APPLIED:
         kind = AttemptOutcome.OVERLOADED if code is StatusCode.RESOURCE_EXHAUSTED else AttemptOutcome.NOT_APPLIED
         return Failure(kind, details or reason)
-    return Failure(AttemptOutcome.UNSERVED if code in _UNSERVED else AttemptOutcome.UNKNOWN, reason)
+    kind = AttemptOutcome.UNSERVED if code in _UNSERVED else AttemptOutcome.UNKNOWN
+    return Failure(kind, reason, is_unimplemented=code is StatusCode.UNIMPLEMENTED)
 
 
 def _refusal(code: StatusCode, details: str, outcome: str | None) -> type[RequestError] | None:

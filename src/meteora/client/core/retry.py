@@ -13,24 +13,28 @@ Time and chance are arguments; this module does no I/O. Rules:
 - If a node of another cluster rejects a request, the client asks it for its status at once: it may be the restored one,
   and the other endpoints may use up the time.
 - If the outcome of a write is unknown after one attempt, it stays unknown until an attempt gets an answer.
+- A write that may have been applied is sent again only if all its attempts go to Meteora, which knows its request id,
+  or if a repetition is harmless. If a transaction without an id then fails, its first attempt may be the cause.
 - Certificates that don't fit are a lasting failure. If every endpoint has one, the request ends at once.
 """
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
-from typing import Final, NamedTuple, cast
+from typing import Any, Final, NamedTuple, cast
 
 from meteora.client.core.cluster_choice import STATUS_SECONDS
+from meteora.client.core.etcd import METEORA, etcd_id_of, needs_meteora
 from meteora.client.core.etcd_methods import Answer, AnswerT, EtcdResponse, PlainReply
 from meteora.client.core.login import NO_LOGIN
 from meteora.client.core.methods import MemberReply, Method, RequestT
-from meteora.client.core.outcome import AttemptOutcome, Failure, failure_of_state, of_other_cluster
+from meteora.client.core.outcome import UNVERIFIED, AttemptOutcome, Failure, failure_of_state, of_other_cluster
 from meteora.client.core.request_ids import RequestName
 from meteora.client.core.routing import Routes
-from meteora.client.errors import NotSupported
-from meteora.errors import NotApplied, OutcomeUnknown, Overloaded, RequestError
+from meteora.client.errors import NoRoomInWrite, NotSupported
+from meteora.errors import NoRoom, NotApplied, OutcomeUnknown, Overloaded, RequestError
 from meteora.features import LEVEL_OF_REVISIONS, since
 from meteora.pb import kv_pb2, raft_pb2
+from meteora.pb.etcd import rpc_pb2
 
 MIN_ATTEMPT_SECONDS: Final = 0.1
 """Seconds that each attempt gets at least, and that must be left for another one. A busy node must have a chance to
@@ -63,6 +67,8 @@ class Attempt(NamedTuple):
     """Whether to ask the node for its status instead of sending the request."""
     is_retry: bool
     """Whether an earlier attempt may have been applied, or may still be: `retry` in the request id of a write."""
+    etcd_id: int = METEORA
+    """The server that the request is for."""
 
 
 class FirstAttempt(NamedTuple):
@@ -80,6 +86,8 @@ def first_attempt(
     routes: Routes, is_read: bool, timeout_seconds: float, now_seconds: float
 ) -> tuple[str | None, float]:
     """Return the endpoint and the timeout that `Attempts` would begin with; no endpoint unless that one answers."""
+    if routes.etcd_id:
+        return None, timeout_seconds
     endpoint = routes.answering_reader(now_seconds) if is_read and routes.preferred else routes.answering_leader
     return endpoint, _share_seconds(timeout_seconds, len(routes.endpoints))
 
@@ -110,7 +118,12 @@ class Attempts:
         timeout_seconds: float,
         now_seconds: float,
         chance: Callable[[], float],
+        *,
+        request: Callable[[bool], RequestT] | None = None,
     ) -> None:
+        """`request` makes the message, as for `Calls.call`. Without it, no repetition of a write is harmless."""
+        self._method: Method[Any, Any] = method
+        self._request = request
         self._method_name = method.name
         self._is_write = method.is_write
         self._is_read = method.is_read
@@ -130,7 +143,10 @@ class Attempts:
         self._is_begun = False
         self._pauses = 0
         self._must_pause = False
+        self._must_probe = False
         self._is_in_doubt = False
+        self._lacks_id = False
+        """Whether an etcd has got a repeated write, or an attempt without an answer."""
         self._is_overloaded = False
         self._is_reached = False
         """Whether a node has got the request, or answered for its status."""
@@ -161,9 +177,27 @@ class Attempts:
         is_probe = is_guarded and not self._routes.is_answering(endpoint)
         if self._needs_revisions and self._routes.level < LEVEL_OF_REVISIONS:
             is_probe = True
-        if not is_probe:
-            self._asked_this_round.add(endpoint)
-        return Attempt(endpoint, pause, timeout_seconds, is_probe, self._is_in_doubt)
+        etcd_id = self._routes.etcd_id
+        # Before it raises `NotSupported`, the client makes sure that the etcd is still there.
+        if is_probe or self._must_probe or (etcd_id and needs_meteora(self._method)):
+            self._must_probe = False
+            return Attempt(endpoint, pause, timeout_seconds, True, self._is_in_doubt)
+        self._asked_this_round.add(endpoint)
+        if etcd_id and self._is_in_doubt:
+            self._go_on_without_id()
+        elif etcd_id and self._is_write and not self._is_harmless():
+            timeout_seconds = left_seconds  # No attempt can follow one without an answer.
+        return Attempt(endpoint, pause, timeout_seconds, False, self._is_in_doubt, etcd_id)
+
+    def _is_harmless(self) -> bool:
+        is_harmless = self._method.is_harmless
+        return is_harmless is not None and self._request is not None and is_harmless(self._request(True))
+
+    def _go_on_without_id(self) -> None:
+        """Raise `OutcomeUnknown` unless the write can be sent again without a request id."""
+        self._lacks_id = True
+        if not self._is_harmless():
+            raise self._given_up("that an etcd could apply twice if it were repeated")
 
     def _candidates(self, now_seconds: float) -> list[str]:
         order = self._routes.order(now_seconds, is_read=self._is_read)
@@ -198,7 +232,10 @@ class Attempts:
             self._routes.learn(attempt.endpoint, kv_addresses(result), result.leader_id)
             # A read may be meant for this node.
             self._next_endpoint = "" if self._is_guarded else attempt.endpoint
-            self._routes.level = max(self._routes.level, result.level)
+            self._routes.note_server(etcd_id_of(result), result.level)
+            if self._routes.etcd_id and needs_meteora(self._method):
+                reason = f"it needs Meteora, and {attempt.endpoint} is an etcd"
+                raise self._refused(Failure(AttemptOutcome.REFUSED, reason, NotSupported))
             if self._needs_revisions and result.level < LEVEL_OF_REVISIONS:
                 self._note_missing_revisions(attempt, result, now_seconds)
             return
@@ -222,7 +259,9 @@ class Attempts:
         """Learn from a reply. Return False if it refers the client elsewhere, as WRONG_LEADER does."""
         if isinstance(reply, kv_pb2.Result):
             return True  # The batcher has learned from the reply, and returns only results that were served.
-        if isinstance(reply, PlainReply):
+        if self._lacks_id and isinstance(reply, rpc_pb2.TxnResponse) and not reply.succeeded:
+            raise self._given_up("before its conditions failed")
+        if attempt.etcd_id or isinstance(reply, PlainReply):
             return True
         if self._needs_revisions:
             self._routes.note_term(cast("EtcdResponse", reply).header.raft_term)
@@ -238,22 +277,36 @@ class Attempts:
     def failed(self, attempt: Attempt, failure: Failure, now_seconds: float) -> None:
         """Process a failed attempt. Raise the final `RequestError` if another attempt is useless."""
         self._reasons[attempt.endpoint] = failure.reason
+        if failure is UNVERIFIED:
+            self._probe_next(attempt.endpoint)
+            return
         self._needs_majority |= failure.reason.startswith(NO_LOGIN)
         (self._unusable.add if failure.is_lasting else self._unusable.discard)(attempt.endpoint)
         # A replica without contact to the leader still answers, and would delay every read.
         is_cut_off = failure.outcome is AttemptOutcome.NOT_APPLIED and attempt.endpoint in self._routes.preferred
         if is_cut_off or failure.outcome in {AttemptOutcome.UNSERVED, AttemptOutcome.UNKNOWN}:
             self._routes.distrust(attempt.endpoint, now_seconds)
-        if failure.is_foreign and not (attempt.is_probe or self._has_met_other_cluster):
+        if (failure.is_foreign or failure.is_unimplemented) and not (attempt.is_probe or self._has_met_other_cluster):
             # Only once: a balancer may lead to two clusters in turn.
-            self._has_met_other_cluster, self._next_endpoint = True, attempt.endpoint
-            self._asked_this_round.discard(attempt.endpoint)
+            self._has_met_other_cluster = True
+            self._probe_next(attempt.endpoint)
         if failure.outcome is not AttemptOutcome.UNSERVED:
             self._is_reached = True
             self._is_overloaded = self._must_pause = failure.outcome is AttemptOutcome.OVERLOADED
-        self._is_in_doubt |= self._is_write and failure.outcome is AttemptOutcome.UNKNOWN
+        if self._is_write and failure.outcome is AttemptOutcome.UNKNOWN:
+            self._is_in_doubt = True
+            if attempt.etcd_id:
+                self._go_on_without_id()
+        if self._is_write and attempt.etcd_id and failure.error is NoRoom:
+            raise NoRoomInWrite(
+                f"the {self._method_name} may have been applied, and the etcd is full: {failure.reason}"
+            )
         if failure.outcome is AttemptOutcome.REFUSED:
             raise self._refused(failure)
+
+    def _probe_next(self, endpoint: str) -> None:
+        self._must_probe, self._next_endpoint = True, endpoint
+        self._asked_this_round.discard(endpoint)
 
     def _refused(self, failure: Failure) -> RequestError:
         if self._is_in_doubt:

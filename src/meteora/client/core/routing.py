@@ -42,6 +42,8 @@ class Routes:
         """The user's endpoints and the members, in the order without recent failures. Callers must not change it."""
         self.cluster_id = 0
         """The cluster that the client uses (see `cluster_choice`); 0 before it has chosen."""
+        self.etcd_id = 0
+        """The same if that cluster is an etcd, else 0."""
         self.level = 0
         """The feature level of the cluster, as a node last reported it."""
         self._term = 0
@@ -57,8 +59,13 @@ class Routes:
         """Use this cluster from now on, and forget the facts about another one. 0 changes nothing."""
         if cluster_id not in (0, self.cluster_id):
             self._answering.clear()
-            self.level = self._term = 0
+            self.etcd_id = self.level = self._term = 0
             self.cluster_id = cluster_id
+
+    def note_server(self, etcd_id: int, level: int) -> None:
+        """Note the kind of server and the feature level in the status of a member."""
+        self.level = max(self.level, level) if etcd_id == self.etcd_id else level
+        self.etcd_id = etcd_id
 
     def is_doubtful(self, endpoint: str) -> bool:
         """Return whether the client has to find out which cluster is at `endpoint`."""

@@ -15,10 +15,19 @@ from weakref import WeakValueDictionary
 from google.protobuf.message import Message
 
 from meteora.addresses import parse_address
+from meteora.client.core.etcd import METEORA
 from meteora.client.core.login import Login
 from meteora.client.core.messages import made, reply_of
 from meteora.client.core.methods import Method, ReplyT, RequestT
-from meteora.client.core.outcome import CLIENT_CLOSED, CLIENT_CLOSING, Failure, failure_of, not_connected, not_taken
+from meteora.client.core.outcome import (
+    CLIENT_CLOSED,
+    CLIENT_CLOSING,
+    UNVERIFIED,
+    Failure,
+    failure_of,
+    not_connected,
+    not_taken,
+)
 from meteora.client.core.processes import PerProcess
 from meteora.client.net.bidi_stream import BidiStream
 from meteora.client.net.connection import KEEPALIVE_SECONDS, NodeConnection
@@ -192,15 +201,19 @@ class AsyncPool:
         request: Callable[[], RequestT],
         timeout_seconds: float,
         metadata: Callable[[], Sequence[Header]] | None = None,
+        *,
+        etcd_id: int = METEORA,
     ) -> ReplyT | Failure:
         """Return the reply to one attempt, or why there is none.
 
-        `request` and `metadata` are called once there is a connection.
+        `request` and `metadata` are called once there is a connection. `etcd_id` is the server that the request is for.
         """
         end_seconds = monotonic() + timeout_seconds
         connection = await self._connection(self._links(), endpoint, end_seconds)
         if isinstance(connection, Failure):
             return connection
+        if not connection.may_carry(method, etcd_id):
+            return UNVERIFIED
         message = made(lambda: request().SerializeToString())
         if isinstance(message, Failure):
             return message
@@ -213,6 +226,7 @@ class AsyncPool:
         reply = answer if isinstance(answer, CallFailed) else reply_of(method, answer)
         if isinstance(reply, CallFailed):
             return CLIENT_CLOSING if self._has_closed() else failure_of(reply)
+        connection.note_reply(reply, self._target.authority_of(endpoint))
         return reply
 
     def begin(
@@ -269,6 +283,7 @@ class AsyncPool:
         metadata: Sequence[Header] = (),
         *,
         has_more: bool = False,
+        etcd_id: int = METEORA,
     ) -> BidiStream[RequestT, ReplyT] | Failure:
         """Begin a call with several replies, or return its failure.
 
@@ -277,6 +292,8 @@ class AsyncPool:
         connection = await self._connection(self._links(), endpoint, monotonic() + 2 * DIAL_SECONDS)
         if isinstance(connection, Failure):
             return connection
+        if not connection.may_carry(method, etcd_id):
+            return UNVERIFIED
         headers = self._headers(endpoint, method, None) + encode_headers(metadata)
         try:
             call = Call(connection, headers, request.SerializeToString(), has_more=has_more)

@@ -269,6 +269,7 @@ class BlockingConnection:
         self._asking: set[Caller] = set()
         """Threads that wait for any data from the node."""
         self._is_retired = False
+        self.may_carry, self.note_reply = self._http2.may_carry, self._http2.note_reply
         self._http2.connection_made(self._transport)
         self._http2.ping_after(KEEPALIVE_SECONDS)
         self._callbacks.run()
@@ -471,6 +472,7 @@ class BlockingConnection:
     def retire(self) -> None:
         """End the connection when its calls have ended. The client starts no more on it."""
         self._is_retired = True
+        self._do_later_if_interrupted(self._http2.cancel_ping)
         self._do_later_if_interrupted(self._close_if_done)
 
     def close(self) -> None:

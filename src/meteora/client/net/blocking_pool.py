@@ -8,10 +8,19 @@ from functools import partial
 from weakref import WeakValueDictionary
 
 from meteora.addresses import parse_address
+from meteora.client.core.etcd import METEORA
 from meteora.client.core.login import Login
 from meteora.client.core.messages import made, reply_of
 from meteora.client.core.methods import Method, ReplyT, RequestT
-from meteora.client.core.outcome import CLIENT_CLOSED, CLIENT_CLOSING, Failure, failure_of, not_connected, not_taken
+from meteora.client.core.outcome import (
+    CLIENT_CLOSED,
+    CLIENT_CLOSING,
+    UNVERIFIED,
+    Failure,
+    failure_of,
+    not_connected,
+    not_taken,
+)
 from meteora.client.core.processes import PerProcess
 from meteora.client.core.threads import Flag
 from meteora.client.net.blocking_connection import BlockingConnection
@@ -106,15 +115,19 @@ class BlockingPool:
         request: Callable[[], RequestT],
         timeout_seconds: float,
         metadata: Callable[[], Sequence[Header]] | None = None,
+        *,
+        etcd_id: int = METEORA,
     ) -> ReplyT | Failure:
         """Return the reply to one attempt, or why there is none.
 
-        `request` and `metadata` are called once there is a connection.
+        `request` and `metadata` are called once there is a connection. `etcd_id` is the server that the request is for.
         """
         end_seconds = monotonic() + timeout_seconds
         connection = self._connection(endpoint, end_seconds)
         if isinstance(connection, Failure):
             return connection
+        if not connection.may_carry(method, etcd_id):
+            return UNVERIFIED
         message = made(lambda: request().SerializeToString())
         if isinstance(message, Failure):
             return message
@@ -127,6 +140,7 @@ class BlockingPool:
         reply = answer if isinstance(answer, CallFailed) else reply_of(method, answer)
         if isinstance(reply, CallFailed):
             return CLIENT_CLOSING if self._has_closed() else failure_of(reply)
+        connection.note_reply(reply, self._target.authority_of(endpoint))
         return reply
 
     def stream(

@@ -2,13 +2,19 @@
 
 import asyncio
 import ssl
-from typing import Final
+from typing import Any, Final, cast
 
+from meteora.client.core.etcd import etcd_id_of
+from meteora.client.core.methods import Method
 from meteora.clocks import monotonic
 from meteora.http2 import ClientConnection
-from meteora.http2.frames import PING, ErrorCode, frame
+from meteora.http2.frames import MAX_STREAM_ID, PING, ErrorCode, frame
 from meteora.http2.header_decoder import HeaderDecoder
 from meteora.http2.headers import Headers
+from meteora.http2.keepalive import Keepalive
+from meteora.pb import raft_pb2
+from meteora.pb.etcd import rpc_pb2
+from meteora.rpc.client.call import Call, request_headers
 
 KEEPALIVE_SECONDS: Final = 1.5
 """Seconds without data after which a connection is pinged. It ends if the answer takes as long again.
@@ -22,6 +28,9 @@ CONNECTION_WINDOW_BYTES: Final = 1 << 30
 MAX_CACHED_BLOCKS: Final = 64
 """Blocks of headers that a connection caches. A node sends a few of them repeatedly."""
 
+_HEALTH_CHECK: Final = "/grpc.health.v1.Health/Check"
+
+_STATUSES: Final = (raft_pb2.NodeStatusReply, rpc_pb2.MemberListResponse)
 
 NO_HTTP2: Final = "no HTTP/2 there: expected the KV address of a node"
 
@@ -61,6 +70,21 @@ class NodeConnection(ClientConnection):
         self.why_lost: OSError | str = "the node has closed the connection"
         """The reason why the connection has ended, if it has."""
         self._is_retired = False
+        # No call begins before the settings, and an etcd names no limit in them.
+        self._max_streams = MAX_STREAM_ID
+        self._etcd_id: int | None = None
+        """The server that has answered the last status request; None before the first."""
+        self._authority = ""
+        self._health_check: Call | None = None
+
+    def may_carry(self, method: Method[Any, Any], etcd_id: int) -> bool:
+        """Return whether a request can't reach another server than the one that it is for."""
+        return self._etcd_id == etcd_id or not (method.is_etcds and method.names_cluster)
+
+    def note_reply(self, reply: object, authority: str) -> None:
+        """Learn the server from a reply, if that is its status."""
+        if type(reply) in _STATUSES:
+            self._etcd_id, self._authority = etcd_id_of(cast(Any, reply)), authority
 
     @property
     def is_open(self) -> bool:
@@ -74,6 +98,7 @@ class NodeConnection(ClientConnection):
     def retire(self) -> None:
         """End the connection when its calls have ended. The client starts no more on it."""
         self._is_retired = True
+        self.cancel_ping()
         self.end_if_retired()
 
     def end_if_retired(self) -> None:
@@ -82,8 +107,23 @@ class NodeConnection(ClientConnection):
             self.abort()
 
     def ping(self) -> None:
-        """Ask the node for an answer."""
-        self._write(frame(PING, 0, 0, bytes(8)))
+        """Ask the node for an answer. An etcd gets a health check, as it ends connections that ping it this often."""
+        self.cancel_ping()
+        if self._etcd_id and self.has_stream_capacity and not self._is_retired:
+            check = self._health_check = Call(self, request_headers(self.scheme, self._authority, _HEALTH_CHECK), b"")
+            check.tell(check.gather)
+        else:
+            self._write(frame(PING, 0, 0, bytes(8)))
+
+    def cancel_ping(self) -> None:
+        """End a health check, which would keep a retired connection open."""
+        if self._health_check is not None:
+            self._health_check.cancel()
+            self._health_check = None
+
+    def ping_after(self, seconds: float) -> None:
+        """Ping a node after `seconds` of silence. Disconnect it if it does not answer within the same time."""
+        self._keepalive = Keepalive(self.loop, seconds, self.ping, self._drop_silent_peer)
 
     def data_received(self, data: bytes) -> None:
         """Note the time, and whether the node speaks HTTP/2."""

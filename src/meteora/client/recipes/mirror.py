@@ -5,6 +5,7 @@ Rules:
 - Each state is that of one revision, and is never changed: a reader can keep it.
 - A mirror that misses changes lists the entries again. Its readers see the difference as one new state.
 - During an outage a mirror has the last state, and says how old it may be.
+- An etcd's progress proves no age, and may never come. There the mirror reads the revision, and compares its state.
 """
 
 import asyncio
@@ -20,14 +21,16 @@ from meteora.client.aio.calls import AsyncCalls
 from meteora.client.aio.reader import read_entries
 from meteora.client.aio.retrying import retry_forever
 from meteora.client.core.arguments import as_bytes, checked_int, key_text
+from meteora.client.core.etcd_methods import READ_TRANSACTION
 from meteora.client.core.retry import MAX_PAUSE_SECONDS
 from meteora.client.entries import Change, Entry, change_of
 from meteora.client.errors import HistoryGone
 from meteora.client.recipes.blocks import async_block
 from meteora.client.recipes.mirror_state import MirrorState
-from meteora.client.recipes.watch import ChangeStream, read_revision
+from meteora.client.recipes.watch import SILENCE_SECONDS, ChangeStream, read_revision
 from meteora.client.users import end_of_prefix
 from meteora.errors import RequestError
+from meteora.pb.etcd import rpc_pb2
 
 CHANGES_AT_ONCE: Final = 5_000
 """Entries that a mirror loads or changes in one turn of the event loop, which also renews leases."""
@@ -189,6 +192,7 @@ class Follower(AsyncMirror):
     """A mirror that keeps itself up to date."""
 
     _changes: ChangeStream
+    _confirming: asyncio.Task[None] | None = None
 
     @asynccontextmanager
     async def following(self) -> AsyncIterator[None]:
@@ -198,8 +202,10 @@ class Follower(AsyncMirror):
         try:
             yield
         finally:
-            following.cancel()
-            await asyncio.wait([following])
+            tasks = [each for each in (following, self._confirming) if each is not None]
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)
 
     async def _load(self) -> None:
         """Read all entries, and begin to watch from there."""
@@ -209,6 +215,7 @@ class Follower(AsyncMirror):
         self._complete_until = self._listed_at = listed_at
         self._changes = ChangeStream(self._calls, self._first_key, end_of_prefix(self._prefix), revision)
         self._changes.on_progress = self._note_progress
+        self._changes.on_etcd_asked = self._begin_confirming
         self._show(state, revision)
 
     async def _follow(self) -> None:
@@ -249,6 +256,41 @@ class Follower(AsyncMirror):
 
     def _ask_progress(self) -> None:
         self._changes.hurry()
+
+    def _begin_confirming(self) -> None:
+        if self._confirming is None or self._confirming.done():
+            self._confirming = asyncio.create_task(self._confirm())
+
+    async def _confirm(self) -> None:
+        """Bring the revision and the age up to those of an etcd."""
+        asked_at = self._calls.lease_clock()
+        with suppress(RequestError):
+            revision = await read_revision(self._calls, self._first_key)
+            if self._changes.trusts_progress:
+                with suppress(TimeoutError):
+                    await self.reach(revision, SILENCE_SECONDS)
+            while self._revision < revision and self._listed_at <= asked_at:
+                state = self.now
+                if not await self._skip_if_unchanged():
+                    # Events are on their way.
+                    with suppress(TimeoutError):
+                        await self.next_state(state, MAX_PAUSE_SECONDS)
+            self._complete_until = max(self._complete_until, asked_at)
+
+    async def _skip_if_unchanged(self) -> bool:
+        """Advance to the cluster's revision if no entry is newer than the state, and none is missing."""
+        entries, kinds, keys = self._entries, rpc_pb2.Compare, (self._first_key, end_of_prefix(self._prefix))
+        older = kinds(
+            key=keys[0], range_end=keys[1], target=kinds.MOD, result=kinds.LESS, mod_revision=self._revision + 1
+        )
+        count = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=keys[0], range_end=keys[1], count_only=True))
+        response = await self._calls.ask(READ_TRANSACTION, rpc_pb2.TxnRequest(compare=[older], success=[count]))
+        is_same = response.succeeded and response.responses[0].response_range.count == len(entries)
+        if not is_same or self._entries is not entries or self._changes.revision != self._revision:
+            return False
+        self._changes.skip_to(response.header.revision)
+        self._note_progress(None)
+        return True
 
     def _name(self, key: str) -> str:
         return key_text(as_bytes(key)[len(self._prefix) :])

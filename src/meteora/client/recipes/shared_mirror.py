@@ -76,6 +76,8 @@ class SharedMirror(Follower):
 
     async def _rest(self) -> None:
         """Skip the events of other turns, and read them at once later: else each commit would wake every process."""
+        if self._calls.routes.etcd_id:
+            return  # An etcd takes up to 0.1 s to begin a watch in the past.
         if (key := self._turns.key_to_await(self._snapshot)) is not None:
             self._changes.close()
             with suppress(RequestError):

@@ -7,6 +7,8 @@ Rules:
   recover`), the watch raises `HistoryGone`. It never omits a change silently.
 - Without changes there are no responses, and the watch's revision must not fall behind the compaction. So the watch
   regularly asks for the node's progress.
+- An etcd before 3.5.8 reports its progress ahead of the events, so the watch ignores that. Such an etcd gives itself
+  away: it also answers a request for progress that comes before the watch.
 """
 
 import asyncio
@@ -16,16 +18,17 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Final, Self
 
 from meteora.client.aio.calls import AsyncCalls
+from meteora.client.aio.streams import open_stream
 from meteora.client.core.arguments import as_bytes, checked_int
 from meteora.client.core.etcd_methods import RANGE, WATCH
-from meteora.client.core.outcome import AttemptOutcome, Failure, failure_of_status
+from meteora.client.core.outcome import UNVERIFIED, AttemptOutcome, Failure, failure_of_status
 from meteora.client.core.retry import TRANSIENT, pause_seconds
 from meteora.client.entries import Change, change_of
 from meteora.client.errors import HistoryGone
 from meteora.client.net.bidi_stream import BidiStream
 from meteora.client.recipes.blocks import async_block
 from meteora.client.users import end_of_prefix
-from meteora.errors import HISTORY_ADVICE, Unauthenticated
+from meteora.errors import HISTORY_ADVICE, PermissionDenied, Unauthenticated
 from meteora.features import LEVEL_OF_REVISIONS
 from meteora.pb.etcd import kv_pb2, rpc_pb2
 from meteora.rpc.wire.status import StatusCode
@@ -36,8 +39,7 @@ PROGRESS_SECONDS: Final = 10.0
 SILENCE_SECONDS: Final = 0.15
 """Seconds without an answer about progress after which a watch that is waited for may go to another node."""
 
-_NEEDS_LEADER: Final = ((b"hasleader", b"true"),)
-"""Makes a node end the watch if it loses contact to the cluster."""
+_PROGRESS: Final = rpc_pb2.WatchRequest(progress_request=rpc_pb2.WatchProgressRequest())
 
 _OF_ALL: Final = -1
 """The watch id in the response to a request for progress."""
@@ -77,10 +79,20 @@ class ChangeStream(AsyncChanges):
         """Time of the oldest request for progress without a response."""
         self._cluster_id = 0
         """The cluster that the revisions are from; 0 before the first response."""
+        self._seen_revision = 0
+        """The highest revision that the cluster has reported."""
+        self._is_etcd = False
+        self._is_created = False
+        """Whether the node has confirmed the watch on this stream."""
+        self.trusts_progress = True
+        """Whether the node reports its progress only after the events."""
+        self._was_denied = False
+        self.on_etcd_asked: Callable[[], None] = lambda: None
+        """Called after a request for progress to an etcd, which may not answer it."""
         self.on_progress: Callable[[float | None], None] = lambda _: None
         """Called with a time by the calls' lease clock: all changes acknowledged before it were returned.
 
-        None: an earlier response has answered for the last known time.
+        None: an earlier response has answered for the last known time, or the node is an etcd, whose answer may lag.
         """
 
     @property
@@ -124,40 +136,62 @@ class ChangeStream(AsyncChanges):
             is_due = response is None or self._calls.clock() >= self._next_question
             if isinstance(response, rpc_pb2.WatchResponse):
                 self._failures = 0
-                self._take(response)
-                if response.events:
-                    return response.events
+                if events := self._take(response):
+                    return events
             elif response is not None or stream.is_over:
                 self._failed(response or Failure(AttemptOutcome.NOT_APPLIED, "the node has ended the watch"))
             if is_due:
                 self._ask_progress()
 
-    def _take(self, response: rpc_pb2.WatchResponse) -> None:
+    def skip_to(self, revision: int) -> None:
+        """Leave out the changes up to a revision."""
+        self._revision = max(self._revision, revision)
+
+    def _missing(self, why: str) -> HistoryGone:
+        return HistoryGone(f"changes after revision {self._revision} are missing: {why}")
+
+    def _take(self, response: rpc_pb2.WatchResponse) -> Sequence[kv_pb2.Event]:
+        """Process a response, and return its new events."""
         cluster_id = response.header.cluster_id
         if self._cluster_id and cluster_id != self._cluster_id:
             self.close()
-            raise HistoryGone(f"changes after revision {self._revision} are missing: another cluster is there")
+            raise self._missing("another cluster is there")
         self._cluster_id = cluster_id
+        events: Sequence[kv_pb2.Event] = response.events
+        if self._is_etcd:
+            self._seen_revision = max(self._seen_revision, response.header.revision)
+            if events and events[0].kv.mod_revision <= self._revision:
+                # Some releases repeat events after a member has caught up from a snapshot.
+                events = [each for each in events if each.kv.mod_revision > self._revision]
         if response.canceled:
             self._cancelled(response)
-        elif response.events:
-            self._revision = response.events[-1].kv.mod_revision
+        elif events:
+            self._revision = events[-1].kv.mod_revision
+        elif response.created:
+            self._is_created, self._was_denied = True, False
         elif response.watch_id == _OF_ALL:
-            self._revision = max(self._revision, response.header.revision)
-            self.on_progress(self._asked_at)
-            self._asked_at = None
+            self._note_progress(response.header.revision)
+        return events
+
+    def _note_progress(self, revision: int) -> None:
+        if self._is_etcd and not self._is_created:
+            self.trusts_progress = False
+        if self.trusts_progress:
+            self.skip_to(revision)
+            self.on_progress(None if self._is_etcd else self._asked_at)
+        self._asked_at = None
 
     def _cancelled(self, response: rpc_pb2.WatchResponse) -> None:
         """Raise why the node has ended the watch, unless another login may help."""
         self.close()
         if response.compact_revision:
-            raise HistoryGone(
-                f"changes after revision {self._revision} are missing: the cluster keeps those from"
-                f" {response.compact_revision} on. {HISTORY_ADVICE}"
-            )
+            advice = "" if self._is_etcd else f". {HISTORY_ADVICE}"
+            raise self._missing(f"the cluster keeps those from {response.compact_revision} on{advice}")
         words = response.cancel_reason.partition("desc = ")[2] or response.cancel_reason
         failure = failure_of_status(StatusCode.INVALID_ARGUMENT, words, None)
-        if failure.error is not Unauthenticated:
+        if failure.error is PermissionDenied and self._is_etcd and not self._was_denied:
+            self._was_denied = True  # etcd 3.5 says the same if the token has just expired.
+        elif failure.error is not Unauthenticated:
             raise failure.error(f"the watch was rejected: {failure.reason}")
         self._failures += 1
 
@@ -180,7 +214,9 @@ class ChangeStream(AsyncChanges):
         self._next_question = now + PROGRESS_SECONDS
         if self._asked_at is None:
             self._asked_at = self._calls.lease_clock()
-        self._stream.send(rpc_pb2.WatchRequest(progress_request=rpc_pb2.WatchProgressRequest()))
+        self._stream.send(_PROGRESS)
+        if self._is_etcd:
+            self.on_etcd_asked()
 
     async def _open(self) -> BidiStream[rpc_pb2.WatchRequest, rpc_pb2.WatchResponse]:
         """Begin the watch at a node that serves, however long it takes to find one. Raises `RequestError`."""
@@ -190,12 +226,15 @@ class ChangeStream(AsyncChanges):
             routes = self._calls.routes
             if (
                 self._failures
+                or routes.etcd_id
                 or routes.answering_reader(self._calls.clock()) is None
                 or routes.level < LEVEL_OF_REVISIONS
             ):
                 try:
                     # This finds a node that serves, and renews the login if need be.
-                    await read_revision(self._calls, self._create.key)
+                    revision = await read_revision(self._calls, self._create.key)
+                    if routes.etcd_id:
+                        await self._ensure_history(revision)
                 except TRANSIENT:
                     self._failures += 1
                     if self._calls.pool.is_closed:
@@ -204,14 +243,31 @@ class ChangeStream(AsyncChanges):
             self._endpoint = routes.order(self._calls.clock(), is_read=True)[0]
             self._create.start_revision = self._revision + 1
             request = rpc_pb2.WatchRequest(create_request=self._create)
-            stream = await self._calls.pool.open_stream(self._endpoint, WATCH, request, _NEEDS_LEADER, has_more=True)
+            self._is_etcd, self._is_created, self.trusts_progress = bool(routes.etcd_id), False, True
+            first = _PROGRESS if self._is_etcd else request
+            stream = await open_stream(self._calls, self._endpoint, WATCH, first, has_more=True)
             if isinstance(stream, Failure):
                 self._failed(stream)
                 continue
+            if self._is_etcd:
+                stream.send(request)
             self._stream, self._asked_at = stream, None
             # After an outage, the reader of a mirror waits to know that the state is current.
             self._next_question = self._calls.clock() + (0.0 if self._failures else PROGRESS_SECONDS)
             return stream
+
+    async def _ensure_history(self, revision: int) -> None:
+        """Raise `HistoryGone` where an etcd at `revision` would omit changes silently."""
+        if revision < self._seen_revision:
+            # A restored etcd can have the cluster id of the old one.
+            raise self._missing(f"the cluster has gone back to revision {revision}")
+        if 0 < self._revision < revision:
+            # Before 3.5.18, a watch that begins at the revision of a compaction misses a deletion there.
+            request = rpc_pb2.RangeRequest(key=self._create.key, revision=self._revision, count_only=True)
+            try:
+                await self._calls.ask(RANGE, request)
+            except HistoryGone:
+                raise self._missing("the cluster has compacted them") from None
 
     def _failed(self, failure: Failure) -> None:
         """Take note of a lost connection. Raises a `RequestError` if no other node would serve the watch."""
@@ -219,7 +275,8 @@ class ChangeStream(AsyncChanges):
         self._failures += 1
         if failure.outcome is AttemptOutcome.REFUSED:
             raise failure.error(f"the watch was rejected: {failure.reason}")
-        self._calls.routes.distrust(self._endpoint, self._calls.clock())
+        if failure is not UNVERIFIED:
+            self._calls.routes.distrust(self._endpoint, self._calls.clock())
 
     def close(self) -> None:
         """End the watch. An iteration begins it again, after the last change that was returned."""
