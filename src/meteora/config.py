@@ -288,7 +288,8 @@ class NodeConfig:
     peer_routes: tuple[tuple[str, str], ...] = ()
     """Raft addresses of peers, each with the address that this node dials instead: a test's proxy."""
     has_etcd_flags: bool = False
-    """Whether `meteora etcd` runs the node. It then starts as etcd does: it is ready only once it has a leader."""
+    """Whether `meteora etcd` runs the node. Then it is ready only once it has a leader, and its Raft address comes from
+    its record after the first start."""
     cert_file: Path | None = setting(
         None,
         "--cert-file",

@@ -1,11 +1,12 @@
 """Nodes with names and URLs, which get their ids from the cluster, and etcd's runbooks for their changes."""
 
+import asyncio
 import json
 import shutil
 import ssl
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, contextmanager
 from dataclasses import replace
 from http.client import HTTPConnection, HTTPSConnection
 from io import BytesIO
@@ -24,6 +25,7 @@ from meteora.pb import common_pb2
 from meteora.pb.etcd import rpc_pb2 as pb
 from meteora.pb.etcd.rpc_pb2_grpc import ClusterStub
 from meteora.pb.raft_pb2_grpc import RaftServiceStub
+from meteora.server.assembly import Server
 from tests.server.served import CALL_SECONDS, TICK_SECONDS, LoopThread, ServedNode, wait_until
 from tests.unit.offline.etcd.files import put, snapshot_of
 
@@ -32,7 +34,7 @@ class Named:
     """Starts nodes by name, each with a directory of that name."""
 
     def __init__(self, thread: LoopThread, folder: Path, free_port: Callable[[], int]) -> None:
-        self._thread, self._folder, self._free_port = thread, folder, free_port
+        self.thread, self._folder, self._free_port = thread, folder, free_port
         self.nodes: list[ServedNode] = []
 
     def url(self, scheme: str = "http") -> str:
@@ -44,7 +46,7 @@ class Named:
         return NodeConfig(**{**place, **urls, "tick_seconds": TICK_SECONDS, "initial_cluster_state": "new", **settings})
 
     def start(self, config: NodeConfig) -> ServedNode:
-        node = ServedNode(self._thread, config)
+        node = ServedNode(self.thread, config)
         self.nodes.append(node)
         return node.start()
 
@@ -68,6 +70,24 @@ def named(tmp_path: Path, free_port: Callable[[], int]) -> Iterator[Named]:
         yield named
         for node in named.nodes:
             node.end()
+
+
+@contextmanager
+def waiting(named: Named, config: NodeConfig) -> Iterator[None]:
+    """Run a node that is expected to wait for a cluster."""
+
+    async def begin() -> asyncio.Task[None]:
+        return asyncio.create_task(Server(config).start())
+
+    async def end() -> None:
+        starting.cancel()
+        await asyncio.wait([starting])
+
+    starting = named.thread.run(begin())
+    try:
+        yield
+    finally:
+        named.thread.run(end())
 
 
 def listed(node: ServedNode) -> dict[str, pb.Member]:
@@ -166,6 +186,43 @@ def test_running_member_is_updated_and_then_restarted(named: Named, advertises_i
     assert listed(moved)["moved"].peerURLs == [url]
 
 
+def with_peer_flag(config: NodeConfig, url: str | None) -> NodeConfig:
+    """Return a member's settings under a new name, with a wildcard listener and `url` as what it advertises."""
+    listener = f"http://0.0.0.0:{config.peer_url.address.port}"
+    return replace(config, name="again", listen_peer_urls=(listener,), advertise_peer_url=url, has_etcd_flags=True)
+
+
+@pytest.mark.parametrize("is_dropped", [False, True])
+def test_flags_of_the_first_start_change_no_record(named: Named, is_dropped: bool) -> None:
+    member, other, _ = named.three()
+    member.stop()
+    named.start(replace(with_peer_flag(member.config, None if is_dropped else named.url()), initial_cluster=()))
+    wait_until(lambda: "again" in listed(other), "it has stated its name")
+    assert listed(other)["again"].peerURLs == [str(member.config.peer_url)]
+
+
+def test_new_member_reaches_a_leader_with_stale_flags(named: Named) -> None:
+    first = named.start(named.config("a"))
+    first.put(b"key", b"value")
+    first.stop()
+    again = named.start(with_peer_flag(first.config, named.url()))
+    config = named.newcomer("b", first)
+    add(again, config)
+    assert named.start(config).get(b"key").value == b"value"
+
+
+def test_member_that_was_updated_while_down_keeps_the_update(named: Named) -> None:
+    member, other, _ = named.three()
+    member.stop()
+    url = named.url()
+    request = pb.MemberUpdateRequest(ID=member.node.node_id, peerURLs=[url])
+    ClusterStub(other.channel).MemberUpdate(request, timeout=CALL_SECONDS)
+    stale = {"advertise_peer_url": named.url(), "has_etcd_flags": True}
+    named.start(replace(member.config, name="again", listen_peer_urls=(url,), **stale))
+    wait_until(lambda: "again" in listed(other), "it has stated its name")
+    assert listed(other)["again"].peerURLs == [url]
+
+
 def test_only_urls_with_https_speak_tls(named: Named) -> None:
     plain, secure = named.url(), named.url("https")
     urls = {"listen_client_urls": (plain, secure), "advertise_client_urls": (plain, secure)}
@@ -238,6 +295,44 @@ def test_others_join_the_one_restored_member(named: Named) -> None:
     wait_until(lambda: len(joined.node.members.configuration.voters) == 2, "both vote")
     assert {name: member.ID for name, member in listed(joined).items()} == {"b": 1, "a": 2}
     assert joined.get(b"k").value == b"v"
+
+
+def test_first_start_after_a_restore_records_the_flags(named: Named) -> None:
+    (config,) = restored(named, "a", "a")
+    node = named.start(replace(config, has_etcd_flags=True))
+    wait_until(lambda: "a" in listed(node), "it has stated its name")
+    assert listed(node)["a"].peerURLs == [str(config.peer_url)]
+
+
+def beside_etcd(config: NodeConfig) -> NodeConfig:
+    (config.data_directory / ".member" / "snap").mkdir(parents=True)
+    return config
+
+
+def test_lone_node_founds_nothing_beside_etcds_data(named: Named) -> None:
+    config = beside_etcd(named.config("a"))
+    with pytest.raises(DataDirectoryError, match="founds no empty cluster"):
+        named.start(config)
+    assert [each.name for each in config.data_directory.iterdir()] == [".member"]
+
+
+def test_first_of_a_list_founds_nothing_beside_etcds_data(named: Named) -> None:
+    a, b = restored(named, "ab", "")
+    with waiting(named, b), pytest.raises(DataDirectoryError, match="founds no empty cluster"):
+        named.start(beside_etcd(a))
+
+
+def test_no_node_founds_for_a_peer_with_etcds_data(named: Named, caplog: pytest.LogCaptureFixture) -> None:
+    a, b = restored(named, "ab", "")
+    with waiting(named, beside_etcd(b)), waiting(named, a):
+        wait_until(lambda: "joins only a restored member" in caplog.text, "the first node has the refusal")
+    assert "created a cluster" not in caplog.text
+
+
+def test_restore_and_join_work_beside_etcds_data(named: Named) -> None:
+    a, b = map(beside_etcd, restored(named, "ab", "b"))
+    named.start(b)
+    assert named.start(a).get(b"k").value == b"v"
 
 
 def test_second_restored_member_does_not_start(named: Named) -> None:

@@ -10,7 +10,7 @@ See the paper, 5.3 and 5.4, and the thesis, 3.10 and 6.4. Invariants:
 
 from collections.abc import Collection, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from meteora.raft.entry import Entry, EntryKind
 from meteora.raft.errors import ChangePending, InvalidConfChange, ProposalDropped, ensure
@@ -22,6 +22,9 @@ from meteora.raft.replication import Replication
 
 if TYPE_CHECKING:
     from meteora.raft.core import Raft
+
+ANSWER_TICKS: Final = 3
+"""Ticks that the answer to a heartbeat may take before its peer no longer counts as responsive."""
 
 
 class Leader:
@@ -58,6 +61,8 @@ class Leader:
         """Send heartbeats, check the quorum, and cancel a transfer that takes too long."""
         raft = self._raft
         self._lease.tick()
+        for progress in self.progress.values():
+            progress.responsive_ticks = max(progress.responsive_ticks - 1, 0)
         if self.transferee:
             self._transfer_elapsed_ticks += 1
             if self._transfer_elapsed_ticks >= raft.settings.election_ticks:
@@ -91,6 +96,15 @@ class Leader:
         """Return the members that have answered within the last one to two election timeouts, and this node."""
         active = {peer for peer, progress in self.progress.items() if progress.recent_active or progress.was_active}
         return frozenset(active | {self._raft.node_id})
+
+    @property
+    def responsive(self) -> frozenset[int]:
+        """Return the members that answer the present heartbeats. `heard` also has those that have just stopped."""
+        return frozenset({peer for peer, progress in self.progress.items() if progress.responsive_ticks})
+
+    def _note_answer(self, progress: Progress) -> None:
+        progress.recent_active = True
+        progress.responsive_ticks = self._raft.settings.heartbeat_ticks + ANSWER_TICKS
 
     # Messages
 
@@ -178,7 +192,7 @@ class Leader:
                 raft.send(MessageKind.HEARTBEAT, peer, commit=commit, context=context)
 
     def _handle_append_response(self, message: Message, progress: Progress) -> None:
-        progress.recent_active = True
+        self._note_answer(progress)
         if message.reject:
             self.replication.handle_rejection(message, progress)
             return
@@ -204,7 +218,7 @@ class Leader:
             self._tell_to_campaign(message.sender)
 
     def _handle_heartbeat_response(self, message: Message, progress: Progress) -> None:
-        progress.recent_active = True
+        self._note_answer(progress)
         if is_leader_lease_context(message.context):
             self._lease.acknowledge(message.context, message.sender)
         elif message.context:
@@ -335,9 +349,9 @@ class Leader:
 
     def _successor(self) -> int:
         """Return the voter that is most likely to win: an active one, and of those the one with the longest log."""
-        heard, progress = self.heard, self.progress
+        responsive, heard, progress = self.responsive, self.heard, self.progress
         voters = sorted(self._raft.configuration.voters)
-        return max(voters, key=lambda voter: (voter in heard, progress[voter].match))
+        return max(voters, key=lambda voter: (voter in responsive, voter in heard, progress[voter].match))
 
     def leave_joint_if_due(self) -> None:
         """Propose to leave an applied joint configuration, if it ends automatically."""

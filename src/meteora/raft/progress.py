@@ -74,6 +74,7 @@ class Progress:
         "next",
         "paused",
         "recent_active",
+        "responsive_ticks",
         "snapshot_index",
         "state",
         "was_active",
@@ -90,6 +91,8 @@ class Progress:
         """Whether the peer has answered since the last check of the quorum."""
         self.was_active = False
         """Whether the peer answered between that check and the one before."""
+        self.responsive_ticks = 0
+        """Ticks for which the peer's last answer still shows that it runs. A lost message ends them."""
         self.paused = False
         """Whether to wait for an answer, or a heartbeat's answer, before the next append."""
         self._answers_to_wait = 0

@@ -341,6 +341,11 @@ class RawNode:
         return self._raft.role.heard if isinstance(self._raft.role, Leader) else frozenset()
 
     @property
+    def responsive(self) -> frozenset[int]:
+        """Return the members that answer the present heartbeats; none on a follower."""
+        return self._raft.role.responsive if isinstance(self._raft.role, Leader) else frozenset()
+
+    @property
     def transferee(self) -> int:
         """Return the node that this leader is transferring leadership to; 0 if none."""
         return self._raft.role.transferee if isinstance(self._raft.role, Leader) else 0

@@ -121,6 +121,7 @@ class Replication:
         """Note that messages to this peer may be lost: probe its log before sending ahead again."""
         progress = self.progress.get(peer)
         if progress is not None:
+            progress.responsive_ticks = 0
             progress.unreachable()
 
     def _want_snapshot(self, peer: int, progress: Progress) -> None:

@@ -62,8 +62,8 @@ from meteora.server.leases import LeaderLine, LeaseRequests
 from meteora.server.membership.cluster import Cluster, member_of
 from meteora.server.membership.finding import PeerSearch, asking_by
 from meteora.server.membership.founding import Newcomer
-from meteora.server.membership.joining import join_request, report_ready, warn_of_vote
-from meteora.server.membership.shutdown import leave_or_transfer
+from meteora.server.membership.joining import join_request, own_address, report_ready, statement, warn_of_vote
+from meteora.server.membership.shutdown import leave_or_transfer, transfer
 from meteora.server.process import file_handles
 from meteora.server.requests.errors import NOT_APPLIED_METADATA
 from meteora.server.requests.gate import Gate
@@ -96,6 +96,7 @@ from meteora.server.services.meteora.replies import Replies
 from meteora.server.services.meteora.round_service import RoundService
 from meteora.server.startup import (
     confirm_membership,
+    ensure_may_found,
     ensure_member,
     ensure_no_copy,
     ensure_only_cluster,
@@ -211,6 +212,8 @@ class Server:
         self._metrics_server: RpcServer | None = None
         """The server for scrapers and probes without a certificate; None if there is none."""
         self._dialler: Dialler
+        self._stopping_term: int | None = None
+        """The term in which the node was told to stop."""
         self._has_just_joined = False
         """In this run."""
         self.node: Node
@@ -230,6 +233,7 @@ class Server:
 
     async def _start(self) -> None:
         config = self._config
+        ensure_may_found(config)
         self._directory = DataDirectory.open(config.data_directory, config.node_id)
         self._parts.callback(self._directory.close)
         ensure_usable(config, self._directory)
@@ -276,7 +280,8 @@ class Server:
         if not config.has_etcd_flags:
             self._on_ready()
         if config.name or config.has_etcd_flags:
-            await report_ready(self.node, member_of(join_request(config, self._identity.instance_id)))
+            request = join_request(config, self._identity.instance_id)
+            await report_ready(self.node, lambda: member_of(statement(config, self.node, request)))
         if config.has_etcd_flags:
             self._on_ready()
 
@@ -332,7 +337,8 @@ class Server:
             disk_space=partial(disk_space, self._directory.path),
         )
         self.node = Node(settings, log, state_machine, snapshots)
-        transport = self._transport = GrpcTransport(identity, self.node.inbox, self._dialler)
+        address = partial(own_address, config, self.node, identity.instance_id)
+        transport = self._transport = GrpcTransport(identity, self.node.inbox, self._dialler, address)
         self._parts.push_async_callback(transport.close)
         self._parts.push_async_callback(self.node.stop)
         self._gate = Gate(self.node)
@@ -584,6 +590,7 @@ class Server:
         Raises what the node could not go on after, whenever that was, or `DataDirectoryError` if it had been removed
         while it was down and was not told whom to join.
         """
+        self._stopping_term = self.node.term
         await self._health.stop()
         # At once: clients go to the other nodes while this one hands leadership over.
         self.kv_server.drain()
@@ -615,6 +622,9 @@ class Server:
         self._lease_service.end_streams()
         stopping = asyncio.create_task(kv_server.stop(GRACE_SECONDS + LAST_ANSWERS_SECONDS))
         await asyncio.wait([stopping], timeout=GRACE_SECONDS)
+        if self._stopping_term not in (None, self.node.term) and self._failure is None:
+            # A leader that stops at the same time may have chosen this node.
+            await transfer(self.node)
         # On the Raft port, too, some may be waiting for the node.
         await self.node.stop()
         await stopping

@@ -12,9 +12,12 @@ Each step notes its result in the data directory only when it is final, so a cra
 
 import asyncio
 import secrets
+import shlex
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, contextmanager
 from datetime import UTC, datetime
+from functools import partial
+from pathlib import Path
 
 from meteora.addresses import is_wildcard, parse_address
 from meteora.config import ANY_NODE_ID, NodeConfig
@@ -25,8 +28,15 @@ from meteora.node.disk.recovery import create_cluster
 from meteora.observability.logs import get_logger
 from meteora.server.membership.cluster import Cluster, member_of
 from meteora.server.membership.founding import Former, Newcomer, meet, members_at
-from meteora.server.membership.joining import announce, ask_until_heard, join, join_request, keep_address_recorded
-from meteora.storage.data_directory import DataDirectory, Identity
+from meteora.server.membership.joining import (
+    announce,
+    ask_until_heard,
+    join,
+    join_request,
+    keep_address_recorded,
+    statement,
+)
+from meteora.storage.data_directory import DataDirectory, Identity, has_hidden_etcd, read_identity
 from meteora.storage.disk_thread import DiskThread
 from meteora.storage.legacy.log_migration import has_log, migrate_log
 from meteora.storage.raft_log import RaftLog
@@ -39,6 +49,25 @@ _log = get_logger("server")
 
 
 # 1. May this state take part?
+
+
+def ensure_may_found(config: NodeConfig) -> None:
+    """Raise `DataDirectoryError` if a node without peers would found an empty cluster beside etcd's data.
+
+    Call this before the directory is opened: a restore needs it empty.
+    """
+    path = config.data_directory
+    if not config.peers_to_ask and has_hidden_etcd(path) and read_identity(path) is None:
+        raise _beside_etcd(path)
+
+
+def _beside_etcd(path: Path) -> DataDirectoryError:
+    return DataDirectoryError(
+        f"data directory {path} has the data of etcd in .member, so this node founds no empty cluster there. If "
+        "another member was restored, name it and this one in --initial-cluster. If none was, leave only .member in "
+        f"the directory, and run `meteora restore etcd.db -d {shlex.quote(str(path))}`. For an empty cluster, move "
+        ".member away"
+    )
 
 
 def ensure_usable(config: NodeConfig, directory: DataDirectory) -> None:
@@ -159,11 +188,14 @@ async def _members_to_join(
         return config.peers_to_ask
     left = None if former is None else Former(former.cluster_id, former.peers)
     # The other nodes of the list ask this one the same question at the same time.
-    async with reception(Newcomer(identity.instance_id, config.initial_cluster, left)):
+    has_etcd_data = has_hidden_etcd(directory.path)
+    async with reception(Newcomer(identity.instance_id, config.initial_cluster, left, has_etcd_data=has_etcd_data)):
         return await meet(dialler, config.initial_cluster, config.raft_address, identity.instance_id, left)
 
 
 async def _found(config: NodeConfig, directory: DataDirectory, identity: Identity) -> None:
+    if has_hidden_etcd(directory.path):
+        raise _beside_etcd(directory.path)
     if config.learner:
         raise ConfigurationError("a node with --learner can't found a cluster: give -p the Raft address of a member")
     if identity.node_id == ANY_NODE_ID:
@@ -273,4 +305,7 @@ async def confirm_membership(
         missing = disconnected()
         return [address for peer, address in node.peer_addresses.items() if peer not in missing]
 
-    await keep_address_recorded(node, member_of(request), lambda: announce(dialler, reachable, request, cluster))
+    stated = partial(statement, config, node, request)
+    await keep_address_recorded(
+        node, lambda: member_of(stated()), lambda: announce(dialler, reachable, stated(), cluster)
+    )

@@ -46,6 +46,8 @@ FORMAT_WITH_LEVELS: Final = 2
 
 LOCK: Final = "LOCK"
 
+_HIDDEN_ETCD: Final = ".member"
+
 _CATCHING_UP: Final = "catching-up"
 """A file of its own, because earlier releases reject an unknown field of the identity, and a full disk can delete."""
 
@@ -405,13 +407,18 @@ def refuse_etcd(path: Path) -> None:
     member = path / "member"
     if (member / "snap").exists():
         # A hidden name counts as nothing here, and keeps etcd's data on their volume for the way back.
-        aside = shlex.join(["mv", str(member), str(path / ".member")])
+        aside = shlex.join(["mv", str(member), str(path / _HIDDEN_ETCD)])
         raise DataDirectoryError(
             f"data directory {path} has the data of etcd, which Meteora can't run on; nothing was changed. To move "
             "them, run etcd again, stop its clients, and save a snapshot: `etcdctl snapshot save etcd.db`. Stop etcd, "
             f"and on every member run `{aside}`. Then, on one member only, run "
             f"`meteora restore etcd.db -d {shlex.quote(str(path))}`, and start that member first"
         )
+
+
+def has_hidden_etcd(path: Path) -> bool:
+    """Return whether etcd's data are in the directory, under the name that `refuse_etcd` advises."""
+    return os.path.isdir(path / _HIDDEN_ETCD)  # noqa: PTH112  `Path.is_dir` raises for a directory without access
 
 
 def refuse_unfinished_restore(path: Path) -> None:

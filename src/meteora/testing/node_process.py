@@ -99,7 +99,7 @@ class NodeProcess:
             if not await self._is_admitted():
                 node.removal.note(Removal.WHILE_DOWN)
                 return
-        await keep_address_recorded(node, self._member(), self._is_admitted)
+        await keep_address_recorded(node, self._member, self._is_admitted)
 
     async def _is_admitted(self) -> bool:
         try:

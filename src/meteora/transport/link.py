@@ -15,6 +15,7 @@ import asyncio
 import math
 import random
 import time
+from collections.abc import Callable
 from typing import NamedTuple
 
 from meteora.http2 import ClientConnection, StreamEnded, encode_headers
@@ -101,13 +102,22 @@ class BackOff:
 class PeerLink:
     """Sends to one peer, at one address, until its task is cancelled."""
 
-    def __init__(self, identity: Identity, peer: int, address: str, inbox: Inbox, dialler: Dialler) -> None:
+    def __init__(
+        self,
+        identity: Identity,
+        peer: int,
+        address: str,
+        inbox: Inbox,
+        dialler: Dialler,
+        *,
+        own_address: Callable[[], str],
+    ) -> None:
         self.address = address
+        self._own_address = own_address
         self._dialler = dialler
         self._identity = identity
         self._metadata = (
             (INSTANCE_METADATA_KEY, str(identity.instance_id)),
-            (ADDRESS_METADATA_KEY, identity.raft_address),
             (LEVEL_METADATA_KEY, str(identity.release.level)),
             (VERSION_METADATA_KEY, identity.release.version),
         )
@@ -197,7 +207,7 @@ class PeerLink:
 
     async def _exchange(self, connection: ClientConnection, welcomed_by: float) -> Ending:
         headers = request_headers(connection.scheme, self.address, _EXCHANGE)
-        headers += encode_headers(encode_metadata(self._metadata))
+        headers += encode_headers(encode_metadata((*self._metadata, (ADDRESS_METADATA_KEY, self._own_address()))))
         greeting = encode_batch(self._identity, self._peer, ()).SerializeToString()
         try:
             call = Call(connection, headers, greeting, has_more=True, max_message_bytes=_MAX_WELCOME_BYTES)

@@ -1,7 +1,7 @@
 """The node's `Transport` over gRPC: a `PeerLink` to each of the other members."""
 
 import asyncio
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 
 from meteora.raft.message import Message
 from meteora.transport.codec import EncodedEntries
@@ -17,7 +17,11 @@ class GrpcTransport:
     It owns the tasks of its links. Each exists until its link is closed, and none after `close`.
     """
 
-    def __init__(self, identity: Identity, inbox: Inbox, dialler: Dialler) -> None:
+    def __init__(
+        self, identity: Identity, inbox: Inbox, dialler: Dialler, own_address: Callable[[], str] | None = None
+    ) -> None:
+        """`own_address` gives the Raft address to state on each new stream, in place of that of `identity`."""
+        self._own_address = own_address or (lambda: identity.raft_address)
         self._identity = identity
         self._inbox = inbox
         self._dialler = dialler
@@ -78,7 +82,7 @@ class GrpcTransport:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     def _open(self, peer: int, address: str) -> PeerLink:
-        link = PeerLink(self._identity, peer, address, self._inbox, self._dialler)
+        link = PeerLink(self._identity, peer, address, self._inbox, self._dialler, own_address=self._own_address)
         self._tasks.add(link.task)
         link.task.add_done_callback(self._ended)
         return link

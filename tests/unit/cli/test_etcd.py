@@ -157,6 +157,10 @@ def test_certificate_without_an_https_url_is_warned_of() -> None:
     assert warnings("--cert-file c") == ["these flags have no effect, as in etcd: --cert-file (no URL has https)"]
 
 
+def test_stale_peer_url_does_not_turn_tls_off() -> None:
+    assert settings(f"{PEERS} --initial-advertise-peer-urls http://a:2").peer_url.is_tls
+
+
 def test_members_with_another_scheme_are_warned_of() -> None:
     assert warnings("--name a --initial-cluster a=http://a:1,b=https://b:1") == [
         "the peer URLs mix http and https: this node reaches only members with its own scheme"

@@ -6,6 +6,7 @@ import pytest
 
 from meteora.raft import Change, ChangeKind, ConfChange, MessageKind, RoleName
 from meteora.raft.errors import ProposalDropped
+from meteora.raft.leader import ANSWER_TICKS
 from tests.raft_network import Network, acknowledge, cluster
 from tests.unit.raft.leaders import replicating_leader
 
@@ -31,6 +32,22 @@ def pending_transfer_to_3() -> Network:
     transfer(network, 1, 3)
     assert network[1].raw.transferee == 3
     return network
+
+
+def test_silent_member_is_still_heard_but_not_responsive() -> None:
+    network = led_by_1()
+    network.isolate(2)
+    network.tick(ANSWER_TICKS + 1)
+    assert (network[1].raw.heard - {1}, network[1].raw.responsive - {1}) == ({2, 3}, {3})
+    assert network[3].raw.responsive == set()
+
+
+def test_lost_message_ends_responsiveness_until_an_answer() -> None:
+    network = led_by_1()
+    network[1].raw.unreachable(2)
+    assert 2 not in network[1].raw.responsive
+    network.tick()
+    assert 2 in network[1].raw.responsive
 
 
 def test_leadership_goes_to_a_member_that_is_up_to_date() -> None:

@@ -80,7 +80,12 @@ def _own_peer_urls(flags: Flags) -> list[Url]:
     urls = _urls(flags, "initial-advertise-peer-urls") or listed
     if not urls and any(not url.address.port for url in _urls(flags, "listen-peer-urls")):
         return [parse_url(_PEER_URL)]
-    return sorted(urls, key=lambda url: (url not in listed, url))
+    urls = sorted(urls, key=lambda url: (url not in listed, url))
+    listened = _urls(flags, "listen-peer-urls")
+    if listened and all(url.is_tls for url in listened):
+        # The flags of the first start may be from before TLS was turned on.
+        return [url._replace(is_tls=True) for url in urls]
+    return urls
 
 
 def _members(flags: Flags) -> dict[str, list[Url]]:

@@ -113,22 +113,26 @@ class Leadership:
     # Transfer
 
     def best_successor(self, is_fit: Callable[[int], bool] = lambda _: True) -> int:
-        """Return the recently active voter whose log is longest, of those that are fit; 0 if there is none."""
-        status = self._raw.status()
+        """Return the fit voter whose log is longest, of the responsive ones if possible; 0 if none is active."""
+        status, responsive = self._raw.status(), self._raw.responsive
         others = status.configuration.voters - {self._node_id}
-        alive = [peer for peer in sorted(others) if status.peers[peer].recent_active and is_fit(peer)]
-        return max(alive, key=lambda peer: status.peers[peer].match_index, default=0)
+        alive = [peer for peer in sorted(others) if peer in responsive or status.peers[peer].recent_active]
+        fit = filter(is_fit, alive)
+        return max(fit, key=lambda peer: (peer in responsive, status.peers[peer].match_index), default=0)
 
     async def hand_over(self, timeout_seconds: float) -> bool:
-        """Transfer the leadership to the best successor. Return whether this node has ceased to lead."""
+        """Transfer the leadership to the best successor. Return whether this node has ceased to lead.
+
+        A successor that falls silent is replaced at once: a transfer by itself would wait for an election timeout.
+        """
         deadline = self._loop.time() + timeout_seconds
         patience_ticks = self._heartbeat_ticks + 2
         while self._raw.leads and self._loop.time() < deadline and not self._lifecycle.is_over:
-            successor = self.best_successor()
-            if successor and not self._raw.transferee:
+            successor, transferee, responsive = self.best_successor(), self._raw.transferee, self._raw.responsive
+            if successor and (not transferee or (transferee not in responsive and successor in responsive)):
                 self._transfer(successor)
             if not successor:
-                # A leader that has just checked its quorum takes no peer for active before the next heartbeat.
+                # A new leader takes no peer for active before the answers to its first heartbeat.
                 patience_ticks -= 1
                 if patience_ticks < 0 or self._raw.configuration.voters == {self._node_id}:
                     return False

@@ -12,6 +12,7 @@ the first start. The rules, so that there are never two clusters:
 - Whose directory has the state of a member that was removed founds none: there is a cluster. Its members may all be
   others by now than those on the list, so they are asked as well where they were last known. Nor does the first node
   found one as long as another one has such a state.
+- No node founds one while a node of the list has etcd's data: that cluster is being moved, and one member is restored.
 - A node asks at its own address, too: two that both take themselves for the first would found one each. No answer from
   there is none that speaks against it, for not every network leads back.
 """
@@ -45,8 +46,16 @@ class Former(NamedTuple):
 class Newcomer(PeerServiceServicer):
     """The service of a node without a cluster on its Raft port."""
 
-    def __init__(self, instance_id: int, initial_cluster: Sequence[str], former: Former | None = None) -> None:
+    def __init__(
+        self,
+        instance_id: int,
+        initial_cluster: Sequence[str],
+        former: Former | None = None,
+        *,
+        has_etcd_data: bool = False,
+    ) -> None:
         """`former`: as of `meet`."""
+        self._has_etcd_data = has_etcd_data
         self._instance_id = instance_id
         self._initial_cluster = list(initial_cluster)
         self._former = former
@@ -65,6 +74,12 @@ class Newcomer(PeerServiceServicer):
                 grpc.StatusCode.FAILED_PRECONDITION,
                 f"it was removed from cluster {self._former.cluster_id:016x}, where it is to be let in again first; if "
                 "that is gone for good, start it with an empty directory",
+            )
+        if self._has_etcd_data:
+            await context.abort(
+                grpc.StatusCode.FAILED_PRECONDITION,
+                "it has the data of etcd in .member, and joins only a restored member: start that one; if there is "
+                "none, stop one node, leave only .member in its directory, and run meteora restore there",
             )
         return peer_pb2.MeetReply(instance_id=self._instance_id)
 

@@ -5,6 +5,7 @@ import itertools
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from copy import copy
 
 import grpc
 
@@ -133,7 +134,31 @@ async def _ask(dialler: Dialler, peer_raft_address: str, request: peer_pb2.JoinR
     return reply
 
 
-async def keep_address_recorded(node: Node, own: Member, tell: Callable[[], Awaitable[object]]) -> None:
+def _binding_record(config: NodeConfig, node: Node, instance_id: int) -> Member | None:
+    """Return this node's record if its Raft address counts, and not that of the flags: etcd reads those only once.
+
+    A record without a name has seen no start with etcd's flags. A restore makes such a record.
+    """
+    known = node.members.by_id.get(node.node_id)
+    return known if config.has_etcd_flags and known and known.name and known.instance_id == instance_id else None
+
+
+def own_address(config: NodeConfig, node: Node, instance_id: int) -> str:
+    """Return the Raft address that this node states when it connects to a peer."""
+    known = _binding_record(config, node, instance_id)
+    return config.raft_address if known is None else known.raft_address
+
+
+def statement(config: NodeConfig, node: Node, request: peer_pb2.JoinReq) -> peer_pb2.JoinReq:
+    """Return the request that keeps this member's record up to date. `request` has the node's settings."""
+    stated = copy(request)
+    if known := _binding_record(config, node, request.instance_id):
+        # This address undoes no operator's move, not even one that this node has yet to apply.
+        stated.address.raft_address = known.moved_from or known.raft_address
+    return stated
+
+
+async def keep_address_recorded(node: Node, own: Callable[[], Member], tell: Callable[[], Awaitable[object]]) -> None:
     """Call `tell` whenever this node's address or name on record differs from its `own`; until cancelled.
 
     An old address may come on record at any time: when this node applies entries from before its start, or when the
@@ -144,23 +169,23 @@ async def keep_address_recorded(node: Node, own: Member, tell: Callable[[], Awai
     while True:
         known, level = node.members.by_id.get(node.node_id), node.feature_level.current
         is_news = known is not told or level != told_at_level
-        if known is not None and is_news and known.instance_id in (0, own.instance_id):
-            if known != known.restated(own.at_level(level)):
+        if known is not None and is_news and known.instance_id in (0, own().instance_id):
+            if known != known.restated(own().at_level(level)):
                 await tell()
             told, told_at_level = known, level
         await asyncio.sleep(CHECK_RECORD_SECONDS)
 
 
-async def report_ready(node: Node, own: Member) -> None:
+async def report_ready(node: Node, own: Callable[[], Member]) -> None:
     """Log etcd's line for a member that has caught up with a leader, and has its name and its role on record."""
     has_caught_up = await node.opening.catch_up()
     while True:
-        known, stated = node.members.by_id.get(node.node_id), own.at_level(node.feature_level.current)
-        is_recorded = known is not None and known.instance_id == own.instance_id and known == known.restated(stated)
+        known, stated = node.members.by_id.get(node.node_id), own().at_level(node.feature_level.current)
+        is_recorded = known is not None and known.instance_id == stated.instance_id and known == known.restated(stated)
         if known is not None and is_recorded and not known.promote and has_caught_up and node.opening.is_open:
             break
         await asyncio.sleep(CHECK_READY_SECONDS)
-    _log.info("ready to serve client requests", program=f"Meteora {OWN_RELEASE.version}", name=own.name)
+    _log.info("ready to serve client requests", program=f"Meteora {OWN_RELEASE.version}", name=own().name)
 
 
 async def warn_of_vote(node: Node, instance_id: int) -> None:

@@ -26,7 +26,13 @@ async def leave_or_transfer(node: Node, cluster: Cluster, *, leaves: bool) -> No
         return
     if leaves:
         await _leave(node, cluster)
-    elif node.leads and not _is_last(node):
+    else:
+        await transfer(node)
+
+
+async def transfer(node: Node) -> None:
+    """Hand leadership over, if this node leads and another one could."""
+    if node.leads and not _is_last(node):
         _log.info("handing leadership over", gives_up_after_seconds=HAND_OVER_SECONDS)
         if not await node.leadership.hand_over(HAND_OVER_SECONDS):
             _log.warning("stopping as the leader: no other member could take over")
