@@ -5,6 +5,7 @@ from typing import Any
 from unittest.mock import patch
 
 from meteora.client.recipes import watch
+from meteora.node.cluster.opening import Opening
 from meteora.node.disk.disk_space import SpaceMonitor
 from meteora.node.disk.reclaiming import Reclaiming
 from meteora.node.inbox import PeerInbox
@@ -33,6 +34,10 @@ def _replaces_without_fsync(path: Path, content: bytes) -> None:
         durable_files.replace_file(path, content)
 
 
+def _opens_at_once(opening: Opening, _: object) -> None:
+    opening.is_open = True
+
+
 BAD_DAY_MUTANTS: dict[str, Mutant] = {
     "keeps the values that the compacted revision replaced": instead(store, "LEVEL_OF_FULL_COMPACTION", 99),
     "sweeps only while clients write": instead(MainLoop, "_is_idle_leader", lambda loop: False),
@@ -45,6 +50,7 @@ BAD_DAY_MUTANTS: dict[str, Mutant] = {
     "continues the old revisions in a new cluster": instead(Bump, "above", lambda _, old: old + 1),
     "does not fsync the rename of a segment": instead(SegmentFolder, "reuse", _reuses_without_fsync),
     "does not fsync the rename of its identity": instead(data_directory, "replace_file", _replaces_without_fsync),
+    "serves clients before it has caught up": instead(Opening, "start", _opens_at_once),
     "renews a token on one node only": instead(TokenRenewals, "_write", _nothing),
     "never ends a lease": instead(Leases, "check", _nothing),
     "asks an idle cluster for progress all the time": instead(watch, "PROGRESS_SECONDS", 0.5),

@@ -3,7 +3,7 @@
 Each condition has its checks:
 
 - Auth: a used token works on every node, and an unused one ends. A user who may only read, or only write, is denied the
-  rest.
+  rest. A new member answers no read without a login.
 - A quota or a small disk: a full store refuses puts, and has space soon after a delete or the end of a lease.
 - A short history: watches miss nothing silently, and the mirror catches up.
 - `restore` or `recover`, which may crash: the keys are those of the backup or the log, revisions and fences rise, and

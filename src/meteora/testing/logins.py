@@ -5,9 +5,11 @@ from typing import Any, Final, cast
 
 from meteora.client import AsyncClient, Permission
 from meteora.client.core.etcd_methods import ETCD_AUTHENTICATE, RANGE
+from meteora.client.core.methods import GET
 from meteora.client.core.outcome import Failure
 from meteora.errors import Unauthenticated
 from meteora.http2 import Header
+from meteora.pb import kv_pb2
 from meteora.pb.etcd import rpc_pb2
 from meteora.state.users import ROOT
 from meteora.testing.api import Apis
@@ -25,6 +27,9 @@ WRITER: Final = "write"
 
 PASSWORD: Final = "simulated"
 CALL_SECONDS: Final = 3.0
+
+LOOK_SECONDS: Final = 0.02
+"""Seconds between two reads at a new member."""
 
 
 async def enable_auth(client: AsyncClient) -> None:
@@ -56,6 +61,32 @@ class EtcdLogin:
         response = await self._pool.send(machine.kv_address, ETCD_AUTHENTICATE, lambda: self._request, CALL_SECONDS)
         if not isinstance(response, Failure):
             self.headers = ((b"authorization", response.token.encode()),)
+
+
+async def read_at_new_members(apis: Apis) -> None:
+    """Read without a login at each member that joins from now on, until it asks for one. Auth must be enabled."""
+    loop = apis.cluster.loop
+    pool = SimulatedPool(apis, loop.outside, cluster_id=lambda: apis.cluster.cluster_id)
+    known = {machine.name for machine in apis.cluster.machines.values()}
+    request = kv_pb2.GetReq(key=b"key0", serializable=True)
+
+    async def read(machine: Machine) -> None:
+        name = machine.name
+        while machine.name == name and machine.cluster is apis.cluster and not machine.directory.is_removed:
+            result = await pool.send(machine.kv_address, GET, lambda: request, CALL_SECONDS)
+            if lacks_login(result):
+                return
+            if not isinstance(result, Failure):
+                machine.cluster.invariants.fail("a new member is closed", f"{name} answers without a login")
+            await asyncio.sleep(LOOK_SECONDS)
+
+    async with asyncio.TaskGroup() as readers:
+        while True:
+            for machine in apis.cluster.running():
+                if machine.name not in known:
+                    known.add(machine.name)
+                    readers.create_task(read(machine))
+            await asyncio.sleep(LOOK_SECONDS)
 
 
 async def check_tokens(apis: Apis) -> None:

@@ -35,7 +35,7 @@ from meteora.testing.faults import Nemesis
 from meteora.testing.history import History, OperationKind
 from meteora.testing.invariants import Violation
 from meteora.testing.linearizability import check_history
-from meteora.testing.logins import check_tokens, enable_auth
+from meteora.testing.logins import check_tokens, enable_auth, read_at_new_members
 from meteora.testing.loop import SimulatedLoop
 from meteora.testing.network import ConnectionRefused
 from meteora.testing.outages import Outages
@@ -139,6 +139,8 @@ class Simulation:
         self._clients: list[Client] = []
         self._etcd_users: EtcdUsers | None = None
         self._batching: BatchingClient | None = None
+        self._stranger: asyncio.Task[None] | None = None
+        """Reads without a login, in a run with auth."""
 
     def run(self) -> Report:
         """Run to the end, or to the first thing that must not be."""
@@ -174,6 +176,7 @@ class Simulation:
         apis, disasters, left_seconds = Apis(self.cluster), Disasters(), self._seconds
         if self.cluster.conditions.token_seconds:
             await run_client(apis, self._loop.outside, enable_auth)
+            self._stranger = asyncio.ensure_future(read_at_new_members(apis))
         application = Application(apis) if self._has_etcd_users else None
         for disaster in self.cluster.conditions.disasters:
             seconds = min(left_seconds, self._random.uniform(*DISASTER_SECONDS))
@@ -188,6 +191,8 @@ class Simulation:
         await self._settle(nemesis)
         if application is not None:
             await self._check_application(application, apis)
+        if self._stranger is not None:
+            await _cancel(self._stranger)
         await self._write_and_read()
         await self._check_clients()
         await check_idle(apis)
@@ -212,9 +217,7 @@ class Simulation:
         nemesis = Nemesis(self.cluster)
         asking = asyncio.ensure_future(self._ask_old_leaders())
         await (nemesis.run_for(seconds) if self._story is None else self._story.break_things(self.cluster))
-        asking.cancel()
-        with suppress(asyncio.CancelledError):
-            await asking
+        await _cancel(asking)
         return nemesis
 
     async def _live_until(self, disaster: Disaster, seconds: float, disasters: Disasters, apis: Apis) -> None:
@@ -371,3 +374,10 @@ class Simulation:
             return False
         self.cluster.invariants.agree(members)
         return True
+
+
+async def _cancel(task: asyncio.Task[None]) -> None:
+    """End a task, and raise its error if it has failed before."""
+    task.cancel()
+    with suppress(asyncio.CancelledError):
+        await task
