@@ -3,29 +3,37 @@
     python -m tests.cluster.earlier_data f76cb78 0.1.0
     python -m tests.cluster.earlier_data 7797510 0.2.0
     python -m tests.cluster.earlier_data 3f55bb8 0.3.0
+    python -m tests.cluster.earlier_data ffa6d223 0.4.0
 
 Each command starts nodes of that commit and writes `tests/data/RELEASE.tar.xz`, the data directory of one that got a
-snapshot and was killed, and, if the release knows them, `RELEASE.backup.xz` and `RELEASE.jsonl.xz`.
+snapshot and was killed, and, if the release knows them, `RELEASE.backup.xz` and `RELEASE.jsonl.xz`. From 0.4.0 on
+it also writes `RELEASE-restored.tar.xz`, the directory of a node that the release restored from that backup.
 """
 
 import lzma
 import os
+import shutil
 import sys
 import tarfile
 from collections.abc import Mapping
+from contextlib import closing
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
+import bcrypt
 import grpc
 
-from meteora.client import Client, Permission
+from meteora.client import Client, Delete, Permission
+from meteora.embedded.process import ReservedPorts
 from meteora.pb import kv_pb2
-from meteora.pb.etcd import rpc_pb2
-from meteora.pb.etcd.rpc_pb2_grpc import KVStub, LeaseStub
+from meteora.pb.etcd import auth_pb2, rpc_pb2
+from meteora.pb.etcd.rpc_pb2_grpc import AuthStub, ClusterStub, KVStub, LeaseStub
 from meteora.pb.kv_pb2_grpc import KvServiceStub
 from tests.cluster.earlier_release import unpacked
-from tests.cluster.processes import CHANNEL_OPTIONS, ROOT, ClusterProcesses, meteora, wait_until
+from tests.cluster.processes import CHANNEL_OPTIONS, ROOT, ClusterProcesses, NodeProcess, meteora, wait_until
+from tests.unit.offline.etcd.files import snapshot_of
 
 SAMPLES: Final = ROOT / "tests" / "data"
 
@@ -70,6 +78,16 @@ TRANSACTION: Final = rpc_pb2.TxnRequest(
 )
 """The transaction that has put it. A retry gets the first response, and changes nothing."""
 
+OF_ETCD: Final = "of etcd"
+"""Name and password of a user with a bcrypt hash, from 0.4.0 on."""
+
+UNDONE: Final = b"of 1 bytes"
+"""A key that was deleted, brought back by an undo, and put again after a compare of a count, from 0.4.0 on."""
+
+MEMBER_NAME: Final = "second"
+MOVED_TO: Final = "127.0.0.1:7"
+"""The Raft address that an operator has given node 2 just before its end, from 0.4.0 on."""
+
 FILLER: Final = b"-" * 1_000_000
 FILLERS: Final = 70
 """Enough for a node to flush its state and cut its log, so that the next node gets a snapshot."""
@@ -89,25 +107,55 @@ def send_transaction(store: KVStub, *, retry: bool) -> rpc_pb2.TxnResponse:
 
 def write(revision: str, release: str) -> None:
     """Write the samples of one release."""
-    with TemporaryDirectory() as folder:
+    with TemporaryDirectory() as folder, closing(ReservedPorts()) as reserved:
         sources = unpacked(Path(folder), revision)
         os.environ["PYTHONPATH"] = str(sources)
-        first_port = 21_000 + os.getpid() % 9_000
-        ports = range(first_port, first_port + 4)
+        ports = [reserved.reserve() for _ in range(4)]
         cluster = ClusterProcesses(Path(folder), ports, "--snapshot-catchup-entries", "1")
         try:
             _write_with(cluster, release, sources / "meteora")
             cluster.kill_all()
-            with tarfile.open(SAMPLES / f"{release}.tar.xz", "w:xz", preset=9) as tar:
-                tar.add(cluster.node(2).data_directory, "data", filter=_without_owner)
+            _store_directory(release, cluster.node(2))
+            if release >= "0.4.0":
+                _write_restored(cluster, release)
         finally:
             cluster.end()
+
+
+def _write_restored(cluster: ClusterProcesses, release: str) -> None:
+    node = cluster.node(2)
+    shutil.rmtree(node.data_directory)
+    _restore(node, lzma.decompress((SAMPLES / f"{release}.backup.xz").read_bytes()))
+    node.start().wait_until_serving()
+    with Client(cluster.endpoints[1], username="root", password=PASSWORDS["root"]) as client:
+        client.put(UNDONE, CONTENT[UNDONE])
+    node.kill()
+    _store_directory(f"{release}-restored", node)
+
+
+def _restore(node: NodeProcess, content: bytes, *options: str) -> None:
+    file = node.log.with_suffix(".restored")
+    file.write_bytes(content)
+    place = node.arguments[: node.arguments.index("-d") + 2]
+    restored = meteora("restore", str(file), *place, *options)
+    assert restored.returncode == 0, restored.stderr
+
+
+def _store_directory(name: str, node: NodeProcess) -> None:
+    with tarfile.open(SAMPLES / f"{name}.tar.xz", "w:xz", preset=9) as tar:
+        tar.add(node.data_directory, "data", filter=_without_owner)
 
 
 def _write_with(cluster: ClusterProcesses, release: str, package: Path) -> None:
     has_users = (package / "client" / "users.py").exists()
     has_revisions = (package / "state" / "keyspace").exists()
+    has_level_3 = (package / "state" / "timeline.py").exists()
     first, second = cluster.nodes
+    if has_level_3:
+        user = auth_pb2.User(name=OF_ETCD.encode(), password=bcrypt.hashpw(OF_ETCD.encode(), bcrypt.gensalt(4)))
+        _restore(first, snapshot_of(authUsers=[(user.name, user.SerializeToString())]), "--bump-revision", "1000")
+        urls = f"http://{cluster.endpoints[1]},http://localhost:{cluster.kv_ports[1]}"
+        second.arguments += ["--name", MEMBER_NAME, "--advertise-client-urls", urls]
     first.start().wait_until_serving()
     with Client(cluster.endpoints[0], username="root", password=PASSWORDS["root"]) as client:
         for _ in range(FILLERS):
@@ -125,6 +173,8 @@ def _write_with(cluster: ClusterProcesses, release: str, package: Path) -> None:
             client.put(key, value)
         if has_revisions:
             _add_revisions(cluster.endpoints[0])
+        if has_level_3:
+            _add_undo_and_count(client, cluster.endpoints[0])
         if has_users:
             client.enable_users()
             _store(f"{release}.backup", b"".join(part.data for part in client.backup()))
@@ -133,6 +183,8 @@ def _write_with(cluster: ClusterProcesses, release: str, package: Path) -> None:
             assert exported.returncode == 0, exported.stderr
             _store(f"{release}.jsonl", exported.stdout.encode())
         client.leave(1)
+    if has_level_3:
+        _move(cluster.endpoints[1])
 
 
 def _store(name: str, data: bytes) -> None:
@@ -155,6 +207,26 @@ def _add_revisions(endpoint: str) -> None:
         store.Compact(rpc_pb2.CompactionRequest(revision=first.header.revision, physical=True), timeout=10)
         LeaseStub(channel).LeaseGrant(rpc_pb2.LeaseGrantRequest(ID=LEASE, TTL=LEASE_SECONDS), timeout=10)
         assert send_transaction(store, retry=False).succeeded
+
+
+def _add_undo_and_count(client: Client, endpoint: str) -> None:
+    client.undo(client.plan_undo(client.transaction(Delete(UNDONE))))
+    request = rpc_pb2.TxnRequest(
+        compare=[{"target": rpc_pb2.Compare.COUNT, "key": b"of ", "range_end": b"of!", "count": len(VALUE_BYTES)}],
+        success=[{"request_put": {"key": UNDONE, "value": CONTENT[UNDONE]}}],
+    )
+    with grpc.insecure_channel(endpoint, CHANNEL_OPTIONS) as channel:
+        assert KVStub(channel).Txn(request, timeout=10).succeeded
+    # A revision has the present as its time until the leader has marked it.
+    wait_until(lambda: next(client.history(UNDONE)).time < datetime.now(UTC) - timedelta(seconds=2), "a mark", 20)
+
+
+def _move(endpoint: str) -> None:
+    with grpc.insecure_channel(endpoint, CHANNEL_OPTIONS) as channel:
+        login = rpc_pb2.AuthenticateRequest(name="root", password=PASSWORDS["root"])
+        token = AuthStub(channel).Authenticate(login, timeout=10, wait_for_ready=True).token
+        request = rpc_pb2.MemberUpdateRequest(ID=2, peerURLs=[f"http://{MOVED_TO}"])
+        ClusterStub(channel).MemberUpdate(request, metadata=(("token", token),), timeout=10)
 
 
 def _without_owner(member: tarfile.TarInfo) -> tarfile.TarInfo | None:

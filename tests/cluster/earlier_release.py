@@ -14,6 +14,7 @@ from tests.cluster.processes import ROOT
 RELEASE_0_1_0 = "f76cb78"
 RELEASE_0_2_0 = "7797510"
 RELEASE_0_3_0 = "f2abdc0"
+RELEASE_0_4_0 = "ffa6d223"
 """Commits: to be the tags of the releases once they have one."""
 
 

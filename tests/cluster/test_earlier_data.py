@@ -1,9 +1,11 @@
 """This release opens all that earlier releases stored. `earlier_data.py` made the samples."""
 
 import lzma
+import re
 import tarfile
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
+from datetime import UTC, datetime
 from pathlib import Path
 
 import grpc
@@ -11,25 +13,39 @@ import pytest
 
 from meteora.client import Client
 from meteora.errors import PermissionDenied
+from meteora.node.cluster.members import Members
+from meteora.node.disk.recovery import members_at_end
 from meteora.pb.kv_pb2_grpc import KvServiceStub
+from meteora.state.installation import current_state_path
+from meteora.state.machine import StateMachine
+from meteora.storage.disk_thread import DiskThread
+from meteora.storage.raft_log import RaftLog
 from tests.archives import extract
 from tests.cluster.earlier_data import (
     CHANGED,
     CONTENT,
     LEASE,
     LEASE_SECONDS,
+    MEMBER_NAME,
+    MOVED_TO,
+    OF_ETCD,
     PASSWORDS,
     READABLE,
     SAMPLES,
+    UNDONE,
     request_under_id,
     send_transaction,
 )
 from tests.cluster.processes import CHANNEL_OPTIONS, NodeProcess, meteora
 from tests.etcd.conftest import Store
 
-DIRECTORIES = sorted(SAMPLES.glob("*.tar.xz"))
+RESTORED = SAMPLES / "0.4.0-restored.tar.xz"
+DIRECTORIES = sorted(set(SAMPLES.glob("*.tar.xz")) - {RESTORED})
 BACKUPS = sorted(SAMPLES.glob("*.backup.xz"))
 EXPORTS = sorted(SAMPLES.glob("*.jsonl.xz"))
+
+STORED_BY = datetime(2026, 12, 26, 15, 57, tzinfo=UTC)
+"""The samples of 0.4.0 are older. A revision that has lost its time gets a later one."""
 
 ROOT_USER = {"username": "root", "password": PASSWORDS["root"]}
 
@@ -52,6 +68,19 @@ def unpacked(sample: Path, folder: Path) -> Path:
     file = folder / sample.stem
     file.write_bytes(lzma.decompress(sample.read_bytes()))
     return file
+
+
+def extracted(sample: Path, folder: Path) -> Path:
+    with tarfile.open(sample) as tar:
+        extract(tar, folder)
+    return folder / "data"
+
+
+def restore(backup: Path, data: Path) -> int:
+    """Restore a backup as node 1, and return its first revision."""
+    restored = meteora("restore", str(backup), "-i", "1", "-a", "127.0.0.1", "-d", str(data))
+    assert restored.returncode == 0, restored.stderr
+    return int(re.findall(r"Revisions continue from (\d+)", restored.stdout)[0])
 
 
 def assert_whole(endpoint: str) -> None:
@@ -91,18 +120,31 @@ def assert_users_are_kept(endpoint: str) -> None:
             client.put(b"of 100 bytes", b"")
 
 
+def assert_bcrypt_is_kept(endpoint: str) -> None:
+    with Client(endpoint, username=OF_ETCD, password=OF_ETCD) as client:
+        assert not client.roles_of(OF_ETCD)
+
+
+def assert_undo_and_times_are_kept(endpoint: str) -> None:
+    with Client(endpoint, **ROOT_USER) as client:
+        counted, undone, deleted = client.history(UNDONE)
+        assert (counted.entry.value, undone.entry.value, deleted.entry) == (CONTENT[UNDONE], CONTENT[UNDONE], None)
+        assert deleted.time <= undone.time <= counted.time < STORED_BY
+
+
 def test_there_is_a_sample_of_each_kind() -> None:
-    assert [path.name for path in DIRECTORIES] == ["0.1.0.tar.xz", "0.2.0.tar.xz", "0.3.0.tar.xz"]
+    assert [path.name for path in DIRECTORIES] == ["0.1.0.tar.xz", "0.2.0.tar.xz", "0.3.0.tar.xz", "0.4.0.tar.xz"]
     assert BACKUPS
     assert EXPORTS
 
 
 @pytest.mark.parametrize("sample", DIRECTORIES, ids=lambda path: path.name)
 def test_data_directory_opens_whole(sample: Path, tmp_path: Path, free_port: Callable[[], int]) -> None:
-    with tarfile.open(sample) as tar:
-        extract(tar, tmp_path)
-    with served(tmp_path / "data", 2, free_port) as endpoint:
+    with served(extracted(sample, tmp_path), 2, free_port) as endpoint:
         assert_whole(endpoint)
+        if sample.name >= "0.4.0":
+            assert_bcrypt_is_kept(endpoint)
+            assert_undo_and_times_are_kept(endpoint)
         if sample.name != "0.1.0.tar.xz":
             assert_users_are_kept(endpoint)
     # The second time it is in the format of this release.
@@ -114,15 +156,39 @@ def test_data_directory_opens_whole(sample: Path, tmp_path: Path, free_port: Cal
                 assert_lease_is_kept(Store(channel))
 
 
+def test_member_of_0_4_0_keeps_its_name_urls_and_move(tmp_path: Path) -> None:
+    data = extracted(SAMPLES / "0.4.0.tar.xz", tmp_path)
+    with (
+        closing(StateMachine.open(current_state_path(data))) as state,
+        closing(DiskThread("raft log")) as disk,
+        closing(RaftLog.open(data / "raft", disk, applied_index=state.applied_index)) as log,
+    ):
+        (member,) = members_at_end(log, Members.decode(state.membership), state.applied_index).by_id.values()
+    assert (member.name, len(member.client_urls), member.raft_address) == (MEMBER_NAME, 2, MOVED_TO)
+    assert member.moved_from
+
+
+def test_long_revisions_of_0_4_0_open_whole_and_go_on_rising(tmp_path: Path, free_port: Callable[[], int]) -> None:
+    with served(extracted(RESTORED, tmp_path), 2, free_port) as endpoint, Client(endpoint, **ROOT_USER) as client:
+        assert_users_are_kept(endpoint)
+        assert_bcrypt_is_kept(endpoint)
+        assert_no_write_comes_twice(endpoint)
+        (last,) = client.history(UNDONE)
+        revision = client.put(UNDONE, CONTENT[UNDONE])
+        (tmp_path / "backup").write_bytes(b"".join(part.data for part in client.backup()))
+    assert 10**14 < last.revision < revision < restore(tmp_path / "backup", tmp_path / "again")
+    with served(tmp_path / "again", 1, free_port) as endpoint:
+        assert_whole(endpoint)
+
+
 @pytest.mark.parametrize("sample", BACKUPS, ids=lambda path: path.name)
 def test_backup_restores_whole(sample: Path, tmp_path: Path, free_port: Callable[[], int]) -> None:
-    restored = meteora(
-        "restore", str(unpacked(sample, tmp_path)), "-i", "1", "-a", "127.0.0.1", "-d", str(tmp_path / "data")
-    )
-    assert restored.returncode == 0, restored.stderr
+    assert restore(unpacked(sample, tmp_path), tmp_path / "data") < 10**14
     with served(tmp_path / "data", 1, free_port) as endpoint:
         assert_whole(endpoint)
         assert_users_are_kept(endpoint)
+        if sample.name >= "0.4.0":
+            assert_bcrypt_is_kept(endpoint)
         assert_no_write_comes_twice(endpoint)
         if sample.name >= "0.3.0":
             with grpc.insecure_channel(endpoint, CHANNEL_OPTIONS) as channel:

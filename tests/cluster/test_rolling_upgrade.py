@@ -1,7 +1,7 @@
 """Clusters of earlier releases are upgraded node by node and under load.
 
-All earlier releases have lower feature levels. Until the last node is upgraded, nodes of both releases may be mixed at
-will; after that, the cluster does not go back.
+Until the last node is upgraded, nodes of both releases may be mixed at will. A cluster whose feature level has risen
+does not go back.
 """
 
 import os
@@ -21,7 +21,7 @@ from meteora.features import SUPPORTED_LEVEL
 from meteora.pb.etcd import kv_pb2, rpc_pb2
 from meteora.pb.etcd.rpc_pb2_grpc import KVStub, WatchStub
 from tests.cluster.earlier_data import FILLER, FILLERS
-from tests.cluster.earlier_release import RELEASE_0_1_0, RELEASE_0_2_0, RELEASE_0_3_0, unpacked
+from tests.cluster.earlier_release import RELEASE_0_1_0, RELEASE_0_2_0, RELEASE_0_3_0, RELEASE_0_4_0, unpacked
 from tests.cluster.load import PAUSE_SECONDS, Load, assert_kept
 from tests.cluster.processes import CHANNEL_OPTIONS, ClusterProcesses, NodeProcess, meteora, wait_until
 
@@ -189,16 +189,7 @@ def test_members_of_0_3_0_and_this_release_agree_under_load(
         load.wait_for_writes(WRITES)
         assert assert_same_since(cluster, client, delete_and_compact(client))[0].HasField("prev_kv")
         upgrade(cluster, 2, present)
-        assert old.stop() == 0
-        for _ in range(FILLERS):
-            client.put(b"filler", FILLER)
-        client.delete(b"filler")
-        compacted = delete_and_compact(client)
-        states = set(old.data_directory.glob("kv-*"))
-        start_with(old, str(earlier)).wait_until_serving()
-        load.wait_for_writes(WRITES)
-        before = assert_same_since(cluster, client, compacted)
-        assert set(old.data_directory.glob("kv-*")) - states, "the old member got no snapshot"
+        compacted, before = assert_catches_up_by_snapshot(cluster, client, load, old, str(earlier))
         assert levels(cluster) == [2, 2, 2]
         upgrade(cluster, 3, present)
         wait_until(lambda: levels(cluster) == [SUPPORTED_LEVEL] * 3, "the new level", LEVEL_SECONDS)
@@ -208,6 +199,61 @@ def test_members_of_0_3_0_and_this_release_agree_under_load(
         assert assert_same_since(cluster, client, compacted)[: len(before)] == before
     assert_kept(cluster, load)
     assert all(node.is_running for node in cluster.nodes)
+
+
+@pytest.mark.parametrize("earlier", [RELEASE_0_4_0], indirect=True)
+def test_cluster_of_0_4_0_is_upgraded_and_goes_back_under_load(
+    old_cluster: ClusterProcesses, earlier: Path, present: str
+) -> None:
+    cluster = old_cluster
+    with (
+        Load(cluster) as load,
+        unfailing_client(cluster),
+        Client(cluster.endpoints, timeout_seconds=30) as client,
+        client.lock("upgrade", ttl_seconds=60) as held,
+    ):
+
+        def assert_agree_under(leader: int) -> None:
+            client.transfer(leader)
+            load.wait_for_writes(WRITES)
+            compacted = delete_and_compact(client)
+            client.undo(client.plan_undo(held.transaction(Put(b"undone", b""))))
+            assert client.get(b"undone") is None
+            assert_same_since(cluster, client, compacted)
+
+        upgrade(cluster, 1, present)
+        assert_agree_under(1)
+        assert_agree_under(2)
+        assert_catches_up_by_snapshot(cluster, client, load, cluster.node(1), present)
+        upgrade(cluster, 1, str(earlier))
+        assert_agree_under(1)
+        upgrade(cluster, 1, present)
+        upgrade(cluster, 2, present)
+        assert_agree_under(2)
+        assert_catches_up_by_snapshot(cluster, client, load, cluster.node(3), str(earlier))
+        assert levels(cluster) == [3, 3, 3]
+        upgrade(cluster, 3, present)
+        wait_until(lambda: levels(cluster) == [SUPPORTED_LEVEL] * 3, "the level of this release", LEVEL_SECONDS)
+        assert_agree_under(3)
+    assert_kept(cluster, load)
+    assert all(node.is_running for node in cluster.nodes)
+
+
+def assert_catches_up_by_snapshot(
+    cluster: ClusterProcesses, client: Client, load: Load, node: NodeProcess, sources: str
+) -> tuple[int, list[kv_pb2.Event]]:
+    """Stop a member until the others have cut their logs. Return the compacted revision, and the events since."""
+    assert node.stop() == 0
+    for _ in range(FILLERS):
+        client.put(b"filler", FILLER)
+    client.delete(b"filler")
+    compacted = delete_and_compact(client)
+    states = set(node.data_directory.glob("kv-*"))
+    start_with(node, sources).wait_until_serving()
+    load.wait_for_writes(WRITES)
+    events = assert_same_since(cluster, client, compacted)
+    assert set(node.data_directory.glob("kv-*")) - states, "the member got no snapshot"
+    return compacted, events
 
 
 def delete_and_compact(client: Client) -> int:

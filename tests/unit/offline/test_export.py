@@ -22,10 +22,10 @@ def nothing_remains(tmp_path, monkeypatch):
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.parametrize("release", ["0.2.0", "0.3.0"])
+@pytest.mark.parametrize("release", ["0.2.0", "0.3.0", "0.4.0"])
 @pytest.mark.parametrize("prefix", [b"", max(CONTENT, key=lambda key: len(CONTENT[key]))[:2]])
 def test_backup_of_each_release_is_exported(release, prefix):
-    leased = CHANGED if release == "0.3.0" else None
+    leased = CHANGED if release >= "0.3.0" else None
     expected = sorted(pair for pair in CONTENT.items() if pair[0].startswith(prefix) and pair[0] != leased)
     assert list(export_backup(io.BytesIO(sample(release)), prefix)) == expected
 
