@@ -5,7 +5,7 @@ of history is read for all watchers that are behind.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from itertools import groupby, islice
+from itertools import groupby
 from typing import Final, NamedTuple
 
 from meteora.state.keyspace.range_index import RangeIndex
@@ -163,10 +163,15 @@ def read_page(
 
 def read_rest(view: View, revisions: Revisions, starts: Mapping[Selection, int]) -> Page | None:
     """Read the history up to the latest revision; None if that is too much for the event loop."""
-    rest = changes_since(view, _first(revisions, starts), revisions)
-    changes = list(islice(rest, REST_CHANGES + 1))
+    changes: list[Change] = []
+    key_bytes = 0
+    for change in changes_since(view, _first(revisions, starts), revisions):
+        changes.append(change)
+        key_bytes += len(change[0])
+        if len(changes) > REST_CHANGES or key_bytes > REST_BYTES:
+            return None
     has_previous = any(each.has_previous for each in starts)
-    if len(changes) > REST_CHANGES or long_values_bytes(changes, has_previous=has_previous) > REST_BYTES:
+    if long_values_bytes(changes, has_previous=has_previous) > REST_BYTES:
         return None
     return _page(view, revisions, starts, changes, step=lambda: None, max_bytes=REST_BYTES)
 

@@ -1,16 +1,16 @@
 """The state machine from the feature level of revisions on."""
 
 import asyncio
-from contextlib import suppress
+from contextlib import closing, suppress
 from random import Random
 
 import pytest
 
-from meteora.features import LEVEL_OF_FULL_COMPACTION
+from meteora.features import LEVEL_OF_FULL_COMPACTION, LEVEL_OF_REVISIONS
 from meteora.state.command import Command, CommandKind, compact, raise_level, raise_revision
 from meteora.state.keyspace import compaction, history
 from meteora.state.keyspace.effects import Effect, Refusal
-from meteora.state.keyspace.events import Selection, read_page
+from meteora.state.keyspace.events import REST_BYTES, Selection, read_page, read_rest
 from meteora.state.keyspace.query import Query
 from meteora.state.keyspace.reads import read_range
 from meteora.state.keyspace.records import encode_revision
@@ -265,3 +265,13 @@ def test_results_say_what_became_of_a_transaction(replicas):
         (2, Refusal.NO_LEASE),
         (3, None),
     ]
+
+
+def test_event_loop_reads_no_history_of_many_long_keys(tmp_path):
+    key_bytes, replica = 60_000, Replica(tmp_path)
+    keys = [b"%d".ljust(key_bytes) % number for number in range(REST_BYTES // key_bytes + 1)]
+    replica.run(raise_level(LEVEL_OF_REVISIONS), *(Command(CommandKind.PUT, 0, 0, 0, False, key, b"") for key in keys))
+    selection = Selection(lambda _: b"", b"another key")
+    with closing(replica.machine), viewed(replica.machine.database.rocks) as (view, revisions):
+        assert read_rest(view, revisions, {selection: 1}) is None
+        assert read_rest(view, revisions, {selection: revisions.latest}) is not None
