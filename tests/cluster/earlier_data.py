@@ -7,7 +7,8 @@
 
 Each command starts nodes of that commit and writes `tests/data/RELEASE.tar.xz`, the data directory of one that got a
 snapshot and was killed, and, if the release knows them, `RELEASE.backup.xz` and `RELEASE.jsonl.xz`. From 0.4.0 on
-it also writes `RELEASE-restored.tar.xz`, the directory of a node that the release restored from that backup.
+it also writes `RELEASE-restored.tar.xz`, the directory of a node that the release restored from the backup of 0.3.0:
+it has long revisions, and revisions from before the timeline.
 """
 
 import lzma
@@ -125,7 +126,7 @@ def write(revision: str, release: str) -> None:
 def _write_restored(cluster: ClusterProcesses, release: str) -> None:
     node = cluster.node(2)
     shutil.rmtree(node.data_directory)
-    _restore(node, lzma.decompress((SAMPLES / f"{release}.backup.xz").read_bytes()))
+    _restore(node, lzma.decompress((SAMPLES / "0.3.0.backup.xz").read_bytes()))
     node.start().wait_until_serving()
     with Client(cluster.endpoints[1], username="root", password=PASSWORDS["root"]) as client:
         client.put(UNDONE, CONTENT[UNDONE])

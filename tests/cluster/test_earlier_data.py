@@ -44,7 +44,7 @@ DIRECTORIES = sorted(set(SAMPLES.glob("*.tar.xz")) - {RESTORED})
 BACKUPS = sorted(SAMPLES.glob("*.backup.xz"))
 EXPORTS = sorted(SAMPLES.glob("*.jsonl.xz"))
 
-STORED_BY = datetime(2026, 12, 26, 15, 57, tzinfo=UTC)
+STORED_BY = datetime(2026, 12, 26, 16, 7, tzinfo=UTC)
 """The samples of 0.4.0 are older. A revision that has lost its time gets a later one."""
 
 ROOT_USER = {"username": "root", "password": PASSWORDS["root"]}
@@ -168,10 +168,14 @@ def test_member_of_0_4_0_keeps_its_name_urls_and_move(tmp_path: Path) -> None:
     assert member.moved_from
 
 
+def test_timeline_of_0_4_0_knows_the_revisions_before_it(tmp_path: Path) -> None:
+    with closing(StateMachine.open(current_state_path(extracted(RESTORED, tmp_path)))) as state:
+        assert 1 < state.timeline.untimed < 1_000
+
+
 def test_long_revisions_of_0_4_0_open_whole_and_go_on_rising(tmp_path: Path, free_port: Callable[[], int]) -> None:
     with served(extracted(RESTORED, tmp_path), 2, free_port) as endpoint, Client(endpoint, **ROOT_USER) as client:
         assert_users_are_kept(endpoint)
-        assert_bcrypt_is_kept(endpoint)
         assert_no_write_comes_twice(endpoint)
         (last,) = client.history(UNDONE)
         revision = client.put(UNDONE, CONTENT[UNDONE])

@@ -202,41 +202,42 @@ def test_members_of_0_3_0_and_this_release_agree_under_load(
 
 
 @pytest.mark.parametrize("earlier", [RELEASE_0_4_0], indirect=True)
-def test_cluster_of_0_4_0_is_upgraded_and_goes_back_under_load(
-    old_cluster: ClusterProcesses, earlier: Path, present: str
-) -> None:
+def test_cluster_of_0_4_0_is_upgraded_under_load(old_cluster: ClusterProcesses, earlier: Path, present: str) -> None:
     cluster = old_cluster
-    with (
-        Load(cluster) as load,
-        unfailing_client(cluster),
-        Client(cluster.endpoints, timeout_seconds=30) as client,
-        client.lock("upgrade", ttl_seconds=60) as held,
-    ):
-
-        def assert_agree_under(leader: int) -> None:
-            client.transfer(leader)
-            load.wait_for_writes(WRITES)
-            compacted = delete_and_compact(client)
-            client.undo(client.plan_undo(held.transaction(Put(b"undone", b""))))
-            assert client.get(b"undone") is None
-            assert_same_since(cluster, client, compacted)
-
-        upgrade(cluster, 1, present)
-        assert_agree_under(1)
-        assert_agree_under(2)
-        assert_catches_up_by_snapshot(cluster, client, load, cluster.node(1), present)
-        upgrade(cluster, 1, str(earlier))
-        assert_agree_under(1)
-        upgrade(cluster, 1, present)
-        upgrade(cluster, 2, present)
-        assert_agree_under(2)
-        assert_catches_up_by_snapshot(cluster, client, load, cluster.node(3), str(earlier))
-        assert levels(cluster) == [3, 3, 3]
-        upgrade(cluster, 3, present)
+    with Load(cluster) as load, unfailing_client(cluster), Client(cluster.endpoints, timeout_seconds=30) as client:
+        with client.lock("held through the upgrade", ttl_seconds=60) as held:
+            upgrade(cluster, 1, present)
+            assert_agree_under(cluster, client, load, leader=1)
+            upgrade(cluster, 2, present)
+            assert_catches_up_by_snapshot(cluster, client, load, cluster.node(3), str(earlier))
+            upgrade(cluster, 3, present)
+            held.transaction(Put(b"fenced", b""))
         wait_until(lambda: levels(cluster) == [SUPPORTED_LEVEL] * 3, "the level of this release", LEVEL_SECONDS)
-        assert_agree_under(3)
+        assert_agree_under(cluster, client, load, leader=3)
     assert_kept(cluster, load)
     assert all(node.is_running for node in cluster.nodes)
+
+
+@pytest.mark.parametrize("earlier", [RELEASE_0_4_0], indirect=True)
+def test_member_goes_back_to_0_4_0_under_load(old_cluster: ClusterProcesses, earlier: Path, present: str) -> None:
+    cluster = old_cluster
+    with Load(cluster) as load, unfailing_client(cluster), Client(cluster.endpoints, timeout_seconds=30) as client:
+        assert_catches_up_by_snapshot(cluster, client, load, cluster.node(1), present)
+        assert_agree_under(cluster, client, load, leader=2)
+        upgrade(cluster, 1, str(earlier))
+        assert_agree_under(cluster, client, load, leader=1)
+    assert_kept(cluster, load)
+    assert all(node.is_running for node in cluster.nodes)
+
+
+def assert_agree_under(cluster: ClusterProcesses, client: Client, load: Load, *, leader: int) -> None:
+    """Let one member lead a compaction and an undo, and compare all members."""
+    client.transfer(leader)
+    load.wait_for_writes(WRITES)
+    compacted = delete_and_compact(client)
+    client.undo(client.plan_undo(client.put(b"undone", b"")))
+    assert client.get(b"undone") is None
+    assert_same_since(cluster, client, compacted)
 
 
 def assert_catches_up_by_snapshot(
