@@ -1,5 +1,6 @@
 """The blocking client's leases, locks and leaders: how threads learn what happens to them."""
 
+import gc
 import signal
 import subprocess
 import sys
@@ -209,6 +210,14 @@ def test_job_is_deleted_once_it_is_done(client):
     assert (client.entries("threads/jobs/"), client.get("threads/done")) == ([], b"x")
 
 
+def test_exit_of_a_worker_gives_its_job_back_without_a_pause(client):
+    key = client.enqueue("threads/exits/", "x")
+    with pytest.raises(SystemExit), client.take("threads/exits/"):
+        sys.exit()
+    assert [entry.key for entry in client.entries("threads/exits/") if not entry.lease_id] == [key]
+    assert not any(entry.value for entry in client.entries("threads/exits/.claims/"))
+
+
 def run_apart(program, endpoints, first=""):
     """Run a program with a `client` apart from the process of the tests, which has threads of its own."""
     program = f"""
@@ -299,13 +308,15 @@ def test_lock_has_its_lease(client):
     assert lock.lease.lost.is_set()
 
 
+@pytest.mark.filterwarnings("ignore:lock threads/any was never taken")
 def test_lock_is_free_after_an_interruption_at_any_point(client):
     def hold():
         with context as lock:
             lock.lost.wait(0)
 
+    gc.collect()  # Or the interruption may hit the finalizer of an earlier test's client.
     for point in count(1):
-        context = client._lock("threads/any", "", 600, PATIENT_SECONDS, is_known=False)
+        context = client.lock("threads/any", ttl_seconds=600, wait_seconds=PATIENT_SECONDS)
         with suppress(Interrupted):
             if not interrupt(hold, fail, point):
                 break

@@ -2,10 +2,12 @@
 
 import asyncio
 from collections import Counter
+from contextlib import suppress
+from random import Random
 
 import pytest
 
-from meteora.client import AsyncClient
+from meteora.client import AsyncClient, Put
 
 
 def test_each_job_is_done_once(run, endpoints, no_leaked_tasks):
@@ -68,5 +70,129 @@ def test_job_that_was_put_anew_meanwhile_is_done_again(run):
                 if expected == "first":
                     await client.put("anew/1", "second")
         assert await client.entries("anew/") == []
+
+    run(scenario)
+
+
+async def drain(client, prefix, **options):
+    """Do all free jobs, and return their values."""
+    done = []
+    with suppress(TimeoutError):
+        while True:
+            async with client.take(prefix, wait_seconds=0, **options) as job:
+                done.append(job.item.text)
+    return done
+
+
+@pytest.mark.parametrize("page_keys", [500, 3])
+def test_jobs_come_in_the_order_of_their_creation(run, endpoints, monkeypatch, page_keys):
+    monkeypatch.setattr("meteora.client.recipes.backlog.PAGE_KEYS", page_keys)
+    monkeypatch.setattr("meteora.client.recipes.backlog.CHECKED_KEYS", (1, 2))
+    prefix, random = f"order{page_keys}/", Random(1)
+
+    async def scenario(client):
+        for number in range(20):
+            if number % 4:
+                # Some names sort before the claims, and some after them.
+                await client.put(f"{prefix}{random.choice('!az')}{random.random()}", str(number))
+            else:
+                await client.enqueue(prefix, str(number))
+        done = []
+        async with AsyncClient(endpoints, timeout_seconds=client._calls.timeout_seconds) as other:
+            for _ in range(20):
+                async with random.choice([client, other]).take(prefix) as job:
+                    done.append(int(job.item.text))
+        assert done == list(range(20))
+
+    run(scenario)
+
+
+def test_queue_that_is_too_long_to_sort_goes_by_name(run, monkeypatch):
+    monkeypatch.setattr("meteora.client.recipes.backlog.PAGE_KEYS", 1)
+    monkeypatch.setattr("meteora.client.recipes.backlog.MAX_SORTED_KEYS", 2)
+
+    async def scenario(client):
+        for name in "dcba":
+            await client.put(f"long/{name}", name)
+        assert await drain(client, "long/") == list("abdc")
+
+    run(scenario)
+
+
+def test_take_finds_a_job_behind_a_page_of_claimed_ones(run, monkeypatch):
+    monkeypatch.setattr("meteora.client.recipes.backlog.PAGE_KEYS", 1)
+
+    async def scenario(client):
+        for number in range(3):
+            await client.enqueue("behind/", str(number))
+        async with client.take("behind/"), client.take("behind/"):
+            assert await drain(client, "behind/") == ["2"]
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("wait_seconds", [0, 0.05])
+def test_take_gives_up_on_an_empty_queue(run, wait_seconds):
+    async def scenario(client):
+        with pytest.raises(TimeoutError):
+            async with client.take("empty/", wait_seconds=wait_seconds):
+                pass
+
+    run(scenario)
+
+
+def test_job_that_succeeds_at_last_leaves_no_key(run):
+    async def scenario(client):
+        await client.enqueue("last/", "x")
+        with suppress(ZeroDivisionError):
+            async with client.take("last/", max_attempts=2):
+                raise ZeroDivisionError
+        async with client.take("last/", max_attempts=2):
+            pass
+        assert [entry for entry in await client.entries("last/") if entry.value] == []
+
+    run(scenario)
+
+
+def test_jobs_of_one_name_are_all_set_aside_and_can_be_taken(run):
+    async def scenario(client):
+        for value in ("first", "second"):
+            await client.put("aside/1", value)
+            with suppress(ZeroDivisionError):
+                async with client.take("aside/", max_attempts=1):
+                    raise ZeroDivisionError
+        assert await drain(client, "aside/") == []
+        assert await drain(client, "aside/.claims/#failed/") == ["first", "second"]
+
+    run(scenario)
+
+
+def test_job_that_was_put_anew_is_not_set_aside(run):
+    async def scenario(client):
+        await client.put("repaired/1", "broken")
+        with suppress(ZeroDivisionError):
+            async with client.take("repaired/", max_attempts=1):
+                await client.put("repaired/1", "repaired")
+                raise ZeroDivisionError
+        async with client.take("repaired/", max_attempts=1) as job:
+            assert job.item.text == "repaired"
+
+    run(scenario)
+
+
+def test_no_recipe_takes_the_keys_of_another_for_data(run):
+    async def scenario(client):
+        async with client.lease() as lease, client.mirror("mixed/") as mirror, client.shared("mixed/") as shared:
+            # The second is no claim, although it looks like one.
+            await client.transaction(Put("mixed/inner/1", "1"), Put("mixed/user.claims/7", "2"))
+            await client.put(f"mixed/.meteora-turn/{lease.lease_id:x}", "true", lease=lease)
+            async with client.take("mixed/inner/", max_attempts=1):
+                await client.put("elsewhere", "")
+                assert sorted(await mirror.reach(None)) == ["inner/1", "user.claims/7"]
+                async with client.lock("mixed/lock"):
+                    assert await shared.run(dict) == {"inner/1": 1, "user.claims/7": 2}
+                    assert len(shared) == 2
+                    assert await drain(client, "mixed/") == ["1", "2"]
+                    assert await shared.run(len) == 0
 
     run(scenario)

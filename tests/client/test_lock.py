@@ -75,6 +75,46 @@ def test_lock_that_is_held_is_busy(run):
     run(scenario)
 
 
+@pytest.mark.parametrize(("kind", "limit"), [("lock", []), ("read_lock", []), ("semaphore", [1])])
+def test_refused_try_never_joins_the_queue(run, kind, limit):
+    name = f"refused-{kind}"
+
+    async def scenario(client):
+        async def attempt():
+            async with getattr(client, kind)(name, *limit, wait_seconds=0):
+                raise AssertionError
+
+        holder = client.semaphore(name, 1) if kind == "semaphore" else client.lock(name)
+        async with holder, client.watch(prefix=name) as changes:
+            with pytest.raises(LockBusy, match="is held by"):
+                await asyncio.create_task(attempt())
+            await client.put(f"{name}-end", "")
+            assert (await anext(changes)).key == f"{name}-end"
+
+    run(scenario)
+
+
+def test_tries_at_once_fill_a_semaphore_exactly(run):
+    async def scenario(client):
+        async with client.watch(prefix="tries") as changes:
+            tries = [client.semaphore("tries", 4, wait_seconds=0).acquire() for _ in range(10)]
+            results = await asyncio.gather(*tries, return_exceptions=True)
+            assert sum(isinstance(each, LockBusy) for each in results) == 6
+            await client.put("tries-end", "")
+            assert [(await anext(changes)).key == "tries-end" for _ in range(5)] == [False] * 4 + [True]
+
+    run(scenario)
+
+
+def test_try_of_a_reader_joins_other_readers(run):
+    async def scenario(client):
+        for _ in range(2):
+            await asyncio.create_task(client.read_lock("readers-try", wait_seconds=0).acquire())
+        assert len(await client.entries("readers-try/")) == 2
+
+    run(scenario)
+
+
 def test_each_holder_has_a_higher_fence(run):
     async def scenario(client):
         fences = []

@@ -118,3 +118,30 @@ def test_mirror_reaches_the_revision_of_any_write(run, other):
                 await mirror.reach(revision + 1000, wait_seconds=0.05)
 
     run(scenario)
+
+
+WRITES = {
+    "update": lambda client, key: client.update(key, lambda _: "new"),
+    "delete_prefix": lambda client, key: client.delete_prefix(key),
+    "enqueue": lambda client, key: client.enqueue(key, "new"),
+}
+
+
+@pytest.mark.parametrize("write", WRITES)
+def test_mirror_reaches_a_write_that_returns_no_revision(run, write):
+    async def scenario(client):
+        await client.put(f"{write}/a", "old")
+        async with client.mirror(f"{write}/") as mirror:
+            before, follow = mirror.now, mirror._changed_by
+            held_back = asyncio.Event()
+
+            async def lagging(*arguments):
+                await held_back.wait()
+                return await follow(*arguments)
+
+            mirror._changed_by = lagging
+            result = await WRITES[write](client, f"{write}/a")
+            asyncio.get_running_loop().call_soon(held_back.set)
+            assert await mirror.reach(result) != before
+
+    run(scenario)

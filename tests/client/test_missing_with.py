@@ -9,8 +9,6 @@ from meteora.client import AsyncClient, Client
 BLOCKS = [
     ("watch", ("key",), "watch(...) as changes"),
     ("lease", (), "lease(...) as lease"),
-    ("mirror", ("x",), "mirror(...) as mirror"),
-    ("shared", ("x",), "shared(...) as shared"),
     ("announce", ("x",), "announce(...) as announcement"),
     ("take", ("x",), "take(...) as job"),
     ("lock", ("x",), "lock(...) as lock"),
@@ -35,6 +33,13 @@ def test_blocking_client_names_the_missing_with(method, arguments, words):
         block = getattr(client, method)(*arguments)
         for kind, use in ((AttributeError, lambda block: block.check), (TypeError, iter)):
             assert f"`with client.{words}:`" in message_of(kind, use, block)
+
+
+@pytest.mark.parametrize("method", ["mirror", "shared"])
+def test_asyncio_global_names_the_missing_await(method):
+    unopened = getattr(AsyncClient("127.0.0.1:1"), method)("x")
+    for kind, use in ((AttributeError, lambda each: each.now), (TypeError, lambda each: each["a"])):
+        assert f"`async with client.{method}(...) as {method}:`, or await it" in message_of(kind, use, unopened)
 
 
 @pytest.mark.parametrize(("method", "arguments", "words"), BLOCKS)

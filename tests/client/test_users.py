@@ -55,6 +55,31 @@ def test_watch_of_keys_that_the_user_may_not_read_is_refused(as_alice):
     as_alice(scenario)
 
 
+def test_expiring_put_outlasts_the_loss_of_another_permission(as_alice, endpoint):
+    async def scenario(her):
+        async with AsyncClient(endpoint, username="root", password="root's", timeout_seconds=PATIENT_SECONDS) as root:
+            await root.grant_permission("hers", Permission("write", b"lent"))
+            await her.put("lent", "", ttl_seconds=3600)
+            await root.revoke_permission("hers", b"lent")
+        await her.put("a/expiring", "", ttl_seconds=3600)
+        with pytest.raises(PermissionDenied):
+            await her.put("lent", "", ttl_seconds=3600)
+
+    as_alice(scenario)
+
+
+def test_queue_needs_only_the_permission_for_its_prefix(as_alice):
+    async def scenario(her):
+        await her.enqueue("a/jobs/", "x")
+        for _ in range(2):
+            with pytest.raises(ZeroDivisionError):
+                async with her.take("a/jobs/", max_attempts=2):
+                    raise ZeroDivisionError
+        assert len(await her.entries("a/jobs/.claims/#failed/")) == 1
+
+    as_alice(scenario)
+
+
 def test_watch_goes_on_with_another_login(as_alice):
     async def scenario(her):
         async with her.watch("a") as changes:

@@ -137,7 +137,7 @@ def test_shared_state_returns_nothing_of_a_replaced_cluster(tmp_path, free_port)
             client.put("state/count", "1")
             shared = stack.enter_context(client.shared("state/", timeout_seconds=0.5))
             # The mirror is slow to read the new cluster, whose revisions are lower.
-            shared._shared._committer.mirror._load = asyncio.Event().wait
+            shared._here()._committer.mirror._load = asyncio.Event().wait
         with served_cluster(tmp_path / "new", iter(ports).__next__, 1):
             assert client.entry("state/count") is None
             with pytest.raises(NotApplied):

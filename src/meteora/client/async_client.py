@@ -18,7 +18,7 @@ from meteora.client.core.etcd_methods import DELETE_RANGE
 from meteora.client.core.login import Login
 from meteora.client.core.moments import Time
 from meteora.client.core.routing import Routes
-from meteora.client.entries import HasLeaseId
+from meteora.client.entries import Count, HasLeaseId
 from meteora.client.environment import with_environment
 from meteora.client.reading import SerializableRead
 from meteora.client.tls import TlsConfig, preferred_of, target_of
@@ -145,18 +145,22 @@ class AsyncClient(AsyncReader, AsyncWriter, AsyncHistory, AsyncCoordination, Asy
         if_revision: int | None = None,
         if_absent: bool = False,
         lease: HasLeaseId | None = None,
+        ttl_seconds: float | None = None,
     ) -> int:
         """Set `key`. Return its new revision when the value is on the disks of a majority.
 
         - `if_revision`: only if the key is at that revision. Raises `Conflict` otherwise.
         - `if_absent`: only if there is no such key. Raises `Conflict` otherwise.
         - `lease`: the key is deleted when the lease ends. Without one the key stays, even if it had a lease before.
+        - `ttl_seconds`: the key expires after this time. It is never early, and up to 2 s or a 16th of the time late.
 
         Without these options, clusters of all releases accept it, and the revision is 0 if the cluster has none, or if
         the write was sent again because its first answer got lost.
         """
-        if if_absent or if_revision is not None or lease is not None:
-            return await super().put(key, value, if_revision=if_revision, if_absent=if_absent, lease=lease)
+        if if_absent or if_revision is not None or lease is not None or ttl_seconds is not None:
+            return await super().put(
+                key, value, if_revision=if_revision, if_absent=if_absent, lease=lease, ttl_seconds=ttl_seconds
+            )
         return await self._calls.put(as_bytes(key), as_bytes(value))
 
     async def delete(self, key: bytes | str, *, if_revision: int | None = None) -> int:
@@ -173,4 +177,4 @@ class AsyncClient(AsyncReader, AsyncWriter, AsyncHistory, AsyncCoordination, Asy
         """Remove all keys that begin with `prefix`, at one revision. Return how many there were."""
         begin = as_bytes(prefix)
         request = rpc_pb2.DeleteRangeRequest(key=begin or b"\x00", range_end=end_of_prefix(begin))
-        return (await self._calls.write(DELETE_RANGE, request)).deleted
+        return Count((await self._calls.write(DELETE_RANGE, request)).deleted)

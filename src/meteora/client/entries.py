@@ -94,6 +94,18 @@ def absent(key: bytes | str) -> Condition:
     return Condition(key, revision=0)
 
 
+def none_created_after(key: bytes, end: bytes, revision: int) -> rpc_pb2.Compare:
+    """Return the condition that no key in a range is younger than a revision. With 0, the range is empty."""
+    kinds = rpc_pb2.Compare
+    return kinds(key=key, range_end=end, target=kinds.CREATE, result=kinds.LESS, create_revision=revision + 1)
+
+
+class Count(int):
+    """A number of keys. The type tells `reach` that it is no revision."""
+
+    __slots__ = ()
+
+
 class HasLeaseId(Protocol):
     """A lease, a lock or a term as leader."""
 

@@ -19,6 +19,7 @@ from meteora.client.core.cluster_choice import (
 )
 from meteora.client.core.etcd import ANY_ETCD, TRANSLATIONS, etcd_metadata, etcd_status
 from meteora.client.core.etcd_methods import ETCD_AUTHENTICATE, ETCD_PROBE, AnswerT
+from meteora.client.core.expiry import SharedLeases
 from meteora.client.core.login import Login
 from meteora.client.core.methods import (
     AUTHENTICATE,
@@ -72,6 +73,7 @@ class Calls:
         self.routes: Final = routes
         self.timeout_seconds = timeout_seconds
         self.request_ids = RequestIds()
+        self.shared_leases = SharedLeases()
         self.pool = BlockingPool(target, login, self.request_ids.renew, lambda: routes.cluster_id)
 
     def get(self, key: bytes, first: FirstAttempt | None = None) -> bytes | None:

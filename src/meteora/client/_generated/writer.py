@@ -1,6 +1,8 @@
 # Generated from aio/writer.py by `make fix`: never edit it.
 """Writes on conditions."""
 
+import secrets
+import time
 from collections.abc import Callable, Sequence
 from math import inf
 from typing import Final
@@ -11,9 +13,11 @@ from meteora.client.core.arguments import (
     as_bytes,
     checked_int,
     checked_number,
+    checked_seconds,
     key_text,
 )
-from meteora.client.core.etcd_methods import TRANSACTION
+from meteora.client.core.etcd_methods import LEASE_GRANT, TRANSACTION
+from meteora.client.core.expiry import SharedLease, lease_seconds
 from meteora.client.core.retry import TURN_SECONDS
 from meteora.client.entries import (
     Condition,
@@ -25,7 +29,9 @@ from meteora.client.entries import (
     revision_of,
     transaction_of,
 )
-from meteora.client.errors import Conflict
+from meteora.client.errors import Conflict, LeaseLost, LockLost
+from meteora.errors import NotApplied, OutcomeUnknown, PermissionDenied, RequestError
+from meteora.pb.etcd import rpc_pb2
 
 HASTY_ATTEMPTS: Final = 3
 """Attempts to update a key, one right after the other. A client that loses so often gives way for a moment."""
@@ -36,6 +42,8 @@ MAX_CONFLICTS: Final = 500
 """Conflicts after which an update gives up, if its timeout is over. A hundred busy clients stay far below it."""
 MAX_SLOW_CONFLICTS: Final = 30
 """The same for an update whose function alone has used up the timeout: it can't win against a faster writer."""
+LEASE_ATTEMPTS: Final = 3
+"""Leases that a put with a time to live tries, if each has ended before the put arrives."""
 
 
 class Writer:
@@ -60,17 +68,76 @@ class Writer:
         if_revision: int | None = None,
         if_absent: bool = False,
         lease: HasLeaseId | None = None,
+        ttl_seconds: float | None = None,
     ) -> int:
         """Set `key`. Return the revision that has it, once it is on the disks of a majority.
 
         - `if_revision`: only if the key is at that revision. Raises `Conflict` otherwise.
         - `if_absent`: only if there is no such key. Raises `Conflict` otherwise.
         - `lease`: the key ends with it. Without one the key stays, even if it had a lease before.
+        - `ttl_seconds`: the key expires after this time, and never earlier.
         """
         if if_absent and if_revision is not None:
             raise ValueError("a key that is absent has no revision: give if_absent or if_revision")
-        revision = 0 if if_absent else if_revision
-        return self.transaction(Put(key, value, lease), when=_at(key, revision))
+        when = _at(key, 0 if if_absent else if_revision)
+        if ttl_seconds is None:
+            return self.transaction(Put(key, value, lease), when=when)
+        if lease is not None:
+            raise ValueError("a key has one lease: give lease or ttl_seconds")
+        return self._put_expiring(as_bytes(key), as_bytes(value), when, checked_seconds("ttl_seconds", ttl_seconds))
+
+    def _put_expiring(self, key: bytes, value: bytes, when: Sequence[Condition], ttl_seconds: float) -> int:
+        """Put a key that lasts for `ttl_seconds` after the return. After a slow put, move it to a later lease."""
+        clock = self._calls.lease_clock
+        began_at = clock()
+        revision, ends_at = self._put_with_lease(key, value, when, ttl_seconds)
+        while ends_at < (now := clock()) + ttl_seconds:
+            seconds, began_at = ttl_seconds + 2 * (now - began_at), now
+            try:
+                revision, ends_at = self._put_with_lease(key, value, _at(key, revision), seconds)
+            except Conflict:
+                break
+            except RequestError as error:
+                raise OutcomeUnknown(f"the key was put slowly, and may expire early: {error}") from error
+        return revision
+
+    def _put_with_lease(
+        self, key: bytes, value: bytes, when: Sequence[Condition], ttl_seconds: float
+    ) -> tuple[int, float]:
+        """Put a key with a lease that it shares. Return the revision, and the earliest end of the lease."""
+        for _ in range(LEASE_ATTEMPTS):
+            lease = self._shared_lease(ttl_seconds)
+            try:
+                revision = self.transaction(Put(key, value, lease), when=when)
+            except (LeaseLost, PermissionDenied) as error:
+                # A put needs permission for all keys of its lease, and the user may have lost that for an earlier one.
+                if isinstance(error, LockLost) or (isinstance(error, PermissionDenied) and not lease.has_keys):
+                    raise
+                self._calls.shared_leases.drop(ttl_seconds, lease)
+            else:
+                lease.has_keys = True
+                return revision, lease.ends_at
+        raise NotApplied(f"nothing was done: {LEASE_ATTEMPTS} leases were unusable before the put arrived")
+
+    def _shared_lease(self, ttl_seconds: float) -> SharedLease:
+        calls, seconds = self._calls, lease_seconds(ttl_seconds)
+        if lease := calls.shared_leases.take(ttl_seconds, calls.routes.cluster_id, calls.lease_clock()):
+            return lease
+        # One caller asks for the lease, and the others share it.
+        with calls.pool.turn(b"\x00lease %d" % seconds, TURN_SECONDS):
+            sent_at = calls.lease_clock()
+            lease = calls.shared_leases.take(ttl_seconds, calls.routes.cluster_id, sent_at)
+            if lease is None:
+                granted = calls.write(LEASE_GRANT, rpc_pb2.LeaseGrantRequest(TTL=seconds))
+                lease = SharedLease(granted.ID, calls.routes.cluster_id, sent_at + granted.TTL)
+                calls.shared_leases.add(ttl_seconds, lease)
+            return lease
+
+    def enqueue(self, prefix: bytes | str, value: bytes | str) -> str:
+        """Add a job to the queue under `prefix`, for `take`. Return its key, which is new."""
+        key = as_bytes(prefix) + f"{time.time_ns():016x}-{secrets.token_hex(8)}".encode()
+        self.transaction(Put(key, value))
+        return key_text(key)
 
     def delete(self, key: bytes | str, *, if_revision: int | None = None) -> int:
         """Remove `key`, which need not exist. Return the revision, once that is on the disks of a majority.

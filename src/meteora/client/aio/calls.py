@@ -14,6 +14,7 @@ from typing import Final, cast
 from meteora.client.core.cluster_choice import Survey, choose_cluster, endpoints_to_compare
 from meteora.client.core.etcd import ANY_ETCD, TRANSLATIONS, etcd_metadata, etcd_status
 from meteora.client.core.etcd_methods import ETCD_AUTHENTICATE, ETCD_PROBE, AnswerT
+from meteora.client.core.expiry import SharedLeases
 from meteora.client.core.login import Login
 from meteora.client.core.methods import (
     AUTHENTICATE,
@@ -61,6 +62,7 @@ class AsyncCalls:
         self.routes: Final = routes
         self.timeout_seconds = timeout_seconds
         self.request_ids = RequestIds()
+        self.shared_leases = SharedLeases()
         self.pool = AsyncPool(target, login, self.request_ids.renew, lambda: routes.cluster_id)
 
     async def get(self, key: bytes, first: FirstAttempt | None = None) -> bytes | None:

@@ -2,17 +2,19 @@
 
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
-from typing import TypeVar
+from typing import TypeVar, overload
 
 from meteora.client.aio.batching import BatchingCalls
 from meteora.client.aio.calls import AsyncCalls
 from meteora.client.recipes.announcement import AsyncAnnouncement, announcing
+from meteora.client.recipes.handles import AsyncHandle, AsyncLockHandle
 from meteora.client.recipes.jobs import AsyncJob, taking
 from meteora.client.recipes.lease import AsyncLease, leasing
-from meteora.client.recipes.lock import AsyncLock, Reminder, lead, locking
+from meteora.client.recipes.lock import AsyncLock, Stop, lead
 from meteora.client.recipes.lock_kinds import READER, one_of
-from meteora.client.recipes.mirror import AsyncMirror, mirroring
-from meteora.client.recipes.shared import AsyncShared, sharing
+from meteora.client.recipes.mirror import AsyncMirror, mirror_source
+from meteora.client.recipes.settings import Parse
+from meteora.client.recipes.shared import AsyncShared, shared_source
 from meteora.client.recipes.watch import AsyncChanges, watching
 
 T = TypeVar("T")
@@ -59,8 +61,8 @@ class AsyncCoordination:
         """
         return leasing(self._calls, ttl_seconds)
 
-    def mirror(self, prefix: bytes | str) -> AbstractAsyncContextManager[AsyncMirror]:
-        """Follow all keys that begin with `prefix` while a block runs: a mapping of entries by the rest of their keys.
+    def mirror(self, prefix: bytes | str, *, parse: Parse | None = None) -> AsyncHandle[AsyncMirror]:
+        """Follow all keys that begin with `prefix`: a mapping of entries by the rest of their keys.
 
             async with client.mirror("settings/") as settings:
                 print(settings["greeting"].text)
@@ -68,13 +70,18 @@ class AsyncCoordination:
                     configure(state)
 
         The mirror is complete when the block begins. During an outage it keeps the last state, and `age_seconds` rises.
+
+        The result can also be a module's global. `await` then returns the mirror, which opens on first use in each
+        process and event loop, and lasts until the client is closed.
+
+        With `parse`, `mirror.settings` is the last valid result of `parse(**values)`; the values are text.
         """
-        return mirroring(self._calls, prefix)
+        return AsyncHandle(self._calls, "mirror", mirror_source(prefix, parse))
 
     def shared(
-        self, prefix: bytes | str, *, timeout_seconds: float | None = None
-    ) -> AbstractAsyncContextManager[AsyncShared]:
-        """Share the JSON values under `prefix` while a block runs: a mapping that plain functions change.
+        self, prefix: bytes | str, *, timeout_seconds: float | None = None, parse: Parse | None = None
+    ) -> AsyncHandle[AsyncShared]:
+        """Share the JSON values under `prefix`: a mapping that plain functions change.
 
             def deposit(state, name, amount):
                 state[name] = state.get(name, 0) + amount
@@ -83,9 +90,13 @@ class AsyncCoordination:
                 await accounts.run(deposit, "ann", 5)
                 print(accounts["ann"])
 
-        Each `run` is atomic, durable and linearizable, and ends within `timeout_seconds`, by default the client's.
+        Each `run` is atomic, durable and linearizable, and ends within `timeout_seconds`, by default the client's. The
+        result can be a module's global, as that of `mirror`.
+
+        With `parse`, `shared.settings` is the last valid result of `parse(**values)`.
         """
-        return sharing(self._calls, prefix, timeout_seconds)
+        seconds = self._calls.timeout_seconds if timeout_seconds is None else timeout_seconds
+        return AsyncHandle(self._calls, "shared", shared_source(prefix, seconds, parse))
 
     def announce(
         self, key: bytes | str, value: bytes | str = b"", *, ttl_seconds: float = 10.0
@@ -99,20 +110,28 @@ class AsyncCoordination:
         """
         return announcing(self._calls, key, value, ttl_seconds)
 
-    def take(self, prefix: bytes | str, *, ttl_seconds: float = 10.0) -> AbstractAsyncContextManager[AsyncJob]:
-        """Wait for an entry under `prefix` that no other client works on, and claim it while a block runs.
+    def take(
+        self,
+        prefix: bytes | str,
+        *,
+        ttl_seconds: float = 10.0,
+        wait_seconds: float | None = None,
+        max_attempts: int | None = None,
+    ) -> AbstractAsyncContextManager[AsyncJob]:
+        """Wait for the oldest entry under `prefix` that no other client works on, and claim it while a block runs.
 
             async with client.take("jobs/") as job:
                 await job.put("results/" + job.item.text, await work(job.item))
 
-        The entry is deleted if the block ends well; otherwise another client takes it. A job is a lock, so what it
-        writes is applied only while it is held. The claims are keys under `PREFIX.claims/`.
+        The entry is deleted if the block ends well. If the block raises, the job comes back after a pause that doubles
+        from 2 seconds to 5 minutes. After `max_attempts` it moves to `PREFIX.claims/#failed/`. A job is a lock, so what
+        it writes is applied only while it is held. Raises `TimeoutError` if no job is free within `wait_seconds`.
         """
-        return taking(self._calls, prefix, ttl_seconds)
+        return taking(self._calls, prefix, ttl_seconds, wait_seconds, max_attempts)
 
     def lock(
         self, name: str, *, value: bytes | str = b"", ttl_seconds: float = 10.0, wait_seconds: float | None = None
-    ) -> AbstractAsyncContextManager[AsyncLock]:
+    ) -> AsyncLockHandle:
         """Hold a lock while a block runs. No other client has it then.
 
             async with client.lock("locks/printer") as lock:
@@ -126,8 +145,10 @@ class AsyncCoordination:
 
         Waits until the lock is free; after `wait_seconds` it raises `LockBusy`, or `timeout_seconds` later if no node
         answers. It does so at once if this task has the lock. No name may contain another one, as `a/b` does `a`.
+
+        In place of a block, the result's `acquire` returns the lock, and its `release` gives it back.
         """
-        return locking(self._calls, name, value, ttl_seconds, wait_seconds, reminder=Reminder(name))
+        return AsyncLockHandle(self._calls, name, value, ttl_seconds, wait_seconds)
 
     def semaphore(
         self,
@@ -137,7 +158,7 @@ class AsyncCoordination:
         value: bytes | str = b"",
         ttl_seconds: float = 10.0,
         wait_seconds: float | None = None,
-    ) -> AbstractAsyncContextManager[AsyncLock]:
+    ) -> AsyncLockHandle:
         """Hold one of `limit` places while a block runs: a lock that so many clients can have at a time.
 
             async with client.semaphore("licences", 3) as place:
@@ -146,22 +167,38 @@ class AsyncCoordination:
 
         Clients get their places in order. All must name the same limit. All else is as with `lock`.
         """
-        return locking(self._calls, name, value, ttl_seconds, wait_seconds, kind=one_of(limit), reminder=Reminder(name))
+        return AsyncLockHandle(self._calls, name, value, ttl_seconds, wait_seconds, kind=one_of(limit))
 
     def read_lock(
         self, name: str, *, value: bytes | str = b"", ttl_seconds: float = 10.0, wait_seconds: float | None = None
-    ) -> AbstractAsyncContextManager[AsyncLock]:
+    ) -> AsyncLockHandle:
         """Hold a lock together with other readers while a block runs. No client has its `write_lock` then.
 
         Clients get the lock in order, so a reader waits for a writer that waits. All else is as with `lock`.
         """
-        return locking(self._calls, name, value, ttl_seconds, wait_seconds, kind=READER, reminder=Reminder(name))
+        return AsyncLockHandle(self._calls, name, value, ttl_seconds, wait_seconds, kind=READER)
 
     def write_lock(
         self, name: str, *, value: bytes | str = b"", ttl_seconds: float = 10.0, wait_seconds: float | None = None
-    ) -> AbstractAsyncContextManager[AsyncLock]:
+    ) -> AsyncLockHandle:
         """Hold a lock alone, without any `read_lock` of that name. This is `lock` by another name."""
         return self.lock(name, value=value, ttl_seconds=ttl_seconds, wait_seconds=wait_seconds)
+
+    @overload
+    async def lead(
+        self, name: str, act: Callable[[AsyncLock], Awaitable[T]], *, value: bytes | str = ..., ttl_seconds: float = ...
+    ) -> T: ...
+
+    @overload
+    async def lead(
+        self,
+        name: str,
+        act: Callable[[AsyncLock], Awaitable[T]],
+        *,
+        value: bytes | str = ...,
+        ttl_seconds: float = ...,
+        stop: Stop | None,
+    ) -> T | None: ...
 
     async def lead(
         self,
@@ -170,7 +207,8 @@ class AsyncCoordination:
         *,
         value: bytes | str = b"",
         ttl_seconds: float = 10.0,
-    ) -> T:
+        stop: Stop | None = None,
+    ) -> T | None:
         """Run `act` whenever this client is elected: one client at a time leads under a name.
 
             async def schedule(term):
@@ -182,5 +220,7 @@ class AsyncCoordination:
 
         A term is a lock that is held. If it is lost, `act` is cancelled, and runs again after the next election.
         Returns what `act` returns. Another client leads then, and also if this task is cancelled.
+
+        The event `stop` ends the wait for an election, and the call returns None. It does not interrupt `act`.
         """
-        return await lead(self._calls, name, act, value, ttl_seconds)
+        return await lead(self._calls, name, act, value, ttl_seconds, stop=stop)

@@ -33,6 +33,7 @@ from meteora.client.net.bidi_stream import BidiStream
 from meteora.client.net.connection import KEEPALIVE_SECONDS, NodeConnection
 from meteora.client.net.dialling import DIAL_SECONDS, connected_socket, in_thread
 from meteora.client.recipes.lock_names import LockNames
+from meteora.client.recipes.residents import Residents
 from meteora.client.tls import Target
 from meteora.clocks import monotonic
 from meteora.http2 import Header, StreamEnded
@@ -65,6 +66,8 @@ class _Links:
         self.turns: WeakValueDictionary[bytes, asyncio.Lock] = WeakValueDictionary()
         """Locks for the keys that tasks update."""
         self.lock_names = LockNames()
+        self.residents = Residents()
+        self.backlogs: dict[bytes, Any] = {}
         self.queues: dict[object, Any] = {}
         self._until_loop_ends: AsyncGenerator[None, None] | None = None
 
@@ -179,6 +182,16 @@ class AsyncPool:
     def lock_names(self) -> LockNames:
         """The names of the locks that tasks hold or wait for."""
         return self._links().lock_names
+
+    @property
+    def residents(self) -> Residents:
+        """The tasks that keep mirrors and locks without a block."""
+        return self._links().residents
+
+    @property
+    def backlogs(self) -> dict[bytes, Any]:
+        """The oldest jobs of long queues, by their prefixes."""
+        return self._links().backlogs
 
     @property
     def tasks(self) -> set[asyncio.Task[Any]]:
@@ -315,6 +328,7 @@ class AsyncPool:
     async def close(self) -> None:
         """End all connections after the last requests of contexts. Can be called again."""
         links = self._links()
+        await links.residents.close()
         if links.finishing:
             await asyncio.wait(links.finishing)
         self._is_closed = True

@@ -21,6 +21,8 @@ from meteora.client.core.outcome import CLIENT_CLOSED
 from meteora.client.core.processes import Home, PerProcess
 from meteora.client.core.threads import Flag, start_thread
 from meteora.client.errors import LeaseLost, with_unknown
+from meteora.client.recipes.handles import Source
+from meteora.client.recipes.residents import F
 from meteora.clocks import monotonic
 from meteora.errors import NotApplied, OutcomeUnknown
 
@@ -33,6 +35,10 @@ END_SECONDS: Final = 5.0
 
 class _BlockFailed(Exception):
     """An error has ended the block. The thread of the block raises it, and the loop needs not know which it was."""
+
+
+class _BlockStopped(BaseException):
+    """The same for an exit or an interrupt, which is no failure of a job."""
 
 
 class _EventLoop(asyncio.SelectorEventLoop):
@@ -166,11 +172,11 @@ class _Stay(_Task[None], Generic[T]):
         self._left = asyncio.Event()
         self._ended = Flag()
         """Set when the context ends. The program gets it, and may set it, too."""
-        self._is_failed = False
+        self._ending: type[BaseException] | None = None
         self._value: T
 
     async def _hold(self) -> None:
-        with suppress(_BlockFailed):
+        with suppress(_BlockFailed, _BlockStopped):
             async with self._context(self._loop.calls) as self._value:
                 self._entered.set()
                 try:
@@ -178,8 +184,8 @@ class _Stay(_Task[None], Generic[T]):
                 finally:
                     # The block must learn it before the context releases its lock.
                     self._ended.set()
-                if self._is_failed:
-                    raise _BlockFailed
+                if self._ending is not None:
+                    raise self._ending
 
     def enter(self) -> tuple[T, Flag]:
         """Return the value of the context, and the flag of its end."""
@@ -190,7 +196,8 @@ class _Stay(_Task[None], Generic[T]):
 
     def leave(self, error: BaseException | None) -> None:
         """Leave the context, and raise its error. `error` has ended the block; an unknown outcome is never hidden."""
-        self._is_failed = error is not None
+        if error is not None:
+            self._ending = _BlockFailed if isinstance(error, Exception) else _BlockStopped
         self._loop.call(self._left.set)
         if not self._loop.can_wait:
             return
@@ -225,6 +232,11 @@ class Background:
             return task.result()
         finally:
             task.cancel()
+
+    def follow(self, source: Source[F]) -> F:
+        """Return a mirror or shared state that stays open in this process until the client is closed."""
+        calls = self._loops.get().calls
+        return self.run(lambda: calls.pool.residents.follow(source.key, lambda: source.context(calls)))
 
     def stay(
         self, context: Callable[[AsyncCalls], AbstractAsyncContextManager[T]], wrap: Callable[[T, Flag], U]

@@ -8,7 +8,7 @@ import threading
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import AbstractContextManager, suppress
 from functools import cached_property, partial
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar
+from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 
 from meteora.client._generated.calls import Calls
 from meteora.client._generated.fence import FencedWriter
@@ -18,12 +18,15 @@ from meteora.client.errors import LockLost
 from meteora.client.recipes.announcement import AsyncAnnouncement, announcing
 from meteora.client.recipes.background import Background
 from meteora.client.recipes.blocks import block
+from meteora.client.recipes.handles import IN_BLOCK, LockHandle, Source
 from meteora.client.recipes.jobs import AsyncJob, taking
 from meteora.client.recipes.lease import AsyncLease, leasing
-from meteora.client.recipes.lock import AsyncLock, Reminder, locking
+from meteora.client.recipes.lock import AsyncLock, Stop, Stopped, locking
 from meteora.client.recipes.lock_kinds import EXCLUSIVE, READER, Hold, LockKind, one_of
-from meteora.client.recipes.mirror import AsyncMirror, LiveMapping, State, mirroring
-from meteora.client.recipes.shared import AsyncShared, sharing
+from meteora.client.recipes.mirror import AsyncMirror, LiveMapping, State, mirror_source
+from meteora.client.recipes.residents import F, is_following
+from meteora.client.recipes.settings import Parse
+from meteora.client.recipes.shared import AsyncShared, shared_source
 from meteora.client.recipes.shared_calls import Call
 from meteora.client.recipes.shared_state import SharedMapping, Snapshot
 from meteora.client.recipes.watch import ChangeStream, watching
@@ -115,19 +118,64 @@ class Changes(Iterator[Change]):
         return change
 
 
-class Mirror(LiveMapping):
+class _Lasting(Generic[F]):
+    """A mirror or shared state that is open in its block. Without a block, it opens on first use in each process."""
+
+    _name: str
+
+    def __init__(self, background: Background, source: Source[F]) -> None:
+        self._background = background
+        self._source = source
+        self._opened: tuple[Home, F] | None = None
+        self._block: AbstractContextManager[F] | None = None
+        self._has_had_block = False
+
+    def __enter__(self) -> Self:
+        if self._block is not None:
+            raise RuntimeError(IN_BLOCK)
+        opening = _staying(self._background, self._source)
+        self._opened = Home(), opening.__enter__()
+        self._block, self._has_had_block = opening, True
+        return self
+
+    def __exit__(self, *ending: Any) -> None:
+        opened, self._block = self._block, None
+        assert opened is not None
+        opened.__exit__(*ending)
+
+    def _open(self) -> tuple[Home, F]:
+        opened = self._opened
+        if opened is None or not (self._has_had_block or (opened[0].is_here and is_following(opened[1]))):
+            opened = self._opened = Home(), self._background.follow(self._source)
+        return opened
+
+    def _here(self) -> F:
+        """Return the asyncio object. Raise in a child process that was forked in the block."""
+        home, value = self._open()
+        if self._has_had_block:
+            home.ensure_here(self._name)
+        return value
+
+
+@block("client.mirror(...) as mirror")
+def _staying(background: Background, source: Source[F]) -> Generator[F, None, None]:
+    yield from background.stay(source.context, lambda value, _: value)
+
+
+class Mirror(_Lasting[AsyncMirror], LiveMapping):
     """The entries under a prefix, by their keys without it, kept up to date."""
 
-    def __init__(self, background: Background, mirror: AsyncMirror) -> None:
-        self._background = background
-        self._mirror = mirror
-        self._home = Home()
+    _name = "mirror"
 
     @property
     def now(self) -> State:
         """Return all entries at one revision. Later changes make another state."""
-        self._home.ensure_here("mirror")
-        return self._mirror.now
+        return self._here().now
+
+    @property
+    def settings(self) -> Any:
+        """Return the last valid result of `parse`. Raises the error of `parse` if no values were valid so far."""
+        return self._here().settings
 
     @property
     def age_seconds(self) -> float:
@@ -135,27 +183,26 @@ class Mirror(LiveMapping):
 
         The age stays below about ten seconds, and rises while no node answers.
         """
-        return self._mirror.age_seconds
+        return self._open()[1].age_seconds
 
     @property
     def revision(self) -> int:
         """Return the revision up to which the state has all changes."""
-        return self._mirror.revision
+        return self._open()[1].revision
 
-    def reach(self, revision: int, wait_seconds: float | None = None) -> State:
-        """Return the state once it has all changes up to a revision that a write has returned.
+    def reach(self, revision: object, wait_seconds: float | None = None) -> State:
+        """Return the state once it has all changes up to a write. Pass what the write has returned.
 
             settings.reach(client.put("settings/greeting", "Hello"))
 
-        Raises `TimeoutError` after `wait_seconds`.
+        Anything but a revision stands for all writes that were acknowledged before this call. Raises `TimeoutError`
+        after `wait_seconds`.
         """
-        self._home.ensure_here("mirror")
-        return self._background.run(lambda: self._mirror.reach(revision, wait_seconds))
+        return self._background.run(partial(self._here().reach, revision, wait_seconds))
 
     def next_state(self, seen: State | None = None, wait_seconds: float | None = None) -> State:
         """Return the state once it is another one than `seen`. Raises `TimeoutError` after `wait_seconds`."""
-        self._home.ensure_here("mirror")
-        return self._background.run(lambda: self._mirror.next_state(seen, wait_seconds))
+        return self._background.run(partial(self._here().next_state, seen, wait_seconds))
 
     def states(self, wait_seconds: float | None = None) -> Generator[State, None, None]:
         """Yield the state, and then the newest one whenever it has changed.
@@ -187,19 +234,23 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-class Shared(SharedMapping):
+class Shared(_Lasting[AsyncShared], SharedMapping):
     """The JSON values under a prefix, by their keys without it. Reads are local, and include this object's writes."""
 
-    def __init__(self, background: Background, shared: AsyncShared) -> None:
-        self._background = background
-        self._shared = shared
-        self._home = Home()
+    _name = "shared state"
+
+    def __init__(self, background: Background, shared: Source[AsyncShared]) -> None:
+        super().__init__(background, shared)
 
     @property
     def now(self) -> Snapshot:
         """Return all values at one instant. Later changes make another snapshot."""
-        self._home.ensure_here("shared state")
-        return self._shared.now
+        return self._here().now
+
+    @property
+    def settings(self) -> Any:
+        """Return the last valid result of `parse`. Raises the error of `parse` if no values were valid so far."""
+        return self._here().settings
 
     def run(self, function: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Call `function(state, ...)`, commit its changes of `state` atomically, and return its result.
@@ -207,11 +258,10 @@ class Shared(SharedMapping):
         The function runs in the client's own thread, and again after a conflict. So it must be short, and change
         nothing but `state`. If it raises, nothing changes. At the deadline, raises `NotApplied` or `OutcomeUnknown`.
         """
-        self._home.ensure_here("shared state")
-        call = Call(function, args, kwargs)
+        shared, call = self._here(), Call(function, args, kwargs)
         # If the client is closed, only the call knows whether its writes were sent.
         with suppress(NotApplied):
-            self._background.run(lambda: self._shared._submit(call))  # noqa: SLF001  it is the same state
+            self._background.run(lambda: shared._submit(call))  # noqa: SLF001  it is the same state
         return call.outcome()
 
 
@@ -282,9 +332,8 @@ class Coordination:
         """
         yield from self._background.stay(lambda calls: leasing(calls, ttl_seconds), Lease)
 
-    @block("client.mirror(...) as mirror")
-    def mirror(self, prefix: bytes | str) -> Generator[Mirror, None, None]:
-        """Follow all keys that begin with `prefix` while a block runs: a mapping of entries by the rest of their keys.
+    def mirror(self, prefix: bytes | str, *, parse: Parse | None = None) -> Mirror:
+        """Follow all keys that begin with `prefix`: a mapping of entries by the rest of their keys.
 
             with client.mirror("settings/") as settings:
                 print(settings["greeting"].text)
@@ -293,14 +342,18 @@ class Coordination:
 
         The mirror is complete when the block begins; all threads can use it. During an outage it keeps the last state,
         and `age_seconds` rises.
-        """
-        yield from self._background.stay(
-            lambda calls: mirroring(calls, prefix), lambda mirror, _: Mirror(self._background, mirror)
-        )
 
-    @block("client.shared(...) as shared")
-    def shared(self, prefix: bytes | str, *, timeout_seconds: float | None = None) -> Generator[Shared, None, None]:
-        """Share the JSON values under `prefix` while a block runs: a mapping that plain functions change.
+        Without a block, it can be a module's global. It then opens on first use in each process, and lasts until the
+        client is closed.
+
+        With `parse`, `mirror.settings` is the last valid result of `parse(**values)`; the values are text.
+        """
+        return Mirror(self._background, mirror_source(prefix, parse))
+
+    def shared(
+        self, prefix: bytes | str, *, timeout_seconds: float | None = None, parse: Parse | None = None
+    ) -> Shared:
+        """Share the JSON values under `prefix`: a mapping that plain functions change.
 
             def deposit(state, name, amount):
                 state[name] = state.get(name, 0) + amount
@@ -310,11 +363,12 @@ class Coordination:
                 print(accounts["ann"])
 
         Each `run` is atomic, durable and linearizable, and ends within `timeout_seconds`, by default the client's. All
-        threads can use it.
+        threads can use it. It can be a module's global, as a mirror can.
+
+        With `parse`, `shared.settings` is the last valid result of `parse(**values)`.
         """
-        yield from self._background.stay(
-            lambda calls: sharing(calls, prefix, timeout_seconds), lambda shared, _: Shared(self._background, shared)
-        )
+        seconds = self._calls.timeout_seconds if timeout_seconds is None else timeout_seconds
+        return Shared(self._background, shared_source(prefix, seconds, parse))
 
     @block("client.announce(...) as announcement")
     def announce(
@@ -333,20 +387,30 @@ class Coordination:
         )
 
     @block("client.take(...) as job")
-    def take(self, prefix: bytes | str, *, ttl_seconds: float = 10.0) -> Generator[Job, None, None]:
-        """Wait for an entry under `prefix` that no other client works on, and claim it while a block runs.
+    def take(
+        self,
+        prefix: bytes | str,
+        *,
+        ttl_seconds: float = 10.0,
+        wait_seconds: float | None = None,
+        max_attempts: int | None = None,
+    ) -> Generator[Job, None, None]:
+        """Wait for the oldest entry under `prefix` that no other client works on, and claim it while a block runs.
 
             with client.take("jobs/") as job:
                 job.put("results/" + job.item.text, work(job.item))
 
-        The entry is deleted if the block ends well; otherwise another client takes it. A job is a lock, so what it
-        writes is applied only while it is held. The claims are keys under `PREFIX.claims/`.
+        The entry is deleted if the block ends well. If the block raises, the job comes back after a pause that doubles
+        from 2 seconds to 5 minutes. After `max_attempts` it moves to `PREFIX.claims/#failed/`. A job is a lock, so what
+        it writes is applied only while it is held. Raises `TimeoutError` if no job is free within `wait_seconds`.
         """
-        yield from self._background.stay(lambda calls: taking(calls, prefix, ttl_seconds), partial(Job, self._calls))
+        yield from self._background.stay(
+            lambda calls: taking(calls, prefix, ttl_seconds, wait_seconds, max_attempts), partial(Job, self._calls)
+        )
 
     def lock(
         self, name: str, *, value: bytes | str = b"", ttl_seconds: float = 10.0, wait_seconds: float | None = None
-    ) -> AbstractContextManager[Lock]:
+    ) -> LockHandle[Lock]:
         """Hold a lock while a block runs. No other client has it then.
 
             with client.lock("locks/printer") as lock:
@@ -360,8 +424,10 @@ class Coordination:
 
         Waits until the lock is free; after `wait_seconds` it raises `LockBusy`, or `timeout_seconds` later if no node
         answers. It does so at once if this thread has the lock. No name may contain another one, as `a/b` does `a`.
+
+        In place of a block, the result's `acquire` returns the lock, and its `release` gives it back.
         """
-        return self._lock(name, value, ttl_seconds, wait_seconds, reminder=Reminder(name))
+        return LockHandle(name, partial(self._lock, name, value, ttl_seconds, wait_seconds))
 
     def semaphore(
         self,
@@ -371,7 +437,7 @@ class Coordination:
         value: bytes | str = b"",
         ttl_seconds: float = 10.0,
         wait_seconds: float | None = None,
-    ) -> AbstractContextManager[Lock]:
+    ) -> LockHandle[Lock]:
         """Hold one of `limit` places while a block runs: a lock that so many clients can have at a time.
 
             with client.semaphore("licences", 3) as place:
@@ -380,20 +446,20 @@ class Coordination:
 
         Clients get their places in order. All must name the same limit. All else is as with `lock`.
         """
-        return self._lock(name, value, ttl_seconds, wait_seconds, kind=one_of(limit), reminder=Reminder(name))
+        return LockHandle(name, partial(self._lock, name, value, ttl_seconds, wait_seconds, kind=one_of(limit)))
 
     def read_lock(
         self, name: str, *, value: bytes | str = b"", ttl_seconds: float = 10.0, wait_seconds: float | None = None
-    ) -> AbstractContextManager[Lock]:
+    ) -> LockHandle[Lock]:
         """Hold a lock together with other readers while a block runs. No client has its `write_lock` then.
 
         Clients get the lock in order, so a reader waits for a writer that waits. All else is as with `lock`.
         """
-        return self._lock(name, value, ttl_seconds, wait_seconds, kind=READER, reminder=Reminder(name))
+        return LockHandle(name, partial(self._lock, name, value, ttl_seconds, wait_seconds, kind=READER))
 
     def write_lock(
         self, name: str, *, value: bytes | str = b"", ttl_seconds: float = 10.0, wait_seconds: float | None = None
-    ) -> AbstractContextManager[Lock]:
+    ) -> LockHandle[Lock]:
         """Hold a lock alone, without any `read_lock` of that name. This is `lock` by another name."""
         return self.lock(name, value=value, ttl_seconds=ttl_seconds, wait_seconds=wait_seconds)
 
@@ -407,10 +473,8 @@ class Coordination:
         *,
         kind: LockKind = EXCLUSIVE,
         is_known: bool = False,
-        reminder: Reminder | None = None,
+        stop: Stop | None = None,
     ) -> Generator[Lock, None, None]:
-        if reminder is not None:
-            reminder.is_entered = True
         hold = Hold((id(self), threading.get_ident()), name, value)
         hold.begin(kind)
 
@@ -420,13 +484,38 @@ class Coordination:
 
         try:
             yield from self._background.stay(
-                lambda calls: locking(calls, name, value, ttl_seconds, wait_seconds, kind=kind, is_known=is_known), wrap
+                lambda calls: locking(
+                    calls, name, value, ttl_seconds, wait_seconds, kind=kind, is_known=is_known, stop=stop
+                ),
+                wrap,
             )
         finally:
             # After an interruption the release goes on in the background, and the thread may wait for it.
             hold.lock = None
 
-    def lead(self, name: str, act: Callable[[Lock], T], *, value: bytes | str = b"", ttl_seconds: float = 10.0) -> T:
+    @overload
+    def lead(self, name: str, act: Callable[[Lock], T], *, value: bytes | str = ..., ttl_seconds: float = ...) -> T: ...
+
+    @overload
+    def lead(
+        self,
+        name: str,
+        act: Callable[[Lock], T],
+        *,
+        value: bytes | str = ...,
+        ttl_seconds: float = ...,
+        stop: Stop | None,
+    ) -> T | None: ...
+
+    def lead(
+        self,
+        name: str,
+        act: Callable[[Lock], T],
+        *,
+        value: bytes | str = b"",
+        ttl_seconds: float = 10.0,
+        stop: Stop | None = None,
+    ) -> T | None:
         """Run `act` whenever this client is elected: one client at a time leads under a name.
 
             def schedule(term):
@@ -437,12 +526,16 @@ class Coordination:
 
         A term is a lock that is held. `act` runs in the calling thread, and has to return once `term.lost` is set. Then
         it runs again after the next election. Returns what `act` returns if the term was not lost.
+
+        The event `stop` ends the wait for an election, and the call returns None. It does not interrupt `act`.
         """
         term: Lock | None = None
         while True:
             try:
-                with self._lock(name, value, ttl_seconds, None, is_known=term is not None) as term:
+                with self._lock(name, value, ttl_seconds, None, is_known=term is not None, stop=stop) as term:
                     return act(term)
+            except Stopped:
+                return None
             except LockLost as lost:
                 if term is None or lost.lease_id != term.lease_id:
                     # It is another lock, within `act`.

@@ -1,5 +1,7 @@
 """Context managers whose errors say how to open their block, for callers that forget the `with`."""
 
+import inspect
+import warnings
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import (
     AbstractAsyncContextManager,
@@ -8,32 +10,33 @@ from contextlib import (
     _GeneratorContextManager,
 )
 from functools import wraps
-from inspect import GEN_CREATED, getgeneratorstate
 from typing import Any, NoReturn, ParamSpec, TypeVar
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
 
-class _Hint:
+class Hint:
     """The part of a context manager that is used only without its block."""
 
     statement: str
+    alternative = ""
+    """The words for a use without a block, if there is one."""
 
     def __getattr__(self, name: str) -> NoReturn:
-        raise AttributeError(f"{name!r} exists only inside a block: write `{self.statement}:`")
+        raise AttributeError(f"{name!r} exists only inside a block: write `{self.statement}:`{self.alternative}")
 
     def _refuse(self, *_: object) -> NoReturn:
-        raise TypeError(f"this needs a block: write `{self.statement}:`")
+        raise TypeError(f"this needs a block: write `{self.statement}:`{self.alternative}")
 
     __await__ = __iter__ = __aiter__ = __getitem__ = _refuse
 
 
-class _Block(_Hint, _GeneratorContextManager[T]):
+class _Block(Hint, _GeneratorContextManager[T]):
     """A context manager that ends its generator even if a signal handler raises outside of that."""
 
     def __enter__(self) -> T:
-        is_first = getgeneratorstate(self.gen) == GEN_CREATED
+        is_first = inspect.getgeneratorstate(self.gen) == inspect.GEN_CREATED
         try:
             return super().__enter__()
         except BaseException:
@@ -49,6 +52,17 @@ class _Block(_Hint, _GeneratorContextManager[T]):
             self.gen.close()
 
 
+def warn_after_block(name: str) -> None:
+    """Warn of a read of a mirror or shared state that no longer follows the store, at the program's own line."""
+    frame, level = inspect.currentframe(), 1
+    while frame and frame.f_globals.get("__name__", "").startswith(("meteora.client.", "collections.abc")):
+        frame, level = frame.f_back, level + 1
+    message = (
+        f"the block of this {name} has ended, so its values may be old: read it in the block, or use it without one"
+    )
+    warnings.warn(message, RuntimeWarning, stacklevel=level)
+
+
 def block(statement: str) -> Callable[[Callable[P, Iterator[T]]], Callable[P, AbstractContextManager[T]]]:
     """Decorate as `contextlib.contextmanager`. `statement` is that of the `with`."""
     kind: Any = type("Block", (_Block,), {"statement": f"with {statement}"})
@@ -59,5 +73,5 @@ def async_block(
     statement: str,
 ) -> Callable[[Callable[P, AsyncIterator[T]]], Callable[P, AbstractAsyncContextManager[T]]]:
     """Decorate as `contextlib.asynccontextmanager`. `statement` is that of the `async with`."""
-    kind: Any = type("Block", (_Hint, _AsyncGeneratorContextManager), {"statement": f"async with {statement}"})
+    kind: Any = type("Block", (Hint, _AsyncGeneratorContextManager), {"statement": f"async with {statement}"})
     return lambda function: wraps(function)(lambda *args, **kwargs: kind(function, args, kwargs))

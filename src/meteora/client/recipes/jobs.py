@@ -1,30 +1,50 @@
 """A queue of jobs on asyncio: each entry under a prefix is one, and one client at a time works on it.
 
-A client claims a job by a lock, whose name is `PREFIX.claims/JOB`. As claims are under the prefix too, a user who may
-write jobs may claim them, and a single watch reports both new jobs and abandoned ones.
+A client claims a job by a lock, whose name is `PREFIX.claims/JOB`. `internal_keys` has the other keys of a queue.
+
+The pause after a failure is a further claim, with a lease that nobody renews. So it needs no clock, and workers of
+release 0.4.0 keep it, too.
 """
 
-from collections import Counter
+import asyncio
+import json
 from collections.abc import AsyncIterator, Sequence
-from contextlib import AsyncExitStack, suppress
+from contextlib import suppress
+from math import inf
 from typing import Final
-from urllib.parse import quote
 
 from meteora.client.aio.calls import AsyncCalls
+from meteora.client.aio.fence import AsyncFencedWriter
 from meteora.client.aio.reader import read_entry
-from meteora.client.aio.retrying import retry_forever
-from meteora.client.core.arguments import as_bytes, key_text
-from meteora.client.core.etcd_methods import RANGE
-from meteora.client.entries import Condition, Entry, Write
-from meteora.client.errors import Conflict, HistoryGone, LockBusy
+from meteora.client.core.arguments import as_bytes, checked_limit, checked_number, key_text
+from meteora.client.core.etcd_methods import TRANSACTION
+from meteora.client.core.retry import RETRY_SECONDS, TRANSIENT
+from meteora.client.entries import (
+    Condition,
+    Delete,
+    Entry,
+    Put,
+    Write,
+    entry_of,
+    none_created_after,
+    queue_key,
+    transaction_of,
+)
+from meteora.client.errors import Conflict, LeaseLost
+from meteora.client.recipes.backlog import Backlog, Candidate
 from meteora.client.recipes.blocks import async_block
-from meteora.client.recipes.lock import AsyncLock, locking
-from meteora.client.recipes.watch import watching
-from meteora.client.users import end_of_prefix
+from meteora.client.recipes.internal_keys import ATTEMPTS_FOLDER, CLAIMS_FOLDER, FAILED_FOLDER
+from meteora.client.recipes.lease import HeldLease, grant
+from meteora.client.recipes.lock import AsyncLock, guarded
+from meteora.client.recipes.lock_kinds import EXCLUSIVE
+from meteora.errors import OutcomeUnknown, RequestError
 from meteora.pb.etcd import rpc_pb2
 
-PAGE_KEYS: Final = 500
-"""Keys per read. A client takes any free job among them, so that clients rarely compete for one."""
+MAX_PAUSE_SECONDS: Final = 300
+"""The pause after a failure begins at two seconds, the shortest lease, and doubles up to this."""
+
+ATTEMPTS_SECONDS: Final = 7 * 24 * 3600
+"""Seconds for which the count of attempts is kept. A client that deletes a job by itself leaves the count behind."""
 
 
 class AsyncJob(AsyncLock):
@@ -49,81 +69,140 @@ class AsyncJob(AsyncLock):
             self._revision = revision
 
 
-class _Queue:
-    """The jobs under a prefix, and the clients that claim them."""
+class _Attempt:
+    """One attempt at a job, and the keys that record it."""
 
-    def __init__(self, calls: AsyncCalls, prefix: bytes | str) -> None:
+    def __init__(
+        self, calls: AsyncCalls, prefix: bytes, job: AsyncJob, record: Entry | None, limit: int | None
+    ) -> None:
+        self.job = job
         self._calls = calls
-        self._prefix = as_bytes(prefix)
-        self._claims = self._prefix + b".claims/"
-        self._jobs: dict[str, bytes] = {}
-        """Jobs by the names of their locks."""
-        self._claimed: Counter[str] = Counter()
-        """Number of clients that hold or want a lock, by its name."""
+        self._prefix = prefix
+        self._writer = AsyncFencedWriter(calls, job.name, job.lease_id, job.fence)
+        self._record_key = _record_key(prefix, job.name)
+        self._has_record = record is not None
+        self._limit = limit
+        earlier = {} if record is None else record.json()
+        self._number = 1 + (earlier["attempts"] if earlier.get("created") == job.item.created else 0)
 
-    async def claim(self, stack: AsyncExitStack, ttl_seconds: float) -> AsyncJob:
-        """Return a job once there is a free one. `stack` gives it back."""
-        free = await self._free()
-        while True:
-            name = free.pop(int(self._calls.chance() * len(free)))
-            with suppress(LockBusy):
-                async with AsyncExitStack() as attempt:
-                    locked = locking(self._calls, name, b"", ttl_seconds, wait_seconds=0, is_known=True)
-                    lock = await attempt.enter_async_context(locked)
-                    # Another client may have finished it since it was listed.
-                    item = await read_entry(self._calls, self._jobs[name])
-                    if item is not None:
-                        stack.push_async_exit(attempt.pop_all())
-                        return AsyncJob(lock, item)
-            free = free or await retry_forever(self._calls, self._free)
+    async def begin(self) -> bool:
+        """Return False if the job has no attempt left. With a limit, count this one now: the process may die of it."""
+        if self._limit is not None and self._number > self._limit:
+            await self._set_aside()
+            return False
+        if self._limit is not None:
+            await self._count()
+        return True
 
-    async def _free(self) -> list[str]:
-        """Return the names of the locks of some free jobs. Wait if there are none."""
-        while True:
-            with suppress(HistoryGone):
-                revision = await self._list()
-                async with watching(self._calls, prefix=self._prefix, after=revision) as changes:
-                    while not (free := [name for name in self._jobs if not self._claimed[name]]):
-                        change = await anext(changes)
-                        self._note(as_bytes(change.key), is_there=change.entry is not None)
-                return free
+    async def succeed(self) -> None:
+        """Delete the job."""
+        # The block may have deleted the entry. Or another client has put it again, and that is a new job.
+        with suppress(Conflict):
+            await self.job.delete(self.job.item.key, if_revision=self._revision)
+        if self._has_record:
+            with suppress(RequestError):
+                await self._writer.delete(self._record_key)
 
-    async def _list(self) -> int:
-        """Read keys until a free job is among them, or to the end. Return their revision."""
-        self._jobs.clear()
-        self._claimed.clear()
-        key, revision = self._prefix or b"\x00", 0
-        while True:
-            request = rpc_pb2.RangeRequest(
-                key=key, range_end=end_of_prefix(self._prefix), revision=revision, limit=PAGE_KEYS, keys_only=True
-            )
-            response = await self._calls.ask(RANGE, request)
-            revision = revision or response.header.revision
-            for pair in response.kvs:
-                self._note(pair.key, is_there=True)
-            # The claims come first.
-            if not response.more or not all(self._claimed[name] for name in self._jobs):
-                return revision
-            key = response.kvs[-1].key + b"\x00"
+    async def fail(self) -> None:
+        """Let the job pause, or set it aside. Raise nothing: the program gets the error of its block."""
+        with suppress(RequestError, TimeoutError):
+            async with asyncio.timeout(self.job.seconds_left / 2):
+                if self._number == self._limit:
+                    await self._set_aside()
+                else:
+                    await self._count()
+                    await self._pause()
 
-    def _note(self, key: bytes, *, is_there: bool) -> None:
-        if key.startswith(self._claims):
-            self._claimed[key_text(key).rpartition("/")[0]] += 1 if is_there else -1
-            return
-        # The names of locks must not contain one another, and those of jobs may.
-        name = key_text(self._claims) + quote(key[len(self._prefix) :], safe="")
-        if is_there:
-            self._jobs[name] = key
-        else:
-            self._jobs.pop(name, None)
+    @property
+    def _revision(self) -> int:
+        return self.job._revision  # noqa: SLF001  it is for this class
+
+    async def _count(self) -> None:
+        record = json.dumps({"created": self.job.item.created, "attempts": self._number})
+        self._has_record = True
+        await self._writer.put(self._record_key, record, ttl_seconds=ATTEMPTS_SECONDS)
+
+    async def _pause(self) -> None:
+        job = self.job
+        lease = await grant(self._calls, min(2**self._number, MAX_PAUSE_SECONDS))
+        claim = Put(queue_key(job.name, lease.lease_id), "paused after a failure", lease)
+        is_there = Condition(job.item.key, created=job.item.created)
+        await self._calls.write(TRANSACTION, transaction_of([claim], [job.held, is_there]))
+
+    async def _set_aside(self) -> None:
+        """Move the job out of the queue. If another client has put it again, only forget the attempts."""
+        item = await read_entry(self._calls, self.job.item.key)
+        if item is not None and item.revision == self._revision:
+            name = as_bytes(item.key)[len(self._prefix) :]
+            aside = Put(b"%s%s%s@%d" % (self._prefix, FAILED_FOLDER.encode(), name, item.created), item.value)
+            with suppress(Conflict):
+                await self._writer.transaction(aside, Delete(item.key), Delete(self._record_key), when=[item.unchanged])
+                return
+        await self._writer.delete(self._record_key)
+
+
+def _record_key(prefix: bytes, lock_name: str) -> bytes:
+    return prefix + ATTEMPTS_FOLDER.encode() + as_bytes(lock_name)[len(prefix) + len(CLAIMS_FOLDER) :]
+
+
+async def _claim(
+    calls: AsyncCalls, prefix: bytes, candidates: list[Candidate], lease: HeldLease
+) -> tuple[AsyncJob, Entry | None] | None:
+    """Claim the first candidate that is still there and free. Return it with the record of its attempts, or None."""
+    request = rpc_pb2.TxnRequest()
+    for each in reversed(candidates):
+        is_free = none_created_after(*EXCLUSIVE.rivals(each.lock_name), 0)
+        reads = (rpc_pb2.RangeRequest(key=key) for key in (each.key, _record_key(prefix, each.lock_name)))
+        claim = Put(queue_key(each.lock_name, lease.lease_id), b"", lease)
+        request = rpc_pb2.TxnRequest(
+            compare=[Condition(each.key, created=each.created).to_message(), is_free],
+            success=[*(rpc_pb2.RequestOp(request_range=read) for read in reads), claim.to_message()],
+            failure=[rpc_pb2.RequestOp(request_txn=request)] if request.compare else [],
+        )
+    response = await calls.write(TRANSACTION, request)
+    fence = response.header.revision
+    for each in candidates:
+        if response.succeeded:
+            item, record = (read.response_range.kvs for read in response.responses[:2])
+            lease.lock_name = each.lock_name
+            job = AsyncJob(AsyncLock(calls, each.lock_name, lease, fence), entry_of(item[0]))
+            return job, entry_of(record[0]) if record else None
+        if response.responses:
+            response = response.responses[0].response_txn
+    return None
 
 
 @async_block("client.take(...) as job")
-async def taking(calls: AsyncCalls, prefix: bytes | str, ttl_seconds: float) -> AsyncIterator[AsyncJob]:
-    """Have a job while a block runs, and delete it if the block ends well."""
-    async with AsyncExitStack() as stack:
-        job = await _Queue(calls, prefix).claim(stack, ttl_seconds)
-        yield job
-        # The block may have deleted the entry. Or another client has put it again, and that is a new job.
-        with suppress(Conflict):
-            await job.delete(job.item.key, if_revision=job._revision)  # noqa: SLF001  it is for this alone
+async def taking(
+    calls: AsyncCalls, prefix: bytes | str, ttl_seconds: float, wait_seconds: float | None, max_attempts: int | None
+) -> AsyncIterator[AsyncJob]:
+    """Have the oldest free job while a block runs, and delete it if the block ends well."""
+    checked_limit("max_attempts", max_attempts)
+    waits_until = inf if wait_seconds is None else calls.clock() + checked_number("wait_seconds", wait_seconds)
+    prefix, has_begun = as_bytes(prefix), False
+    backlog = Backlog(calls, prefix)
+    while not has_begun:
+        try:
+            candidates = await backlog.oldest(waits_until)
+            lease = await grant(calls, ttl_seconds)
+            async with lease.hold():
+                claimed = await _claim(calls, prefix, candidates, lease)
+                attempt = None if claimed is None else _Attempt(calls, prefix, *claimed, max_attempts)
+                if attempt is None or not await attempt.begin():
+                    continue
+                # The process may have stood still since the cluster answered.
+                lease.check()
+                has_begun = True
+                async with guarded(calls, attempt.job, lease):
+                    try:
+                        yield attempt.job
+                    except Exception as error:
+                        if isinstance(error, OutcomeUnknown):
+                            lease.unknown = error
+                        await attempt.fail()
+                        raise
+                    await attempt.succeed()
+        except (LeaseLost, *TRANSIENT):
+            if has_begun or not backlog.is_known or calls.pool.is_closed or calls.clock() >= waits_until:
+                raise
+            await calls.pool.pause(RETRY_SECONDS)

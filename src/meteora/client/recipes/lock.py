@@ -5,16 +5,16 @@ The key that was created first has the lock. Read locks and semaphores differ on
 
 - A waiting client watches only the keys just before its own. So a release of a lock wakes one client.
 - A client that loses its lease while it waits goes to the end of the queue.
+- A client that does not wait puts its key only if it then holds. Otherwise its key would make others wait.
 - A holder watches its own key: an operator can take the lock from it.
 - A key that no client has queued would block the lock forever. So a client that finds one raises.
 """
 
 import asyncio
-import warnings
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import asynccontextmanager, suppress
 from math import inf
-from typing import Final, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
 from meteora.client.aio.calls import AsyncCalls
 from meteora.client.aio.fence import AsyncFencedWriter
@@ -22,8 +22,17 @@ from meteora.client.aio.reader import read_holder
 from meteora.client.aio.retrying import retry_forever
 from meteora.client.core.arguments import as_bytes, checked_number
 from meteora.client.core.etcd_methods import RANGE, READ_TRANSACTION, TRANSACTION
-from meteora.client.core.retry import RETRY_SECONDS, TRANSIENT
-from meteora.client.entries import Condition, Put, Write, absent, entry_of, revision_of, transaction_of
+from meteora.client.core.retry import RETRY_SECONDS, TRANSIENT, TURN_SECONDS
+from meteora.client.entries import (
+    Condition,
+    Put,
+    Write,
+    absent,
+    entry_of,
+    none_created_after,
+    revision_of,
+    transaction_of,
+)
 from meteora.client.errors import Conflict, HistoryGone, LeaseLost, LockBusy, LockLost
 from meteora.client.recipes.blocks import async_block
 from meteora.client.recipes.lease import AsyncLease, HeldLease, grant, note_cancelled_write
@@ -34,6 +43,22 @@ from meteora.pb.etcd import rpc_pb2
 
 GUARD_SECONDS: Final = 1.0
 """Seconds before a holder begins to watch its key. Most locks are held for less."""
+
+STOP_SECONDS: Final = 0.05
+"""Seconds between checks whether a candidate shall stop. An event loop can't wait for an event of threads."""
+
+T = TypeVar("T")
+
+
+class Stop(Protocol):
+    """An event of `threading` or of `asyncio`."""
+
+    def is_set(self) -> bool:
+        """Return whether the event is set."""
+
+
+class Stopped(Exception):
+    """The program has ended the wait for an election."""
 
 
 class AsyncLock(AsyncFencedWriter):
@@ -78,6 +103,7 @@ class _Applicant:
         self._waits_until = (
             inf if wait_seconds is None else calls.clock() + checked_number("wait_seconds", wait_seconds)
         )
+        self._is_try = wait_seconds is not None and wait_seconds <= 0
         self.is_known = False
         """Whether the cluster has answered before. Then the client waits for a cluster that does not answer."""
 
@@ -107,6 +133,10 @@ class _Applicant:
         lock: AsyncLock | None = None
         while True:
             try:
+                if self._is_try:
+                    lock = await self._try(lease)
+                    lease.check()
+                    return lock
                 if lock is None:
                     lock, blockers, revision = await self._queue(lease)
                 else:
@@ -137,6 +167,35 @@ class _Applicant:
             lock = AsyncLock(self._calls, self._name, lease, entry.created, key)
             return lock, *await self._blockers(lock)
         return AsyncLock(self._calls, self._name, lease, fence, key), self._blockers_in(response), fence
+
+    async def _try(self, lease: AsyncLease) -> AsyncLock:
+        """Return the lock if it is free now. Raise `LockBusy` otherwise."""
+        found = await self._put_if_none_after(0, lease)
+        if isinstance(found, AsyncLock):
+            return found
+        # A semaphore has holders, and a place. etcd can't compare a count, so each newcomer makes the others try again.
+        deadline = self._calls.clock() + self._calls.timeout_seconds
+        async with self._calls.pool.turn(as_bytes(f"{self._name}/"), TURN_SECONDS):
+            while not isinstance(found := await self._put_if_none_after(found, lease), AsyncLock):
+                if self._calls.clock() >= deadline:
+                    raise LockBusy(f"lock {self._name} could not be taken in time: other clients were faster")
+        return found
+
+    async def _put_if_none_after(self, revision: int, lease: AsyncLease) -> AsyncLock | int:
+        """Take the lock unless a rival has come after a revision at which it was free. Else return a later such one."""
+        key = self._kind.key(self._name, lease.lease_id)
+        request = transaction_of([Put(key, self._value, lease)], [absent(key)])
+        request.compare.append(none_created_after(*self._kind.rivals(self._name), revision))
+        request.failure.insert(0, self._read_last())
+        response = await self._calls.write(TRANSACTION, request)
+        if response.succeeded:
+            return AsyncLock(self._calls, self._name, lease, response.header.revision, key)
+        if own := response.responses[1].response_range.kvs:
+            # An attempt without an answer has put the key.
+            return AsyncLock(self._calls, self._name, lease, own[0].create_revision, key)
+        if self._blockers_in(response):
+            raise LockBusy(await self._describe_holder())
+        return response.header.revision
 
     async def _blockers(self, lock: AsyncLock) -> tuple[list[str], int]:
         """Return the keys of which one must go before this client holds, and the revision that this was true at.
@@ -185,19 +244,6 @@ class _Applicant:
         return describe(self._name, holder.key, holder.value) if holder else f"lock {self._name} is held"
 
 
-class Reminder:
-    """Warns if a lock's context manager is dropped without a `with` block: the program does not hold the lock."""
-
-    def __init__(self, name: str) -> None:
-        self._name = name
-        self.is_entered = False
-
-    def __del__(self) -> None:
-        if not self.is_entered:
-            message = f"lock {self._name} was never taken: use it in a `with` block"
-            warnings.warn(message, ResourceWarning, stacklevel=2, source=self)
-
-
 @async_block("client.lock(...) as lock")
 async def locking(
     calls: AsyncCalls,
@@ -208,11 +254,12 @@ async def locking(
     *,
     kind: LockKind = EXCLUSIVE,
     is_known: bool = False,
-    reminder: Reminder | None = None,
+    stop: Stop | None = None,
 ) -> AsyncIterator[AsyncLock]:
-    """Hold a lock while a block runs. `is_known`: the cluster has answered before, so wait until it does again."""
-    if reminder is not None:
-        reminder.is_entered = True
+    """Hold a lock while a block runs. `is_known`: the cluster has answered before, so wait until it does again.
+
+    Raises `Stopped` if `stop` is set before the lock is held.
+    """
     hold = Hold((id(calls), id(asyncio.current_task())), name, value)
     hold.begin(kind)
     with calls.pool.lock_names.use(name):
@@ -220,12 +267,12 @@ async def locking(
         applicant.is_known = is_known
         lock: AsyncLock | None = None
         while True:
-            lease = await applicant.lease(ttl_seconds)
+            lease = await _unless(stop, applicant.lease(ttl_seconds))
             try:
                 async with lease.hold():
-                    lock = hold.lock = await applicant.lock(lease)
+                    lock = hold.lock = await _unless(stop, applicant.lock(lease))
                     lease.lock_name = name
-                    async with _guarded(calls, lock, lease):
+                    async with guarded(calls, lock, lease):
                         yield lock
                 return
             except LeaseLost as lost:
@@ -236,8 +283,24 @@ async def locking(
                 hold.lock = None
 
 
+async def _unless(stop: Stop | None, work: Coroutine[Any, Any, T]) -> T:
+    """Return the result of `work`. Cancel it and raise `Stopped` once `stop` is set."""
+    if stop is None:
+        return await work
+    task = asyncio.create_task(work)
+    try:
+        while not stop.is_set():
+            if task.done():
+                return task.result()
+            await asyncio.wait([task], timeout=STOP_SECONDS)
+        raise Stopped
+    finally:
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
+
+
 @asynccontextmanager
-async def _guarded(calls: AsyncCalls, lock: AsyncLock, lease: HeldLease) -> AsyncIterator[None]:
+async def guarded(calls: AsyncCalls, lock: AsyncLock, lease: HeldLease) -> AsyncIterator[None]:
     """End the lease if the key of the holder is deleted while a block runs."""
     guard = asyncio.create_task(_guard(calls, lock, lease))
     try:
@@ -270,18 +333,23 @@ async def _is_kept(calls: AsyncCalls, key: str, revision: int) -> bool:
     return True
 
 
-T = TypeVar("T")
-
-
 async def lead(
-    calls: AsyncCalls, name: str, act: Callable[[AsyncLock], Awaitable[T]], value: bytes | str, ttl_seconds: float
-) -> T:
-    """Run `act` whenever this client is elected, until it returns."""
+    calls: AsyncCalls,
+    name: str,
+    act: Callable[[AsyncLock], Awaitable[T]],
+    value: bytes | str,
+    ttl_seconds: float,
+    *,
+    stop: Stop | None,
+) -> T | None:
+    """Run `act` whenever this client is elected, until it returns. Return None if `stop` ends a wait."""
     term: AsyncLock | None = None
     while True:
         try:
-            async with locking(calls, name, value, ttl_seconds, None, is_known=term is not None) as term:
+            async with locking(calls, name, value, ttl_seconds, None, is_known=term is not None, stop=stop) as term:
                 return await act(term)
+        except Stopped:
+            return None
         except LockLost as lost:
             if term is None or lost.lease_id != term.lease_id:
                 # It is another lock, within `act`.

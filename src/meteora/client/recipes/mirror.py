@@ -6,27 +6,32 @@ Rules:
 - A mirror that misses changes lists the entries again. Its readers see the difference as one new state.
 - During an outage a mirror has the last state, and says how old it may be.
 - An etcd's progress proves no age, and may never come. There the mirror reads the revision, and compares its state.
+- After its block a mirror has the last state, too, and each read warns.
 """
 
 import asyncio
 from abc import abstractmethod
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, ItemsView, Iterator, Mapping, ValuesView
 from contextlib import asynccontextmanager, suppress
+from inspect import isawaitable
 from itertools import islice
 from math import inf
 from types import MappingProxyType
-from typing import Final
+from typing import Any, Final
 
 from meteora.client.aio.calls import AsyncCalls
 from meteora.client.aio.reader import read_entries
 from meteora.client.aio.retrying import retry_forever
-from meteora.client.core.arguments import as_bytes, checked_int, key_text
+from meteora.client.core.arguments import as_bytes, key_text
 from meteora.client.core.etcd_methods import READ_TRANSACTION
 from meteora.client.core.retry import MAX_PAUSE_SECONDS
-from meteora.client.entries import Change, Entry, change_of
+from meteora.client.entries import Change, Count, Entry, change_of
 from meteora.client.errors import HistoryGone
-from meteora.client.recipes.blocks import async_block
+from meteora.client.recipes.blocks import warn_after_block
+from meteora.client.recipes.handles import Source
+from meteora.client.recipes.internal_keys import is_internal
 from meteora.client.recipes.mirror_state import MirrorState
+from meteora.client.recipes.settings import Parse, Settings
 from meteora.client.recipes.watch import SILENCE_SECONDS, ChangeStream, read_revision
 from meteora.client.users import end_of_prefix
 from meteora.errors import RequestError
@@ -85,8 +90,10 @@ class _Values(ValuesView[Entry]):
 class AsyncMirror(LiveMapping):
     """The entries under a prefix, by their keys without it, kept up to date."""
 
-    def __init__(self, calls: AsyncCalls, prefix: bytes | str) -> None:
+    def __init__(self, calls: AsyncCalls, prefix: bytes | str, settings: Settings) -> None:
         self._calls = calls
+        self._settings = settings
+        self._has_ended = False
         self._prefix = as_bytes(prefix)
         self._first_key = self._prefix or b"\x00"
         self._entries = MirrorState()
@@ -106,7 +113,19 @@ class AsyncMirror(LiveMapping):
         """Return all entries at one revision. Later changes make another state."""
         if self._error is not None:
             raise self._error
+        if self._has_ended:
+            warn_after_block("mirror")
         return self._state
+
+    @property
+    def settings(self) -> Any:
+        """Return the last valid result of `parse`. Raises the error of `parse` if no values were valid so far."""
+        _ = self.now
+        return self._settings.latest
+
+    @property
+    def _is_following(self) -> bool:
+        return self._error is None and not self._has_ended
 
     @property
     def age_seconds(self) -> float:
@@ -121,21 +140,25 @@ class AsyncMirror(LiveMapping):
         """Return the revision up to which the state has all changes."""
         return self._revision
 
-    async def reach(self, revision: int, wait_seconds: float | None = None) -> State:
-        """Return the state once it has all changes up to a revision that a write has returned.
+    async def reach(self, revision: object, wait_seconds: float | None = None) -> State:
+        """Return the state once it has all changes up to a write. Pass what the write has returned.
 
             await settings.reach(await client.put("settings/greeting", "Hello"))
 
-        Raises `TimeoutError` after `wait_seconds`.
+        Anything but a revision stands for all writes that were acknowledged before this call. Raises `TimeoutError`
+        after `wait_seconds`.
         """
-        if checked_int("revision", revision) <= self._revision and revision:
+        if not isinstance(revision, int) or isinstance(revision, Count | bool):
+            if isawaitable(revision):
+                raise TypeError("the write has not been made: pass what `await` returns for it")
+            revision = 0
+        if revision and revision <= self._revision:
             return self.now
         began_at, pause_seconds = self._calls.lease_clock(), EVENT_SECONDS
         async with asyncio.timeout(wait_seconds):
-            # A write that the client had to repeat may return 0.
             revision = revision or await read_revision(self._calls, self._first_key)
             # A later listing has all earlier writes, even if another cluster with lower revisions has made it.
-            while self._revision < revision and self._listed_at <= began_at and self._error is None:
+            while self._revision < revision and self._listed_at <= began_at and self._is_following:
                 try:
                     async with asyncio.timeout(pause_seconds):
                         await self._changed.wait()
@@ -178,10 +201,15 @@ class AsyncMirror(LiveMapping):
         return state
 
     def _show(self, entries: MirrorState, revision: int) -> None:
-        self._entries = entries
-        self._state = MappingProxyType(entries)
+        if entries is not self._entries:
+            self._entries = entries
+            self._state = MappingProxyType(entries)
+            self._update_settings()
         self._revision = revision
         self._wake()
+
+    def _update_settings(self) -> None:
+        self._settings.update(lambda: {name: entry.value for name, entry in self._entries.items()})
 
     def _wake(self) -> None:
         self._changed.set()
@@ -192,6 +220,8 @@ class Follower(AsyncMirror):
     """A mirror that keeps itself up to date."""
 
     _changes: ChangeStream
+    _skipped: set[str]
+    """The names of the keys of other recipes, which the state lacks."""
     _confirming: asyncio.Task[None] | None = None
 
     @asynccontextmanager
@@ -202,6 +232,8 @@ class Follower(AsyncMirror):
         try:
             yield
         finally:
+            self._has_ended = True
+            self._wake()
             tasks = [each for each in (following, self._confirming) if each is not None]
             for task in tasks:
                 task.cancel()
@@ -211,7 +243,9 @@ class Follower(AsyncMirror):
         """Read all entries, and begin to watch from there."""
         listed_at = self._calls.lease_clock()
         entries, revision = await read_entries(self._calls, self._prefix)
-        state = await self._changed_by(MirrorState(), (Change(entry.key, entry, revision) for entry in entries))
+        skipped: set[str] = set()
+        state = await self._changed_by(MirrorState(), skipped, (Change(each.key, each, revision) for each in entries))
+        self._skipped = skipped
         self._complete_until = self._listed_at = listed_at
         self._changes = ChangeStream(self._calls, self._first_key, end_of_prefix(self._prefix), revision)
         self._changes.on_progress = self._note_progress
@@ -224,7 +258,8 @@ class Follower(AsyncMirror):
             while True:
                 try:
                     events = await self._changes.next_batch()
-                    self._show(await self._changed_by(self._entries, map(change_of, events)), self._changes.revision)
+                    state = await self._changed_by(self._entries, self._skipped, map(change_of, events))
+                    self._show(state, self._changes.revision)
                     await self._rest()
                 except HistoryGone:
                     # If the listing is compacted, too, the old watch fails again.
@@ -239,9 +274,9 @@ class Follower(AsyncMirror):
     async def _rest(self) -> None:
         """Let a subclass pause between two states."""
 
-    async def _changed_by(self, state: MirrorState, changes: Iterator[Change]) -> MirrorState:
+    async def _changed_by(self, state: MirrorState, skipped: set[str], changes: Iterator[Change]) -> MirrorState:
         """Return the state after all `changes`. Other tasks run between the parts."""
-        named = ((self._name(change.key), change.entry) for change in changes)
+        named = (self._named(change, skipped) for change in changes)
         for number, part in enumerate(iter(lambda: list(islice(named, CHANGES_AT_ONCE)), [])):
             if number:
                 await asyncio.sleep(0)
@@ -270,11 +305,12 @@ class Follower(AsyncMirror):
                 with suppress(TimeoutError):
                     await self.reach(revision, SILENCE_SECONDS)
             while self._revision < revision and self._listed_at <= asked_at:
-                state = self.now
+                changed = self._changed
                 if not await self._skip_if_unchanged():
                     # Events are on their way.
                     with suppress(TimeoutError):
-                        await self.next_state(state, MAX_PAUSE_SECONDS)
+                        async with asyncio.timeout(MAX_PAUSE_SECONDS):
+                            await changed.wait()
             self._complete_until = max(self._complete_until, asked_at)
 
     async def _skip_if_unchanged(self) -> bool:
@@ -285,20 +321,34 @@ class Follower(AsyncMirror):
         )
         count = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=keys[0], range_end=keys[1], count_only=True))
         response = await self._calls.ask(READ_TRANSACTION, rpc_pb2.TxnRequest(compare=[older], success=[count]))
-        is_same = response.succeeded and response.responses[0].response_range.count == len(entries)
+        is_same = response.succeeded and response.responses[0].response_range.count == len(entries) + len(self._skipped)
         if not is_same or self._entries is not entries or self._changes.revision != self._revision:
             return False
         self._changes.skip_to(response.header.revision)
         self._note_progress(None)
         return True
 
+    def _named(self, change: Change, skipped: set[str], /) -> tuple[str, Entry | None]:
+        """Return the name of a key, and its entry in the state. The keys of other recipes have none."""
+        name, entry = self._name(change.key), change.entry
+        if entry is not None and is_internal(name, entry.lease_id):
+            skipped.add(name)
+            return name, None
+        skipped.discard(name)
+        return name, entry
+
     def _name(self, key: str) -> str:
         return key_text(as_bytes(key)[len(self._prefix) :])
 
 
-@async_block("client.mirror(...) as mirror")
-async def mirroring(calls: AsyncCalls, prefix: bytes | str) -> AsyncIterator[AsyncMirror]:
-    """Follow the entries under a prefix while a block runs."""
-    mirror = Follower(calls, prefix)
-    async with mirror.following():
-        yield mirror
+def mirror_source(prefix: bytes | str, parse: Parse | None) -> Source[AsyncMirror]:
+    """Return the way to follow the entries under a prefix."""
+    settings = Settings(prefix, parse, bytes.decode)
+
+    @asynccontextmanager
+    async def mirroring(calls: AsyncCalls) -> AsyncIterator[AsyncMirror]:
+        mirror = Follower(calls, prefix, settings)
+        async with mirror.following():
+            yield mirror
+
+    return Source(("mirror", prefix, parse), mirroring)

@@ -26,7 +26,7 @@ class MirrorState(Mapping[str, Entry]):
         """All entries, once a reader has iterated over them."""
 
     def changed(self, changes: Iterable[tuple[str, Entry | None]]) -> "MirrorState":
-        """Return a copy with other entries for some keys. None deletes a key."""
+        """Return a copy with other entries for some keys. None deletes a key. Return this state if nothing changes."""
         tables, length, insertions = self._tables.copy(), self._length, self._insertions
         for key, entry in changes:
             first, second = _slots(key)
@@ -37,6 +37,8 @@ class MirrorState(Mapping[str, Entry]):
             if entry is not None:
                 insertions += 1
                 bucket[key] = (old[0] if old else insertions, key, entry)
+        if (length, insertions) == (self._length, self._insertions):
+            return self
         state = MirrorState()
         state._tables, state._length, state._insertions = tables, length, insertions
         return state

@@ -1,0 +1,167 @@
+"""The search for the oldest free jobs of a queue, on asyncio.
+
+A node must pass over all keys to sort them by age. So a client remembers the oldest jobs of a long queue, and only asks
+which of them are left. That keeps the order, because any job that it does not know is younger.
+"""
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import suppress
+from itertools import islice
+from math import inf
+from operator import attrgetter
+from typing import Final, NamedTuple
+from urllib.parse import quote
+
+from meteora.client.aio.calls import AsyncCalls
+from meteora.client.core.arguments import as_bytes, key_text
+from meteora.client.core.etcd_methods import READ_TRANSACTION
+from meteora.client.errors import HistoryGone
+from meteora.client.recipes.internal_keys import CLAIMS_FOLDER, is_internal, is_queued
+from meteora.client.recipes.watch import watching
+from meteora.client.users import end_of_prefix
+from meteora.pb.etcd import rpc_pb2
+
+PAGE_KEYS: Final = 500
+"""Jobs that a client reads at first. It sorts a queue that is no longer by itself."""
+
+MAX_SORTED_KEYS: Final = 100_000
+"""Jobs that a node is asked to sort. In a longer queue, the first keys by name go first."""
+
+REMEMBERED_PART: Final = 10
+"""A client remembers a tenth of a long queue."""
+
+REMEMBERED_QUEUES: Final = 64
+
+CHECKED_KEYS: Final = (16, 128)
+"""Remembered jobs that the first read checks, and that each further one does."""
+
+CANDIDATES: Final = 8
+"""Free jobs that a client tries in one transaction, because other clients want the oldest one, too."""
+
+
+class Candidate(NamedTuple):
+    """A job that was free."""
+
+    key: bytes
+    created: int
+    lock_name: str
+
+
+class Backlog:
+    """The jobs under a prefix in the order of their creation, and the claims on them."""
+
+    def __init__(self, calls: AsyncCalls, prefix: bytes) -> None:
+        self._calls = calls
+        self._prefix = prefix
+        self._folder = prefix + CLAIMS_FOLDER.encode()
+        # The escaped names of jobs begin at "%", after the records.
+        self._claims_range = self._folder + b"%", end_of_prefix(self._folder)
+        self._jobs: dict[bytes, Candidate] = {}
+        self._claims: set[bytes] = set()
+        self.is_known = False
+        """Whether the cluster has answered."""
+
+    async def oldest(self, waits_until: float) -> list[Candidate]:
+        """Return the oldest free jobs. Wait if there are none, and raise `TimeoutError` at that time of the clock."""
+        if free := await self._check_remembered():
+            return free
+        while True:
+            revision = await self._list()
+            with suppress(HistoryGone):
+                return self._candidates() or await self._wait(revision, waits_until - self._calls.clock())
+
+    def _free(self) -> Iterator[Candidate]:
+        claimed = {key_text(key).rpartition("/")[0] for key in self._claims}
+        return (job for job in self._jobs.values() if job.lock_name not in claimed)
+
+    def _candidates(self) -> list[Candidate]:
+        return list(islice(self._free(), CANDIDATES))
+
+    async def _check_remembered(self) -> list[Candidate]:
+        """Return the oldest remembered jobs that are there and free, and forget those that are gone."""
+        self._jobs = self._calls.pool.backlogs.get(self._prefix, {})
+        if not self._jobs:
+            return []
+        _, (claims,) = await self._read(_keys(*self._claims_range))
+        self._claims = {pair.key for pair in claims.kvs}
+        count, further_count = CHECKED_KEYS
+        while jobs := list(islice(self._free(), count)):
+            _, reads = await self._read(*(_keys(job.key) for job in jobs))
+            found = []
+            for job, read in zip(jobs, reads, strict=True):
+                if read.kvs and read.kvs[0].create_revision == job.created:
+                    found.append(job)
+                else:
+                    self._jobs.pop(job.key, None)
+            if found:
+                return found[:CANDIDATES]
+            count = further_count
+        return []
+
+    async def _list(self) -> int:
+        """Read the oldest jobs until a free one is among them, or all of them. Return their revision."""
+        ranges = (self._prefix or b"\x00", self._folder), (end_of_prefix(self._folder), end_of_prefix(self._prefix))
+        limit, by_age = PAGE_KEYS, False
+        while True:
+            reads = (_keys(*each, limit=limit, by_age=by_age) for each in ranges)
+            revision, (claims, *pages) = await self._read(_keys(*self._claims_range), *reads)
+            is_whole, count = not any(page.more for page in pages), sum(page.count for page in pages)
+            if not (is_whole or by_age) and count <= MAX_SORTED_KEYS:
+                limit, by_age = max(limit, count // REMEMBERED_PART), True
+                continue
+            self._claims, self._jobs = {pair.key for pair in claims.kvs}, {}
+            complete_until = min((page.kvs[-1].create_revision for page in pages if page.more and by_age), default=inf)
+            for pair in sorted((pair for page in pages for pair in page.kvs), key=attrgetter("create_revision")):
+                if pair.create_revision <= complete_until:
+                    self._add(pair.key, pair.create_revision, pair.lease)
+            if is_whole or self._candidates():
+                self._remember(is_long=not is_whole)
+                return revision
+            limit *= 4
+
+    def _remember(self, *, is_long: bool) -> None:
+        backlogs = self._calls.pool.backlogs
+        backlogs.pop(self._prefix, None)
+        if is_long:
+            backlogs[self._prefix] = self._jobs
+        if len(backlogs) > REMEMBERED_QUEUES:
+            del backlogs[next(iter(backlogs))]
+
+    async def _wait(self, revision: int, seconds: float) -> list[Candidate]:
+        """Follow the queue from a revision at which all of it is known, until a job is free."""
+        if seconds <= 0:
+            raise TimeoutError
+        async with (
+            asyncio.timeout(None if seconds == inf else seconds),
+            watching(self._calls, prefix=self._prefix, after=revision) as changes,
+        ):
+            while not (free := self._candidates()):
+                change = await anext(changes)
+                key = as_bytes(change.key)
+                if change.entry is None:
+                    self._claims.discard(key)
+                    self._jobs.pop(key, None)
+                elif not key.startswith(self._folder):
+                    self._add(key, change.entry.created, change.entry.lease_id)
+                elif key >= self._claims_range[0]:
+                    self._claims.add(key)
+        return free
+
+    def _add(self, key: bytes, created: int, lease_id: int) -> None:
+        name = key[len(self._prefix) :]
+        if not (is_internal(key_text(name)) or is_queued(key_text(name), lease_id)):
+            # The names of locks must not contain one another, and those of jobs may.
+            self._jobs[key] = Candidate(key, created, key_text(self._folder) + quote(name, safe=""))
+
+    async def _read(self, *reads: rpc_pb2.RequestOp) -> tuple[int, list[rpc_pb2.RangeResponse]]:
+        response = await self._calls.ask(READ_TRANSACTION, rpc_pb2.TxnRequest(success=reads))
+        self.is_known = True
+        return response.header.revision, [each.response_range for each in response.responses]
+
+
+def _keys(key: bytes, end: bytes = b"", *, limit: int = 0, by_age: bool = False) -> rpc_pb2.RequestOp:
+    read = rpc_pb2.RangeRequest(key=key, range_end=end, limit=limit, keys_only=True)
+    if by_age:
+        read.sort_order, read.sort_target = read.ASCEND, read.CREATE
+    return rpc_pb2.RequestOp(request_range=read)

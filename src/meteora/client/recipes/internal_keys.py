@@ -1,0 +1,38 @@
+"""The keys that recipes keep for themselves below a prefix, and that no other recipe may take for data.
+
+| name below the prefix | is |
+|---|---|
+| `.meteora-turn/LEASE` | a place in the queue of turns at shared state |
+| `.claims/JOB/LEASE` | a claim on a job, or the pause after its failure |
+| `.claims/#attempts/JOB` | the number of attempts at a job |
+| `.claims/#failed/JOB@REVISION` | a job that was set aside |
+
+They are below the prefix, so that one watch and one permission cover them. Workers of release 0.4.0 skip all keys in
+`.claims/`. In the name of a claim, `#` is escaped.
+"""
+
+from typing import Final
+
+from meteora.client.entries import queue_key
+
+TURNS: Final = ".meteora-turn"
+TURNS_FOLDER: Final = f"{TURNS}/"
+CLAIMS_FOLDER: Final = ".claims/"
+_RECORDS: Final = f"{CLAIMS_FOLDER}#"
+ATTEMPTS_FOLDER: Final = f"{_RECORDS}attempts/"
+FAILED_FOLDER: Final = f"{_RECORDS}failed/"
+
+
+def is_turn(name: str) -> bool:
+    """Return whether a key is in the queue of turns, of this prefix or of a longer one."""
+    return TURNS_FOLDER in name
+
+
+def is_queued(name: str, lease_id: int) -> bool:
+    """Return whether a key has the form of a place in the queue of a lock."""
+    return lease_id != 0 and name.endswith(queue_key("", lease_id))
+
+
+def is_internal(name: str, lease_id: int = 0) -> bool:
+    """Return whether a key is in the table above, for this prefix or for a longer one."""
+    return TURNS_FOLDER in name or (CLAIMS_FOLDER in name and (_RECORDS in name or is_queued(name, lease_id)))
