@@ -18,6 +18,8 @@ x-node: &node
 
 x-environment: &environment
   METEORA_INITIAL_CLUSTER: meteora-1:7000,meteora-2:7000,meteora-3:7000
+  # A node whose volume is lost or damaged replaces its former self.
+  METEORA_AUTO_REPLACE: "true"
 
 # The KV ports are those of this host only: nothing protects them yet. The Raft ports stay within the network.
 services:

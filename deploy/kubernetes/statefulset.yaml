@@ -77,6 +77,9 @@ spec:
             - name: METEORA_INITIAL_CLUSTER
               value: >-
                 meteora-0.meteora-peers.$(POD_NAMESPACE).svc:7000,meteora-1.meteora-peers.$(POD_NAMESPACE).svc:7000,meteora-2.meteora-peers.$(POD_NAMESPACE).svc:7000
+            # A pod whose volume is lost or damaged replaces its former self.
+            - name: METEORA_AUTO_REPLACE
+              value: "true"
             # For probes and scrapers, which show no certificate on the KV port.
             - name: METEORA_METRICS_ADDRESS
               value: 0.0.0.0:5080

@@ -124,6 +124,13 @@ class NodeConfig:
         kind=Flag(),
         meaning="Leave the cluster when stopped by SIGINT or SIGTERM.",
     )
+    auto_replace: bool = setting(
+        False,
+        "--auto-replace",
+        kind=Flag(),
+        meaning="If the data directory is empty, damaged or an old copy, take the place of this node's former self in "
+        "the cluster. Needs -p or --initial-cluster.",
+    )
     advertise_address: str | None = setting(
         None,
         "--advertise-address",

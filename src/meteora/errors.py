@@ -5,6 +5,7 @@
     ├── StartupError            the node can't start; no data was changed
     │   ├── AddressInUse        another process listens there
     │   ├── DataDirectoryError  not writable, in use, foreign, newer, or of a removed node
+    │   │   └── DirectoryDamaged  incomplete, or older than what its member has acknowledged
     │   └── JoinRefused         the cluster rejects this node; the message says why
     ├── InternalError           a bug: an invariant is broken; the node stops
     ├── StorageError            the disk, or its data
@@ -67,6 +68,10 @@ class AddressInUse(StartupError):
 
 class DataDirectoryError(StartupError):
     """The data directory can't be used by this node."""
+
+
+class DirectoryDamaged(DataDirectoryError):
+    """The data directory lacks a part of what its member has promised. A running node may find that out, too."""
 
 
 class JoinRefused(StartupError):

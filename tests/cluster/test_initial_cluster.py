@@ -169,11 +169,7 @@ def test_the_first_pod_that_lost_its_disk_founds_no_second_cluster(pods: Shipped
     first = pods.nodes[0]
     first.kill()
     rmtree(pods.directories[0])
-    # It is told whose id it has, and what to do.
-    assert first.start().wait(PATIENCE_SECONDS) == 1
-    assert "remove it first: meteora leave -i 1" in first.output_since_start
-    assert meteora("leave", "-a", survivor, "-i", "1", "--timeout", "20", **of_pod).stdout == "OK\n"
-    pods.start()
+    first.start().wait_for_line("open to clients", PATIENCE_SECONDS)
     wait_until(pods.have_three_voters, "three voters again", PATIENCE_SECONDS)
     assert pods.probe(0, "readinessProbe") == 200
     assert meteora("get", "-a", f"127.0.0.1:{pods.kv_ports[0]}", "greeting", **of_pod).stdout == "hello"

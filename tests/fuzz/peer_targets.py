@@ -29,7 +29,15 @@ from meteora.raft.text import message_text
 from meteora.state.checksum import decode_checkpoints, encode_checkpoints
 from meteora.transport.codec import PROTOCOL_VERSION, IncomingEntries, MalformedBatch, decode_messages
 from meteora.transport.incoming import PeerReceiver, _Refused, _stated_by
-from meteora.transport.interface import DiskUsage, Identity, IncomingSnapshot, Refusal, SnapshotChunk, SnapshotPosition
+from meteora.transport.interface import (
+    DiskUsage,
+    Identity,
+    IncomingSnapshot,
+    Promises,
+    Refusal,
+    SnapshotChunk,
+    SnapshotPosition,
+)
 from tests.fuzz.choices import Choices
 from tests.fuzz.messages import message_of
 from tests.fuzz.wire import nothing_logged, run
@@ -91,12 +99,19 @@ class _Inbox:
     def __init__(self) -> None:
         self.messages: list[Message] = []
 
-    def admits(self, sender: int, instance_id: int, level: int) -> Refusal | None:
+    def admits(self, sender: int, instance_id: int, level: int, run_id: int) -> Refusal | None:
         assert 0 <= instance_id < 2**64, "an instance id that no record can hold"
         return Refusal.REMOVED_SENDER if sender == 9 else None
 
-    def introduced(self, sender: int, instance_id: int, raft_address: str, release: Release) -> None:
+    def introduced(self, sender: int, instance_id: int, raft_address: str, release: Release) -> Promises:
         assert sender not in (0, NODE), "a sender that can't be"
+        return Promises()
+
+    def welcomed(self, peer: int, run_id: int, promises: Promises) -> bool:
+        return True
+
+    def promises_reported(self, sender: int, instance_id: int, promises: Promises) -> None:
+        pass
 
     def receive(self, sender: int, messages: Sequence[Message]) -> None:
         assert sender not in (0, NODE), "a sender that can't be"

@@ -67,7 +67,7 @@ from meteora.testing.databases import (
 from meteora.testing.disk import FIRST_STATE, Disk, SimulatedThread
 from meteora.testing.loop import SimulatedLoop
 from meteora.transport.dialler import Dialler
-from meteora.transport.interface import DiskUsage, Identity, OutgoingSnapshot, SnapshotNotSent
+from meteora.transport.interface import DiskUsage, Identity, OutgoingSnapshot, Promises, SnapshotNotSent
 from meteora.web import WebApplication
 from tests.fuzz.messages import METHODS, response_type
 from tests.fuzz.wire import Wire, judge, nothing_logged
@@ -143,6 +143,9 @@ class _NoPeers:
         pass
 
     def report_disk_usage(self, usage: DiskUsage) -> None:
+        pass
+
+    def report_promises(self, promises: Promises) -> None:
         pass
 
     def set_peers(self, addresses: Mapping[int, str]) -> None:

@@ -368,4 +368,4 @@ def test_copy_of_a_running_member_does_not_start(named: Named) -> None:
     shutil.copytree(original.data_directory, copy.data_directory)
     named.start(original)
     with pytest.raises(DataDirectoryError, match=f"is a copy of that of node 1, which runs at {original.raft_address}"):
-        named.start(copy)
+        named.start(replace(copy, peer_raft_address=original.raft_address, initial_cluster_state=None))

@@ -278,10 +278,12 @@ async def restarted_followers_keep_their_promise(cluster: Cluster) -> None:
     cluster.lease_reads = True
     old, *others = await begin(cluster)
     await asyncio.sleep(1.0)
-    cut_off(cluster, old)
     for each in others:
         each.kill()
         each.start()
+    # A node that starts waits for the answers of its peers.
+    await until(lambda: all(each.node is not None for each in others), "the followers run")
+    cut_off(cluster, old)
     await campaign(others[0], lambda: cluster.leader() is not old)
     await write_behind(cluster, old)
 

@@ -50,6 +50,8 @@ async def renew(cluster: Cluster, machine: Machine) -> int:
 
 async def deposed_leader_renews_no_lease(cluster: Cluster) -> None:
     old, _, _ = await begin(cluster)
+    # A new leader records the times of leases at once, and a renewal then needs a log entry anyway.
+    await asyncio.sleep(5.0)
     await grant(cluster)
     # It believes to lead for long, because its time hardly passes.
     process_of(old).set_clock_rate(0.1)

@@ -78,6 +78,10 @@ def _with_initial_cluster(config: NodeConfig) -> NodeConfig:
         raise ConfigurationError(
             "--peer-raft-address joins an existing cluster, --initial-cluster forms a new one: leave one of them out"
         )
+    if config.auto_replace and config.peer_raft_address is None and not addresses:
+        raise ConfigurationError(
+            "--auto-replace needs --initial-cluster or -p: a node that has lost its data would not know its cluster"
+        )
     return replace(config, initial_cluster=addresses)
 
 

@@ -7,6 +7,7 @@ from meteora.errors import ClaimedByOtherCluster
 from meteora.features import FIRST_RELEASE, Release
 from meteora.node.cluster.divergence import DivergenceAlarm
 from meteora.node.cluster.membership import Membership
+from meteora.node.cluster.promises import PromiseRecord
 from meteora.node.cluster.releases import FeatureLevel, Releases
 from meteora.node.cluster.removal import OwnRemoval
 from meteora.node.disk.disk_space import SpaceMonitor
@@ -14,7 +15,7 @@ from meteora.node.disk.snapshot_traffic import SnapshotTaking
 from meteora.node.lifecycle import Lifecycle
 from meteora.node.loop import MainLoop
 from meteora.raft import Message, RawNode
-from meteora.transport.interface import DiskUsage, IncomingSnapshot, Refusal
+from meteora.transport.interface import DiskUsage, IncomingSnapshot, Promises, Refusal
 
 
 class PeerInbox:
@@ -27,6 +28,7 @@ class PeerInbox:
         main_loop: MainLoop,
         *,
         membership: Membership,
+        promises: PromiseRecord,
         removal: OwnRemoval,
         releases: Releases,
         feature_level: FeatureLevel,
@@ -42,6 +44,7 @@ class PeerInbox:
         self._lifecycle = lifecycle
         self._main_loop = main_loop
         self._membership = membership
+        self._promises = promises
         self._removal = removal
         self._releases = releases
         self._feature_level = feature_level
@@ -49,12 +52,14 @@ class PeerInbox:
         self._divergence = divergence
         self._space = space
 
-    def admits(self, sender: int, instance_id: int, level: int) -> Refusal | None:
-        """Return why a sender's messages are refused: it was removed, or its release is too old. Else None."""
+    def admits(self, sender: int, instance_id: int, level: int, run_id: int = 0) -> Refusal | None:
+        """Return why a sender's messages are refused: it was removed, runs twice, or is too old. Else None."""
         # A former member waits for this refusal, and its removal may be why the level was raised.
         removal = self._membership.refusal_of(sender, instance_id)
         if removal is not None:
             return removal
+        if self._membership.has_other_process(sender, instance_id, run_id):
+            return Refusal.SECOND_PROCESS
         # An unknown sender may have joined by an entry that is not applied here yet.
         return Refusal.RELEASE_TOO_OLD if level < self._feature_level.current else None
 
@@ -79,11 +84,25 @@ class PeerInbox:
                 )
             )
 
-    def introduced(self, sender: int, instance_id: int, raft_address: str, release: Release = FIRST_RELEASE) -> None:
-        """Note a peer that has opened its stream to this node."""
+    def introduced(
+        self, sender: int, instance_id: int, raft_address: str, release: Release = FIRST_RELEASE
+    ) -> Promises:
+        """Note a peer that has opened its stream to this node. Return its promises."""
         self._releases.note(sender, instance_id, release, self._membership.members)
         if raft_address and not self._lifecycle.is_over:
             self._membership.note_address(sender, instance_id, raft_address)
+        return self._promises.of(instance_id)
+
+    def welcomed(self, peer: int, run_id: int, promises: Promises) -> bool:
+        """Note a peer that has accepted this node's stream. Return False if the node has failed, as by `reminded`."""
+        self._membership.note_run(peer, run_id)
+        self.reminded(peer, promises)
+        return not self._lifecycle.failed.done()
+
+    def reminded(self, peer: int, promises: Promises) -> None:
+        """Stop the node if it lacks what a peer knows it to have promised."""
+        with self._lifecycle.stops_on_error():
+            self._promises.ensure_kept(peer, promises)
 
     def receive(self, sender: int, messages: Sequence[Message]) -> None:  # noqa: ARG002  each message names its sender
         """Take in the messages of a peer's core."""
@@ -99,6 +118,10 @@ class PeerInbox:
         """Take in the disk space of a peer."""
         if sender in self._membership.members.by_id:
             self._space.heard(sender, usage, asyncio.get_running_loop().time())
+
+    def promises_reported(self, sender: int, instance_id: int, promises: Promises) -> None:
+        """Take in the promises of a peer."""
+        self._promises.note(sender, instance_id, promises)
 
     def offered(self, sender: int, term: int, manifest: bytes) -> IncomingSnapshot:
         """Receive a snapshot that a leader offers. Raises `SnapshotUnwanted` or `SnapshotDamaged`."""

@@ -34,6 +34,7 @@ from meteora.node.cluster.changes import PendingChanges
 from meteora.node.cluster.leadership import Leadership
 from meteora.node.cluster.members import Members
 from meteora.node.cluster.membership import Membership
+from meteora.node.cluster.promises import PromiseRecord
 from meteora.node.cluster.releases import FeatureLevel
 from meteora.node.commit_notices import CommitNotices
 from meteora.node.counts import NodeCounts
@@ -80,6 +81,7 @@ class MainLoop:
     reads: ReadRounds
     changes: PendingChanges
     membership: Membership
+    promises: PromiseRecord
     leadership: Leadership
     leases: Leases
     precedence: Precedence
@@ -157,6 +159,8 @@ class MainLoop:
                 self._forwarded.add(message, self.state_machine.level)
             elif message.kind is MessageKind.SNAPSHOT:
                 self.snapshot_taking.step(message)
+            elif message.kind is MessageKind.HEARTBEAT and message.commit > self.raw.last_index:
+                self.promises.reject_heartbeat(message)
             elif not (is_stalled and message.kind is MessageKind.APPEND):
                 self.raw.step(message)
         if not self.log_write.is_under_way and not is_stalled:

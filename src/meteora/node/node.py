@@ -18,6 +18,7 @@ from meteora.node.cluster.leadership import Leadership, LeadershipLog
 from meteora.node.cluster.members import Members
 from meteora.node.cluster.membership import Membership
 from meteora.node.cluster.opening import Opening
+from meteora.node.cluster.promises import PromiseRecord
 from meteora.node.cluster.releases import FeatureLevel, Releases
 from meteora.node.cluster.removal import OwnRemoval
 from meteora.node.counts import Load, NodeCounts
@@ -71,6 +72,7 @@ class Node:
     def __init__(self, settings: NodeSettings, log: RaftLog, state_machine: StateMachine, snapshots: Snapshots) -> None:
         """`log` and `state_machine` agree: all committed entries are applied (see `meteora.node.disk.recovery`)."""
         self.node_id = settings.node_id
+        self.settings = settings
         self.users = state_machine.users
         """Users, roles and tokens as of the applied index. Always the same object; callers must not change it."""
         self.counts = NodeCounts()
@@ -78,7 +80,6 @@ class Node:
         self.events = RecentEvents()
         self.min_lease_seconds = math.ceil(1.5 * settings.election_seconds)
         """The shortest time of a lease: its owner has to survive an election."""
-        self._settings = settings
         self._log = log
         self._state_machine = state_machine
         self._snapshots = snapshots
@@ -94,7 +95,7 @@ class Node:
         self._build_loops()
 
     def _build_membership(self, members: Members) -> None:
-        settings, raw, lifecycle = self._settings, self._raw, self._lifecycle
+        settings, raw, lifecycle = self.settings, self._raw, self._lifecycle
         leadership_log = LeadershipLog(self.counts, self.events, raw.term)
         self.removal = OwnRemoval(lambda: leadership_log.has_known_leader)
         self.removed = self.removal.over
@@ -108,6 +109,7 @@ class Node:
             removal=self.removal,
             events=self.events,
         )
+        self.promises = PromiseRecord(settings, raw, self._log, self._state_machine, self._membership)
         self._pending_changes = PendingChanges(self._loop)
         self.membership_changes = MembershipChanges(
             raw, lifecycle, self._membership, self._pending_changes, self.removal
@@ -122,7 +124,7 @@ class Node:
         self.opening = Opening(lifecycle, self.catch_up, is_open=not is_new)
 
     def _build_requests(self) -> None:
-        settings = self._settings
+        settings = self.settings
         self._writes = PendingWrites(self._loop, settings.session_id)
         self._reads = ReadRounds(self._loop, settings.node_id, settings.session_id, self._state_machine.reader.running)
         self.stale_reads = StaleReads(self._reads, self._state_machine, self._lifecycle, clock=settings.clock)
@@ -154,7 +156,7 @@ class Node:
         )
 
     def _build_disk(self) -> None:
-        settings, lifecycle = self._settings, self._lifecycle
+        settings, lifecycle = self.settings, self._lifecycle
         self.log_write = LogWrite(self.counts.log_write_seconds, self._loop.time)
         self.disk_space = SpaceUpkeep(self._space, self._state_machine.database, lifecycle, settings.disk_space)
         self.raised_alarms = RaisedAlarms(self.keyspace.write, self.catch_up, lifecycle)
@@ -174,7 +176,7 @@ class Node:
         )
 
     def _build_loops(self) -> None:
-        settings = self._settings
+        settings = self.settings
         pause_detector = PauseDetector(settings.tick_seconds, settings.clock)
         self._main_loop = MainLoop(
             settings=settings,
@@ -187,6 +189,7 @@ class Node:
             reads=self._reads,
             changes=self._pending_changes,
             membership=self._membership,
+            promises=self.promises,
             leadership=self.leadership,
             leases=self.leases,
             feature_level=self.feature_level,
@@ -208,6 +211,7 @@ class Node:
             stale_reads=self.stale_reads,
             membership=self._membership,
             membership_changes=self.membership_changes,
+            promises=self.promises,
             leadership=self.leadership,
             leases=self.leases,
             watches=self.watches,
@@ -232,6 +236,7 @@ class Node:
             self._lifecycle,
             self._main_loop,
             membership=self._membership,
+            promises=self.promises,
             removal=self.removal,
             releases=self._releases,
             feature_level=self.feature_level,
@@ -262,7 +267,7 @@ class Node:
                 self._raw.campaign()
         self._upkeep.start(transport)
         self._main_loop.start(transport)
-        self.opening.start(self._settings.note_caught_up)
+        self.opening.start(self.settings.note_caught_up)
 
     async def stop(self) -> None:
         """Answer all that waits, and leave no task behind. The caller closes the disk and the transport after this."""
@@ -428,6 +433,12 @@ class Node:
         """Connect to a peer at the address where it was found."""
         if not self._lifecycle.is_over:
             self._membership.note_address(peer, instance_id, raft_address)
+
+    def has_other_process(self, node_id: int, instance_id: int, run_id: int) -> bool:
+        """Return whether a member runs as another process than `run_id`, which claims to be that member."""
+        if (node_id, instance_id) == (self.node_id, self.settings.instance_id):
+            return run_id not in (0, self.settings.session_id)
+        return self._membership.has_other_process(node_id, instance_id, run_id)
 
     def status(self) -> Status:
         """Return the status of the core."""

@@ -1,11 +1,12 @@
 """The settings that a node gets at its start."""
 
-from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass, field
 
 from meteora.features import OWN_RELEASE, Release
 from meteora.retention import DEFAULT_HISTORY, Retention, parse_retention
 from meteora.storage.disk_space import DiskSpace
+from meteora.transport.interface import Promises
 
 _DEFAULT_RETENTION = parse_retention(DEFAULT_HISTORY)
 
@@ -30,6 +31,8 @@ class NodeSettings:
     """Stores that this new member has caught up. None if the data directory has no mark of a new member."""
     is_id_given: bool = True
     """Whether the node was started with its id. Otherwise it may have had any other one before it lost its data."""
+    known_promises: Mapping[int, Promises] = field(default_factory=dict)
+    """The promises of the other members by their instance ids, as the node's last run has noted them."""
     lease_reads: bool
     """See `meteora.raft.core.Settings`: it needs good clocks, and the same setting on all members."""
     clock: Callable[[], float]

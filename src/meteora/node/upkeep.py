@@ -10,6 +10,7 @@ from meteora.node.cluster.changes import MembershipChanges, PendingChanges
 from meteora.node.cluster.divergence import DivergenceAlarm
 from meteora.node.cluster.leadership import Leadership
 from meteora.node.cluster.membership import Membership
+from meteora.node.cluster.promises import PromiseRecord
 from meteora.node.cluster.releases import FeatureLevel
 from meteora.node.disk.compaction import Compaction
 from meteora.node.disk.disk_space import SpaceMonitor, SpaceUpkeep
@@ -59,6 +60,7 @@ class Upkeep:
     stale_reads: StaleReads
     membership: Membership
     membership_changes: MembershipChanges
+    promises: PromiseRecord
     leadership: Leadership
     leases: Leases
     watches: Watches
@@ -109,6 +111,8 @@ class Upkeep:
     def _check(self, now: float) -> None:
         self._check_requests(now)
         self.membership.check(now)
+        self.promises.check(now, self._transport.report_promises)
+        self.leadership.count_silence()
         self._check_log_write()
         self._check_disk_space(now)
         self.reclaiming.check(now)

@@ -8,7 +8,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Batch(_message.Message):
-    __slots__ = ("protocol_version", "cluster_id", "sender", "receiver", "messages", "state_report", "room", "entry_part")
+    __slots__ = ("protocol_version", "cluster_id", "sender", "receiver", "messages", "state_report", "room", "entry_part", "promises")
     PROTOCOL_VERSION_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     SENDER_FIELD_NUMBER: _ClassVar[int]
@@ -17,6 +17,7 @@ class Batch(_message.Message):
     STATE_REPORT_FIELD_NUMBER: _ClassVar[int]
     ROOM_FIELD_NUMBER: _ClassVar[int]
     ENTRY_PART_FIELD_NUMBER: _ClassVar[int]
+    PROMISES_FIELD_NUMBER: _ClassVar[int]
     protocol_version: int
     cluster_id: int
     sender: int
@@ -25,7 +26,18 @@ class Batch(_message.Message):
     state_report: bytes
     room: Room
     entry_part: EntryPart
-    def __init__(self, protocol_version: _Optional[int] = ..., cluster_id: _Optional[int] = ..., sender: _Optional[int] = ..., receiver: _Optional[int] = ..., messages: _Optional[_Iterable[_Union[Message, _Mapping]]] = ..., state_report: _Optional[bytes] = ..., room: _Optional[_Union[Room, _Mapping]] = ..., entry_part: _Optional[_Union[EntryPart, _Mapping]] = ...) -> None: ...
+    promises: Promises
+    def __init__(self, protocol_version: _Optional[int] = ..., cluster_id: _Optional[int] = ..., sender: _Optional[int] = ..., receiver: _Optional[int] = ..., messages: _Optional[_Iterable[_Union[Message, _Mapping]]] = ..., state_report: _Optional[bytes] = ..., room: _Optional[_Union[Room, _Mapping]] = ..., entry_part: _Optional[_Union[EntryPart, _Mapping]] = ..., promises: _Optional[_Union[Promises, _Mapping]] = ...) -> None: ...
+
+class Promises(_message.Message):
+    __slots__ = ("term", "committed_index", "accepted_index")
+    TERM_FIELD_NUMBER: _ClassVar[int]
+    COMMITTED_INDEX_FIELD_NUMBER: _ClassVar[int]
+    ACCEPTED_INDEX_FIELD_NUMBER: _ClassVar[int]
+    term: int
+    committed_index: int
+    accepted_index: int
+    def __init__(self, term: _Optional[int] = ..., committed_index: _Optional[int] = ..., accepted_index: _Optional[int] = ...) -> None: ...
 
 class EntryPart(_message.Message):
     __slots__ = ("data", "is_last")
@@ -52,12 +64,16 @@ class Room(_message.Message):
     def __init__(self, stored_bytes: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., free_bytes: _Optional[int] = ..., min_free_bytes: _Optional[int] = ..., is_over_quota: _Optional[bool] = ..., is_disk_low: _Optional[bool] = ...) -> None: ...
 
 class Welcome(_message.Message):
-    __slots__ = ("node_id", "takes_parts")
+    __slots__ = ("node_id", "takes_parts", "run_id", "promises")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     TAKES_PARTS_FIELD_NUMBER: _ClassVar[int]
+    RUN_ID_FIELD_NUMBER: _ClassVar[int]
+    PROMISES_FIELD_NUMBER: _ClassVar[int]
     node_id: int
     takes_parts: bool
-    def __init__(self, node_id: _Optional[int] = ..., takes_parts: _Optional[bool] = ...) -> None: ...
+    run_id: int
+    promises: Promises
+    def __init__(self, node_id: _Optional[int] = ..., takes_parts: _Optional[bool] = ..., run_id: _Optional[int] = ..., promises: _Optional[_Union[Promises, _Mapping]] = ...) -> None: ...
 
 class Message(_message.Message):
     __slots__ = ("kind", "term", "index", "log_term", "commit", "entries", "reject", "hint", "context")
@@ -126,7 +142,7 @@ class SnapshotWanted(_message.Message):
     def __init__(self, table_number: _Optional[int] = ..., offset_bytes: _Optional[int] = ..., is_complete: _Optional[bool] = ..., refusal: _Optional[str] = ..., is_damaged: _Optional[bool] = ...) -> None: ...
 
 class JoinReq(_message.Message):
-    __slots__ = ("node_id", "address", "instance_id", "level", "version", "learner", "name", "client_urls", "needs_announcement")
+    __slots__ = ("node_id", "address", "instance_id", "level", "version", "learner", "name", "client_urls", "needs_announcement", "run_id", "replaces", "former_instance_id", "is_trial")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     INSTANCE_ID_FIELD_NUMBER: _ClassVar[int]
@@ -136,6 +152,10 @@ class JoinReq(_message.Message):
     NAME_FIELD_NUMBER: _ClassVar[int]
     CLIENT_URLS_FIELD_NUMBER: _ClassVar[int]
     NEEDS_ANNOUNCEMENT_FIELD_NUMBER: _ClassVar[int]
+    RUN_ID_FIELD_NUMBER: _ClassVar[int]
+    REPLACES_FIELD_NUMBER: _ClassVar[int]
+    FORMER_INSTANCE_ID_FIELD_NUMBER: _ClassVar[int]
+    IS_TRIAL_FIELD_NUMBER: _ClassVar[int]
     node_id: int
     address: _common_pb2.NodeAddress
     instance_id: int
@@ -145,7 +165,11 @@ class JoinReq(_message.Message):
     name: str
     client_urls: _containers.RepeatedScalarFieldContainer[str]
     needs_announcement: bool
-    def __init__(self, node_id: _Optional[int] = ..., address: _Optional[_Union[_common_pb2.NodeAddress, _Mapping]] = ..., instance_id: _Optional[int] = ..., level: _Optional[int] = ..., version: _Optional[str] = ..., learner: _Optional[bool] = ..., name: _Optional[str] = ..., client_urls: _Optional[_Iterable[str]] = ..., needs_announcement: _Optional[bool] = ...) -> None: ...
+    run_id: int
+    replaces: bool
+    former_instance_id: int
+    is_trial: bool
+    def __init__(self, node_id: _Optional[int] = ..., address: _Optional[_Union[_common_pb2.NodeAddress, _Mapping]] = ..., instance_id: _Optional[int] = ..., level: _Optional[int] = ..., version: _Optional[str] = ..., learner: _Optional[bool] = ..., name: _Optional[str] = ..., client_urls: _Optional[_Iterable[str]] = ..., needs_announcement: _Optional[bool] = ..., run_id: _Optional[int] = ..., replaces: _Optional[bool] = ..., former_instance_id: _Optional[int] = ..., is_trial: _Optional[bool] = ...) -> None: ...
 
 class JoinReply(_message.Message):
     __slots__ = ("cluster_id", "node_id")
@@ -172,21 +196,25 @@ class LeasesReply(_message.Message):
     def __init__(self, ttl_seconds: _Optional[_Iterable[int]] = ..., remaining_seconds: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class MeetReq(_message.Message):
-    __slots__ = ("initial_cluster", "cluster_id")
+    __slots__ = ("initial_cluster", "cluster_id", "instance_id")
     INITIAL_CLUSTER_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
+    INSTANCE_ID_FIELD_NUMBER: _ClassVar[int]
     initial_cluster: _containers.RepeatedScalarFieldContainer[str]
     cluster_id: int
-    def __init__(self, initial_cluster: _Optional[_Iterable[str]] = ..., cluster_id: _Optional[int] = ...) -> None: ...
+    instance_id: int
+    def __init__(self, initial_cluster: _Optional[_Iterable[str]] = ..., cluster_id: _Optional[int] = ..., instance_id: _Optional[int] = ...) -> None: ...
 
 class MeetReply(_message.Message):
-    __slots__ = ("cluster_id", "instance_id", "node_id", "raft_addresses")
+    __slots__ = ("cluster_id", "instance_id", "node_id", "raft_addresses", "promises")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     INSTANCE_ID_FIELD_NUMBER: _ClassVar[int]
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     RAFT_ADDRESSES_FIELD_NUMBER: _ClassVar[int]
+    PROMISES_FIELD_NUMBER: _ClassVar[int]
     cluster_id: int
     instance_id: int
     node_id: int
     raft_addresses: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, cluster_id: _Optional[int] = ..., instance_id: _Optional[int] = ..., node_id: _Optional[int] = ..., raft_addresses: _Optional[_Iterable[str]] = ...) -> None: ...
+    promises: Promises
+    def __init__(self, cluster_id: _Optional[int] = ..., instance_id: _Optional[int] = ..., node_id: _Optional[int] = ..., raft_addresses: _Optional[_Iterable[str]] = ..., promises: _Optional[_Union[Promises, _Mapping]] = ...) -> None: ...

@@ -26,8 +26,9 @@ from grpc_reflection.v1alpha.reflection_pb2_grpc import add_ServerReflectionServ
 from meteora.addresses import Url
 from meteora.clocks import seconds_awake_or_not
 from meteora.config import ANY_NODE_ID, MAX_KEY_BYTES, NodeConfig
+from meteora.errors import MeteoraError
 from meteora.features import OWN_RELEASE
-from meteora.node import Members, Node, NodeSettings, Removal
+from meteora.node import Node, NodeSettings, Removal
 from meteora.node.disk.recovery import replay
 from meteora.node.disk.snapshots import Snapshots
 from meteora.observability.logs import get_logger
@@ -56,13 +57,20 @@ from meteora.server.access.administration import Administration
 from meteora.server.access.passwords import Passwords
 from meteora.server.activity.audit import AuditLog
 from meteora.server.background_errors import monitor_background_errors
-from meteora.server.directory_notes import keep_level_noted, note_failure, note_removal
+from meteora.server.directory_notes import PromiseNotes, keep_level_noted, note_failure, note_removal
 from meteora.server.exposure import warn_of_open_ports
 from meteora.server.leases import LeaderLine, LeaseRequests
 from meteora.server.membership.cluster import Cluster, member_of
 from meteora.server.membership.finding import PeerSearch, asking_by
 from meteora.server.membership.founding import Newcomer
-from meteora.server.membership.joining import join_request, own_address, report_ready, statement, warn_of_vote
+from meteora.server.membership.joining import (
+    join_request,
+    own_address,
+    report_ready,
+    statement,
+    wait_for_own_record,
+    warn_of_vote,
+)
 from meteora.server.membership.shutdown import leave_or_transfer, transfer
 from meteora.server.process import file_handles
 from meteora.server.requests.errors import NOT_APPLIED_METADATA
@@ -103,6 +111,7 @@ from meteora.server.startup import (
     ensure_usable,
     needs_peers,
     removed_error,
+    set_damaged_aside,
 )
 from meteora.server.tls import NodeTls, open_tls
 from meteora.server.web.etcd_metrics import EtcdMetrics
@@ -193,18 +202,23 @@ class Server:
         config: NodeConfig,
         on_started: Callable[[], None] = lambda: None,
         on_ready: Callable[[], None] = lambda: None,
+        damage: MeteoraError | None = None,
     ) -> None:
         """`on_started` is called when the node serves, and earlier if its peers are slow to admit it.
 
         `on_ready` is called when the node serves; under `meteora etcd`, once it has also caught up with a leader.
+        With the `damage` that has ended its last run, the node sets its state aside and replaces its former self.
         """
         self._config = config
+        self._damage = damage
         self._is_id_given = config.node_id != ANY_NODE_ID
+        self._run_id = secrets.randbits(63) + 1
         self._on_started = on_started
         self._on_ready = on_ready
         self._parts = AsyncExitStack()
         self._health: HealthReporter
         self._directory: DataDirectory
+        self._promise_notes: PromiseNotes
         self.tls: NodeTls
         """Of its two ports, with what was counted there."""
         self.kv_server: RpcServer
@@ -234,30 +248,32 @@ class Server:
     async def _start(self) -> None:
         config = self._config
         ensure_may_found(config)
-        self._directory = DataDirectory.open(config.data_directory, config.node_id)
-        self._parts.callback(self._directory.close)
-        ensure_usable(config, self._directory)
+        self._open_directory()
         if config.audit_log is not None:
             self._audit_log = AuditLog(config.audit_log, config.node_id, lambda: self.node.users)
             self._parts.push_async_callback(self._audit_log.close)
         self.tls = await self._open_tls()
         self._dialler = Dialler(self.tls.outgoing, config.peer_routes)
         raft_server, kv_server = self._bind()
-        if needs_peers(config, self._directory):
+        if self._damage is not None or needs_peers(config, self._directory):
             self._parts.callback(asyncio.get_running_loop().call_later(ADMISSION_SECONDS, self._on_started).cancel)
+        if self._damage is not None:
+            await set_damaged_aside(config, self._directory, self._dialler, self._damage)
         reception = partial(self._reception, raft_server)
         self._has_just_joined = await ensure_member(config, self._directory, self._dialler, reception)
         self._config = replace(config, node_id=self._stored_identity.node_id)
         if self._audit_log is not None:
             self._audit_log.node_id = self._config.node_id
-        log, state_machine, snapshots = await self._open_disk()
-        await ensure_no_copy(config, self._stored_identity, Members.decode(state_machine.membership), self._dialler)
-        await self._start_node(log, state_machine, snapshots)
+        search = self._build_node(*await self._open_disk())
+        if not self._has_just_joined:
+            await ensure_no_copy(config, self._directory, self.node, search)
+        self._start_node(search)
         self._register(raft_server, kv_server)
         self._run_beside(self._health.run())
         await raft_server.start()
         self._parts.push_async_callback(raft_server.stop, STREAM_GRACE_SECONDS)
         await ensure_only_cluster(config, self._stored_identity, self.node, self._dialler)
+        await wait_for_own_record(self.node, member_of(join_request(self._config, self._identity.instance_id)))
         await kv_server.start()
         self._parts.push_async_callback(self._stop_answering, kv_server)
         if self._metrics_server is not None:
@@ -266,6 +282,15 @@ class Server:
         self._tell_where()
         self._run_beside(self._tell_ready())
         self._on_started()
+
+    def _open_directory(self) -> None:
+        path, is_damaged = self._config.data_directory, self._damage is not None
+        self._directory = (
+            DataDirectory.open_damaged(path) if is_damaged else DataDirectory.open(path, self._config.node_id)
+        )
+        self._parts.callback(self._directory.close)
+        if not is_damaged:
+            ensure_usable(self._config, self._directory)
 
     def _tell_where(self) -> None:
         config = self._config
@@ -310,13 +335,15 @@ class Server:
 
     # Node and services
 
-    async def _start_node(self, log: RaftLog, state_machine: StateMachine, snapshots: Snapshots) -> None:
+    def _build_node(self, log: RaftLog, state_machine: StateMachine, snapshots: Snapshots) -> PeerSearch:
+        """Make the node and its transport, which do nothing yet. Return the node's search for its peers."""
         config, identity = self._config, self._identity
+        self._promise_notes = PromiseNotes(self._directory)
         end_catch_up = partial(asyncio.to_thread, self._directory.end_catch_up)
         settings = NodeSettings(
             node_id=config.node_id,
             instance_id=identity.instance_id,
-            session_id=secrets.randbits(63) + 1,
+            session_id=identity.run_id,
             tick_seconds=config.timing.tick_seconds,
             election_ticks=config.timing.election_ticks,
             heartbeat_ticks=config.timing.heartbeat_ticks,
@@ -324,6 +351,7 @@ class Server:
             is_founder=self._stored_identity.founder,
             note_caught_up=end_catch_up if self._directory.is_catching_up else None,
             is_id_given=self._is_id_given,
+            known_promises=self._promise_notes.noted,
             lease_reads=config.lease_reads,
             release=OWN_RELEASE,
             clock=seconds_awake_or_not,
@@ -341,6 +369,11 @@ class Server:
         transport = self._transport = GrpcTransport(identity, self.node.inbox, self._dialler, address)
         self._parts.push_async_callback(transport.close)
         self._parts.push_async_callback(self.node.stop)
+        ask = asking_by(self._dialler)
+        return PeerSearch(self.node, identity.cluster_id, config.peers_to_ask, transport.disconnected, ask)
+
+    def _start_node(self, search: PeerSearch) -> None:
+        config, identity, transport = self._config, self._identity, self._transport
         self._gate = Gate(self.node)
         self._cluster = Cluster(
             self.node,
@@ -353,6 +386,8 @@ class Server:
         self.node.failed.add_done_callback(partial(note_failure, self._directory))
         self.node.start(transport)
         self._run_beside(keep_level_noted(self.node, self._directory))
+        self._parts.push_async_callback(self._promise_notes.note, self.node)
+        self._run_beside(self._promise_notes.keep_current(self.node))
         self._run_beside(monitor_background_errors(self.node.database_property))
         self._run_beside(
             confirm_membership(
@@ -364,9 +399,6 @@ class Server:
                 has_just_joined=self._has_just_joined,
                 disconnected=transport.disconnected,
             )
-        )
-        search = PeerSearch(
-            self.node, identity.cluster_id, config.peers_to_ask, transport.disconnected, asking_by(self._dialler)
         )
         self._run_beside(search.run())
         if config.learner:
@@ -387,6 +419,7 @@ class Server:
             identity.instance_id,
             self._config.raft_address,
             OWN_RELEASE,
+            self._run_id,
         )
 
     def _run_beside(self, work: Coroutine[Any, Any, None]) -> None:

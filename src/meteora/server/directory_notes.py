@@ -1,16 +1,23 @@
 """Notes of a running node in its data directory, for its next start.
 
 - The feature level of its cluster: an older release must not misread what is there.
-- A state that differs from that of the others, or a claim by another cluster: no node may start with it.
+- A state that differs from that of the others, an old copy, or a claim by another cluster: no node may start with it.
+- The promises of its peers.
 - The removal of the node from its cluster, with the members that can admit it again.
 """
 
 import asyncio
+from typing import Final
 
-from meteora.errors import ClaimedByOtherCluster, DataDirectoryError, StateDiverged
+from meteora.errors import ClaimedByOtherCluster, DataDirectoryError, DirectoryDamaged, StateDiverged
 from meteora.node import Node, Removal
 from meteora.observability.logs import get_logger
 from meteora.storage.data_directory import DataDirectory
+from meteora.storage.promises_file import read_promises, write_promises
+from meteora.transport.interface import Promises
+
+NOTE_PROMISES_SECONDS: Final = 1.0
+"""Seconds between two notes of the peers' promises, while those grow."""
 
 _log = get_logger("server")
 
@@ -27,13 +34,37 @@ async def keep_level_noted(node: Node, directory: DataDirectory) -> None:
         await node.feature_level.raised.wait()
 
 
+class PromiseNotes:
+    """The promises of a node's peers in its data directory, by their instance ids."""
+
+    def __init__(self, directory: DataDirectory) -> None:
+        self._path = directory.path
+        self.noted = {instance_id: Promises(*numbers) for instance_id, numbers in read_promises(self._path).items()}
+        self._writing: asyncio.Future[None] | None = None
+
+    async def keep_current(self, node: Node) -> None:
+        """Note the promises as they grow; ends only when cancelled."""
+        while True:
+            await asyncio.sleep(NOTE_PROMISES_SECONDS)
+            await self.note(node)
+
+    async def note(self, node: Node) -> None:
+        """Note what the node knows now, after a write whose caller was cancelled."""
+        if self._writing is not None:
+            await asyncio.wait([self._writing])
+        if (known := node.promises.by_instance()) != self.noted:
+            self.noted = known
+            self._writing = asyncio.ensure_future(asyncio.to_thread(write_promises, self._path, known))
+            await asyncio.wait([self._writing])
+
+
 def note_failure(directory: DataDirectory, failed: "asyncio.Future[None]") -> None:
     """Note a failure that a restart must not undo. Do it at once, however the process ends after that."""
     failure = None if failed.cancelled() else failed.exception()
     try:
         if isinstance(failure, StateDiverged):
             directory.mark_diverged(str(failure))
-        elif isinstance(failure, ClaimedByOtherCluster):
+        elif isinstance(failure, ClaimedByOtherCluster | DirectoryDamaged):
             directory.mark_claimed(str(failure))
     except DataDirectoryError as error:
         _log.error("the failure can't be noted: don't start this node again", cause=error)

@@ -3,6 +3,7 @@
 The steps, in the order of this file:
 
 1. `ensure_usable` refuses a data directory whose state must not take part, before anything else is touched.
+   With `--auto-replace` the next start runs `set_damaged_aside`, and the node then joins with an empty directory.
 2. `ensure_member`: a member goes on. Any other node joins the cluster that it is told of, or founds one.
    `ensure_no_copy` and `ensure_only_cluster` then stop a node that was copied or restored to several hosts.
 3. `confirm_membership`, once the node runs: the other members learn its address, and it learns that they know it.
@@ -19,14 +20,15 @@ from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 
-from meteora.addresses import is_wildcard, parse_address
 from meteora.config import ANY_NODE_ID, NodeConfig
-from meteora.errors import ConfigurationError, DataDirectoryError
+from meteora.errors import ConfigurationError, DataDirectoryError, DirectoryDamaged, JoinRefused, MeteoraError
 from meteora.features import SUPPORTED_LEVEL
-from meteora.node import Members, Node, Removal
+from meteora.node import Node, Removal
 from meteora.node.disk.recovery import create_cluster
 from meteora.observability.logs import get_logger
+from meteora.server.directory_notes import note_failure
 from meteora.server.membership.cluster import Cluster, member_of
+from meteora.server.membership.finding import PeerSearch
 from meteora.server.membership.founding import Former, Newcomer, meet, members_at
 from meteora.server.membership.joining import (
     announce,
@@ -44,6 +46,9 @@ from meteora.transport.dialler import Dialler
 
 Reception = Callable[[Newcomer], AbstractAsyncContextManager[None]]
 """Answers other nodes on the Raft port, for as long as the block lasts."""
+
+MAX_DAMAGED_STATES = 3
+"""Damaged states in one data directory. More would fill a disk that keeps damaging them."""
 
 _log = get_logger("server")
 
@@ -81,7 +86,7 @@ def ensure_usable(config: NodeConfig, directory: DataDirectory) -> None:
             f"recover --force-new-cluster -d {path}"
         )
     if failure := identity.diverged or identity.claimed:
-        raise DataDirectoryError(f"data directory {path}: {failure}")
+        raise DirectoryDamaged(f"data directory {path}: {failure}")
     if identity.removed and not config.peers_to_ask:
         raise removed_error(config, identity)
 
@@ -94,6 +99,29 @@ def removed_error(config: NodeConfig, identity: Identity) -> DataDirectoryError:
         f"with -p and the Raft address of a member{known}: its old state is then set aside, nothing is deleted; to "
         f"start a new cluster, choose another data directory than {config.data_directory}"
     )
+
+
+async def set_damaged_aside(
+    config: NodeConfig, directory: DataDirectory, dialler: Dialler, damage: MeteoraError
+) -> None:
+    """Wait until the cluster can do without this directory's member, and set its state aside.
+
+    Until then the state stays in place: if more members are lost, it may be the best that is left. Raises
+    `DataDirectoryError`, with the `damage` that has stopped the node, if the cluster refuses.
+    """
+    refusal = f"{str(damage).removesuffix('.')}. --auto-replace has changed nothing"
+    if len(earlier := directory.damaged_states) >= MAX_DAMAGED_STATES:
+        names = ", ".join(each.name for each in earlier)
+        raise DataDirectoryError(f"{refusal}, because the data is damaged again: check the disk, and remove {names}")
+    _log.error("the data is damaged: asking to replace this member", cause=damage)
+    request = join_request(config, 0)
+    request.replaces = request.is_trial = True
+    request.former_instance_id = directory.identity.instance_id if directory.identity else 0
+    try:
+        await join(dialler, config.peers_to_ask, request)
+    except JoinRefused as error:
+        raise DataDirectoryError(f"{refusal}, because {error}") from None
+    _log.warning("damaged state set aside", moved_to=directory.set_damaged_aside(datetime.now(UTC)))
 
 
 # 2. Go on, join, or found
@@ -128,6 +156,10 @@ async def ensure_member(config: NodeConfig, directory: DataDirectory, dialler: D
         return False
     _make_log(config, directory, identity.node_id)
     request = join_request(config, identity.instance_id, needs_announcement=_needs_announcement(config, directory))
+    # The directory of a member that was removed never removes that member's successor.
+    former = directory.former
+    request.replaces = config.auto_replace and not (former and former.removed)
+    request.former_instance_id = former.instance_id if former and request.replaces else 0
     reply = await join(dialler, members, request)
     directory.begin_catch_up()
     directory.set_cluster(reply.cluster_id, node_id=reply.node_id)
@@ -136,8 +168,8 @@ async def ensure_member(config: NodeConfig, directory: DataDirectory, dialler: D
 
 def _needs_announcement(config: NodeConfig, directory: DataDirectory) -> bool:
     """Return whether the node must have been added. A service manager restarts one that was removed on purpose."""
-    state = config.initial_cluster_state
-    return state == "existing" or (state == "new" and directory.former is not None)
+    state, former = config.initial_cluster_state, directory.former
+    return state == "existing" if former is None else state is not None and former.removed
 
 
 def _set_aside_removed(directory: DataDirectory) -> None:
@@ -158,7 +190,7 @@ def _create_identity(config: NodeConfig, directory: DataDirectory) -> Identity:
 def _go_on(config: NodeConfig, directory: DataDirectory, identity: Identity) -> None:
     if not has_log(directory.raft_path):
         # Without its log, this node could vote twice, and deny what it has acknowledged.
-        raise DataDirectoryError(
+        raise DirectoryDamaged(
             f"data directory {config.data_directory} is of a member, but its log, raft/, is gone, and "
             "with it what the node has promised: let it join anew: meteora leave -i "
             f"{identity.node_id} at another member, then start it with -p and an empty directory"
@@ -176,6 +208,13 @@ async def _members_to_join(
 ) -> Sequence[str]:
     """Return Raft addresses of members; none if this node is to found a cluster."""
     former = directory.former
+    if former is not None and not former.removed:
+        if not config.peers_to_ask:
+            raise DataDirectoryError(
+                f"data directory {config.data_directory} has set a damaged state aside, and its node has yet to join "
+                "anew: start it with -p and the Raft address of a member"
+            )
+        return config.peers_to_ask
     if not config.peers_to_ask and former is not None:
         raise removed_error(config, former)
     if config.initial_cluster_state and config.initial_cluster and config.raft_address not in config.initial_cluster:
@@ -234,23 +273,26 @@ def _opened_log(directory: DataDirectory) -> Iterator[RaftLog]:
         disk.close()
 
 
-async def ensure_no_copy(config: NodeConfig, identity: Identity, members: Members, dialler: Dialler) -> None:
-    """Raise `DataDirectoryError` if the member of this directory runs at its recorded address, which is another one.
+async def ensure_no_copy(config: NodeConfig, directory: DataDirectory, node: Node, search: PeerSearch) -> None:
+    """Raise `DataDirectoryError` if this directory's member runs elsewhere, or a peer knows of a newer directory.
 
-    Without `-i`, a copy would take the member's id, as if that had moved. The Raft port must not be open yet: the two
-    addresses may lead to one host.
+    The node must not have started, and the Raft port must not be open yet: an answer at its own address then comes
+    from another process. A copy of a cluster's only member is a cluster of its own, unless it is meant to join.
     """
-    known = members.by_id.get(identity.node_id)
-    if config.node_id != ANY_NODE_ID or known is None or known.raft_address == config.raft_address:
-        return
-    if is_wildcard(parse_address(known.raft_address).host):
-        return
-    replies = await members_at(dialler, [known.raft_address])
-    if any(reply.instance_id == identity.instance_id for reply in replies.values()):
+    is_alone = node.members.by_id.keys() == {node.node_id}
+    places = await search.look() if config.peers_to_ask or not is_alone else []
+    # With etcd's flags, `ensure_only_cluster` has the better advice.
+    is_meant_to_join = config.node_id == ANY_NODE_ID and config.initial_cluster_state is None
+    if places and (is_meant_to_join or not is_alone):
         raise DataDirectoryError(
-            f"data directory {config.data_directory} is a copy of that of node {identity.node_id}, which runs at "
-            f"{known.raft_address}: start this node with an empty directory"
+            f"data directory {directory.path} is a copy of that of node {node.node_id}, which runs at {places[0]}. To "
+            f"open the copy by itself, first run: meteora recover --force-new-cluster -d {directory.path}. To add a "
+            "member, start it with an empty directory. To move this member, stop it before you copy its directory"
         )
+    if node.failed.done():
+        note_failure(directory, node.failed)
+        ensure_usable(config, directory)
+        node.failed.result()
 
 
 async def ensure_only_cluster(config: NodeConfig, identity: Identity, node: Node, dialler: Dialler) -> None:
@@ -296,6 +338,7 @@ async def confirm_membership(
     and so stops.
     """
     request = join_request(config, instance_id, needs_announcement=config.initial_cluster_state is not None)
+    request.run_id = node.settings.session_id
     is_unknown = config.peers_to_ask and not node.members.by_id
     if is_unknown and not await ask_until_heard(dialler, node, config.peers_to_ask, request):
         node.removal.note(Removal.WHILE_RUNNING if has_just_joined else Removal.WHILE_DOWN)

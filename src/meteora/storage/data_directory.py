@@ -3,10 +3,12 @@
     LOCK                        held while a process uses the directory; says which
     identity                    whose state this is, as JSON with a checksum
     catching-up                 an empty file: the node has joined, and has never caught up with its cluster
+    promises                    what the peers have promised (see `meteora.storage.promises_file`)
     raft/, kv/                  the log and the state; kv-INDEX/ in place of kv/ once a snapshot was installed
     snapshot-in/, snapshot-out/ a snapshot that is received, and one that was made (see `meteora.state.installation`)
     unfinished-restore/         a directory like this one, as a backup is restored (see `meteora.offline.restore`)
     removed-YYYYmmdd-HHMMSS/    identity, log and state of a node that was removed and joined anew
+    damaged-YYYYmmdd-HHMMSS/    the same, of a node that has replaced its former self
 
 Every change is one atomic rename, fsynced, and a crash between two of them leaves a directory that opens:
 
@@ -24,13 +26,13 @@ import shlex
 import threading
 import zlib
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, replace
 from datetime import datetime
 from pathlib import Path
 from typing import Any, Final
 
-from meteora.errors import DataDirectoryError
+from meteora.errors import DataDirectoryError, DirectoryDamaged
 from meteora.features import ensure_supported
 from meteora.raft.errors import ensure
 from meteora.storage.disk_errors import is_full
@@ -51,7 +53,10 @@ _HIDDEN_ETCD: Final = ".member"
 _CATCHING_UP: Final = "catching-up"
 """A file of its own, because earlier releases reject an unknown field of the identity, and a full disk can delete."""
 
-_ASIDE: Final = "removed-"
+PROMISES: Final = "promises"
+
+_REMOVED: Final = "removed-"
+_DAMAGED: Final = "damaged-"
 
 UNFINISHED_RESTORE: Final = "unfinished-restore"
 """While it is there, and no identity, no node may start."""
@@ -60,7 +65,8 @@ _FROM_OTHERS: Final = re.compile(r"\..*|lost\+found")
 """Names that count as nothing in a directory: hidden files, and those of file systems."""
 
 _MAY_BE_THERE: Final = re.compile(
-    r"\..*|lost\+found|LOCK|identity.*|catching-up.*|raft|kv(-[0-9]+)?|snapshot-(in|out)|removed-.*|auto-tls"
+    r"\..*|lost\+found|LOCK|identity.*|catching-up.*|promises|raft|kv(-[0-9]+)?|snapshot-(in|out)|(removed|damaged)-.*"
+    r"|auto-tls"
 )
 """Names that a directory may have before a node takes it: hidden files, those of file systems, and Meteora's own."""
 
@@ -88,9 +94,14 @@ class Identity:
     founder: bool = False
     """The node founded its cluster from an empty directory. Since feature level 3."""
     claimed: str = ""
-    """The error of a founder that another cluster called as its member: it must not start. Since feature level 3."""
+    """The error with which a peer's call has shown that the member is another directory: this one is an old copy, or
+    has founded a second cluster. It must not start. Since feature level 3."""
     committed_revision: int = 0
     """While `recovering`: the last revision that was known to be committed before. Since feature level 3."""
+
+
+_UNKNOWN: Final = Identity(node_id=0, instance_id=0)
+"""Stands for an identity that is damaged or gone."""
 
 
 class DataDirectory:
@@ -122,6 +133,16 @@ class DataDirectory:
             raise
         return cls(path, lock, identity)
 
+    @classmethod
+    def open_damaged(cls, path: Path) -> "DataDirectory":
+        """Lock a directory that was found damaged, to set its state aside. A lost identity has the ids 0."""
+        lock = _lock(path)
+        try:
+            return cls(path, lock, _identity_or_unknown(path))
+        except BaseException:
+            os.close(lock)
+            raise
+
     @property
     def identity(self) -> Identity | None:
         """Whose state this is; None in a new directory."""
@@ -134,9 +155,23 @@ class DataDirectory:
 
     @property
     def former(self) -> Identity | None:
-        """Whose state was set aside last; None if none was. Raises `DataDirectoryError` if that can't be told."""
-        asides = sorted(path for path in self._path.glob(f"{_ASIDE}*") if (path / "identity").exists())
-        return read_identity(asides[-1]) if asides else None
+        """Whose state was set aside last; None if none was. Raises `DataDirectoryError` if that can't be told.
+
+        It is `removed` unless it was set aside as damaged.
+        """
+        asides = [*self._asides(_REMOVED), *self._asides(_DAMAGED)]
+        last = max(asides, key=lambda path: (path.name.partition("-")[2], path.name), default=None)
+        if last is None:
+            return None
+        return read_identity(last) if last.name.startswith(_REMOVED) else _identity_or_unknown(last)
+
+    @property
+    def damaged_states(self) -> list[Path]:
+        """The directories of the states that were set aside as damaged."""
+        return self._asides(_DAMAGED)
+
+    def _asides(self, prefix: str, *, are_finished: bool = True) -> list[Path]:
+        return sorted(path for path in self._path.glob(f"{prefix}*") if (path / "identity").exists() == are_finished)
 
     @property
     def raft_path(self) -> Path:
@@ -189,7 +224,7 @@ class DataDirectory:
         return self._update(diverged=how)
 
     def mark_claimed(self, error: str) -> Identity:
-        """Note, durably, that another cluster has called this founder as its member."""
+        """Note, durably, that a peer knows another directory as this member."""
         return self._update(claimed=error)
 
     def note_level(self, level: int) -> Identity:
@@ -226,8 +261,17 @@ class DataDirectory:
         The databases must be closed. Afterwards the directory is as new. Raises `DataDirectoryError`.
         """
         ensure(self._known_identity().removed, f"{self._path} is not of a removed node")
+        return self._set_aside(_REMOVED, now)
+
+    def set_damaged_aside(self, now: datetime) -> Path:
+        """Move a damaged state as `set_aside` does."""
+        return self._set_aside(_DAMAGED, now)
+
+    def _set_aside(self, prefix: str, now: datetime) -> Path:
         try:
-            aside = self._unfinished_aside() or self._new_aside(now)
+            if not (self._path / "identity").exists():
+                replace_file(self._path / "identity", b"")  # Its move marks the end.
+            aside = next(iter(self._asides(prefix, are_finished=False)), None) or self._new_aside(prefix, now)
             states = sorted(self._path.glob("kv*"))
             for source in (self._path / "raft", *states, self._path / "identity"):
                 if source.exists():
@@ -258,12 +302,8 @@ class DataDirectory:
         self._identity = identity
         return identity
 
-    def _unfinished_aside(self) -> Path | None:
-        asides = (path for path in sorted(self._path.glob(f"{_ASIDE}*")) if not (path / "identity").exists())
-        return next(asides, None)
-
-    def _new_aside(self, now: datetime) -> Path:
-        name = f"{_ASIDE}{now:%Y%m%d-%H%M%S}"
+    def _new_aside(self, prefix: str, now: datetime) -> Path:
+        name = f"{prefix}{now:%Y%m%d-%H%M%S}"
         names = itertools.chain((name,), (f"{name}-{number}" for number in itertools.count(1)))
         aside = next(self._path / each for each in names if not (self._path / each).exists())
         make_directory(aside)
@@ -380,10 +420,16 @@ def read_identity(path: Path) -> Identity | None:
     try:
         return _decode(path, content)
     except (ValueError, TypeError, KeyError, AttributeError) as error:
-        raise DataDirectoryError(
+        raise DirectoryDamaged(
             f"data directory {path}: the file identity is damaged ({error!r}): restore it from a copy, or remove this "
             "node from the cluster and let it join anew with an empty directory"
         ) from error
+
+
+def _identity_or_unknown(path: Path) -> Identity:
+    with suppress(DirectoryDamaged):
+        return read_identity(path) or _UNKNOWN
+    return _UNKNOWN
 
 
 def _refuse_strangers(path: Path) -> None:
@@ -439,7 +485,7 @@ def _refuse_foreign(path: Path, identity: Identity | None, node_id: int) -> None
     if identity is None:
         databases = [name for name in ("raft", "kv") if (path / name).exists()]
         if databases:
-            raise DataDirectoryError(
+            raise DirectoryDamaged(
                 f"data directory {path} has {' and '.join(databases)} but no identity, so it is not Meteora's, or not "
                 "whole: restore identity from a copy, or choose another directory with -d"
             )
@@ -459,13 +505,13 @@ def _encode(identity: Identity, version: int) -> bytes:
         del fields["founder"], fields["claimed"]
     if not identity.committed_revision:
         del fields["committed_revision"]
-    return json.dumps({**fields, "checksum": _checksum(fields)}, indent=2).encode() + b"\n"
+    return json.dumps({**fields, "checksum": checksum_of(fields)}, indent=2).encode() + b"\n"
 
 
 def _decode(path: Path, content: bytes) -> Identity:
     """The identity in a file. Raises `ValueError` and its like if there is none."""
     fields: dict[str, Any] = json.loads(content)
-    if fields.pop("checksum") != _checksum(fields):
+    if fields.pop("checksum") != checksum_of(fields):
         raise ValueError("its checksum does not match")
     version = fields.pop("format_version")
     if version > FORMAT_VERSION:
@@ -477,7 +523,8 @@ def _decode(path: Path, content: bytes) -> Identity:
     return Identity(**{**fields, "peers": tuple(fields.get("peers", ()))})
 
 
-def _checksum(fields: dict[str, Any]) -> str:
+def checksum_of(fields: dict[str, Any]) -> str:
+    """Return the checksum of the other fields of a JSON file."""
     return f"{zlib.crc32(json.dumps(fields, sort_keys=True).encode()):08x}"
 
 

@@ -18,6 +18,7 @@ from typing import Any, TypeVar
 from meteora.errors import (
     ClaimedByOtherCluster,
     DataDirectoryError,
+    DirectoryDamaged,
     JoinRefused,
     NotApplied,
     OutcomeUnknown,
@@ -46,7 +47,7 @@ from meteora.testing.conditions import Conditions
 from meteora.testing.disk import Disk
 from meteora.testing.invariants import Invariants
 from meteora.testing.loop import Process, SimulatedLoop
-from meteora.testing.network import ConnectionRefused, Network
+from meteora.testing.network import ConnectionRefused, Network, SimulatedTransport
 from meteora.testing.node_process import ELECTION_TICKS, HEARTBEAT_TICKS, JOIN_ATTEMPT_SECONDS, NodeProcess
 from meteora.testing.replay import Replay
 from meteora.transport.dialler import Dialler
@@ -68,18 +69,27 @@ class Directory:
         self.cluster_id = 0
         """0 until it has founded or joined a cluster."""
         self.is_removed = False
+        self.is_copy = False
+        self.former_instance_id: int | None = None
+        """The instance that its node asks to replace; 0: the one at its address. None: it has no `--auto-replace`."""
+        self.successor: Directory | None = None
+        """The directory that has asked to replace this one. The machine goes on with it once this one is removed."""
 
 
 class Machine:
     """One node's machine: a directory, and mostly a process that runs on it."""
 
-    def __init__(self, cluster: "Cluster", node_id: int) -> None:
+    def __init__(self, cluster: "Cluster", node_id: int, neighbour: "Machine | None" = None) -> None:
+        """With a `neighbour`, this stands for other ports on that machine."""
         self.node_id = node_id
-        self.raft_address = f"n{node_id}:7001"
-        self.kv_address = f"n{node_id}:5001"
+        self.neighbour = neighbour
+        self.raft_address = f"n{node_id}:{7002 if neighbour else 7001}"
+        self.kv_address = f"n{node_id}:{5002 if neighbour else 5001}"
         self._cluster = cluster
         self.moves = 0
         self.directory = self._new_directory()
+        self.disks = [self.disk]
+        """All disks that it has had: their acknowledgements may still be on their way."""
         self.process: Process | None = None
         self._is_told_to_stop = False
         self.node: Node | None = None
@@ -151,9 +161,10 @@ class Machine:
         """Of the core."""
         return self._core.configuration
 
-    def disks(self) -> dict[int, Disk]:
-        """Those of all machines."""
-        return {node_id: machine.disk for node_id, machine in self._cluster.machines.items()}
+    def holders(self, index: int, term: int) -> list[int]:
+        """Return the ids of the machines that have made an entry durable."""
+        machines = self._cluster.machines.values()
+        return [each.node_id for each in machines if any(disk.holds(index, term) for disk in each.disks)]
 
     def _look(self) -> None:
         """After every step. Most change nothing that an invariant is about."""
@@ -194,10 +205,26 @@ class Machine:
         """Whether its process was told to stop, and has not ended."""
         return self.is_up and self._is_told_to_stop
 
+    @property
+    def is_recorded(self) -> bool:
+        """Whether its node runs, and has its directory and its address in its record of the members."""
+        known = None if self.node is None else self.node.members.by_id.get(self.node_id)
+        own = self.directory.instance_id, self.raft_address
+        return known is not None and (known.instance_id, known.raft_address) == own
+
+    def connected_peers(self) -> set[int]:
+        """Return the peers that take its node's messages."""
+        transport = self._cluster.network.endpoints.get(self.raft_address)
+        if self.node is None or not isinstance(transport, SimulatedTransport):
+            return set()
+        return self.node.peer_addresses.keys() - set(transport.disconnected())
+
     def start(self, *, joins: bool = True) -> None:
         """Switch on: a new process. If it is no member yet, it joins the others, or founds a cluster."""
         cluster = self._cluster
         assert self.process is None
+        if self.directory.is_removed and self.directory.successor is not None:
+            self.use(self.directory.successor)
         if self.directory.is_removed:
             # As `meteora start -p` after a removal: the old state is set aside.
             self.replace_disk()
@@ -238,16 +265,26 @@ class Machine:
     def lose(self) -> None:
         """Its disk is lost for good. If it is ever started again, it has an empty one."""
         self.kill()
-        self.directory.is_removed = True
+        self.directory.is_removed, self.directory.successor = True, None
 
-    def replace_disk(self) -> None:
-        """Give a machine that is down an empty disk."""
-        self.directory = self._new_directory()
+    def replace_disk(self, former_instance_id: int | None = None) -> None:
+        """Give a machine that is down an empty disk. The argument is as in `Directory`."""
+        self.use(self._new_directory())
+        self.directory.former_instance_id = former_instance_id
 
-    def take_disk_of(self, other: "Machine") -> None:
-        """Give a machine that is down the disk of another one, which must not start again."""
-        self.directory = other.directory
+    def use(self, directory: Directory, successor: Directory | None = None) -> None:
+        """Give a machine that is down a directory that no other machine uses."""
+        self.directory = directory
+        directory.successor = successor or directory.successor
         self.disk.power_lost = self.kill
+        self.disks.append(self.disk)
+
+    def copy_directory(self) -> Directory:
+        """Return a copy of its directory at this instant."""
+        copy = self._new_directory()
+        copy.disk.copy_from(self.disk)
+        copy.instance_id, copy.cluster_id, copy.is_copy = self.directory.instance_id, self.directory.cluster_id, True
+        return copy
 
     def _gone(self) -> None:
         assert self.process is not None
@@ -280,6 +317,8 @@ class Machine:
         # A node that was refused is started anew with an empty directory, if at all.
         self.directory.is_removed |= isinstance(error, JoinRefused)
         self._gone()
+        if self.directory.is_removed and self.directory.successor is not None:
+            self.start()
 
     def show(self, node: Node) -> "asyncio.Future[None]":
         """Have a node checked and used from now on. Return the future that is done once the node is told to stop."""
@@ -568,16 +607,18 @@ class Cluster:
         return repr(error).replace(f"{self.files}/", "")
 
     def node_failed(self, machine: Machine, error: BaseException) -> None:
-        """A node could not go on. Only its disk, or the call of another cluster, may be the reason."""
+        """A node could not go on. Only its disk, an old copy, or the call of another cluster may be the reason."""
         self.trace(f"{machine.name} has failed: {self.error_text(error)}")
         if isinstance(error, StorageError):
             self.faults["node stopped by its disk"] += 1
+        elif isinstance(error, DirectoryDamaged):
+            if not machine.directory.is_copy:
+                self.invariants.fail("a whole directory keeps its promises", f"{machine.name}: {error}")
         elif not isinstance(error, ClaimedByOtherCluster):
             raise error
 
-    def sent(self, message: Message) -> None:
+    def sent(self, machine: Machine, message: Message) -> None:
         """Check a message that a node sends."""
-        machine = self.machines[message.sender]
         if self._write_trace is not None:
             self.trace(f"{machine.name} sends {message_text(message)}")
         self.invariants.sent(machine, message)

@@ -95,7 +95,8 @@ def _recover(old: Cluster, new: Cluster, first: Machine) -> bool:
     survivor = old.machines[first.node_id]
     if survivor.directory.is_removed:
         return False
-    first.take_disk_of(survivor)
+    first.use(survivor.directory)
+    first.directory.successor = None
     new.keyspace = old.keyspace
     while True:
         before = read_identity(first.disk.root)

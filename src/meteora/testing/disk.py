@@ -19,6 +19,7 @@ The models in `meteora.testing.databases` read and write it.
 """
 
 import asyncio
+import shutil
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
@@ -130,6 +131,16 @@ class Disk:
         self._counts_snapshots_only = False
         self._files_at_loss: dict[Path, bytes | None] | None = None
         """Of the files below `root`, None for a directory, when the power was lost; None while it is on."""
+
+    def copy_from(self, other: "Disk") -> None:
+        """Fill this empty disk with the files of another one, as a process reads them at this instant."""
+        shutil.copytree(other.root, self.root, dirs_exist_ok=True)
+        self.log_files.copy_from(other.log_files)
+        self.log_state, self.entries = read_log(self.log_files)
+        self.watermark = other.watermark
+        self.states = {
+            name: StateFiles(dict(files.pairs), [], files.dead_bytes) for name, files in other.states.items()
+        }
 
     # Power
 

@@ -25,7 +25,7 @@ And at the end of a run, when all members have applied all of the log: the same 
 """
 
 from bisect import bisect_left
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Sequence
 from itertools import pairwise
 from typing import NoReturn, Protocol
 
@@ -71,8 +71,8 @@ class Member(Protocol):
     def configuration(self) -> Configuration:
         """Its core's."""
 
-    def disks(self) -> Mapping[int, Disk]:
-        """Those of all nodes, by node id."""
+    def holders(self, index: int, term: int) -> list[int]:
+        """Return the ids of the nodes that have made an entry durable."""
 
 
 class Replica(Protocol):
@@ -252,7 +252,7 @@ class Invariants:
     def _ensure_durable(self, member: Member, index: int, term: int) -> None:
         """Of an entry that nobody knew to be committed before, a majority must have a copy on disk."""
         if member.is_leader:
-            holders = [node_id for node_id, disk in member.disks().items() if disk.holds(index, term)]
+            holders = member.holders(index, term)
             self._ensure(
                 self._is_majority(member, holders),
                 "committed means durable on a majority",

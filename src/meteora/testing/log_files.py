@@ -43,6 +43,12 @@ class BlockFile(SegmentFile):
         self._dirty: set[int] = set()
         """Offsets of the blocks that the next sync writes."""
 
+    def copy(self, hooks: Hooks) -> "BlockFile":
+        """Return a durable copy."""
+        copy = BlockFile(self.size_bytes, hooks)
+        copy.content[:] = copy._durable[:] = self.content
+        return copy
+
     def read(self, offset: int, size_bytes: int) -> bytes:
         """As `SegmentFile`."""
         return bytes(self.content[offset : offset + size_bytes])
@@ -90,6 +96,12 @@ class BlockFolder(SegmentFolder):
         """The files at the last fsync of the directory."""
         self._changes: list[tuple[BlockFile, Path | None]] = []
         """The files that were renamed since then, with their new names; None for a removal."""
+
+    def copy_from(self, other: "BlockFolder") -> None:
+        """Fill this empty folder with durable copies of another one's files."""
+        for path, file in other.files.items():
+            self.files[self.path / path.name] = file.copy(self._hooks)
+        self._durable = dict(self.files)
 
     def numbers(self) -> list[int]:
         """As `SegmentFolder`."""

@@ -21,6 +21,7 @@ from meteora.transport.interface import (
     Identity,
     Inbox,
     OutgoingSnapshot,
+    Promises,
     Refusal,
     SnapshotNotSent,
     Transport,
@@ -158,6 +159,11 @@ class SimulatedTransport(Transport):
         for stream in self._streams.values():
             stream.report(usage)
 
+    def report_promises(self, promises: Promises) -> None:
+        """Likewise."""
+        for stream in self._streams.values():
+            stream.report(promises)
+
     def set_peers(self, addresses: Mapping[int, str]) -> None:
         """Open, close and re-point streams."""
         for peer, stream in list(self._streams.items()):
@@ -192,8 +198,8 @@ class SimulatedTransport(Transport):
         self.set_peers({})
 
 
-Packet = list[Message] | bytes | DiskUsage
-"""Messages, or a report of a state, or of room."""
+Packet = list[Message] | bytes | DiskUsage | Promises
+"""Messages, or a report of a state, of disk space, or of promises."""
 
 
 class _Stream:
@@ -223,7 +229,7 @@ class _Stream:
         else:
             self._queue += packet
 
-    def report(self, report: bytes | DiskUsage) -> None:
+    def report(self, report: bytes | DiskUsage | Promises) -> None:
         if self.is_open:
             self._transmit(report)
 
@@ -261,8 +267,8 @@ class _Stream:
         if refusal is None:
             self._endpoint = endpoint
             sender = self._owner.identity
-            endpoint.inbox.introduced(sender.node_id, sender.instance_id, sender.raft_address, sender.release)
-            self._answer(self._welcome, attempt)
+            known = endpoint.inbox.introduced(sender.node_id, sender.instance_id, sender.raft_address, sender.release)
+            self._answer(self._welcome, attempt, endpoint.identity.run_id, known)
         else:
             self._answer(self._refused, attempt, refusal)
 
@@ -273,7 +279,7 @@ class _Stream:
             return Refusal.FOREIGN_CLUSTER
         if endpoint.identity.node_id != self._peer:
             return Refusal.WRONG_RECEIVER
-        return endpoint.inbox.admits(sender.node_id, sender.instance_id, sender.release.level)
+        return endpoint.inbox.admits(sender.node_id, sender.instance_id, sender.release.level, sender.run_id)
 
     def _answer(self, callback: Callable[..., None], *arguments: object) -> None:
         """Tell the sender, if that gets through."""
@@ -281,8 +287,9 @@ class _Stream:
         if network.passes(self.address, self._owner.identity.raft_address):
             network.loop.call_in(self._owner.process, network.delay_seconds(), callback, *arguments)
 
-    def _welcome(self, attempt: int) -> None:
-        if attempt == self._attempt and not self._is_pausing:
+    def _welcome(self, attempt: int, run_id: int, promises: Promises) -> None:
+        is_awaited = attempt == self._attempt and not (self._is_pausing or self._is_closed)
+        if is_awaited and self._owner.inbox.welcomed(self._peer, run_id, promises):
             self.is_open = True
             self._told_refusal = None
             self._pause_seconds = FIRST_PAUSE_SECONDS
@@ -374,6 +381,8 @@ class _Stream:
             endpoint.inbox.reported(sender, packet)
         elif isinstance(packet, DiskUsage):
             endpoint.inbox.disk_usage_reported(sender, packet)
+        elif isinstance(packet, Promises):
+            endpoint.inbox.promises_reported(sender, self._owner.identity.instance_id, packet)
         else:
             self._network.on_delivery(packet)
             endpoint.inbox.receive(sender, packet)

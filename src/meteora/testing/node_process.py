@@ -11,16 +11,16 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from meteora.config import NodeConfig
-from meteora.errors import ChangeRefused, Corruption, JoinRefused, RequestError, StorageError
+from meteora.errors import ChangeRefused, Corruption, DataDirectoryError, JoinRefused, RequestError, StorageError
 from meteora.node import Member, Node, NodeSettings, Removal
 from meteora.node.disk.recovery import create_cluster, replay
 from meteora.node.disk.snapshots import Snapshots
 from meteora.pb import common_pb2, peer_pb2
 from meteora.retention import DEFAULT_HISTORY, parse_retention
-from meteora.server.directory_notes import note_failure
+from meteora.server.directory_notes import PromiseNotes, note_failure
 from meteora.server.membership.finding import ANSWER_SECONDS, PeerSearch
 from meteora.server.membership.joining import ASK_AGAIN_SECONDS, keep_address_recorded
-from meteora.server.startup import ensure_usable
+from meteora.server.startup import ensure_no_copy, ensure_usable
 from meteora.state.installation import INCOMING, remove_leftovers
 from meteora.state.machine import StateMachine
 from meteora.storage.data_directory import DataDirectory, read_identity
@@ -30,7 +30,7 @@ from meteora.storage.raft_log import RaftLog
 from meteora.storage.segments import read_last_state
 from meteora.testing.checked_disk import CheckedLogWriter, CheckedStateMachine
 from meteora.testing.databases import SimulatedReceiver, open_simulated_log
-from meteora.testing.disk import FIRST_STATE, SimulatedThread
+from meteora.testing.disk import FIRST_STATE, PowerLost, SimulatedThread
 from meteora.testing.loop import Process
 from meteora.testing.network import ConnectionRefused, SimulatedTransport
 from meteora.transport.interface import Identity
@@ -62,6 +62,8 @@ class NodeProcess:
         self._process = process
         # A killed process would keep a real lock.
         self._stored = DataDirectory(machine.disk.root, lock=-1, identity=read_identity(machine.disk.root))
+        self._promise_notes = PromiseNotes(self._stored)
+        self._run_id = cluster.random.getrandbits(63) + 1
 
     def begin(self, joins: bool, ended: "Callable[[asyncio.Task[None]], None]") -> None:
         """Start; `ended` is called at the end, unless the process is killed before."""
@@ -70,27 +72,41 @@ class NodeProcess:
 
     async def _run(self, joins: bool) -> None:
         machine, network = self._machine, self._cluster.network
+        was_member = machine.directory.cluster_id != 0
         await self._know_cluster(joins)
         log, state_machine = await machine.disk.guarded(self._open_disk)
         node = self._new_node(log, state_machine)
         transport = SimulatedTransport(network, self._process, self._identity(), node.inbox, machine.chunk_bytes)
-        transport.on_send = self._cluster.sent
+        transport.on_send = partial(self._cluster.sent, machine)
+        places = () if machine.is_told_nothing else self._cluster.addresses()
+        search = PeerSearch(node, machine.directory.cluster_id, places, transport.disconnected, self._ask_who)
+        if was_member:
+            await self._ensure_no_copy(node, search)
         stop = machine.show(node)
         node.start(transport)
         network.endpoints[machine.raft_address] = transport
         ends: tuple[asyncio.Future[Any], ...] = (node.failed, node.removed, stop)
-        beside = asyncio.ensure_future(self._keep_found(node, transport))
+        beside = asyncio.ensure_future(self._run_beside(node, search))
         beside.add_done_callback(_raise_error)
         await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
         beside.cancel()
         await self._step_back(node)
         await self._close(node, transport, log, state_machine)
 
-    async def _keep_found(self, node: Node, transport: SimulatedTransport) -> None:
-        """Find the others, and be found, wherever they are."""
-        places = () if self._machine.is_told_nothing else self._cluster.addresses()
-        search = PeerSearch(node, self._machine.directory.cluster_id, places, transport.disconnected, self._ask_who)
-        await asyncio.gather(search.run(), self._confirm_membership(node))
+    async def _ensure_no_copy(self, node: Node, search: PeerSearch) -> None:
+        machine = self._machine
+        try:
+            await ensure_no_copy(NodeConfig(data_directory=self._stored.path), self._stored, node, search)
+        except PowerLost:
+            await machine.disk.guarded(machine.disk.step)
+        except DataDirectoryError as error:
+            if not machine.directory.is_copy:
+                self._cluster.invariants.fail("a whole directory keeps its promises", f"{machine.name}: {error}")
+            raise
+
+    async def _run_beside(self, node: Node, search: PeerSearch) -> None:
+        """Find the others, and be found, wherever they are. Note their promises."""
+        await asyncio.gather(search.run(), self._confirm_membership(node), self._promise_notes.keep_current(node))
 
     async def _confirm_membership(self, node: Node) -> None:
         """As `meteora.server.startup`."""
@@ -112,6 +128,9 @@ class NodeProcess:
         async def meet(machine: "Machine") -> peer_pb2.MeetReply:
             return machine.meet(request)
 
+        neighbour = self._machine.neighbour
+        if neighbour is not None and neighbour.raft_address == address:
+            return neighbour.meet(request)
         with suppress(ConnectionRefused, TimeoutError, RequestError):
             return await self._cluster.call(self._process, self._machine.raft_address, address, meet, ANSWER_SECONDS)
         return None
@@ -167,7 +186,13 @@ class NodeProcess:
         machine, cluster, member = self._machine, self._cluster, self._member()
         address = common_pb2.NodeAddress(kv_address=member.kv_address, raft_address=member.raft_address)
         request = peer_pb2.JoinReq(
-            node_id=machine.node_id, address=address, instance_id=member.instance_id, level=machine.release.level
+            node_id=machine.node_id,
+            address=address,
+            instance_id=member.instance_id,
+            level=machine.release.level,
+            run_id=self._run_id,
+            replaces=machine.directory.former_instance_id is not None,
+            former_instance_id=machine.directory.former_instance_id,
         )
         while True:
             at = cluster.random.choice(cluster.addresses())
@@ -187,7 +212,7 @@ class NodeProcess:
     def _identity(self) -> Identity:
         machine, directory = self._machine, self._machine.directory
         address, release = machine.raft_address, machine.release
-        return Identity(directory.cluster_id, machine.node_id, directory.instance_id, address, release)
+        return Identity(directory.cluster_id, machine.node_id, directory.instance_id, address, release, self._run_id)
 
     def _open_disk(self) -> tuple[RaftLog, StateMachine]:
         disk = self._machine.disk
@@ -225,7 +250,7 @@ class NodeProcess:
         settings = NodeSettings(
             node_id=machine.node_id,
             instance_id=machine.directory.instance_id,
-            session_id=random.getrandbits(63) + 1,
+            session_id=self._run_id,
             tick_seconds=TICK_SECONDS,
             election_ticks=ELECTION_TICKS,
             heartbeat_ticks=HEARTBEAT_TICKS,
@@ -236,6 +261,7 @@ class NodeProcess:
             release=machine.release,
             is_founder=self._stored.identity is not None and self._stored.identity.founder,
             note_caught_up=partial(disk.guarded, self._stored.end_catch_up) if self._stored.is_catching_up else None,
+            known_promises=self._promise_notes.noted,
             wall_clock=self._cluster.loop.wall_clock,
             history=parse_retention(
                 f"{conditions.history_seconds}s" if conditions.history_seconds else DEFAULT_HISTORY

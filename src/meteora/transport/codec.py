@@ -16,7 +16,7 @@ from meteora.pb import peer_pb2
 from meteora.raft.entry import Entry, EntryDecoder, decode_entry
 from meteora.raft.errors import CorruptEntry
 from meteora.raft.message import Message, MessageKind
-from meteora.transport.interface import DiskUsage, Identity
+from meteora.transport.interface import DiskUsage, Identity, Promises
 
 PROTOCOL_VERSION = 1
 """Raised when an older release would misread this one's messages, so that it rejects them instead."""
@@ -26,6 +26,9 @@ REFUSAL_METADATA_KEY = "meteora-refusal"
 
 INSTANCE_METADATA_KEY = "meteora-instance"
 """Metadata that opens a stream: the sender's instance id, in decimal."""
+
+RUN_METADATA_KEY = "meteora-run"
+"""Metadata that opens a stream: the sender's run id, in decimal."""
 
 ADDRESS_METADATA_KEY = "meteora-raft-address"
 """Metadata that opens a stream: host:port of the sender, for a receiver that does not know the members."""
@@ -150,6 +153,7 @@ def encode_batch(
     state_report: bytes = b"",
     *,
     usage: DiskUsage | None = None,
+    promises: Promises | None = None,
     entry_part: peer_pb2.EntryPart | None = None,
 ) -> peer_pb2.Batch:
     """Return the content of one gRPC message. Without messages, it is an introduction."""
@@ -161,6 +165,7 @@ def encode_batch(
         messages=messages,
         state_report=state_report,
         room=None if usage is None else peer_pb2.Room(**usage._asdict()),
+        promises=None if promises is None else encode_promises(promises),
         entry_part=entry_part,
     )
 
@@ -177,6 +182,16 @@ def decode_messages(batch: peer_pb2.Batch, long_entries: IncomingEntries | None 
 def decode_disk_usage(usage: peer_pb2.Room) -> DiskUsage:
     """Return a peer's report of its disk space."""
     return DiskUsage(*[getattr(usage, field) for field in DiskUsage._fields])
+
+
+def encode_promises(promises: Promises) -> peer_pb2.Promises:
+    """Return a member's promises as a message."""
+    return peer_pb2.Promises(**promises._asdict())
+
+
+def decode_promises(promises: peer_pb2.Promises) -> Promises:
+    """Return the promises in a message."""
+    return Promises(promises.term, promises.committed_index, promises.accepted_index)
 
 
 def _encode_once(entry: Entry, encoded: EncodedEntries) -> bytes:

@@ -25,11 +25,14 @@ from meteora.transport.codec import (
     LEVEL_METADATA_KEY,
     PROTOCOL_VERSION,
     REFUSAL_METADATA_KEY,
+    RUN_METADATA_KEY,
     VERSION_METADATA_KEY,
     IncomingEntries,
     MalformedBatch,
     decode_disk_usage,
     decode_messages,
+    decode_promises,
+    encode_promises,
 )
 from meteora.transport.interface import (
     REMOVALS,
@@ -72,6 +75,8 @@ class _Stated(NamedTuple):
 
     instance_id: int
     """0 if it is missing or malformed."""
+    run_id: int
+    """Likewise."""
     release: Release
 
 
@@ -130,9 +135,12 @@ class PeerReceiver(PeerServiceServicer):
                 return
             messages = self._checked(context, stated, entries, introduction)
             address = _value_of(context, ADDRESS_METADATA_KEY)
-            self._inbox.introduced(introduction.sender, stated.instance_id, address, stated.release)
-            yield peer_pb2.Welcome(node_id=self._identity.node_id, takes_parts=True)
-            self._pass_on(introduction, messages)
+            promises = self._inbox.introduced(introduction.sender, stated.instance_id, address, stated.release)
+            me = self._identity
+            yield peer_pb2.Welcome(
+                node_id=me.node_id, takes_parts=True, run_id=me.run_id, promises=encode_promises(promises)
+            )
+            self._pass_on(introduction, stated, messages)
             await each_request(request_iterator, partial(self._take, context, stated, entries))
         except _Refused as refused:
             await self._refuse(refused.batch, refused.refusal, context)
@@ -142,7 +150,7 @@ class PeerReceiver(PeerServiceServicer):
             self._incomplete.discard(entries)
 
     def _take(self, context: _Context, stated: _Stated, entries: IncomingEntries, batch: peer_pb2.Batch) -> None:
-        self._pass_on(batch, self._checked(context, stated, entries, batch))
+        self._pass_on(batch, stated, self._checked(context, stated, entries, batch))
 
     def _checked(
         self, context: _Context, stated: _Stated, entries: IncomingEntries, batch: peer_pb2.Batch
@@ -168,7 +176,7 @@ class PeerReceiver(PeerServiceServicer):
             raise MalformedBatch(f"more than {MAX_INCOMPLETE_BYTES} bytes of incomplete messages")
         entries.feed(part)
 
-    def _pass_on(self, batch: peer_pb2.Batch, messages: Sequence[Message]) -> None:
+    def _pass_on(self, batch: peer_pb2.Batch, stated: _Stated, messages: Sequence[Message]) -> None:
         self._count(batch)
         if messages:
             self._inbox.receive(batch.sender, messages)
@@ -176,6 +184,8 @@ class PeerReceiver(PeerServiceServicer):
             self._inbox.reported(batch.sender, batch.state_report)
         if batch.HasField("room"):
             self._inbox.disk_usage_reported(batch.sender, decode_disk_usage(batch.room))
+        if batch.HasField("promises"):
+            self._inbox.promises_reported(batch.sender, stated.instance_id, decode_promises(batch.promises))
 
     def _count(self, batch: peer_pb2.Batch) -> None:
         received = self.received_bytes
@@ -193,7 +203,7 @@ class PeerReceiver(PeerServiceServicer):
             return Refusal.WRONG_RECEIVER
         if batch.sender in (0, self._identity.node_id):
             return Refusal.FORGED_SENDER
-        return self._inbox.admits(batch.sender, stated.instance_id, stated.release.level)
+        return self._inbox.admits(batch.sender, stated.instance_id, stated.release.level, stated.run_id)
 
     async def _refuse(self, batch: _Introduction, refusal: Refusal, context: _Context | _SnapshotContext) -> NoReturn:
         detail = self._explain(batch, refusal, _stated_by(context).release)
@@ -229,12 +239,17 @@ class PeerReceiver(PeerServiceServicer):
                     f"node {batch.sender} runs {release}, and this cluster needs more: start it with the release and "
                     "the options of the other members"
                 )
+            case Refusal.SECOND_PROCESS:
+                return (
+                    f"node {node_id} is connected to another process that runs as node {batch.sender}: stop one of the "
+                    "two. To open a copy of a data directory by itself, run 'meteora recover --force-new-cluster' on it"
+                )
 
 
 def _stated_by(context: _Context | _SnapshotContext) -> _Stated:
     version = _value_of(context, VERSION_METADATA_KEY)[:_MAX_VERSION_CHARACTERS]
     release = Release(_number_of(context, LEVEL_METADATA_KEY), version)
-    return _Stated(_number_of(context, INSTANCE_METADATA_KEY), release)
+    return _Stated(_number_of(context, INSTANCE_METADATA_KEY), _number_of(context, RUN_METADATA_KEY), release)
 
 
 def _number_of(context: _Context | _SnapshotContext, key: str) -> int:

@@ -21,6 +21,8 @@ class Identity(NamedTuple):
     """host:port of this node for its peers."""
     release: Release = FIRST_RELEASE
     """The release and feature level that this node reports."""
+    run_id: int = 0
+    """A random number, drawn for each start. It distinguishes two processes on copies of one data directory."""
 
 
 class Refusal(StrEnum):
@@ -40,6 +42,8 @@ class Refusal(StrEnum):
     """The sender was removed, and another member after it; a majority knew of the first removal before the second."""
     RELEASE_TOO_OLD = "release-too-old"
     """The cluster is at a feature level that the sender's release does not support."""
+    SECOND_PROCESS = "second-process"
+    """The receiver is connected to another process with the sender's data directory."""
 
 
 REMOVALS = frozenset({Refusal.REMOVED_SENDER, Refusal.REMOVED_LONG_AGO})
@@ -57,6 +61,16 @@ class DiskUsage(NamedTuple):
     is_over_quota: bool = False
     """Not computed from the numbers alone, so that it does not change constantly. The same holds for `is_disk_low`."""
     is_disk_low: bool = False
+
+
+class Promises(NamedTuple):
+    """The least that the data directory of a member has on its disk."""
+
+    term: int = 0
+    committed_index: int = 0
+    """The log reaches this index for good."""
+    accepted_index: int = 0
+    """The log reaches this index for as long as the member stays in `term`."""
 
 
 class SnapshotNotSent(MeteoraError):
@@ -133,6 +147,9 @@ class Transport(Protocol):
     def report_disk_usage(self, usage: DiskUsage) -> None:
         """Send the node's disk space to every peer, as `report` does."""
 
+    def report_promises(self, promises: Promises) -> None:
+        """Send the node's own promises to every peer, as `report` does."""
+
     def set_peers(self, addresses: Mapping[int, str]) -> None:
         """Replace the peers: node id to Raft address (host:port) of every other member.
 
@@ -155,21 +172,24 @@ class Transport(Protocol):
 class Inbox(Protocol):
     """The node's methods for messages from peers. Called on the event loop, never from within `Transport.send`."""
 
-    def admits(self, sender: int, instance_id: int, level: int) -> Refusal | None:
+    def admits(self, sender: int, instance_id: int, level: int, run_id: int) -> Refusal | None:
         """Return why the node rejects a sender's messages; None if it accepts them. Runs for each batch: must be quick.
 
-        `instance_id` is the sender's, and `level` the feature level that its program supports, as stated for this
-        stream; 0 if it stated none.
+        `instance_id` and `run_id` are the sender's, and `level` the feature level that its program supports, as stated
+        for this stream; 0 if it stated none.
         """
 
     def called_by_other_cluster(self, cluster_id: int, receiver: int) -> None:
         """Take note of a rejected call: another cluster expects its member `receiver` at this node's address."""
 
-    def introduced(self, sender: int, instance_id: int, raft_address: str, release: Release) -> None:
+    def introduced(self, sender: int, instance_id: int, raft_address: str, release: Release) -> Promises:
         """Take note of an accepted stream, and of the sender's address, which is empty if it has stated none.
 
-        `instance_id` is as in `admits`.
+        `instance_id` is as in `admits`. Return the sender's promises, as far as the node knows them.
         """
+
+    def welcomed(self, peer: int, run_id: int, promises: Promises) -> bool:
+        """Take a peer's answer to a new stream: its run id, and this node's promises. Return whether to send on it."""
 
     def receive(self, sender: int, messages: Sequence[Message]) -> None:
         """Take the messages of one batch, in order. They are checked, and addressed to this node."""
@@ -179,6 +199,9 @@ class Inbox(Protocol):
 
     def disk_usage_reported(self, sender: int, usage: DiskUsage) -> None:
         """Take a peer's report of its disk space."""
+
+    def promises_reported(self, sender: int, instance_id: int, promises: Promises) -> None:
+        """Take a peer's report of its own promises. `instance_id` is as in `admits`."""
 
     def offered(self, sender: int, term: int, manifest: bytes) -> IncomingSnapshot:
         """Return the receiver of a snapshot from a leader of `term`. Raise `MeteoraError` to reject it."""

@@ -30,12 +30,14 @@ from meteora.transport.codec import (
     INSTANCE_METADATA_KEY,
     LEVEL_METADATA_KEY,
     REFUSAL_METADATA_KEY,
+    RUN_METADATA_KEY,
     VERSION_METADATA_KEY,
     EncodedEntries,
+    decode_promises,
     encode_batch,
 )
 from meteora.transport.dialler import Dialler
-from meteora.transport.interface import REMOVALS, DiskUsage, Identity, Inbox, Refusal
+from meteora.transport.interface import REMOVALS, DiskUsage, Identity, Inbox, Promises, Refusal
 from meteora.transport.queue import OutgoingQueue
 
 FIRST_PAUSE_SECONDS = 0.05
@@ -118,6 +120,7 @@ class PeerLink:
         self._identity = identity
         self._metadata = (
             (INSTANCE_METADATA_KEY, str(identity.instance_id)),
+            (RUN_METADATA_KEY, str(identity.run_id)),
             (LEVEL_METADATA_KEY, str(identity.release.level)),
             (VERSION_METADATA_KEY, identity.release.version),
         )
@@ -130,6 +133,7 @@ class PeerLink:
         self.ping_seconds = Histogram(REQUEST_SECONDS)
         self._report = b""
         self._disk_usage: DiskUsage | None = None
+        self._promises: Promises | None = None
         self._call: Call | None = None
         """The open stream; None before the peer's welcome."""
         self._takes_parts = False
@@ -175,6 +179,11 @@ class PeerLink:
             self._disk_usage = usage
             self.flush()
 
+    def report_promises(self, promises: Promises) -> None:
+        """Send the node's promises with the next batch. They never become wrong, so they may wait for a stream."""
+        self._promises = promises
+        self.flush()
+
     async def _run(self) -> None:
         while True:
             self._is_pausing = self._is_loss_told = False
@@ -215,12 +224,15 @@ class PeerLink:
             return Ending(f"UNAVAILABLE: {ended}")
         try:
             async with asyncio.timeout_at(welcomed_by):
-                welcome = await call.read()
-            if welcome is not None:
-                self._takes_parts = peer_pb2.Welcome.FromString(welcome).takes_parts
-                await self._carry(call)
+                answer = await call.read()
         except TimeoutError:
             return _no_answer()
+        if answer is not None:
+            welcome = peer_pb2.Welcome.FromString(answer)
+            if not self._inbox.welcomed(self._peer, welcome.run_id, decode_promises(welcome.promises)):
+                return Ending("this node is stopping")
+            self._takes_parts = welcome.takes_parts
+            await self._carry(call)
         return _ending_of(call)
 
     async def _carry(self, call: Call) -> None:
@@ -254,7 +266,7 @@ class PeerLink:
             return
         stream = call.stream
         turn_ends_at = self.sent_bytes + TURN_BYTES
-        while not stream.queue and not call.is_over and (self._queue or self._report or self._disk_usage):
+        while not stream.queue and not call.is_over and (self._queue or self._has_reports):
             batch = self._next_batch()
             self.sent_bytes += len(batch)
             call.send(batch, has_more=True)
@@ -266,14 +278,21 @@ class PeerLink:
         if stream.queue:
             stream.on_drained = self._flush
 
+    @property
+    def _has_reports(self) -> bool:
+        return bool(self._report or self._disk_usage or self._promises)
+
     def _next_batch(self) -> bytes:
         """Remove the next batch from the queue, and return it."""
         part = self._queue.take_part() if self._takes_parts else None
         messages = self._queue.take(in_parts=self._takes_parts)
-        report, usage, self._report, self._disk_usage = self._report, self._disk_usage, b"", None
+        report, usage, promises = self._report, self._disk_usage, self._promises
+        self._report, self._disk_usage, self._promises = b"", None, None
         if not self._queue:
             self._is_loss_told = False
-        batch = encode_batch(self._identity, self._peer, messages, report, usage=usage, entry_part=part)
+        batch = encode_batch(
+            self._identity, self._peer, messages, report, usage=usage, promises=promises, entry_part=part
+        )
         return batch.SerializeToString()
 
     def _tell_loss(self) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from meteora.raft.message import Message
 from meteora.transport.codec import EncodedEntries
 from meteora.transport.dialler import Dialler
-from meteora.transport.interface import DiskUsage, Identity, Inbox, OutgoingSnapshot, SnapshotNotSent
+from meteora.transport.interface import DiskUsage, Identity, Inbox, OutgoingSnapshot, Promises, SnapshotNotSent
 from meteora.transport.link import PeerLink
 from meteora.transport.snapshots import send_snapshot
 
@@ -50,6 +50,11 @@ class GrpcTransport:
         """See `Transport.report_disk_usage`."""
         for link in self._links.values():
             link.report_disk_usage(usage)
+
+    def report_promises(self, promises: Promises) -> None:
+        """See `Transport.report_promises`."""
+        for link in self._links.values():
+            link.report_promises(promises)
 
     def set_peers(self, addresses: Mapping[int, str]) -> None:
         """See `Transport.set_peers`."""

@@ -13,7 +13,7 @@ import grpc
 from meteora.observability.logs import get_logger
 from meteora.pb import peer_pb2
 from meteora.pb.peer_pb2_grpc import PeerServiceStub
-from meteora.transport.codec import INSTANCE_METADATA_KEY, LEVEL_METADATA_KEY, PROTOCOL_VERSION
+from meteora.transport.codec import INSTANCE_METADATA_KEY, LEVEL_METADATA_KEY, PROTOCOL_VERSION, RUN_METADATA_KEY
 from meteora.transport.dialler import Dialler
 from meteora.transport.interface import (
     Identity,
@@ -45,6 +45,7 @@ async def send_snapshot(
     async with dialler.open_channel(address) as channel:
         metadata = (
             (INSTANCE_METADATA_KEY, str(identity.instance_id)),
+            (RUN_METADATA_KEY, str(identity.run_id)),
             (LEVEL_METADATA_KEY, str(identity.release.level)),
         )
         call = PeerServiceStub(channel).SendSnapshot(metadata=metadata)

@@ -63,6 +63,7 @@ OPTIONS: list[tuple[list[str], str, str, str, Any]] = [
 FLAGS = [
     (["-l", "--enable-auto-leaving"], "METEORA_ENABLE_AUTO_LEAVING", "enable_auto_leaving"),
     (["--learner"], "METEORA_LEARNER", "learner"),
+    (["--auto-replace"], "METEORA_AUTO_REPLACE", "auto_replace"),
     (["--no-forward"], "METEORA_NO_FORWARD", "no_forward"),
     (["--no-http-api"], "METEORA_NO_HTTP_API", "no_http_api"),
     (["--lease-reads"], "METEORA_LEASE_READS", "lease_reads"),

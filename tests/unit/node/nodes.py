@@ -22,7 +22,7 @@ from meteora.state.machine import StateMachine
 from meteora.storage.disk_space import DiskSpace
 from meteora.storage.disk_thread import DiskThread
 from meteora.storage.raft_log import RaftLog
-from meteora.transport.interface import DiskUsage, IncomingSnapshot, OutgoingSnapshot, SnapshotNotSent
+from meteora.transport.interface import DiskUsage, IncomingSnapshot, OutgoingSnapshot, Promises, SnapshotNotSent
 
 TICK_SECONDS = 0.02
 ELECTION_TICKS = 10
@@ -63,7 +63,7 @@ class Network:
     def introduce(self, sender: int, receiver: int) -> None:
         """A stream is opened, or refused."""
         if sender in self.nodes and receiver in self.nodes and not {sender, receiver} & self.cut_off:
-            settings = self.nodes[sender]._settings
+            settings = self.nodes[sender].settings
             refusal = self.nodes[receiver].inbox.admits(sender, settings.instance_id, settings.release.level)
             if refusal is not None:
                 self.nodes[sender].inbox.refused(receiver, refusal, "by the test's network")
@@ -102,6 +102,9 @@ class Line:
     def report_disk_usage(self, usage: DiskUsage) -> None:
         for peer in self.peers:
             self._network.report_disk_usage(self._node_id, peer, usage)
+
+    def report_promises(self, promises: Promises) -> None:
+        pass
 
     def set_peers(self, addresses: Mapping[int, str]) -> None:
         newcomers = addresses.keys() - self.peers.keys()

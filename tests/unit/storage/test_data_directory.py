@@ -263,7 +263,7 @@ def test_other_files_are_let_be(tmp_path: Path) -> None:
 
 
 def write_identity(path: Path, fields: dict[str, object]) -> None:
-    fields = {**fields, "checksum": data_directory._checksum(fields)}
+    fields = {**fields, "checksum": data_directory.checksum_of(fields)}
     (path / "identity").write_text(json.dumps(fields))
 
 

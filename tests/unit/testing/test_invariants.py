@@ -3,7 +3,7 @@
 Every test begins with what is allowed, which must pass.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
@@ -48,8 +48,8 @@ class Node:
     def name(self) -> str:
         return f"n{self.node_id}#1"
 
-    def disks(self) -> Mapping[int, Disk]:
-        return self.of_all
+    def holders(self, index: int, term: int) -> list[int]:
+        return [node_id for node_id, disk in self.of_all.items() if disk.holds(index, term)]
 
     def holds(self, *entries: Entry, vote: int = 0) -> None:
         """On its disk, and in its log, from the first entry on."""

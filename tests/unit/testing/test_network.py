@@ -7,7 +7,7 @@ from meteora.features import Release
 from meteora.raft.message import Message, MessageKind
 from meteora.testing.loop import Process, SimulatedLoop
 from meteora.testing.network import Network, SimulatedTransport
-from meteora.transport.interface import DiskUsage, Identity, IncomingSnapshot, Refusal
+from meteora.transport.interface import DiskUsage, Identity, IncomingSnapshot, Promises, Refusal
 
 CLUSTER_ID = 7
 
@@ -24,11 +24,18 @@ class Inbox:
         self.refusals: list[Refusal] = []
         self.refuses: Refusal | None = None
 
-    def admits(self, sender: int, instance_id: int, level: int) -> Refusal | None:
+    def admits(self, sender: int, instance_id: int, level: int, run_id: int) -> Refusal | None:
         return self.refuses
 
-    def introduced(self, sender: int, instance_id: int, raft_address: str, release: Release) -> None:
+    def introduced(self, sender: int, instance_id: int, raft_address: str, release: Release) -> Promises:
         self.introductions.append(sender)
+        return Promises()
+
+    def welcomed(self, peer: int, run_id: int, promises: Promises) -> bool:
+        return True
+
+    def promises_reported(self, sender: int, instance_id: int, promises: Promises) -> None:
+        pass
 
     def receive(self, sender: int, messages: Sequence[Message]) -> None:
         self.received += messages

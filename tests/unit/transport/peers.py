@@ -16,7 +16,7 @@ from meteora.raft.message import Message, MessageKind
 from meteora.transport.channel import MAX_MESSAGE_BYTES
 from meteora.transport.dialler import Dialler
 from meteora.transport.incoming import PeerReceiver
-from meteora.transport.interface import DiskUsage, Identity, IncomingSnapshot, Refusal
+from meteora.transport.interface import DiskUsage, Identity, IncomingSnapshot, Promises, Refusal
 from meteora.transport.outgoing import GrpcTransport
 
 CLUSTER = 0x5EED
@@ -42,13 +42,20 @@ class RecordingInbox:
     def messages(self) -> list[Message]:
         return [message for _, batch in self.batches for message in batch]
 
-    def admits(self, sender: int, instance_id: int, level: int) -> Refusal | None:
+    def admits(self, sender: int, instance_id: int, level: int, run_id: int) -> Refusal | None:
         self.instance_ids[sender] = instance_id
         return self.refusals.get(sender)
 
-    def introduced(self, sender: int, instance_id: int, raft_address: str, release: Release) -> None:
+    def introduced(self, sender: int, instance_id: int, raft_address: str, release: Release) -> Promises:
         self.releases[sender] = release
         self.addresses[sender] = raft_address
+        return Promises()
+
+    def welcomed(self, peer: int, run_id: int, promises: Promises) -> bool:
+        return True
+
+    def promises_reported(self, sender: int, instance_id: int, promises: Promises) -> None:
+        pass
 
     def receive(self, sender: int, messages: Sequence[Message]) -> None:
         self.batches.append((sender, list(messages)))

@@ -50,7 +50,7 @@ def test_who_introduces_itself_is_welcomed() -> None:
     async def story() -> None:
         async with stream_to(RecordingInbox()) as call:
             await call.write(batch())
-            assert await call.read() == peer_pb2.Welcome(node_id=2, takes_parts=True)
+            assert await call.read() == peer_pb2.Welcome(node_id=2, takes_parts=True, promises=peer_pb2.Promises())
 
     asyncio.run(story())
 

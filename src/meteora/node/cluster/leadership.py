@@ -82,6 +82,7 @@ class Leadership:
         self._membership = membership
         self._log = log
         self._heartbeat_ticks = heartbeat_ticks
+        self._silent_ticks: dict[int, int] = {}
         self._node_id = raw.status().node_id
         self._loop = asyncio.get_running_loop()
 
@@ -93,6 +94,15 @@ class Leadership:
     def hears(self, peer: int) -> bool:
         """Return whether this leader has heard `peer` within the last one to two election timeouts."""
         return peer in self._raw.heard
+
+    def count_silence(self) -> None:
+        """Count a tick for each member that this leader does not hear."""
+        silent = self._raw.configuration.members - self._raw.heard if self._raw.leads else ()
+        self._silent_ticks = {peer: self._silent_ticks.get(peer, 0) + 1 for peer in silent}
+
+    def silent_ticks(self, peer: int) -> int:
+        """Return for how many ticks this node has led, and `hears` has been false."""
+        return 0 if self.hears(peer) else self._silent_ticks.get(peer, 0)
 
     async def wait_for_leader(self, deadline: float) -> bool:
         """Wait until a leader and its address are known. Return False if that takes beyond the deadline."""

@@ -41,6 +41,8 @@ class Membership:
         self._events = events
         self._addresses = PeerAddresses(node_id, members)
         self._transport: Transport
+        self._run_ids: dict[int, int] = {}
+        """The process to which this node's last stream to each member has led."""
         self.members = members
         """A new object after each change."""
         self.changed_at_index = max(applied_index, 1)
@@ -102,6 +104,21 @@ class Membership:
             return None
         is_long_ago = self.members.was_removed_long_ago(sender, instance_id)
         return Refusal.REMOVED_LONG_AGO if is_long_ago else Refusal.REMOVED_SENDER
+
+    def note_run(self, peer: int, run_id: int) -> None:
+        """Note the process that has accepted this node's stream to a peer."""
+        known = self._run_ids | {peer: run_id}
+        self._run_ids = {each: run for each, run in known.items() if each == peer or each in self.members.by_id}
+
+    def has_other_process(self, peer: int, instance_id: int, run_id: int) -> bool:
+        """Return whether this node is connected to a member, and not to the process `run_id` that claims to be it.
+
+        Earlier releases have the run id 0.
+        """
+        if not run_id or self._run_ids.get(peer, 0) in (0, run_id):
+            return False
+        member = self.members.by_id.get(peer)
+        return member is not None and member.instance_id == instance_id and peer not in self._transport.disconnected()
 
     @property
     def peer_addresses(self) -> Mapping[int, str]:

@@ -3,7 +3,9 @@
 - A newcomer joins as a learner, and becomes a voter by itself once it has caught up: until then it can't cost the
   cluster its majority. A read replica asks to stay a learner.
 - A data directory joins under a node id once. The same directory may ask again (its first answer may have been lost);
-  another one with the same id is refused, because the id's votes and acknowledgements are not on its disk.
+  another one with the same id is refused, because the id's votes and acknowledgements are not on its disk. It
+  may ask to replace the first one (`replacement`).
+- A member's record changes only at the request of the process that the leader is connected to, if there is one.
 - A newcomer without an id gets the one that was announced at its address, or else a free one.
 - No newcomer joins at the address of another member.
 - A data directory that was removed is never let in again, even if it was removed before it had begun.
@@ -40,9 +42,11 @@ from meteora.pb import common_pb2, peer_pb2, raft_pb2
 from meteora.pb.peer_pb2_grpc import PeerServiceStub
 from meteora.pb.raft_pb2_grpc import RaftServiceStub
 from meteora.raft import Change, ChangeKind, ConfChange
+from meteora.server.membership.replacement import ensure_replaceable, former_self
 from meteora.server.requests.call import FORWARDED_KEY, Asked, OwnCall
 from meteora.server.requests.errors import error_of
 from meteora.server.requests.gate import AUTHORIZATION_KEY
+from meteora.transport.codec import encode_promises
 from meteora.transport.dialler import Dialler
 
 HAND_OVER_SECONDS = 2.0
@@ -78,13 +82,12 @@ class Cluster:
         self.cluster_id = cluster_id
 
     def introduction(self, request: peer_pb2.MeetReq, instance_id: int) -> peer_pb2.MeetReply:
-        """Say which member this node is; to another member also where it reaches the rest."""
-        return peer_pb2.MeetReply(
-            cluster_id=self.cluster_id,
-            instance_id=instance_id,
-            node_id=self._node.node_id,
-            raft_addresses=self._node.peer_addresses.values() if request.cluster_id == self.cluster_id else (),
-        )
+        """Say which member this node is; to another member also where it reaches the rest, and that one's promises."""
+        reply = peer_pb2.MeetReply(cluster_id=self.cluster_id, instance_id=instance_id, node_id=self._node.node_id)
+        if request.cluster_id == self.cluster_id:
+            reply.raft_addresses.extend(self._node.peer_addresses.values())
+            reply.promises.CopyFrom(encode_promises(self._node.promises.of(request.instance_id)))
+        return reply
 
     async def join(self, request: peer_pb2.JoinReq, asked: Asked) -> int:
         """Add the node that asks, or admit it again. Return its id.
@@ -92,16 +95,43 @@ class Cluster:
         Raises `InvalidRequest`, `ChangeRefused` if the id belongs to another node or this directory was removed,
         `NotApplied`, or `OutcomeUnknown`.
         """
-        if not ((request.node_id or request.name) and request.instance_id and request.address.raft_address):
+        has_instance = request.replaces if request.is_trial else request.instance_id
+        if not ((request.node_id or request.name) and has_instance and request.address.raft_address):
             raise InvalidRequest("who joins has a node_id and an instance_id that are not 0, and a raft_address")
         _ensure_address(request.address)
         _ensure_name_and_urls(request)
         remaining = await self._wait_for_leader(asked.deadline)
-        if self._node.leads:
-            return await self._admit(request, asked)
-        return await self._pass_on(lambda channel: _join_there(channel, request, remaining, self._metadata), asked)
+        if not self._node.leads:
+            return await self._pass_on(lambda channel: _join_there(channel, request, remaining, self._metadata), asked)
+        if request.is_trial:
+            await self._decided(lambda: self._removal_of_former_self(request), asked, is_forced=False)
+            return request.node_id
+        has_replaced = request.replaces and await self._change(lambda: self._removal_of_former_self(request), asked)
+        if has_replaced:
+            _log.warning("removed a member that has lost its data", address=request.address.raft_address)
+        return await self._admit(request, asked, needs_announcement=request.needs_announcement and not has_replaced)
 
-    async def _admit(self, request: peer_pb2.JoinReq, asked: Asked) -> int:
+    def _removal_of_former_self(self, request: peer_pb2.JoinReq) -> ConfChange | None:
+        """Return the change that makes way for a node without its data; None if it needs none.
+
+        Raises whatever would keep the node from joining after that change, and as `ensure_replaceable`.
+        """
+        former, address = former_self(self._node, request), request.address.raft_address
+        if not former:
+            return None
+        self._ensure_new_enough(Release(request.level, request.version))
+        if self._needs_proof:
+            raise ChangeRefused(
+                f"auth is enabled, and without mutual TLS between peers nothing proves that this is node {former}. To "
+                f"replace it, run as root: meteora leave -i {former}; meteora add-member -i {former} {address}; then "
+                "start it with an empty directory"
+            )
+        if address != self._node.members.by_id[former].raft_address:
+            self._ensure_vacant(address)
+        ensure_replaceable(self._node, former)
+        return ConfChange((Change(ChangeKind.REMOVE, former),))
+
+    async def _admit(self, request: peer_pb2.JoinReq, asked: Asked, *, needs_announcement: bool) -> int:
         node_id, is_new = 0, False
 
         def admission() -> ConfChange | None:
@@ -114,7 +144,9 @@ class Cluster:
             if is_new and (known is None or known.raft_address != newcomer.raft_address):
                 self._ensure_vacant(newcomer.raft_address)
             if known is None:
-                self._ensure_needs_no_announcement(node_id, request)
+                self._ensure_needs_no_announcement(node_id, newcomer.raft_address, is_wished=needs_announcement)
+            elif self._node.has_other_process(node_id, newcomer.instance_id, request.run_id):
+                raise NotApplied(f"another process runs as node {node_id}: stop one of the two")
             else:
                 # A member keeps its role; its address may be new. An announced node votes only if both sides want that.
                 promote = known.promote and (newcomer.promote or not is_new)
@@ -159,19 +191,24 @@ class Cluster:
                 f"node {node_id} was announced at {raft_address}: start the node there with -i {node_id}, or {remedy}"
             )
 
-    def _ensure_needs_no_announcement(self, node_id: int, request: peer_pb2.JoinReq) -> None:
+    def _ensure_needs_no_announcement(self, node_id: int, raft_address: str, *, is_wished: bool) -> None:
         """Raise `ChangeRefused` if a newcomer must be announced: by its own wish, or as nothing proves who it is."""
-        if request.needs_announcement:
+        if is_wished:
             raise ChangeRefused(
-                f"no member was added at {request.address.raft_address}: add this node by etcdctl member add, with "
+                f"no member was added at {raft_address}: add this node by etcdctl member add, with "
                 "that address in --peer-urls, and start it again"
             )
-        if self._node.users.is_enabled and not self._has_proven_peers:
+        if self._needs_proof:
             raise ChangeRefused(
                 f"users are enabled, so root has to add node {node_id} before it joins: "
                 f"meteora add-member -i {node_id} RAFT_ADDRESS; or, if it runs as meteora etcd: "
                 "etcdctl --user root member add NAME --peer-urls URL"
             )
+
+    @property
+    def _needs_proof(self) -> bool:
+        """Whether only root can say which nodes may join."""
+        return self._node.users.is_enabled and not self._has_proven_peers
 
     def _known_as(self, node_id: int, instance_id: int) -> Member | None:
         """Return the record of the data directory that asks to join; None without one. Raise `ChangeRefused`."""
@@ -186,7 +223,8 @@ class Cluster:
             raise ChangeRefused(
                 f"node id {node_id} belongs to the member at {known.raft_address}. If this is that member, start it "
                 "with its own data directory (-d); if not, choose another id (-i). Only if the member's data is lost "
-                f"for good, remove it first: meteora leave -i {node_id}"
+                f"for good, remove it first: meteora leave -i {node_id}; or start it at that address with "
+                "--auto-replace"
             )
         return known
 

@@ -9,6 +9,8 @@ other. Once there is a leader, each member that moved has its record changed (`a
   the record changed, and at those that other members use.
 - A node that is alone in its cluster asks there, too: it may have founded one before it was told which to join. The log
   then says how to join the other one.
+- A node asks once before it takes part: its member may run elsewhere, and its peers may know that its directory is an
+  old copy. Later answers can say the latter, too.
 - An answer counts only from the data directory that is recorded as the member: its cluster id and instance id match.
 """
 
@@ -22,6 +24,7 @@ from meteora.node import Node
 from meteora.observability.logs import OnceLog, get_logger
 from meteora.pb import peer_pb2
 from meteora.pb.peer_pb2_grpc import PeerServiceStub
+from meteora.transport.codec import decode_promises
 from meteora.transport.dialler import Dialler
 
 FIRST_PAUSE_SECONDS: Final = 1.0
@@ -72,17 +75,26 @@ class PeerSearch:
             else:
                 pause_seconds = FIRST_PAUSE_SECONDS
 
-    async def look(self) -> None:
-        """Ask once at all places, and have the node connect to the missing peers that answer."""
-        places = self._places()
-        request = peer_pb2.MeetReq(cluster_id=self._cluster_id)
+    async def look(self) -> list[str]:
+        """Ask once at all places, and have the node connect to the missing peers that answer.
+
+        Return the places where this node's own member answers. The node fails if it lacks what it has promised.
+        """
+        places, instance_id = self._places(), self._node.settings.instance_id
+        request = peer_pb2.MeetReq(cluster_id=self._cluster_id, instance_id=instance_id)
         replies = await asyncio.gather(*(self._ask(place, request) for place in places))
         hints: dict[str, None] = {}
-        for place, reply in zip(places, replies, strict=True):
-            if reply is not None and self._is_of_cluster(place, reply):
-                hints |= dict.fromkeys(reply.raft_addresses)
-                self._take(place, reply)
+        answers = {
+            place: reply
+            for place, reply in zip(places, replies, strict=True)
+            if reply is not None and self._is_of_cluster(place, reply)
+        }
+        for place, reply in answers.items():
+            hints |= dict.fromkeys(reply.raft_addresses)
+            self._node.inbox.reminded(reply.node_id, decode_promises(reply.promises))
+            self._take(place, reply)
         self._hints = tuple(hints)
+        return [place for place, reply in answers.items() if reply.instance_id == instance_id]
 
     def _missing(self) -> set[int]:
         return self._node.members.by_id.keys() & set(self._disconnected())
@@ -93,8 +105,9 @@ class PeerSearch:
 
     def _places(self) -> Sequence[str]:
         recorded = [member.raft_address for member in self._node.members.by_id.values() if member.raft_address]
+        former = [member.moved_from for member in self._node.members.by_id.values() if member.moved_from]
         stated = self._node.replaced_addresses.values()
-        return tuple(dict.fromkeys((*recorded, *stated, *self._given, *self._hints)))[:MAX_PLACES]
+        return tuple(dict.fromkeys((*recorded, *former, *stated, *self._given, *self._hints)))[:MAX_PLACES]
 
     def _is_of_cluster(self, place: str, reply: peer_pb2.MeetReply) -> bool:
         if reply.cluster_id not in (0, self._cluster_id):

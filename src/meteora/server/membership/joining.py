@@ -176,6 +176,19 @@ async def keep_address_recorded(node: Node, own: Callable[[], Member], tell: Cal
         await asyncio.sleep(CHECK_RECORD_SECONDS)
 
 
+async def wait_for_own_record(node: Node, own: Member) -> None:
+    """Wait until a cluster's only member has its addresses for clients on record, because clients follow the record.
+
+    The record in a copy of a directory leads to the original.
+    """
+    while node.members.by_id.keys() == {node.node_id} and not node.failed.done():
+        known, stated = node.members.by_id[node.node_id], own.at_level(node.feature_level.current)
+        is_recorded = (known.kv_address, known.client_urls) == (stated.kv_address, stated.client_urls)
+        if is_recorded or known.instance_id != own.instance_id:
+            return
+        await asyncio.sleep(CHECK_READY_SECONDS)
+
+
 async def report_ready(node: Node, own: Callable[[], Member]) -> None:
     """Log etcd's line for a member that has caught up with a leader, and has its name and its role on record."""
     has_caught_up = await node.opening.catch_up()

@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 import uvloop
 
 from meteora.config import NodeConfig
-from meteora.errors import InternalError
+from meteora.errors import Corruption, DirectoryDamaged, InternalError, MeteoraError, StateDiverged
 from meteora.observability.logs import configure, get_logger
 from meteora.observability.standard_streams import unblock_stderr
 from meteora.raft.errors import RaftError
@@ -66,12 +66,28 @@ async def _serve(config: NodeConfig, on_started: Callable[[], None]) -> None:
     manager = ServiceManager()
     pings = asyncio.create_task(manager.stay_alive())
     try:
-        while await _serve_once(Server(config, on_started, lambda: manager.tell(READY)), config, stop, manager):
-            pass
+        await _serve_anew(config, on_started, stop, manager)
     finally:
         pings.cancel()
         await asyncio.wait((pings,))
         manager.finish()
+
+
+async def _serve_anew(
+    config: NodeConfig, on_started: Callable[[], None], stop: asyncio.Event, manager: ServiceManager
+) -> None:
+    """Serve, and start again as a new node after a removal, or with `--auto-replace` after damage to the data."""
+    damage: MeteoraError | None = None
+    while True:
+        server, damage = Server(config, on_started, lambda: manager.tell(READY), damage), None
+        try:
+            if not await _serve_once(server, config, stop, manager):
+                return
+        except (Corruption, DirectoryDamaged, StateDiverged) as error:
+            if not (config.auto_replace and config.peers_to_ask) or stop.is_set():
+                raise
+            # The traceback would keep all of the last run in memory.
+            damage = type(error)(str(error))
 
 
 async def _serve_once(server: Server, config: NodeConfig, stop: asyncio.Event, manager: ServiceManager) -> bool:

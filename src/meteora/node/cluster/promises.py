@@ -1,0 +1,114 @@
+"""The promises of the members, by which a node finds out that its data directory is an old copy.
+
+Raft counts on each member to keep its term, its vote, and the entries that it has acknowledged. An older copy of a
+directory has forgotten some of them, and can't know that by itself. So each node remembers the promises of its peers:
+
+- All members report their own promises at each tick at which those have grown.
+- A leader also knows each acknowledgement.
+
+A node tells a peer its promises when that peer opens a stream, and the peer sends nothing before it has compared them
+with its disk. Promises only grow, and they are made after the fsync. So a whole directory passes every comparison, also
+with a record that is old or arrives late.
+"""
+
+from collections.abc import Callable
+from typing import Final
+
+from meteora.errors import DirectoryDamaged
+from meteora.node.cluster.membership import Membership
+from meteora.node.settings import NodeSettings
+from meteora.raft import Message, RawNode
+from meteora.state.machine import StateMachine
+from meteora.storage.raft_log import RaftLog
+from meteora.transport.interface import Promises
+
+REPEAT_SECONDS: Final = 1.0
+"""Seconds between two reports of the same promises: the peer may have restarted."""
+
+
+def merged(one: Promises, other: Promises) -> Promises:
+    """Return all that two records of one member say."""
+    term, accepted_index = max((one.term, one.accepted_index), (other.term, other.accepted_index))
+    return Promises(term, max(one.committed_index, other.committed_index), accepted_index)
+
+
+class PromiseRecord:
+    """The promises of one node and of its peers. Times are the event loop's, in seconds."""
+
+    def __init__(
+        self, settings: NodeSettings, raw: RawNode, log: RaftLog, state_machine: StateMachine, membership: Membership
+    ) -> None:
+        self._node_id = settings.node_id
+        self._raw = raw
+        self._log = log
+        self._state_machine = state_machine
+        self._membership = membership
+        self._known = dict(settings.known_promises)
+        self._reported, self._repeat_at = Promises(), 0.0
+        self._first_members = None if membership.is_stranger else membership.members
+        self._first_position = raw.term, raw.last_index
+
+    # The peers' promises
+
+    def by_instance(self) -> dict[int, Promises]:
+        """Return the promises of the other members by their instance ids."""
+        self._note_acknowledgements()
+        instances = [member.instance_id for member in self._membership.members.by_id.values()]
+        self._known = {each: self._known[each] for each in instances if each in self._known}
+        return dict(self._known)
+
+    def of(self, instance_id: int) -> Promises:
+        """Return the promises of a data directory, as far as this node knows them."""
+        return self.by_instance().get(instance_id, Promises())
+
+    def note(self, peer: int, instance_id: int, promises: Promises) -> None:
+        """Remember promises of a peer, if that is a member."""
+        member = self._membership.members.by_id.get(peer)
+        if instance_id and member is not None and member.instance_id == instance_id:
+            self._known[instance_id] = merged(self._known.get(instance_id, promises), promises)
+
+    def _note_acknowledgements(self) -> None:
+        if not self._raw.leads:
+            return
+        status = self._raw.status()
+        for peer, member in self._membership.members.by_id.items():
+            index = status.peers[peer].match_index
+            if index and peer != self._node_id:
+                self.note(peer, member.instance_id, Promises(status.term, min(index, status.commit_index), index))
+
+    # The node's own promises
+
+    def check(self, now: float, report: Callable[[Promises], None]) -> None:
+        """Note the acknowledgements that this leader has got, and report the node's own promises if that is due."""
+        self._note_acknowledgements()
+        # Only durable entries are applied.
+        own = Promises(self._log.hard_state.term, self._state_machine.applied_index)
+        if own != self._reported or now >= self._repeat_at:
+            self._reported, self._repeat_at = own, now + REPEAT_SECONDS
+            report(own)
+
+    def ensure_kept(self, peer: int, promises: Promises) -> None:
+        """Raise `DirectoryDamaged` unless this node's disk has what a peer knows it to have promised."""
+        term, last_index = self._first_position if self._has_run_alone() else (self._raw.term, self._raw.last_index)
+        if last_index < promises.committed_index or (term, last_index) < (promises.term, promises.accepted_index):
+            index = max(promises.committed_index, promises.accepted_index)
+            raise DirectoryDamaged(
+                f"the data of node {self._node_id} is an old copy: it ends with entry {last_index} in term {term}, and "
+                f"node {peer} has seen this member at entry {index} in term {promises.term}. Start the member with its "
+                "latest directory. If that is lost, start it with --auto-replace and -p; or run 'meteora leave -i "
+                f"{self._node_id}' at another member, and start it with -p and an empty directory. To open this copy "
+                "by itself, run 'meteora recover --force-new-cluster' on it"
+            )
+
+    def _has_run_alone(self) -> bool:
+        """Return whether this node has been the only member since its start. Its own entries then hide a gap."""
+        first, now = self._first_members, self._membership.members
+        return first is not None and {*first.by_id, *now.by_id} == {self._node_id} and first.removed == now.removed
+
+    def reject_heartbeat(self, heartbeat: Message) -> None:
+        """Take a heartbeat that commits beyond this log: the leader has an acknowledgement of these entries.
+
+        Raises `DirectoryDamaged`, unless the heartbeat may be for an earlier node with this id.
+        """
+        if not self._membership.is_stranger:
+            self.ensure_kept(heartbeat.sender, Promises(heartbeat.term, heartbeat.commit))

@@ -1,0 +1,38 @@
+"""The file `promises`, in which a node keeps the promises of its peers for its next start.
+
+    {"format_version": 1, "by_instance": {"INSTANCE_ID": [term, committed index, accepted index]}, "checksum": "..."}
+
+The node overwrites the file in place, and never fsyncs it. An older content is still true, and a file that can't be
+read counts as empty: the node then notices fewer old copies of directories, and nothing else.
+"""
+
+import json
+import os
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from meteora.storage.data_directory import PROMISES, checksum_of
+
+_FORMAT_VERSION: Final = 1
+
+Numbers = tuple[int, int, int]
+
+
+def read_promises(directory: Path) -> dict[int, Numbers]:
+    """Return the promises of each peer by its instance id; none if the file is missing or damaged."""
+    with suppress(OSError, ValueError, TypeError, KeyError, AttributeError):
+        fields = json.loads((directory / PROMISES).read_bytes())
+        if fields.pop("checksum") == checksum_of(fields) and fields["format_version"] == _FORMAT_VERSION:
+            return {int(instance_id): tuple(numbers) for instance_id, numbers in fields["by_instance"].items()}
+    return {}
+
+
+def write_promises(directory: Path, by_instance: Mapping[int, Numbers]) -> None:
+    """Store the promises of each peer, unless the disk refuses that. The node's log reports a failing disk."""
+    fields = {"format_version": _FORMAT_VERSION, "by_instance": {str(key): each for key, each in by_instance.items()}}
+    content = json.dumps({**fields, "checksum": checksum_of(fields)}).encode() + b"\n"
+    with suppress(OSError), os.fdopen(os.open(directory / PROMISES, os.O_WRONLY | os.O_CREAT, 0o600), "wb") as file:
+        file.write(content)
+        file.truncate()
