@@ -59,6 +59,7 @@ from meteora.testing.replay import Replay
 from meteora.testing.simulation import Simulation
 from tests.simulation.bad_day_mutants import BAD_DAY_MUTANTS
 from tests.simulation.directed import DIRECTED
+from tests.simulation.directory_mutants import DIRECTORY_MUTANTS
 from tests.simulation.keyspace_mutants import KEYSPACE_MUTANTS
 from tests.simulation.patches import Mutant, instead
 from tests.simulation.recipe_mutants import RECIPE_MUTANTS, RECIPE_STORIES
@@ -491,6 +492,7 @@ MUTANTS: dict[str, Mutant] = {
     **KEYSPACE_MUTANTS,
     **REQUEST_MUTANTS,
     **BAD_DAY_MUTANTS,
+    **DIRECTORY_MUTANTS,
     **UNDO_MUTANTS,
     **RECIPE_MUTANTS,
 }

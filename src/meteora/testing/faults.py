@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from random import Random
 
 from meteora.testing.cluster import Cluster, Machine
+from meteora.testing.directory_faults import DirectoryFaults
 from meteora.testing.machine_faults import MachineFaults
 from meteora.testing.membership_faults import MembershipFaults
 from meteora.testing.network_faults import NetworkFaults
@@ -37,6 +38,7 @@ class Nemesis:
         outages, operator = Outages(cluster), Operator(cluster)
         machines, network = MachineFaults(cluster, outages), NetworkFaults(cluster, outages)
         replication = ReplicationFaults(cluster, outages, operator)
+        directories = DirectoryFaults(cluster, outages)
         self._membership = MembershipFaults(cluster, outages, operator)
         kinds: list[Fault] = [
             machines.kill,
@@ -71,6 +73,9 @@ class Nemesis:
             self._membership.add,
             self._membership.change_role,
             self._membership.change_many,
+            directories.copy_directory,
+            directories.roll_back,
+            directories.wipe,
         ]
         self.kinds = {fault.__name__.replace("_", " "): fault for fault in kinds}
         """All kinds of faults, by their names."""

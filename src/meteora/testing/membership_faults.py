@@ -67,11 +67,22 @@ class MembershipFaults:
         if founds_anew:
             await found_anew(self._cluster, lost[0])
         for machine in lost:
+            if self._random.random() < 0.3:
+                await self._let_replace(machine)
+                continue
             while self._is_member(machine):
                 await self._operator.request_change(raft_pb2.RemoveNode, machine)
                 await asyncio.sleep(ASK_AGAIN_SECONDS)
             if self._random.random() < 0.5:
                 machine.start()
+
+    async def _let_replace(self, machine: Machine) -> None:
+        """Start a machine with an empty disk and `--auto-replace`, and wait until it is a member: no operator helps."""
+        machine.replace_disk(former_instance_id=0)
+        machine.start()
+        while not machine.directory.cluster_id:  # noqa: ASYNC110  time is simulated
+            await asyncio.sleep(ASK_AGAIN_SECONDS)
+        self._cluster.faults["replaced"] += 1
 
     def _is_member(self, machine: Machine) -> bool:
         """As far as is known: yes, as long as nobody leads."""

@@ -1,0 +1,139 @@
+"""Faults of whole data directories: people copy them, put old copies back, and lose them.
+
+One of these faults is under way at a time. Each stays within what a cluster can notice or survive: an old copy comes
+only once all peers know better, and a lost directory is found again if the cluster can't do without it.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Collection
+from contextlib import asynccontextmanager
+from typing import Final
+
+from meteora.storage.promises_file import read_promises
+from meteora.testing.cluster import Cluster, Directory, Machine
+from meteora.testing.invariants import Violation
+from meteora.testing.outages import LONGEST_SECONDS, Outages
+
+POLL_SECONDS: Final = 0.01
+"""Seconds between two checks of a copy: less than a node needs to join."""
+
+REPLACE_SECONDS: Final = 12.0
+"""Seconds for a node to replace its former self: an election, the stated silence, and two changes."""
+
+
+class DirectoryFaults:
+    """Each public method is a kind of fault. It returns when the fault has passed."""
+
+    def __init__(self, cluster: Cluster, outages: Outages) -> None:
+        self._cluster = cluster
+        self._random = cluster.random
+        self._outages = outages
+        self._is_busy = False
+
+    async def copy_directory(self) -> None:
+        """A copy of a running member's directory is opened on the same host, at other ports."""
+        async with self._chosen() as machine:
+            if machine is None:
+                return
+            twin = Machine(self._cluster, machine.node_id, neighbour=machine)
+            twin.use(machine.copy_directory())
+            twin.start()
+            await self._until(lambda: twin.node is not None or not twin.is_up, LONGEST_SECONDS)
+            if twin.node is not None:
+                raise Violation(f"one process for each member: {twin.name} runs beside {machine.name}")
+            self._cluster.faults["copy refused"] += not twin.is_up
+            twin.kill()
+
+    async def roll_back(self) -> None:
+        """A member starts on an old copy of its directory. Later it gets its own back, or replaces its former self."""
+        async with self._chosen() as machine:
+            if machine is None:
+                return
+            own, copy = machine.directory, machine.copy_directory()
+            if not await self._until(lambda: self._all_know_more(machine, copy)) or machine.directory is not own:
+                return
+            machine.kill()
+            machine.use(copy)
+            machine.start()
+            await self._watch(machine, [each.directory for each in self._peers(machine)])
+            machine.kill()
+            machine.use(own)
+            if self._random.random() < 0.5 and not own.is_removed:
+                await self._replace(machine, former_instance_id=own.instance_id)
+            self._start(machine)
+
+    async def wipe(self) -> None:
+        """A member loses its directory, and replaces its former self. The old directory may turn up again."""
+        async with self._chosen() as machine:
+            if machine is not None:
+                await self._replace(machine, former_instance_id=0)
+
+    @asynccontextmanager
+    async def _chosen(self) -> AsyncIterator[Machine | None]:
+        """Yield a running member of a cluster of three voters or more; None if there is none for now."""
+        machine = self._outages.any_machine()
+        members = None if machine.node is None else machine.node.members
+        is_member = members is not None and machine.node_id in members.by_id and len(members.configuration.voters) > 2
+        if self._is_busy or not is_member or not machine.is_recorded:
+            yield None
+            return
+        self._is_busy = True
+        try:
+            yield machine
+        finally:
+            self._is_busy = False
+
+    def _peers(self, machine: Machine) -> list[Machine]:
+        """Return the other machines that run, or may run again with their data."""
+        others = (each for each in self._cluster.machines.values() if each is not machine)
+        return [each for each in others if each.is_up or not each.directory.is_removed]
+
+    def _all_know_more(self, machine: Machine, copy: Directory) -> bool:
+        """Return whether each peer has stored that the member has an entry which the copy lacks."""
+        known = (read_promises(each.disk.root).get(copy.instance_id, (0, 0, 0)) for each in self._peers(machine))
+        return all(committed_index > copy.disk.last_index for _, committed_index, _ in known)
+
+    async def _watch(self, machine: Machine, knowing: Collection[Directory]) -> None:
+        """Let an old copy run for a while, as long as it is the same, and all of its peers know it to be old."""
+        copy, last_index = machine.directory, machine.disk.last_index
+        ends_at = self._cluster.loop.now + self._outages.some_seconds()
+        while self._cluster.loop.now < ends_at and machine.directory is copy and copy.disk.last_index == last_index:
+            if any(each.directory not in knowing for each in self._peers(machine)):
+                return
+            if peers := machine.connected_peers():
+                raise Violation(f"an old copy neither votes nor counts: {copy.name} sends to {sorted(peers)}")
+            await asyncio.sleep(POLL_SECONDS)
+        self._cluster.faults["old copy stopped"] += not machine.is_up
+
+    async def _replace(self, machine: Machine, *, former_instance_id: int) -> None:
+        """Start a member with an empty directory and `--auto-replace`."""
+        old = machine.directory
+        machine.kill()
+        machine.replace_disk(former_instance_id=former_instance_id)
+        machine.start()
+        is_replaced = await self._until(lambda: machine.directory.cluster_id != 0, REPLACE_SECONDS)
+        self._cluster.faults["replaced"] += is_replaced
+        if is_replaced and self._random.random() < 0.5:
+            return
+        new = machine.directory
+        machine.kill()
+        machine.use(old, successor=None if new.is_removed else new)
+        self._start(machine)
+        if is_replaced:
+            self._cluster.faults["old directory returns"] += 1
+            await asyncio.sleep(self._outages.some_seconds())
+            if machine.directory is old:
+                machine.kill()
+                machine.use(new)
+                self._start(machine)
+
+    def _start(self, machine: Machine) -> None:
+        if not machine.is_up and (machine.directory.successor or not machine.directory.is_removed):
+            machine.start()
+
+    async def _until(self, holds: Callable[[], bool], seconds: float = LONGEST_SECONDS) -> bool:
+        """Wait for a condition, and return whether it has come to hold."""
+        ends_at = self._cluster.loop.now + seconds
+        while not holds() and self._cluster.loop.now < ends_at:  # noqa: ASYNC110  time is simulated
+            await asyncio.sleep(10 * POLL_SECONDS)
+        return holds()
