@@ -18,12 +18,15 @@ from typing import Final, Self, TypeVar, TypeVarTuple
 from meteora.errors import ReleaseTooOld, StorageError
 from meteora.observability.histogram import DISK_SECONDS, Histogram
 from meteora.raft.errors import ensure
+from meteora.state.keyspace.reads import View
+from meteora.state.keyspace.store import Revisions
 from meteora.state.reclaiming import live_data_fit, merging_bytes, parts_to_merge
 from meteora.state.records import (
     END,
     State,
     new_database,
     new_table,
+    viewed,
 )
 from meteora.state.scan import Everything, OnLeased, StateScan, Values
 from meteora.state.snapshots import build_state, write_snapshot
@@ -205,13 +208,15 @@ class StateDatabase:
 
     # Scanning
 
-    async def read_history(self, query: Callable[[Rocks, Callable[[], None]], T]) -> T | None:
-        """Return the result of `query`, which calls its second argument after each small part of its work.
+    async def read_history(self, query: Callable[[View, Revisions, Callable[[], None]], T]) -> T | None:
+        """Return the result of a query that calls its last argument after each record; None after `abandon`."""
 
-        None if `abandon` was called before the end.
-        """
+        def run(rocks: Rocks, step: Callable[[], None]) -> T:
+            with viewed(rocks) as (view, revisions):
+                return query(view, revisions, step)
+
         with self.throttled() as throttle, throttle.hurried(), suppress(Abandoned):
-            return await self._scanner.run(query, self.rocks, throttle.step)
+            return await self._scanner.run(run, self.rocks, throttle.step)
         return None
 
     async def scan(self, lower: bytes = b"", upper: bytes = END) -> StateScan:

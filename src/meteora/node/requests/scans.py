@@ -13,9 +13,7 @@ from meteora.state.keyspace.reader import ABANDONED
 from meteora.state.keyspace.reads import View
 from meteora.state.keyspace.store import Revisions
 from meteora.state.machine import StateMachine
-from meteora.state.records import viewed
 from meteora.state.scan import OnLeased, StateScan
-from meteora.storage.rocks import Rocks
 from meteora.storage.throttle import Abandoned
 
 _T = TypeVar("_T")
@@ -62,12 +60,7 @@ class Scans:
 
         `read` calls its last argument after each record. Raises `NotApplied` as `everything`.
         """
-
-        def in_view(rocks: Rocks, step: Callable[[], None]) -> _T:
-            with viewed(rocks) as (view, revisions):
-                return read(view, revisions, step)
-
-        result = await self._state_machine.database.read_history(in_view)
+        result = await self._state_machine.database.read_history(read)
         if result is None:
             raise NotApplied(ABANDONED)
         return result

@@ -51,7 +51,6 @@ from meteora.state.keyspace.range_index import RangeIndex
 from meteora.state.keyspace.records import Change, revision_of
 from meteora.state.machine import StateMachine
 from meteora.state.records import viewed
-from meteora.storage.rocks import Rocks
 
 MAX_QUEUED_BYTES: Final = 64 << 20
 """Bytes of events that wait for all streams together. Beyond, the longest queues are dropped."""
@@ -398,7 +397,8 @@ class Watches:
         # All streams together must be able to queue the page.
         max_bytes = max(min(PAGE_BYTES, MAX_QUEUED_BYTES // 2 // len(streams), MAX_STREAM_BYTES // 2), PART_BYTES)
         self.precedence.begin_page([stream.last_page for stream in streams], self.revision)
-        page = await self._state_machine.database.read_history(partial(_read_page, _by_selection(starts), max_bytes))
+        read = partial(read_page, starts=_by_selection(starts), max_bytes=max_bytes)
+        page = await self._state_machine.database.read_history(read)
         if page is not None:
             self._send_page(page, starts)
             self._read_rest([watch for watch in starts if self._is_behind(watch)])
@@ -544,8 +544,3 @@ def _by_selection(starts: dict[Watch, int]) -> dict[Selection, int]:
     for watch, start in starts.items():
         lowest[watch.selection] = min(start, lowest.get(watch.selection, start))
     return lowest
-
-
-def _read_page(starts: dict[Selection, int], max_bytes: int, rocks: Rocks, step: Callable[[], None]) -> Page:
-    with viewed(rocks) as (view, revisions):
-        return read_page(view, revisions, starts, step, max_bytes)

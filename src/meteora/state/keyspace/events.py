@@ -141,24 +141,11 @@ def _pair(values: Values, key: bytes, record: bytes) -> KeyValue:
 
 
 def read_page(
-    view: View,
-    revisions: Revisions,
-    starts: Mapping[Selection, int],
-    step: Callable[[], None] = lambda: None,
-    max_bytes: int = PAGE_BYTES,
+    view: View, revisions: Revisions, step: Callable[[], None], *, starts: Mapping[Selection, int], max_bytes: int
 ) -> Page:
-    """Read a part of the history, each selection from its own revision on. Blocks; for a thread.
-
-    Calls `step` after each change.
-    """
-    return _page(
-        view,
-        revisions,
-        starts,
-        changes_since(view, _first(revisions, starts), revisions),
-        step=step,
-        max_bytes=max_bytes,
-    )
+    """Read a part of the history, each selection from its own revision on. Blocks; calls `step` after each change."""
+    changes = changes_since(view, _first(revisions, starts), revisions)
+    return _page(view, revisions, starts, changes, step=step, max_bytes=max_bytes)
 
 
 def read_rest(view: View, revisions: Revisions, starts: Mapping[Selection, int]) -> Page | None:
