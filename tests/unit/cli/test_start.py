@@ -167,6 +167,7 @@ def test_every_setting_has_an_option_and_is_tested_here() -> None:
         (["-p", "0.0.0.0:7000"], "own Raft address"),
         (["--initial-cluster", "a:7000,b"], "--initial-cluster 'b' is not an address"),
         (["--initial-cluster", "a:7000", "-p", "b:7000"], "leave one of them out"),
+        (["--auto-replace"], "--auto-replace needs --initial-cluster or -p"),
         (["-a", "0.0.0.0:5000"], "--address '0.0.0.0:5000' is not a host"),
         (["--advertise-address", "a:5000"], "--advertise-address 'a:5000' is not a host"),
         (["--name", "a\nb"], "is not a name"),
