@@ -219,7 +219,7 @@ class NodeConfig:
         DEFAULT_MAX_REQUEST_BYTES,
         "--max-request-bytes",
         kind=_REQUEST_BYTES,
-        meaning="Longest value in bytes.",
+        meaning="Longest value in bytes. For etcd's Put it is the longest request, with the key.",
     )
     quota_bytes: int = setting(
         8 << 30,
