@@ -258,7 +258,7 @@ class Calls:
         timeout_seconds: float,
     ) -> ReplyT | Failure:
         """Send a request once, by etcd's API."""
-        token, translation = self.login.token, TRANSLATIONS.get(method.path)
+        token, translation = self.login.etcd_token(self.clock()), TRANSLATIONS.get(method.path)
         result = self.pool.send(
             attempt.endpoint,
             translation.method if translation else method,
@@ -281,7 +281,8 @@ class Calls:
                 return None
             login, endpoint, seconds = self.login, attempt.endpoint, attempt.timeout_seconds
             if attempt.etcd_id:
-                return login.took(self.pool.send(endpoint, ETCD_AUTHENTICATE, lambda: login.etcd_request, seconds))
+                response = self.pool.send(endpoint, ETCD_AUTHENTICATE, lambda: login.etcd_request, seconds)
+                return login.took_from_etcd(response, self.clock())
             return login.took(self.pool.send(endpoint, AUTHENTICATE, lambda: login.request, seconds))
 
     def stream(self, method: Method[RequestT, ReplyT], request: RequestT) -> Generator[ReplyT, None, None]:

@@ -249,7 +249,7 @@ class AsyncCalls:
         timeout_seconds: float,
     ) -> ReplyT | Failure:
         """Send a request once, by etcd's API."""
-        token, translation = self.login.token, TRANSLATIONS.get(method.path)
+        token, translation = self.login.etcd_token(self.clock()), TRANSLATIONS.get(method.path)
         result = await self.pool.send(
             attempt.endpoint,
             translation.method if translation else method,
@@ -272,9 +272,8 @@ class AsyncCalls:
                 return None
             login, endpoint, seconds = self.login, attempt.endpoint, attempt.timeout_seconds
             if attempt.etcd_id:
-                return login.took(
-                    await self.pool.send(endpoint, ETCD_AUTHENTICATE, lambda: login.etcd_request, seconds)
-                )
+                response = await self.pool.send(endpoint, ETCD_AUTHENTICATE, lambda: login.etcd_request, seconds)
+                return login.took_from_etcd(response, self.clock())
             return login.took(await self.pool.send(endpoint, AUTHENTICATE, lambda: login.request, seconds))
 
     async def stream(self, method: Method[RequestT, ReplyT], request: RequestT) -> AsyncGenerator[ReplyT, None]:

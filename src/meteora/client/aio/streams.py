@@ -15,5 +15,5 @@ async def open_stream(
     Any other request to that endpoint logs in, and finds out the server of a new connection. This one does neither.
     """
     etcd_id = calls.routes.etcd_id
-    metadata = etcd_metadata(calls.login.token if etcd_id else "", needs_leader=True)
+    metadata = etcd_metadata(calls.login.etcd_token(calls.clock()) if etcd_id else "", needs_leader=True)
     return await calls.pool.open_stream(endpoint, method, request, metadata, has_more=has_more, etcd_id=etcd_id)

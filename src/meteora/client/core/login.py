@@ -4,6 +4,7 @@ Rule: the client logs in only when a node requires it. When a token is rejected,
 """
 
 from dataclasses import replace
+from math import inf
 from typing import Final
 
 from meteora.client.core.outcome import AttemptOutcome, Failure
@@ -13,6 +14,9 @@ from meteora.pb.etcd import rpc_pb2
 
 _ASKS_FOR_LOGIN: Final = "none"
 """A token that no node accepts. Without it, a node with `--cert-users` would serve the user of the certificate."""
+
+DISABLED_SECONDS: Final = 5.0
+"""Seconds for which requests to an etcd without auth omit that token. etcd 3.5.1 would reject it even then."""
 
 NO_LOGIN: Final = "can't log in: "
 """The beginning of the reason if a node did not serve a login."""
@@ -30,6 +34,7 @@ class Login:
         self._no_token = _ASKS_FOR_LOGIN if has_certificate and username is not None else ""
         self.token = self._no_token
         """The token that requests carry; empty if they carry none."""
+        self._disabled_until = -inf
 
     @property
     def metadata(self) -> tuple[tuple[str, str], ...] | None:
@@ -51,6 +56,10 @@ class Login:
         """Return whether a login has succeeded."""
         return self.token != self._no_token
 
+    def etcd_token(self, now_seconds: float) -> str:
+        """Return the token that a request to an etcd carries; empty if it carries none."""
+        return self.token if self.has_token or now_seconds >= self._disabled_until else ""
+
     def forget(self, token: str) -> None:
         """Drop a token, unless another login has replaced it."""
         if self.token == token:
@@ -61,6 +70,14 @@ class Login:
         is_refused = isinstance(result, Failure) and result.error is Unauthenticated
         return is_refused and self._username is not None
 
+    def took_from_etcd(self, result: rpc_pb2.AuthenticateResponse | Failure, now_seconds: float) -> Failure | None:
+        """Do as `took` for the answer of an etcd."""
+        if isinstance(result, Failure) and result.error is ChangeRefused:
+            self._disabled_until = now_seconds + DISABLED_SECONDS
+        elif isinstance(result, Failure) and result.error is InvalidRequest:
+            result = replace(result, error=Unauthenticated)  # etcd's status for a wrong password.
+        return self.took(result)
+
     def took(self, result: auth_pb2.AuthenticateReply | rpc_pb2.AuthenticateResponse | Failure) -> Failure | None:
         """Keep the token of a login. Return the failure if there is none."""
         if not isinstance(result, Failure):
@@ -69,8 +86,6 @@ class Login:
         self.token = self._no_token
         if result.error is ChangeRefused:
             return None  # Auth was disabled: the request needs no token.
-        if result.error is InvalidRequest:
-            return replace(result, error=Unauthenticated)  # etcd's status for a wrong password.
         if result.outcome in {AttemptOutcome.UNKNOWN, AttemptOutcome.NOT_APPLIED}:
             # The request itself was not sent.
             return replace(result, outcome=AttemptOutcome.NOT_APPLIED, reason=NO_LOGIN + result.reason)
