@@ -281,7 +281,9 @@ class Calls:
                 return None
             login, endpoint, seconds = self.login, attempt.endpoint, attempt.timeout_seconds
             if attempt.etcd_id:
-                response = self.pool.send(endpoint, ETCD_AUTHENTICATE, lambda: login.etcd_request, seconds)
+                response = self.pool.send(
+                    endpoint, ETCD_AUTHENTICATE, lambda: login.etcd_request, seconds, etcd_id=attempt.etcd_id
+                )
                 return login.took_from_etcd(response, self.clock())
             return login.took(self.pool.send(endpoint, AUTHENTICATE, lambda: login.request, seconds))
 

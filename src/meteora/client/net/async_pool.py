@@ -232,7 +232,9 @@ class AsyncPool:
             return message
         left_seconds = max(end_seconds - monotonic(), 0.0)
         try:
-            headers = self._headers(endpoint, method, left_seconds) + encode_headers(metadata() if metadata else ())
+            headers = self._headers(endpoint, method, left_seconds, etcd_id) + encode_headers(
+                metadata() if metadata else ()
+            )
             answer = await _call(connection, headers, message, left_seconds)
         except StreamEnded as ended:
             return not_taken(ended)
@@ -307,7 +309,7 @@ class AsyncPool:
             return connection
         if not connection.may_carry(method, etcd_id):
             return UNVERIFIED
-        headers = self._headers(endpoint, method, None) + encode_headers(metadata)
+        headers = self._headers(endpoint, method, None, etcd_id) + encode_headers(metadata)
         try:
             call = Call(connection, headers, request.SerializeToString(), has_more=has_more)
         except StreamEnded as ended:
@@ -343,11 +345,14 @@ class AsyncPool:
         """A method, so that type checkers expect the value to change: another task may close the client."""
         return self._is_closed
 
-    def _headers(self, endpoint: str, method: Method[Any, Any], timeout_seconds: float | None) -> bytes:
+    def _headers(
+        self, endpoint: str, method: Method[Any, Any], timeout_seconds: float | None, etcd_id: int = METEORA
+    ) -> bytes:
         authority = self._target.authority_of(endpoint)
         cluster_id = self._cluster_id() if method.names_cluster else 0
+        token = "" if etcd_id else self._login.token  # An etcd gets it in other metadata.
         return request_headers(
-            self._target.scheme, authority, method.path, timeout_seconds, self._login.token, cluster_id=cluster_id
+            self._target.scheme, authority, method.path, timeout_seconds, token, cluster_id=cluster_id
         )
 
     async def _connection(self, links: _Links, endpoint: str, end_seconds: float) -> NodeConnection | Failure:

@@ -133,7 +133,7 @@ class BlockingPool:
             return message
         left_seconds = max(end_seconds - monotonic(), 0.0)
         try:
-            headers = self._headers(endpoint, method, left_seconds)
+            headers = self._headers(endpoint, method, left_seconds, etcd_id)
             answer = connection.call(headers + encode_headers(metadata() if metadata else ()), message, left_seconds)
         except StreamEnded as ended:
             return not_taken(ended)
@@ -185,11 +185,14 @@ class BlockingPool:
         """A method, so that type checkers expect the value to change: another thread may close the client."""
         return self._is_closed
 
-    def _headers(self, endpoint: str, method: Method[RequestT, ReplyT], timeout_seconds: float | None) -> bytes:
+    def _headers(
+        self, endpoint: str, method: Method[RequestT, ReplyT], timeout_seconds: float | None, etcd_id: int = METEORA
+    ) -> bytes:
         authority = self._target.authority_of(endpoint)
         cluster_id = self._cluster_id() if method.names_cluster else 0
+        token = "" if etcd_id else self._login.token  # An etcd gets it in other metadata.
         return request_headers(
-            self._target.scheme, authority, method.path, timeout_seconds, self._login.token, cluster_id=cluster_id
+            self._target.scheme, authority, method.path, timeout_seconds, token, cluster_id=cluster_id
         )
 
     def _connection(self, endpoint: str, end_seconds: float) -> BlockingConnection | Failure:
