@@ -34,6 +34,9 @@ class Client(Reader, Writer, History, Coordination, Administration):
     members and the leader from the responses. It sends a request to one member after another until one answers, for
     `timeout_seconds` at most. A repeated write is applied once. Keys and values are bytes, or text that becomes UTF-8.
 
+    The cluster can also be an etcd, 3.5 or later. Then `endpoints` must name all members, and a write without an answer
+    is repeated only if it changes a key on the condition of its revision.
+
     `prefer` names endpoints that get reads, watches and backups before the leader does, such as a read replica nearby.
 
     With `tls`, or with endpoints that begin with https://, it connects by TLS. With `username` and `password`, it logs
@@ -50,7 +53,7 @@ class Client(Reader, Writer, History, Coordination, Administration):
 
     And these of `meteora.client`:
 
-    - `NotSupported`: the request needs revisions, and the cluster has none.
+    - `NotSupported`: the request needs Meteora and the cluster is an etcd, or it needs a later release.
     - `Conflict`: a condition of the request does not hold. Nothing was done.
 
     The client looks names up at each new connection, and tries all their addresses. Copies and pickles of it have its

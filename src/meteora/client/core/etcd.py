@@ -29,6 +29,9 @@ ANY_ETCD: Final = -1
 NEEDS_LEADER: Final[Header] = (b"hasleader", b"true")
 """Makes a member without a leader reject a request before it does anything, and end a watch."""
 
+Status = raft_pb2.NodeStatusReply | rpc_pb2.MemberListResponse
+"""The replies that show which server is there."""
+
 _VERSION: Final = "etcd"
 """Marks the status of an etcd."""
 
@@ -98,7 +101,7 @@ def etcd_status(
     return status
 
 
-def etcd_id_of(status: raft_pb2.NodeStatusReply | rpc_pb2.MemberListResponse) -> int:
+def etcd_id_of(status: Status) -> int:
     """Return the `etcd_id` of the server that has answered a status request."""
     if isinstance(status, rpc_pb2.MemberListResponse):
         return status.header.cluster_id

@@ -124,13 +124,8 @@ class Attempts:
         """`request` makes the message, as for `Calls.call`. Without it, no repetition of a write is harmless."""
         self._method: Method[Any, Any] = method
         self._request = request
-        self._method_name = method.name
-        self._is_write = method.is_write
-        self._is_read = method.is_read
-        self._needs_revisions = method.needs_revisions
         self._is_guarded = method.is_write or method.needs_revisions
         """Whether to send the request only to an endpoint that has answered before."""
-        self._names_cluster = method.names_cluster
         self._needs_majority = method.needs_majority
         self._routes = routes
         self._timeout_seconds = timeout_seconds
@@ -166,16 +161,16 @@ class Attempts:
         if self._unusable and self._unusable.issuperset(self._routes.order(now_seconds)):
             raise self._given_up("by any endpoint")
         candidates = self._candidates(now_seconds)
-        pause = self._next_pause_seconds()
+        pause = self._next_pause_seconds() if self._must_pause else 0.0
         left_seconds = self._deadline_seconds - now_seconds - pause
         if left_seconds < MIN_ATTEMPT_SECONDS and self._is_begun:
             raise self._given_up(f"within {self._timeout_seconds:g} s")
         self._is_begun = True
         endpoint, self._next_endpoint = self._next_endpoint or candidates[0], ""
         timeout_seconds = _share_seconds(left_seconds, len(candidates))
-        is_guarded = self._is_guarded or (self._names_cluster and self._routes.is_doubtful(endpoint))
+        is_guarded = self._is_guarded or (self._method.names_cluster and self._routes.is_doubtful(endpoint))
         is_probe = is_guarded and not self._routes.is_answering(endpoint)
-        if self._needs_revisions and self._routes.level < LEVEL_OF_REVISIONS:
+        if self._method.needs_revisions and self._routes.level < LEVEL_OF_REVISIONS:
             is_probe = True
         etcd_id = self._routes.etcd_id
         # Before it raises `NotSupported`, the client makes sure that the etcd is still there.
@@ -183,10 +178,11 @@ class Attempts:
             self._must_probe = False
             return Attempt(endpoint, pause, timeout_seconds, True, self._is_in_doubt)
         self._asked_this_round.add(endpoint)
-        if etcd_id and self._is_in_doubt:
-            self._go_on_without_id()
-        elif etcd_id and self._is_write and not self._is_harmless():
-            timeout_seconds = left_seconds  # No attempt can follow one without an answer.
+        if etcd_id and self._method.is_write:
+            if self._is_in_doubt:
+                self._go_on_without_id()
+            elif not self._is_harmless():
+                timeout_seconds = left_seconds  # No attempt can follow one without an answer.
         return Attempt(endpoint, pause, timeout_seconds, False, self._is_in_doubt, etcd_id)
 
     def _is_harmless(self) -> bool:
@@ -200,7 +196,7 @@ class Attempts:
             raise self._given_up("that an etcd could apply twice if it were repeated")
 
     def _candidates(self, now_seconds: float) -> list[str]:
-        order = self._routes.order(now_seconds, is_read=self._is_read)
+        order = self._routes.order(now_seconds, is_read=self._method.is_read)
         if not self._asked_this_round:
             return order
         candidates = [endpoint for endpoint in order if endpoint not in self._asked_this_round]
@@ -211,8 +207,6 @@ class Attempts:
         return order
 
     def _next_pause_seconds(self) -> float:
-        if not self._must_pause:
-            return 0.0
         self._must_pause = False
         self._pauses += 1
         return pause_seconds(self._pauses - 1, self._chance())
@@ -236,7 +230,7 @@ class Attempts:
             if self._routes.etcd_id and needs_meteora(self._method):
                 reason = f"it needs Meteora, and {attempt.endpoint} is an etcd"
                 raise self._refused(Failure(AttemptOutcome.REFUSED, reason, NotSupported))
-            if self._needs_revisions and result.level < LEVEL_OF_REVISIONS:
+            if self._method.needs_revisions and result.level < LEVEL_OF_REVISIONS:
                 self._note_missing_revisions(attempt, result, now_seconds)
             return
         self._asked_this_round.add(attempt.endpoint)
@@ -248,7 +242,7 @@ class Attempts:
         """Raise `NotSupported` unless the cluster is about to have revisions."""
         if status.supported_level < LEVEL_OF_REVISIONS:
             raise NotSupported(
-                f"the {self._method_name} needs revisions, which this cluster does not have: all members must run"
+                f"the {self._method.name} needs revisions, which this cluster does not have: all members must run"
                 f" {since(LEVEL_OF_REVISIONS)} ({attempt.endpoint} runs an older one)"
             )
         self._asked_this_round.add(attempt.endpoint)
@@ -263,11 +257,11 @@ class Attempts:
             raise self._given_up("before its conditions failed")
         if attempt.etcd_id or isinstance(reply, PlainReply):
             return True
-        if self._needs_revisions:
+        if self._method.needs_revisions:
             self._routes.note_term(cast("EtcdResponse", reply).header.raft_term)
             return True
         reply = cast("MemberReply", reply)
-        if self._names_cluster:
+        if self._method.names_cluster:
             self._routes.learn(attempt.endpoint, kv_addresses(reply), reply.leader_id)
         failure = None if isinstance(reply, raft_pb2.NodeStatusReply) else failure_of_state(reply.state)
         if failure is not None:
@@ -293,13 +287,13 @@ class Attempts:
         if failure.outcome is not AttemptOutcome.UNSERVED:
             self._is_reached = True
             self._is_overloaded = self._must_pause = failure.outcome is AttemptOutcome.OVERLOADED
-        if self._is_write and failure.outcome is AttemptOutcome.UNKNOWN:
+        if self._method.is_write and failure.outcome is AttemptOutcome.UNKNOWN:
             self._is_in_doubt = True
             if attempt.etcd_id:
                 self._go_on_without_id()
-        if self._is_write and attempt.etcd_id and failure.error is NoRoom:
+        if self._method.is_write and attempt.etcd_id and failure.error is NoRoom:
             raise NoRoomInWrite(
-                f"the {self._method_name} may have been applied, and the etcd is full: {failure.reason}"
+                f"the {self._method.name} may have been applied, and the etcd is full: {failure.reason}"
             )
         if failure.outcome is AttemptOutcome.REFUSED:
             raise self._refused(failure)
@@ -311,33 +305,33 @@ class Attempts:
     def _refused(self, failure: Failure) -> RequestError:
         if self._is_in_doubt:
             return self._given_up("before it was rejected")
-        return failure.error(f"the {self._method_name} was rejected: {failure.reason}")
+        return failure.error(f"the {self._method.name} was rejected: {failure.reason}")
 
     def _given_up(self, when: str) -> RequestError:
         asked = "; ".join(f"{endpoint}: {reason}" for endpoint, reason in self._reasons.items()) or "no answer"
         if self._is_in_doubt:
             return OutcomeUnknown(
-                f"no answer to the {self._method_name} {when}: it may have been applied, may still be, or may fail"
+                f"no answer to the {self._method.name} {when}: it may have been applied, may still be, or may fail"
                 f" ({asked}). Read the data before trying again"
             )
         if self._is_overloaded:
             return Overloaded(
-                f"the {self._method_name} was not accepted {when}: the cluster is overloaded ({asked})."
+                f"the {self._method.name} was not accepted {when}: the cluster is overloaded ({asked})."
                 f" {self._advice('try again later')}"
             )
         if self._unusable and self._unusable.issuperset(self._reasons):
             return NotApplied(
-                f"no node can serve the {self._method_name} ({asked}). {self._advice('correct that first')}"
+                f"no node can serve the {self._method.name} ({asked}). {self._advice('correct that first')}"
             )
         needed = MAJORITY_RUNS if self._needs_majority and self._is_reached else "a node runs there"
         return NotApplied(
-            f"no node served the {self._method_name} {when} ({asked})."
+            f"no node served the {self._method.name} {when} ({asked})."
             f" {self._advice(f'check that {needed} and can be reached, then try again')}"
         )
 
     def _advice(self, step: str) -> str:
         """Return the next step for the user. A write's advice begins with the fact that nothing was done."""
-        return f"Nothing was done; {step}" if self._is_write else step.capitalize()
+        return f"Nothing was done; {step}" if self._method.is_write else step.capitalize()
 
 
 def kv_addresses(reply: MemberReply | kv_pb2.BatchReply) -> dict[int, str]:

@@ -15,7 +15,7 @@ from weakref import WeakValueDictionary
 from google.protobuf.message import Message
 
 from meteora.addresses import parse_address
-from meteora.client.core.etcd import METEORA
+from meteora.client.core.etcd import METEORA, Status
 from meteora.client.core.login import Login
 from meteora.client.core.messages import made, reply_of
 from meteora.client.core.methods import Method, ReplyT, RequestT
@@ -225,7 +225,7 @@ class AsyncPool:
         connection = await self._connection(self._links(), endpoint, end_seconds)
         if isinstance(connection, Failure):
             return connection
-        if not connection.may_carry(method, etcd_id):
+        if method.is_etcds and not connection.may_carry(method, etcd_id):
             return UNVERIFIED
         message = made(lambda: request().SerializeToString())
         if isinstance(message, Failure):
@@ -241,7 +241,8 @@ class AsyncPool:
         reply = answer if isinstance(answer, CallFailed) else reply_of(method, answer)
         if isinstance(reply, CallFailed):
             return CLIENT_CLOSING if self._has_closed() else failure_of(reply)
-        connection.note_reply(reply, self._target.authority_of(endpoint))
+        if isinstance(reply, Status):
+            connection.note_status(reply, self._target.authority_of(endpoint))
         return reply
 
     def begin(

@@ -269,7 +269,7 @@ class BlockingConnection:
         self._asking: set[Caller] = set()
         """Threads that wait for any data from the node."""
         self._is_retired = False
-        self.may_carry, self.note_reply = self._http2.may_carry, self._http2.note_reply
+        self.may_carry, self.note_status = self._http2.may_carry, self._http2.note_status
         self._http2.connection_made(self._transport)
         self._http2.ping_after(KEEPALIVE_SECONDS)
         self._callbacks.run()

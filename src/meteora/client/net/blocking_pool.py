@@ -8,7 +8,7 @@ from functools import partial
 from weakref import WeakValueDictionary
 
 from meteora.addresses import parse_address
-from meteora.client.core.etcd import METEORA
+from meteora.client.core.etcd import METEORA, Status
 from meteora.client.core.login import Login
 from meteora.client.core.messages import made, reply_of
 from meteora.client.core.methods import Method, ReplyT, RequestT
@@ -126,7 +126,7 @@ class BlockingPool:
         connection = self._connection(endpoint, end_seconds)
         if isinstance(connection, Failure):
             return connection
-        if not connection.may_carry(method, etcd_id):
+        if method.is_etcds and not connection.may_carry(method, etcd_id):
             return UNVERIFIED
         message = made(lambda: request().SerializeToString())
         if isinstance(message, Failure):
@@ -134,13 +134,14 @@ class BlockingPool:
         left_seconds = max(end_seconds - monotonic(), 0.0)
         try:
             headers = self._headers(endpoint, method, left_seconds, etcd_id)
-            answer = connection.call(headers + encode_headers(metadata() if metadata else ()), message, left_seconds)
+            answer = connection.call(headers + (encode_headers(metadata()) if metadata else b""), message, left_seconds)
         except StreamEnded as ended:
             return not_taken(ended)
         reply = answer if isinstance(answer, CallFailed) else reply_of(method, answer)
         if isinstance(reply, CallFailed):
             return CLIENT_CLOSING if self._has_closed() else failure_of(reply)
-        connection.note_reply(reply, self._target.authority_of(endpoint))
+        if isinstance(reply, Status):
+            connection.note_status(reply, self._target.authority_of(endpoint))
         return reply
 
     def stream(

@@ -2,9 +2,9 @@
 
 import asyncio
 import ssl
-from typing import Any, Final, cast
+from typing import Any, Final
 
-from meteora.client.core.etcd import etcd_id_of
+from meteora.client.core.etcd import Status, etcd_id_of
 from meteora.client.core.methods import Method
 from meteora.clocks import monotonic
 from meteora.http2 import ClientConnection
@@ -12,8 +12,6 @@ from meteora.http2.frames import MAX_STREAM_ID, PING, ErrorCode, frame
 from meteora.http2.header_decoder import HeaderDecoder
 from meteora.http2.headers import Headers
 from meteora.http2.keepalive import Keepalive
-from meteora.pb import raft_pb2
-from meteora.pb.etcd import rpc_pb2
 from meteora.rpc.client.call import Call, request_headers
 
 KEEPALIVE_SECONDS: Final = 1.5
@@ -29,8 +27,6 @@ MAX_CACHED_BLOCKS: Final = 64
 """Blocks of headers that a connection caches. A node sends a few of them repeatedly."""
 
 _HEALTH_CHECK: Final = "/grpc.health.v1.Health/Check"
-
-_STATUSES: Final = (raft_pb2.NodeStatusReply, rpc_pb2.MemberListResponse)
 
 NO_HTTP2: Final = "no HTTP/2 there: expected the KV address of a node"
 
@@ -81,10 +77,9 @@ class NodeConnection(ClientConnection):
         """Return whether a request can't reach another server than the one that it is for."""
         return self._etcd_id == etcd_id or not (method.is_etcds and method.names_cluster)
 
-    def note_reply(self, reply: object, authority: str) -> None:
-        """Learn the server from a reply, if that is its status."""
-        if type(reply) in _STATUSES:
-            self._etcd_id, self._authority = etcd_id_of(cast(Any, reply)), authority
+    def note_status(self, status: Status, authority: str) -> None:
+        """Learn the server from its status."""
+        self._etcd_id, self._authority = etcd_id_of(status), authority
 
     @property
     def is_open(self) -> bool:
