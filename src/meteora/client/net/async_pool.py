@@ -232,9 +232,9 @@ class AsyncPool:
             return message
         left_seconds = max(end_seconds - monotonic(), 0.0)
         try:
-            headers = self._headers(endpoint, method, left_seconds, etcd_id) + encode_headers(
-                metadata() if metadata else ()
-            )
+            headers = self._headers(endpoint, method, left_seconds, etcd_id)
+            if metadata is not None:
+                headers += encode_headers(metadata())
             answer = await _call(connection, headers, message, left_seconds)
         except StreamEnded as ended:
             return not_taken(ended)

@@ -134,7 +134,9 @@ class BlockingPool:
         left_seconds = max(end_seconds - monotonic(), 0.0)
         try:
             headers = self._headers(endpoint, method, left_seconds, etcd_id)
-            answer = connection.call(headers + (encode_headers(metadata()) if metadata else b""), message, left_seconds)
+            if metadata is not None:
+                headers += encode_headers(metadata())
+            answer = connection.call(headers, message, left_seconds)
         except StreamEnded as ended:
             return not_taken(ended)
         reply = answer if isinstance(answer, CallFailed) else reply_of(method, answer)
