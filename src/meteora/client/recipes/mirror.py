@@ -293,7 +293,7 @@ class Follower(AsyncMirror):
         self._changes.hurry()
 
     def _begin_confirming(self) -> None:
-        if self._confirming is None or self._confirming.done():
+        if not self._has_ended and (self._confirming is None or self._confirming.done()):
             self._confirming = asyncio.create_task(self._confirm())
 
     async def _confirm(self) -> None:
@@ -305,6 +305,8 @@ class Follower(AsyncMirror):
                 with suppress(TimeoutError):
                     await self.reach(revision, SILENCE_SECONDS)
             while self._revision < revision and self._listed_at <= asked_at:
+                if self._error is not None:
+                    return
                 changed = self._changed
                 if not await self._skip_if_unchanged():
                     # Events are on their way.
@@ -315,11 +317,9 @@ class Follower(AsyncMirror):
 
     async def _skip_if_unchanged(self) -> bool:
         """Advance to the cluster's revision if no entry is newer than the state, and none is missing."""
-        entries, kinds, keys = self._entries, rpc_pb2.Compare, (self._first_key, end_of_prefix(self._prefix))
-        older = kinds(
-            key=keys[0], range_end=keys[1], target=kinds.MOD, result=kinds.LESS, mod_revision=self._revision + 1
-        )
-        count = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=keys[0], range_end=keys[1], count_only=True))
+        entries, key, end = self._entries, self._first_key, end_of_prefix(self._prefix)
+        older = rpc_pb2.Compare(key=key, range_end=end, target="MOD", result="LESS", mod_revision=self._revision + 1)
+        count = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=key, range_end=end, count_only=True))
         response = await self._calls.ask(READ_TRANSACTION, rpc_pb2.TxnRequest(compare=[older], success=[count]))
         is_same = response.succeeded and response.responses[0].response_range.count == len(entries) + len(self._skipped)
         if not is_same or self._entries is not entries or self._changes.revision != self._revision:
