@@ -1,6 +1,7 @@
 """The places where an etcd differs from Meteora."""
 
 import asyncio
+import signal
 
 import pytest
 
@@ -132,3 +133,17 @@ def test_many_calls_at_once_share_a_connection(etcd):
             assert len(client._calls.pool._links().open[etcd]) == 1
 
     asyncio.run(scenario())
+
+
+def test_watch_leaves_a_member_that_hangs(new_etcd):
+    etcd = new_etcd(members=3)
+    leader = etcd.leader()
+    follower = next(each for each in etcd.addresses if each != leader)
+    with (
+        Client([follower, leader], timeout_seconds=PATIENT_SECONDS) as client,
+        Client(leader, timeout_seconds=PATIENT_SECONDS) as writer,
+        client.watch("a", wait_seconds=PATIENT_SECONDS) as changes,
+    ):
+        assert writer.put("a", "1") == next(changes).revision
+        etcd.processes[follower].send_signal(signal.SIGSTOP)
+        assert writer.put("a", "2") == next(changes).revision
