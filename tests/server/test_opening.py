@@ -95,7 +95,7 @@ def test_json_gateway_is_closed(closed: ServedNode) -> None:
 
 def test_status_has_the_progress_and_no_members(closed: ServedNode) -> None:
     status = closed.status()
-    assert (status.applied_index, list(status.members)) == (4, [])
+    assert (status.is_closed, status.applied_index, list(status.members)) == (True, 4, [])
 
 
 def test_status_page_has_an_alarm_and_no_members(closed: ServedNode) -> None:
@@ -110,7 +110,18 @@ def test_closed_node_is_alive_and_not_ready(closed: ServedNode) -> None:
 
 def test_client_reports_why_a_closed_node_serves_nothing(closed: ServedNode) -> None:
     with Client(closed.config.kv_address, timeout_seconds=1.5) as client, pytest.raises(NotApplied, match="caught up"):
-        client.get("key", serializable=True)
+        client.put("key", "other")
+
+
+def test_client_learns_the_members_from_an_open_node(
+    pair: Pair, loop_thread: LoopThread, free_port: Callable[[], int]
+) -> None:
+    unreachable = replace(pair[1], advertise_peer_url=f"http://127.0.0.1:{free_port()}")
+    with served_node(loop_thread, pair[0]), served_node(loop_thread, unreachable):
+        with Client(unreachable.kv_address, timeout_seconds=2) as client, pytest.raises(NotApplied, match="caught up"):
+            client.status()
+        with Client([unreachable.kv_address, pair[0].kv_address], timeout_seconds=CALL_SECONDS) as client:
+            assert [member.role for member in client.status().members] == ["leader", "learner"]
 
 
 @pytest.mark.parametrize("is_replica", [False, True])

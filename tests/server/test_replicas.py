@@ -30,7 +30,7 @@ def joining(tmp_path: Path, free_port: Callable[[], int], leader: ServedNode) ->
 @pytest.fixture
 def replica(leader: ServedNode, joining: NodeConfig) -> Iterator[ServedNode]:
     with served_node(leader.thread, joining) as node:
-        wait_until(lambda: 2 in node.node.members.by_id, "the replica has caught up")
+        wait_until(lambda: node.node.opening.is_open, "the replica has caught up")
         yield node
 
 

@@ -22,7 +22,7 @@ from meteora.errors import (
     Unauthenticated,
 )
 from meteora.http2 import StreamEnded
-from meteora.pb import common_pb2, kv_pb2
+from meteora.pb import common_pb2, kv_pb2, raft_pb2
 from meteora.rpc.client.call import NO_ANSWER
 from meteora.rpc.wire.status import CallFailed, StatusCode, status_code
 
@@ -203,6 +203,14 @@ def failure_of_result(result: kv_pb2.Result | kv_pb2.GetReply | kv_pb2.PutReply 
             failure = result.failure
             return failure_of_status(status_code(failure.code), failure.message, failure.outcome or None)
     return failure_of_state(result.state)
+
+
+def failure_of_node(status: raft_pb2.NodeStatusReply) -> Failure | None:
+    """Return why a node with this status serves no request; None if it may."""
+    if not status.is_closed:
+        return None
+    reason = f"is a new member, and has not caught up: it has applied {status.applied_index} entries"
+    return Failure(AttemptOutcome.NOT_APPLIED, reason)
 
 
 def failure_of_state(state: common_pb2.State) -> Failure | None:

@@ -27,7 +27,14 @@ from meteora.client.core.etcd import METEORA, etcd_id_of, needs_meteora
 from meteora.client.core.etcd_methods import Answer, AnswerT, EtcdResponse, PlainReply
 from meteora.client.core.login import NO_LOGIN
 from meteora.client.core.methods import MemberReply, Method, RequestT
-from meteora.client.core.outcome import UNVERIFIED, AttemptOutcome, Failure, failure_of_state, of_other_cluster
+from meteora.client.core.outcome import (
+    UNVERIFIED,
+    AttemptOutcome,
+    Failure,
+    failure_of_node,
+    failure_of_state,
+    of_other_cluster,
+)
 from meteora.client.core.request_ids import RequestName
 from meteora.client.core.routing import Routes
 from meteora.client.errors import NoRoomInWrite, NotSupported
@@ -222,6 +229,8 @@ class Attempts:
         if not isinstance(result, Failure) and result.cluster_id != self._routes.cluster_id:
             result = of_other_cluster(result.cluster_id)
         if not isinstance(result, Failure):
+            result = failure_of_node(result) or result
+        if not isinstance(result, Failure):
             self._is_reached = True
             self._routes.learn(attempt.endpoint, kv_addresses(result), result.leader_id)
             # A read may be meant for this node.
@@ -263,7 +272,9 @@ class Attempts:
         reply = cast("MemberReply", reply)
         if self._method.names_cluster:
             self._routes.learn(attempt.endpoint, kv_addresses(reply), reply.leader_id)
-        failure = None if isinstance(reply, raft_pb2.NodeStatusReply) else failure_of_state(reply.state)
+        failure = (
+            failure_of_node(reply) if isinstance(reply, raft_pb2.NodeStatusReply) else failure_of_state(reply.state)
+        )
         if failure is not None:
             self.failed(attempt, failure, now_seconds)
         return failure is None

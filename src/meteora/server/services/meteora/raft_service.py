@@ -5,6 +5,7 @@ from contextlib import suppress
 from google.protobuf.message import DecodeError
 
 import meteora
+from meteora.errors import NotApplied
 from meteora.node.disk.disk_space import Shortage
 from meteora.node.node import Node
 from meteora.pb import common_pb2, raft_pb2
@@ -12,6 +13,9 @@ from meteora.raft import RoleName
 from meteora.server.membership.cluster import Cluster
 from meteora.server.requests.request import Request
 from meteora.server.services.meteora.replies import Replies
+
+OPENING_SECONDS = 0.5
+"""Seconds for which a status waits for a new member to open. Most do by then, and clients wait twice as long."""
 
 _ROLES = {
     RoleName.FOLLOWER: raft_pb2.FOLLOWER,
@@ -46,9 +50,13 @@ class RaftService:
     async def NodeStatus(  # noqa: N802  the method's name in the proto
         self,
         message: common_pb2.Null,  # noqa: ARG002  the servicer's signature
-        request: Request,  # noqa: ARG002  likewise
+        request: Request,
     ) -> raft_pb2.NodeStatusReply:
         """Where this node stands. A new member names no members until it has caught up."""
+        if not self._node.opening.is_open:
+            with suppress(NotApplied):
+                await self._node.opening.wait(min(request.deadline, request.began_at + OPENING_SECONDS))
+            request.ensure_allowed()
         status, usage = self._node.status(), self._node.disk_space.usage
         addresses = self._replies.status().address_map
         members = self._node.members.by_id if self._node.opening.is_open else {}
@@ -85,6 +93,7 @@ class RaftService:
             free_bytes=usage.free_bytes,
             min_free_bytes=usage.min_free_bytes,
             is_lone_founder=self._node.inbox.is_lone_founder,
+            is_closed=not self._node.opening.is_open,
         )
 
     async def ChangeConfig(  # noqa: N802  the method's name in the proto
