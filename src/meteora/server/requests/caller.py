@@ -41,15 +41,15 @@ class Ranges:
         return end is None or (prefix < end and not end.startswith(prefix))
 
     def hold_all(self, first_from: Callable[[bytes], bytes | None]) -> bool:
-        """Return whether a set of keys is in here. `first_from` returns its first key from a place on, or None.
+        """Return whether a set of keys is in here. `first_from` returns its first key from a given one on, or None.
 
         It asks for one key in each range at most, and one more, however many keys the set has.
         """
-        place: bytes | None = b""
-        while place is not None and (key := first_from(place)) is not None:
+        start: bytes | None = b""
+        while start is not None and (key := first_from(start)) is not None:
             if not self.hold(key):
                 return False
-            place = self._ends[bisect_right(self._starts, key) - 1]
+            start = self._ends[bisect_right(self._starts, key) - 1]
         return True
 
 

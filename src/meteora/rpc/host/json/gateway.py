@@ -172,16 +172,16 @@ def _call_headers(request: Request) -> Headers:
 
 def _values(text: str) -> Iterable[Any]:
     """Yield the JSON values in a text, which follow one another. Raise `ValueError`."""
-    decoder, place = json.JSONDecoder(), _after_space(text, 0)
-    while place < len(text):
-        value, end = decoder.raw_decode(text, place)
+    decoder, position = json.JSONDecoder(), _after_space(text, 0)
+    while position < len(text):
+        value, end = decoder.raw_decode(text, position)
         yield value
-        place = _after_space(text, end)
+        position = _after_space(text, end)
 
 
-def _after_space(text: str, place: int) -> int:
-    found = _SPACE.match(text, place)
-    return found.end() if found else place
+def _after_space(text: str, position: int) -> int:
+    found = _SPACE.match(text, position)
+    return found.end() if found else position
 
 
 async def _each(messages: Iterable[Message]) -> AsyncIterator[Message]:

@@ -37,6 +37,25 @@ PART_PAIRS: Final = 1_000
 MAX_READ_SECONDS: Final = 3.0
 """CPU time after which a transaction begins no further range. A count of keys would miss the deleted ones."""
 
+# The tags of fields in the responses to writes and transactions. `_SUCCEEDED` includes its value.
+_HEADER: Final = b"\x0a"
+_REVISION: Final = b"\x18"
+_SUCCEEDED: Final = b"\x10\x01"
+_RESPONSES: Final = b"\x1a"
+_RESPONSE_TAGS: Final[dict[type, bytes]] = {Read: b"\x0a", Put: b"\x12", Delete: b"\x1a"}
+_RESPONSE_TXN: Final = b"\x22"
+_PREV_KV: Final = b"\x12"
+_DELETED: Final = b"\x10"
+_PREV_KVS: Final = b"\x1a"
+
+# The same for events. `_TYPE_DELETE` includes its value.
+_EVENTS: Final = b"\x5a"
+_TYPE_DELETE: Final = b"\x08\x01"
+_KV: Final = b"\x12"
+_EVENT_PREV_KV: Final = b"\x1a"
+_KEY: Final = b"\x0a"
+_MOD_REVISION: Final = b"\x18"
+
 _Changed = tuple[bytes, bytes, int]
 """Lower and upper bound of some keys, and the position of the first operation that can change them."""
 
@@ -174,21 +193,21 @@ class _Answering:
         succeeds = self._effect.branches[self._branch]
         self._branch += 1
         parts = [self._response(each) for each in (transaction.success if succeeds else transaction.failure)]
-        return Answer(parts, b"\x10\x01" if succeeds else b"", self._effect.revision)
+        return Answer(parts, _SUCCEEDED if succeeds else b"", self._effect.revision)
 
     def _response(self, operation: Operation) -> bytes:
         """Return an element of a transaction's `responses`."""
         answer = self.operation(operation)
         if isinstance(operation, Transaction):
-            tag, header = b"\x22", b"\x0a\x00"
+            tag, header = _RESPONSE_TXN, _HEADER + varint(0)
             self._budget.spend(answer.size_bytes())  # Each level copies it.
         else:
-            tag = b"\x12" if isinstance(operation, Put) else b"\x0a" if isinstance(operation, Read) else b"\x1a"
+            tag = _RESPONSE_TAGS[type(operation)]
             revision = varint(answer.revision)
-            header = b"\x0a" + varint(len(revision) + 1) + b"\x18" + revision
+            header = _HEADER + varint(len(revision) + 1) + _REVISION + revision
         size_bytes = len(header) + answer.size_bytes()
         opening = tag + varint(size_bytes)
-        return b"".join([b"\x1a", varint(len(opening) + size_bytes), opening, header, *answer.parts, answer.rest])
+        return b"".join([_RESPONSES, varint(len(opening) + size_bytes), opening, header, *answer.parts, answer.rest])
 
     def operation(self, operation: Operation) -> Answer:
         if isinstance(operation, Transaction):
@@ -207,8 +226,8 @@ class _Answering:
         is_put = isinstance(operation, Put)
         parts: list[bytes] = []
         if operation.shows_previous and after > before:
-            parts = self._encoded(self._previous(operation, position, before, after), b"\x12" if is_put else b"\x1a")
-        return Answer(parts, b"" if is_put or after == before else b"\x10" + varint(after - before), found_revision)
+            parts = self._encoded(self._previous(operation, position, before, after), _PREV_KV if is_put else _PREV_KVS)
+        return Answer(parts, b"" if is_put or after == before else _DELETED + varint(after - before), found_revision)
 
     def _previous(self, operation: Put | Delete, position: int, first: int, end: int) -> Iterable[Found]:
         """Return the versions that an operation replaced, by its changes from `first` up to `end`."""
@@ -270,12 +289,12 @@ def encode_event(event: Event) -> bytes:
     """Return an event as a part of a `WatchResponse`."""
     key, revision, pair, previous = event
     if pair is None:
-        deleted = b"".join([b"\x0a", varint(len(key)), key, b"\x18", varint(revision)])
-        new = b"\x08\x01\x12" + varint(len(deleted)) + deleted
+        deleted = b"".join([_KEY, varint(len(key)), key, _MOD_REVISION, varint(revision)])
+        new = _TYPE_DELETE + _KV + varint(len(deleted)) + deleted
     else:
-        new = encode_field(b"\x12", key, pair.version, pair.value)
-    old = b"" if previous is None else encode_field(b"\x1a", key, previous.version, previous.value)
-    return b"".join([b"\x5a", varint(len(new) + len(old)), new, old])
+        new = encode_field(_KV, key, pair.version, pair.value)
+    old = b"" if previous is None else encode_field(_EVENT_PREV_KV, key, previous.version, previous.value)
+    return b"".join([_EVENTS, varint(len(new) + len(old)), new, old])
 
 
 def fill(target: kv_pb2.KeyValue, pair: KeyValue) -> None:

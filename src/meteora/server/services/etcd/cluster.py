@@ -102,8 +102,8 @@ class ClusterService:
             raise EtcdError(Reason.MEMBER_RUNS)
         is_learner = message.ID in self._node.members.configuration.learners and not member.promote
         kind = raft_pb2.AddLearnerNode if is_learner else raft_pb2.AddNode
-        place = common_pb2.NodeAddress(kv_address=member.kv_address, raft_address=address)
-        change = _addition(kind, message.ID, place)
+        addresses = common_pb2.NodeAddress(kv_address=member.kv_address, raft_address=address)
+        change = _addition(kind, message.ID, addresses)
         change.is_move = True
         await self._change(change, request)
         members = {**self._members, message.ID: member._replace(raft_address=address)}

@@ -10,6 +10,13 @@ from meteora.state.keyspace.ranges import Answer
 JOINED_BYTES: Final = 64 << 10
 """Longest response whose parts the event loop joins."""
 
+# The tags of a response's header, and of the header's fields.
+_HEADER: Final = b"\x0a"
+_CLUSTER_ID: Final = b"\x08"
+_MEMBER_ID: Final = b"\x10"
+_REVISION: Final = b"\x18"
+_RAFT_TERM: Final = b"\x20"
+
 _Response = TypeVar("_Response", bound=Any)
 
 
@@ -19,7 +26,7 @@ class Headers:
     def __init__(self, node: Node, cluster_id: int) -> None:
         self._node = node
         self._cluster_id = cluster_id
-        self._ids = b"\x08%b\x10%b" % (varint(cluster_id), varint(node.node_id))
+        self._ids = _CLUSTER_ID + varint(cluster_id) + _MEMBER_ID + varint(node.node_id)
         self._cached_for = (-1, -1)
         self._cached = b""
 
@@ -32,15 +39,15 @@ class Headers:
 
     def cached(self, revision: int) -> bytes:
         """Return `alone(revision)` from a cache of one: all watchers of a change get the same header."""
-        place = revision, self._node.term
-        if place != self._cached_for:
-            self._cached_for, self._cached = place, self.alone(revision)
+        key = revision, self._node.term
+        if key != self._cached_for:
+            self._cached_for, self._cached = key, self.alone(revision)
         return self._cached
 
     def alone(self, revision: int) -> bytes:
         """Return the encoding of a header, as the field 1 of a response."""
-        numbers = b"".join([self._ids, b"\x18", varint(revision), b"\x20", varint(self._node.term)])
-        return b"\x0a" + varint(len(numbers)) + numbers
+        numbers = b"".join([self._ids, _REVISION, varint(revision), _RAFT_TERM, varint(self._node.term)])
+        return _HEADER + varint(len(numbers)) + numbers
 
     def encoded(self, answer: Answer) -> bytes | Parts:
         """Return an answer with its header in protobuf's encoding: a long one in parts."""

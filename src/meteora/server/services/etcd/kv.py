@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncIterator
 from functools import partial
+from typing import Final
 
 from meteora.node.node import Node
 from meteora.pb.etcd import rpc_pb2
@@ -15,6 +16,9 @@ from meteora.state.keyspace.effects import Refusal
 from meteora.state.keyspace.pairs import varint
 from meteora.state.keyspace.query import Order
 from meteora.state.users import Access
+
+_RANGE_RESPONSE: Final = b"\x0a"
+"""The tag of the only field of a `RangeStreamResponse`."""
 
 
 class KvService:
@@ -46,7 +50,7 @@ class KvService:
             permissions.ensure_may(Access.READ, query.key, query.end)
             header = self._headers.alone(revision) if chunk.following is None else b""
             size_bytes = len(header) + chunk.answer.size_bytes()
-            yield b"".join([b"\x0a", varint(size_bytes), header, *chunk.answer.parts, chunk.answer.rest])
+            yield b"".join([_RANGE_RESPONSE, varint(size_bytes), header, *chunk.answer.parts, chunk.answer.rest])
             if chunk.following is None:
                 return
             read = partial(read_chunk, chunk.following, chunk.keys)

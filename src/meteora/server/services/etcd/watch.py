@@ -274,9 +274,9 @@ def _long(beginning: bytes, events: Sequence[bytes], *, takes_fragments: bool) -
 def fragments(events: Sequence[bytes]) -> Iterator[Sequence[bytes]]:
     """Split events so that no part has `FRAGMENT_BYTES`, unless it is a single event."""
     start = size_bytes = 0
-    for place, event in enumerate(events):
+    for position, event in enumerate(events):
         size_bytes += len(event)
-        if size_bytes >= FRAGMENT_BYTES and place > start:
-            yield events[start:place]
-            start, size_bytes = place, len(event)
+        if size_bytes >= FRAGMENT_BYTES and position > start:
+            yield events[start:position]
+            start, size_bytes = position, len(event)
     yield events[start:]

@@ -1,6 +1,7 @@
 """The common part of all public replies: the members' addresses and the leader. Made once per state of the cluster."""
 
 from collections.abc import Iterable
+from typing import Final
 
 from meteora.node.cluster.members import Members
 from meteora.node.node import Node
@@ -8,6 +9,12 @@ from meteora.node.requests.staleness import AppliedState
 from meteora.pb import common_pb2, kv_pb2, raft_pb2
 from meteora.state.keyspace.pairs import varint
 from meteora.state.result import WriteResult
+
+# The tags of fields of a `PutReply` and a `GetReply`.
+_REVISION: Final = b"\x20"
+_VALUE: Final = b"\x0a"
+_APPLIED_INDEX: Final = b"\x28"
+_STALENESS_MILLISECONDS: Final = b"\x30"
 
 
 class Replies:
@@ -39,17 +46,17 @@ class Replies:
     def written_at(self, result: WriteResult | None) -> bytes:
         """Encode the same with the revision."""
         # Encoded fields can follow one another in any order, and copying the members' addresses takes long.
-        return self.written() + b"\x20" + varint(revision_of(result))
+        return self.written() + _REVISION + varint(revision_of(result))
 
     def get(self, value: bytes | None, state: AppliedState | None) -> bytes:
         """Encode OK with the value, or NOT_FOUND; and for a stale read, which has a `state`, how old that may be."""
         self._refresh()
         head = self._not_found if value is None else self._found
         if state is not None:
-            head += b"\x28" + varint(state.applied_index)
+            head += _APPLIED_INDEX + varint(state.applied_index)
             if (age := self._node.stale_reads.age_milliseconds(state)) is not None:
-                head += b"\x30" + varint(age)
-        return b"".join([head, b"\x0a", varint(len(value)), value]) if value else head
+                head += _STALENESS_MILLISECONDS + varint(age)
+        return b"".join([head, _VALUE, varint(len(value)), value]) if value else head
 
     def elsewhere(self, reply: kv_pb2.GetReply | kv_pb2.PutReply) -> bytes:
         """Encode WRONG_LEADER in an empty reply, with the leader's id and all addresses."""
