@@ -90,7 +90,10 @@ class KvOperations:
             # The shorter command does the same.
             node.feature_level.ensure(LEVEL_OF_REVISIONS)
             result = seen(await node.put(single.key, single.value, deadline))
-            effect = tuple.__new__(Effect, (result.revision, (True,), 1, (0,)))
+            request.revision = result.revision
+            if not single.shows_previous:
+                return self.headers.alone(result.revision)
+            effect = Effect(result.revision, (True,), 1, (0,))
         else:
             applied = await node.keyspace.transact(transaction, deadline, request_id)
             if applied is None and request_id is not None:
@@ -99,10 +102,10 @@ class KvOperations:
             effect = effect_of(result, REASONS_OF_PUT if isinstance(single, Put) else REASONS)
             if not result.index:
                 ensure_effect_of(transaction, effect)
-        request.note_effect(effect)
+            request.note_effect(effect)
+            if isinstance(single, Put) and not single.shows_previous:
+                return self.headers.alone(effect.revision)
 
-        if isinstance(single, Put) and not single.shows_previous:
-            return self.headers.alone(effect.revision)
         # Even the branch of a transaction tells of keys.
         if single is None or single.shows_previous:
             request.recheck_applied()

@@ -119,19 +119,20 @@ class _TransactionParser:
 
     def transaction(self, message: rpc_pb2.TxnRequest, max_operations: int) -> Transaction:
         compares, success, failure = message.compare, message.success, message.failure
-        left = max_operations - max(len(compares), len(success), len(failure))
+        compare_count, success_count, failure_count = len(compares), len(success), len(failure)
+        left = max_operations - max(compare_count, success_count, failure_count)
         if left < 0:
             raise EtcdError(Reason.TOO_MANY_OPERATIONS)
-        self.parts += len(compares) + len(success) + len(failure)
+        self.parts += compare_count + success_count + failure_count
         if self.parts > MAX_PARTS:
             raise TooCostly(f"too many operations in txn request: at most {MAX_PARTS} with nested ones and compares")
-        # A slice is a list. Iterating over the field itself ends with an `IndexError`, which is slow.
+        # Iterating over a field of protobuf takes three times as long as indexing it.
         return _new(
             Transaction,
             (
-                tuple(_compare_of(each) for each in compares[:]),
-                tuple(self._operation(each, left) for each in success[:]),
-                tuple(self._operation(each, left) for each in failure[:]),
+                tuple(_compare_of(compares[at]) for at in range(compare_count)),
+                tuple(self._operation(success[at], left) for at in range(success_count)),
+                tuple(self._operation(failure[at], left) for at in range(failure_count)),
             ),
         )
 
