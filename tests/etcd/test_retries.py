@@ -124,7 +124,7 @@ def with_one_checksum(*operations):
     """Return a transaction whose last put ends with the CRC of all before it: all such commands have one CRC."""
     request = pb.TxnRequest(success=operations)
     request.success[-1].request_put.value = bytes(4)
-    before = encode(transaction_of(request))[:-4]
+    before = encode(transaction_of(request.SerializeToString()))[:-4]
     request.success[-1].request_put.value = crc32(before).to_bytes(4, "little")
     return request
 

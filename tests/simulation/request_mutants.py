@@ -3,13 +3,12 @@
 from functools import partial
 
 from meteora.features import LEVEL_OF_REVISIONS
-from meteora.pb.etcd import rpc_pb2
 from meteora.rpc.host import Parts
 from meteora.server.requests.request import Request
 from meteora.server.services.etcd.answers import read_keys
 from meteora.server.services.etcd.operations import KvOperations
-from meteora.server.services.etcd.requests import query_of
-from meteora.state.keyspace.transaction import Transaction
+from meteora.server.services.etcd.requests import put_of, query_of
+from meteora.state.keyspace.transaction import Put, Transaction
 from meteora.state.users import Access
 from tests.simulation.patches import Mutant, instead
 
@@ -27,20 +26,19 @@ def _checks_one_branch(request: Request) -> None:
         request.subject = subject
 
 
-async def _answers_at_once(service: KvOperations, message: rpc_pb2.PutRequest, request: Request) -> bytes | Parts:
-    if request.request_id() is not None or message != rpc_pb2.PutRequest(key=message.key, value=message.value):
+async def _answers_at_once(service: KvOperations, message: bytes, request: Request) -> bytes | Parts:
+    put = put_of(message)
+    if request.request_id() is not None or put != Put(put.key, put.value):
         return await _put(service, message, request)
     await request.admit_write()
-    request.ensure_may(Access.WRITE, message.key)
+    request.ensure_may(Access.WRITE, put.key)
     service.node.feature_level.ensure(LEVEL_OF_REVISIONS)
-    written = service.node.put(message.key, message.value, request.deadline)
+    written = service.node.put(put.key, put.value, request.deadline)
     written.add_done_callback(lambda done: done.cancelled() or done.exception())
     return service.headers.alone(service.node.revision + 1)
 
 
-async def _reads_the_cache_first(
-    service: KvOperations, message: rpc_pb2.RangeRequest, request: Request
-) -> bytes | Parts:
+async def _reads_the_cache_first(service: KvOperations, message: bytes, request: Request) -> bytes | Parts:
     query = request.subject = query_of(message)
     await request.admit_read(serializable=query.is_serializable)
     request.authorize()

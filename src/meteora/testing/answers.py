@@ -74,7 +74,7 @@ class Answers:
         if not isinstance(whole, rpc_pb2.TxnRequest):
             whole = rpc_pb2.TxnRequest(success=[_operation(request)])
         before = revision - is_write
-        done = attempt(transaction_of(whole), model.history[before], before)
+        done = attempt(transaction_of(whole.SerializeToString()), model.history[before], before)
         if done.states[-1] != model.history[revision]:
             self._fail(f"{request} does not lead from revision {before} to {revision}")
         response = _Answer(model, done).response(whole)
@@ -129,7 +129,7 @@ class _Answer:
             previous = gone if operation.request_delete_range.prev_kv else []
             delete = rpc_pb2.DeleteRangeResponse(header=header, deleted=len(gone), prev_kvs=previous)
             return rpc_pb2.ResponseOp(response_delete_range=delete)
-        query = query_of(operation.request_range)
+        query = query_of(operation.request_range.SerializeToString())
         found, count, has_more = find(self._model.history[query.revision] if query.revision else after, query)
         pairs = [key_value(key, pair._replace(value=b"") if query.keys_only else pair) for key, pair in found]
         read = rpc_pb2.RangeResponse(header=header, kvs=pairs, count=count, more=has_more)

@@ -91,7 +91,7 @@ class Requests:
             unchanged = self._random.sample(KEYS, len(KEYS))
             request = self._transaction(revisions, unchanged, depth=2)
             try:
-                transaction_of(request)
+                transaction_of(request.SerializeToString())
             except EtcdError:
                 continue
             return request

@@ -20,9 +20,10 @@ class FastEntry:
         self,
         policy: Policy,
         rpc: Rpc,
-        parse: Callable[[bytes], Any],
+        parse: Callable[[bytes], Any] | None,
         handler: Callable[[Any, Request], Awaitable[bytes | Parts]],
     ) -> None:
+        """Without `parse`, the handler takes the message encoded."""
         self._policy = policy
         self._rpc = rpc
         self._parse = parse
@@ -35,7 +36,7 @@ class FastEntry:
         request = Request(self._policy, self._rpc, metadata, timeout_seconds, remote)
         request.size_bytes = len(encoded)
         try:
-            response = await self._handler(self._parse(encoded), request)
+            response = await self._handler(encoded if self._parse is None else self._parse(encoded), request)
             ensure(request.is_identified, "a handler answers without asking who calls")
         except (Exception, asyncio.CancelledError) as error:
             request.end(error, 0)

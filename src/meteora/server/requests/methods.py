@@ -5,11 +5,10 @@ Rule: a service or a method that is missing here can't be registered, and so is 
 
 from collections.abc import Callable, Mapping
 from enum import Enum
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from meteora.server.activity.record import Rpc
 from meteora.server.requests import errors, etcd_errors
-from meteora.server.requests.deep_transactions import parse_transaction
 from meteora.server.requests.long_calls import SHARES
 
 
@@ -36,8 +35,8 @@ class Service(NamedTuple):
     """Methods whose handlers may give responses as bytes or `Parts`: long ones, and those that many clients get."""
     fast: frozenset[str] = frozenset()
     """Methods whose handlers run without a task: see `meteora.rpc.host.driver`. They return encoded responses."""
-    parsers: Mapping[str, Callable[[bytes], Any]] = {}
-    """Replacements for the generated parsers of some of those methods."""
+    parses_itself: bool = False
+    """Whether those handlers take the message encoded."""
     raise_status: Callable[[BaseException, Mapping[bytes, bytes]], None] = errors.raise_status
     """Raises the status and the words that clients of this API expect for an error."""
     is_of_etcd: bool = False
@@ -127,7 +126,7 @@ SERVICES: Final[Mapping[str, Service]] = {
             "Compact": Needs.ROOT,
         },
         encoded=frozenset({"RangeStream"}),
-    )._replace(fast=frozenset({"Range", "Put", "DeleteRange", "Txn"}), parsers={"Txn": parse_transaction}),
+    )._replace(fast=frozenset({"Range", "Put", "DeleteRange", "Txn"}), parses_itself=True),
     "meteora.round.RoundService": _of_etcd(dict.fromkeys(_OF_ROUNDS, Needs.KEYS))._replace(fast=_OF_ROUNDS),
     "etcdserverpb.Lease": _of_etcd(
         {

@@ -53,7 +53,7 @@ class PolicyServer:
             name: FastEntry(
                 self._policy,
                 rpc_of(service_name, name),
-                service.parsers.get(name, handler.request_deserializer),
+                None if service.parses_itself else handler.request_deserializer,
                 handler.unary_unary,
             ).serve
             for name, handler in method_handlers.items()

@@ -37,7 +37,7 @@ class KvService:
         self, message: rpc_pb2.RangeRequest, request: Request
     ) -> AsyncIterator[bytes]:
         """Read keys in chunks, each when the client has taken the one before. The last key comes with the header."""
-        query = query_of(message)
+        query = query_of(message.SerializeToString())
         if query.order is not Order.KEY or query.is_descending or query.has_filters:
             raise EtcdError(Reason.STREAM_OPTIONS)
         await request.admit_read(serializable=query.is_serializable)

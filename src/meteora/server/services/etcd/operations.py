@@ -10,7 +10,6 @@ from meteora.config import HIGHEST_MAX_REQUEST_BYTES, MAX_KEY_BYTES
 from meteora.features import LEVEL_OF_REVISIONS
 from meteora.node.node import Node
 from meteora.node.requests.keyspace_changes import seen
-from meteora.pb.etcd import rpc_pb2
 from meteora.rpc.host import Parts
 from meteora.server.requests.etcd_errors import REASONS, REASONS_OF_PUT, EtcdError, Reason
 from meteora.server.requests.request import Request
@@ -34,7 +33,7 @@ class KvOperations:
         self.buffered_bytes = buffered_bytes
         self._max_request_bytes = max_request_bytes
 
-    async def read(self, message: rpc_pb2.RangeRequest, request: Request) -> bytes | Parts:
+    async def read(self, message: bytes, request: Request) -> bytes | Parts:
         """Read keys, as they are or as they were."""
         query = request.subject = query_of(message)
         await request.admit_read(serializable=query.is_serializable)
@@ -44,26 +43,25 @@ class KvOperations:
         request.recheck()
         return self.headers.encoded(answer)
 
-    async def put(self, message: rpc_pb2.PutRequest, request: Request) -> bytes | Parts:
+    async def put(self, message: bytes, request: Request) -> bytes | Parts:
         """Give a key a value."""
         put = put_of(message)
         transaction = request.subject = alone(put)
-        if request.size_bytes > self._max_request_bytes:
+        if len(message) > self._max_request_bytes:
             raise EtcdError(Reason.REQUEST_TOO_LARGE)
         return await self._write(request, transaction, put)
 
-    async def delete(self, message: rpc_pb2.DeleteRangeRequest, request: Request) -> bytes | Parts:
+    async def delete(self, message: bytes, request: Request) -> bytes | Parts:
         """Delete keys."""
         delete = delete_of(message)
         transaction = request.subject = alone(delete)
         return await self._write(request, transaction, delete)
 
-    async def transact(self, message: rpc_pb2.TxnRequest, request: Request) -> bytes | Parts:
+    async def transact(self, message: bytes, request: Request) -> bytes | Parts:
         """Compare keys, and change or read others at the same instant."""
         transaction = request.subject = transaction_of(message)
-        # In a round, the request has a ticket beside the transaction.
-        if request.size_bytes > self._max_request_bytes and message.ByteSize() > self._max_request_bytes:
-            self._ensure_conditional_put(transaction, message.ByteSize())
+        if len(message) > self._max_request_bytes:
+            self._ensure_conditional_put(transaction, len(message))
         parts = parts_of(transaction)
         if any(isinstance(each, (Put, Delete)) for each in parts):
             return await self._write(request, transaction, None)

@@ -3,12 +3,12 @@
 Pure. Raises `EtcdError`, `TooCostly`, or protobuf's `DecodeError`.
 """
 
-from typing import Any, Final
+from typing import Final
 
 from meteora.errors import TooCostly
 from meteora.pb.etcd import rpc_pb2
-from meteora.server.requests.deep_transactions import parse_transaction
 from meteora.server.requests.etcd_errors import EtcdError, Reason
+from meteora.server.services.etcd.fields import Fields, Unusual, parsed
 from meteora.state.keyspace.query import Order, Query
 from meteora.state.keyspace.transaction import (
     Compare,
@@ -38,72 +38,187 @@ MAX_RANGES: Final = 3 * MAX_OPERATIONS
 _ORDERS: Final = list(Order)
 _TARGETS: Final = [each for each in Target if each <= Target.LEASE]
 _RELATIONS: Final = list(Relation)
-_TARGET_FIELDS: Final = ["version", "create_revision", "mod_revision", "value", "lease"]
-"""The field of a compare for each of these targets."""
+_DESCEND: Final = 2
+_VALUE: Final = 3
 
-_DESCEND: Final = rpc_pb2.RangeRequest.DESCEND
-_VALUE: Final = rpc_pb2.Compare.VALUE
-_COUNT: Final = rpc_pb2.Compare.COUNT
+# The numbers of the fields of a `RangeRequest`. A put and a delete have the same for their keys.
+_KEY: Final = 1
+_RANGE_END: Final = 2
+_LIMIT: Final = 3
+_REVISION: Final = 4
+_SORT_ORDER: Final = 5
+_SORT_TARGET: Final = 6
+_SERIALIZABLE: Final = 7
+_KEYS_ONLY: Final = 8
+_COUNT_ONLY: Final = 9
+_MIN_MOD_REVISION: Final = 10
+_MAX_MOD_REVISION: Final = 11
+_MIN_CREATE_REVISION: Final = 12
+_MAX_CREATE_REVISION: Final = 13
+
+_PUT_VALUE: Final = 2
+_PUT_LEASE: Final = 3
+_PUT_PREV_KV: Final = 4
+_PUT_IGNORE_VALUE: Final = 5
+_PUT_IGNORE_LEASE: Final = 6
+_DELETE_PREV_KV: Final = 3
+
+_TXN_COMPARE: Final = 1
+_TXN_SUCCESS: Final = 2
+_TXN_FAILURE: Final = 3
+_REQUEST_RANGE: Final = 1
+_REQUEST_PUT: Final = 2
+_REQUEST_DELETE_RANGE: Final = 3
+_REQUEST_TXN: Final = 4
+
+_COMPARE_RESULT: Final = 1
+_COMPARE_TARGET: Final = 2
+_COMPARE_KEY: Final = 3
+_COMPARE_RANGE_END: Final = 64
+_FIRST_TARGET_FIELD: Final = 4
+"""The field of a compare with the number for target 0. Those of the other targets follow."""
+
+_COUNT: Final = 100
+"""Our own target, far from those that etcd may add."""
 
 # As in `meteora.state.command`: half the time of a class's own constructor.
 _new = tuple.__new__
 
 
-def query_of(message: rpc_pb2.RangeRequest) -> Query:
-    """Return the query of a range request."""
-    key, direction, order = _key_of(message), message.sort_order, message.sort_target
-    if not (0 <= direction <= _DESCEND and 0 <= order < len(_ORDERS)):
+def query_of(message: bytes) -> Query:
+    """Return the query of an encoded `RangeRequest`."""
+    return parsed(message, _query, rpc_pb2.RangeRequest)
+
+
+def put_of(message: bytes) -> Put:
+    """Return the operation of an encoded `PutRequest`."""
+    return parsed(message, _put, rpc_pb2.PutRequest)
+
+
+def delete_of(message: bytes) -> Delete:
+    """Return the operation of an encoded `DeleteRangeRequest`."""
+    return parsed(message, _delete, rpc_pb2.DeleteRangeRequest)
+
+
+def transaction_of(message: bytes) -> Transaction:
+    """Return the transaction of an encoded `TxnRequest`."""
+    return parsed(message, _whole_transaction, rpc_pb2.TxnRequest)
+
+
+def _query(fields: Fields) -> Query:
+    key = end = b""
+    numbers = [0] * (_MAX_CREATE_REVISION + 1)
+    while field := fields.next():
+        fields.once(field)
+        if field == _KEY:
+            key = fields.text()
+        elif field == _RANGE_END:
+            end = fields.text()
+        elif field < len(numbers):
+            numbers[field] = fields.enum() if field in (_SORT_ORDER, _SORT_TARGET) else fields.number()
+        else:
+            raise Unusual
+    _ensure_key(key)
+    direction, order = numbers[_SORT_ORDER], numbers[_SORT_TARGET]
+    if direction > _DESCEND or order >= len(_ORDERS):
         raise EtcdError(Reason.INVALID_SORT_OPTION)
     return _new(
         Query,
         (
             key,
-            message.range_end,
-            max(message.revision, 0),
-            max(message.limit, 0),
+            end,
+            max(numbers[_REVISION], 0),
+            max(numbers[_LIMIT], 0),
             _ORDERS[order],
             direction == _DESCEND,
-            message.keys_only,
-            message.count_only,
-            message.min_mod_revision,
-            message.max_mod_revision,
-            message.min_create_revision,
-            message.max_create_revision,
-            message.serializable,
+            numbers[_KEYS_ONLY] != 0,
+            numbers[_COUNT_ONLY] != 0,
+            numbers[_MIN_MOD_REVISION],
+            numbers[_MAX_MOD_REVISION],
+            numbers[_MIN_CREATE_REVISION],
+            numbers[_MAX_CREATE_REVISION],
+            numbers[_SERIALIZABLE] != 0,
         ),
     )
 
 
-def put_of(message: rpc_pb2.PutRequest) -> Put:
-    """Return the operation of a put request."""
-    key, value, lease = _key_of(message), message.value, message.lease
-    keeps_value, keeps_lease = message.ignore_value, message.ignore_lease
+def _put(fields: Fields) -> Put:
+    key = value = b""
+    lease = 0
+    shows_previous = keeps_value = keeps_lease = False
+    while field := fields.next():
+        fields.once(field)
+        if field == _KEY:
+            key = fields.text()
+        elif field == _PUT_VALUE:
+            value = fields.text()
+        elif field == _PUT_LEASE:
+            lease = fields.number()
+        elif field == _PUT_PREV_KV:
+            shows_previous = fields.number() != 0
+        elif field == _PUT_IGNORE_VALUE:
+            keeps_value = fields.number() != 0
+        elif field == _PUT_IGNORE_LEASE:
+            keeps_lease = fields.number() != 0
+        else:
+            raise Unusual
+    _ensure_key(key)
     if (keeps_value and value) or (keeps_lease and lease):
         raise EtcdError(Reason.VALUE_PROVIDED if keeps_value and value else Reason.LEASE_PROVIDED)
-    return _new(Put, (key, value, lease, keeps_value, keeps_lease, message.prev_kv))
+    return _new(Put, (key, value, lease, keeps_value, keeps_lease, shows_previous))
 
 
-def delete_of(message: rpc_pb2.DeleteRangeRequest) -> Delete:
-    """Return the operation of a delete request."""
-    return _new(Delete, (_key_of(message), message.range_end, message.prev_kv))
+def _delete(fields: Fields) -> Delete:
+    key = end = b""
+    shows_previous = False
+    while field := fields.next():
+        fields.once(field)
+        if field == _KEY:
+            key = fields.text()
+        elif field == _RANGE_END:
+            end = fields.text()
+        elif field == _DELETE_PREV_KV:
+            shows_previous = fields.number() != 0
+        else:
+            raise Unusual
+    _ensure_key(key)
+    return _new(Delete, (key, end, shows_previous))
 
 
-def _compare_of(message: rpc_pb2.Compare) -> Compare:
-    key, end, result, target = _key_of(message), message.range_end, message.result, message.target
+def _compare(fields: Fields) -> Compare:
+    key = end = value = b""
+    relation = target = number = given = 0
+    while field := fields.next():
+        is_given = 0 <= field - _FIRST_TARGET_FIELD < len(_TARGETS) or field - _FIRST_TARGET_FIELD == _COUNT
+        fields.once(_FIRST_TARGET_FIELD if is_given else field)
+        if is_given:
+            given = field - _FIRST_TARGET_FIELD
+            value, number = (fields.text(), 0) if given == _VALUE else (b"", fields.number())
+        elif field == _COMPARE_RESULT:
+            relation = fields.enum()
+        elif field == _COMPARE_TARGET:
+            target = fields.enum()
+        elif field == _COMPARE_KEY:
+            key = fields.text()
+        elif field == _COMPARE_RANGE_END:
+            end = fields.text()
+        else:
+            raise Unusual
+    _ensure_key(key)
     # As in etcd, an unknown enum counts as 0, and a value for another target is ignored.
-    relation = _RELATIONS[result if 0 <= result < len(_RELATIONS) else 0]
+    relation = relation if relation < len(_RELATIONS) else 0
     if target == _COUNT:
-        return _new(Compare, (Target.COUNT, relation, key, end or key + b"\x00", message.count, b""))
-    if target == _VALUE:
-        return _new(Compare, (Target.VALUE, relation, key, end, 0, message.value))
-    position = target if 0 <= target < len(_TARGETS) else 0
-    return _new(Compare, (_TARGETS[position], relation, key, end, getattr(message, _TARGET_FIELDS[position]), b""))
+        number = number if given == _COUNT else 0
+        return _new(Compare, (Target.COUNT, _RELATIONS[relation], key, end or key + b"\x00", number, b""))
+    target = target if target < len(_TARGETS) else 0
+    if given != target:
+        value, number = b"", 0
+    return _new(Compare, (_TARGETS[target], _RELATIONS[relation], key, end, number, value))
 
 
-def transaction_of(message: rpc_pb2.TxnRequest) -> Transaction:
-    """Return the transaction of a request."""
+def _whole_transaction(fields: Fields) -> Transaction:
     parser = _TransactionParser()
-    transaction = parser.transaction(message, MAX_OPERATIONS)
+    transaction = parser.transaction(fields, MAX_OPERATIONS)
     if parser.parts > MAX_RANGES and len(Reach(transaction).ranges) > MAX_RANGES:
         raise TooCostly(f"too many operations in txn request: at most {MAX_RANGES} compare or delete a range")
     if may_change_twice(transaction):
@@ -117,42 +232,51 @@ class _TransactionParser:
     def __init__(self) -> None:
         self.parts = 0
 
-    def transaction(self, message: rpc_pb2.TxnRequest, max_operations: int) -> Transaction:
-        compares, success, failure = message.compare, message.success, message.failure
-        compare_count, success_count, failure_count = len(compares), len(success), len(failure)
-        left = max_operations - max(compare_count, success_count, failure_count)
-        if left < 0:
-            raise EtcdError(Reason.TOO_MANY_OPERATIONS)
-        self.parts += compare_count + success_count + failure_count
+    def transaction(self, fields: Fields, max_operations: int) -> Transaction:
+        compares: list[Fields] = []
+        success: list[Fields] = []
+        failure: list[Fields] = []
+        longest = 0
+        while field := fields.next():
+            if field > _TXN_FAILURE:
+                raise Unusual
+            parts = compares if field == _TXN_COMPARE else success if field == _TXN_SUCCESS else failure
+            parts.append(fields.message())
+            longest = max(longest, len(parts))
+            if longest > max_operations:
+                raise EtcdError(Reason.TOO_MANY_OPERATIONS)
+            self.parts += 1
         if self.parts > MAX_PARTS:
             raise TooCostly(f"too many operations in txn request: at most {MAX_PARTS} with nested ones and compares")
-        # Iterating over a field of protobuf takes three times as long as indexing it.
+        left = max_operations - longest
         return _new(
             Transaction,
             (
-                tuple(_compare_of(compares[at]) for at in range(compare_count)),
-                tuple(self._operation(success[at], left) for at in range(success_count)),
-                tuple(self._operation(failure[at], left) for at in range(failure_count)),
+                tuple(_compare(each) for each in compares),
+                tuple(self._operation(each, left) for each in success),
+                tuple(self._operation(each, left) for each in failure),
             ),
         )
 
-    def _operation(self, message: rpc_pb2.RequestOp, max_operations: int) -> Operation:
-        kind = message.WhichOneof("request")
-        if kind == "request_put":
-            return put_of(message.request_put)
-        if kind == "request_range":
-            query = query_of(message.request_range)
+    def _operation(self, fields: Fields, max_operations: int) -> Operation:
+        field = fields.next()
+        if not field:
+            raise EtcdError(Reason.KEY_NOT_FOUND)
+        inner = fields.message()
+        if fields.next():
+            raise Unusual
+        if field == _REQUEST_RANGE:
+            query = _query(inner)
             return _new(Read, (query.revision, query))
-        if kind == "request_delete_range":
-            return delete_of(message.request_delete_range)
-        if kind == "request_txn":
-            nested: Any = message.request_txn
-            return self.transaction(parse_transaction(nested) if isinstance(nested, bytes) else nested, max_operations)
-        raise EtcdError(Reason.KEY_NOT_FOUND)
+        if field == _REQUEST_PUT:
+            return _put(inner)
+        if field == _REQUEST_DELETE_RANGE:
+            return _delete(inner)
+        if field == _REQUEST_TXN:
+            return self.transaction(inner, max_operations)
+        raise Unusual
 
 
-def _key_of(message: Any) -> bytes:
-    key: bytes = message.key
+def _ensure_key(key: bytes) -> None:
     if not key:
         raise EtcdError(Reason.KEY_NOT_PROVIDED)
-    return key

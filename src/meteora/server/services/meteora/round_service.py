@@ -41,10 +41,10 @@ class RoundService:
         if rounds is None or is_retry:
             if rounds is not None:
                 rounds.pass_on()
-            return await self._transact(message.transaction, request)
+            return await self._transact(message.transaction.SerializeToString(), request)
         await rounds.hold(message.transaction)
         try:
-            return await self._transact(message.transaction, request)
+            return await self._transact(message.transaction.SerializeToString(), request)
         finally:
             rounds.finish(0 if request.effect is None else request.effect.revision)
 

@@ -1,4 +1,4 @@
-"""etcd's requests as transactions, against a plain second conversion, for random and damaged messages."""
+"""The parser of etcd's requests, against protobuf, for random and damaged messages."""
 
 from random import Random
 
@@ -6,9 +6,8 @@ import pytest
 from google.protobuf.message import DecodeError
 
 from meteora.pb.etcd import rpc_pb2
-from meteora.server.requests.deep_transactions import parse_transaction
 from meteora.server.requests.etcd_errors import EtcdError
-from meteora.server.services.etcd import requests as etcd_requests
+from meteora.server.services.etcd.requests import MAX_OPERATIONS, transaction_of
 from meteora.state.keyspace.pairs import varint
 from meteora.state.keyspace.query import Order, Query
 from meteora.state.keyspace.transaction import (
@@ -25,10 +24,6 @@ from meteora.testing.requests import Requests
 
 NUMBERS = [0, 1, 2, 127, 128, 1 << 40, (1 << 63) - 1, -1, -(1 << 63)]
 TARGETS = ["version", "create_revision", "mod_revision", "value", "lease"]
-
-
-def transaction_of(message):
-    return etcd_requests.transaction_of(parse_transaction(message))
 
 
 class Refused(Exception):
@@ -134,6 +129,24 @@ def test_compare_of_a_count_means_what_protobuf_reads(target, given):
 PUT = rpc_pb2.PutRequest(key=b"a", value=b"1").SerializeToString()
 
 
+def field(tag, content):
+    return bytes([tag, len(content)]) + content
+
+
+@pytest.mark.parametrize(
+    "operation",
+    [
+        pytest.param(field(0x12, PUT + b"\x7d\xff\xff\xff\xff"), id="an unknown field"),
+        pytest.param(field(0x12, b"\x0a\x01b" + PUT), id="a key twice"),
+        pytest.param(field(0x12, PUT[:3]) + field(0x12, PUT[3:]), id="a put in two parts"),
+        pytest.param(field(0x0A, b"") + field(0x12, PUT), id="two members of a oneof"),
+        pytest.param(field(0x12, b"\x0a\x81\x00a" + PUT[3:]), id="a length in two bytes"),
+    ],
+)
+def test_unusual_form_means_the_same(operation):
+    assert transaction_of(field(0x12, operation)) == Transaction((), (Put(b"a", b"1"),), ())
+
+
 def nested(levels):
     """Return a put within transactions, encoded by hand: protobuf may refuse to."""
     operation = b"\x12" + varint(len(PUT)) + PUT
@@ -143,7 +156,7 @@ def nested(levels):
     return transaction
 
 
-@pytest.mark.parametrize("levels", [1, 49, 50, 51, 86, 87, etcd_requests.MAX_OPERATIONS])
+@pytest.mark.parametrize("levels", [1, 49, 50, 51, 86, 87, MAX_OPERATIONS])
 def test_transaction_may_be_nested_as_deep_as_on_etcd(levels):
     operation = Put(b"a", b"1")
     for _ in range(levels):
@@ -151,7 +164,7 @@ def test_transaction_may_be_nested_as_deep_as_on_etcd(levels):
     assert transaction_of(nested(levels)) == operation
 
 
-@pytest.mark.parametrize("levels", [etcd_requests.MAX_OPERATIONS + 1, 5_000])
+@pytest.mark.parametrize("levels", [MAX_OPERATIONS + 1, 5_000])
 def test_deeper_transaction_has_too_many_operations(levels):
     with pytest.raises(EtcdError, match="too many operations"):
         transaction_of(nested(levels))
