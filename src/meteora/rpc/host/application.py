@@ -15,7 +15,7 @@ from meteora.rpc.host.call import send_status
 from meteora.rpc.host.fast_path import FastHandler, FastRoute
 from meteora.rpc.host.method import Handler, Method, methods_of
 from meteora.rpc.host.running import Running, stopping
-from meteora.rpc.host.serving import serve_streaming, serve_unary
+from meteora.rpc.host.serving import serve
 from meteora.rpc.wire.metadata import encode_metadata
 from meteora.rpc.wire.status import CallFailed, StatusCode, number_of, status_headers
 
@@ -91,8 +91,7 @@ class Application:
             send_status(stream, status_headers(number_of(failure.code), failure.details))
             return
         call = self.running.new_call(method, stream, stream.known.headers)
-        is_streaming = method.request_streaming or method.response_streaming
-        self.running.serve(stream, serve_streaming(call) if is_streaming else serve_unary(call))
+        self.running.serve(stream, serve(call))
 
     def _find(self, path: str) -> Method:
         """Return the method at a path. Raise `CallFailed` if there is none, in the words of etcd and of Go's gRPC."""

@@ -7,22 +7,8 @@ from meteora.rpc.host.call import ServerCall
 from meteora.rpc.host.request_stream import Requests
 
 
-async def serve_unary(call: ServerCall) -> None:
-    """Serve a method with one request and one response."""
-    method = call.method
-    try:
-        call.begin()
-        message = await call.read_only()
-        await call.answer(await method.behaviour(method.parse(message), call))
-    except BaseException as error:
-        if not call.fail(error):
-            raise
-    finally:
-        call.leave()
-
-
-async def serve_streaming(call: ServerCall) -> None:
-    """Serve a method with a stream of requests or responses."""
+async def serve(call: ServerCall) -> None:
+    """Serve a call, with or without streams."""
     method = call.method
     try:
         call.begin()

@@ -31,8 +31,6 @@ class Service(NamedTuple):
     """Methods that a new member serves before it has caught up. They show clients no keys, members or users."""
     with_context: frozenset[str] = frozenset()
     """Methods whose handlers take the `ServerCall` and no `Request`: those of other projects, and streams of peers."""
-    encoded: frozenset[str] = frozenset()
-    """Methods whose handlers may give responses as bytes or `Parts`: long ones, and those that many clients get."""
     fast: frozenset[str] = frozenset()
     """Methods whose handlers run without a task: see `meteora.rpc.host.driver`. They return encoded responses."""
     parses_itself: bool = False
@@ -47,12 +45,8 @@ def _of_others(methods: Mapping[str, Needs]) -> Service:
     return Service(methods, while_closed=frozenset(methods), with_context=frozenset(methods))
 
 
-def _of_etcd(
-    methods: Mapping[str, Needs], encoded: frozenset[str] = frozenset(), *, is_of_users: bool = False
-) -> Service:
-    return Service(
-        methods, is_of_users=is_of_users, encoded=encoded, raise_status=etcd_errors.raise_status, is_of_etcd=True
-    )
+def _of_etcd(methods: Mapping[str, Needs], *, is_of_users: bool = False) -> Service:
+    return Service(methods, is_of_users=is_of_users, raise_status=etcd_errors.raise_status, is_of_etcd=True)
 
 
 _OF_AUTH: Final = {
@@ -125,7 +119,6 @@ SERVICES: Final[Mapping[str, Service]] = {
             "Txn": Needs.KEYS,
             "Compact": Needs.ROOT,
         },
-        encoded=frozenset({"RangeStream"}),
     )._replace(fast=frozenset({"Range", "Put", "DeleteRange", "Txn"}), parses_itself=True),
     "meteora.round.RoundService": _of_etcd(dict.fromkeys(_OF_ROUNDS, Needs.KEYS))._replace(fast=_OF_ROUNDS),
     "etcdserverpb.Lease": _of_etcd(
@@ -160,7 +153,7 @@ SERVICES: Final[Mapping[str, Service]] = {
             "Downgrade": Needs.ROOT,
         },
     ),
-    "etcdserverpb.Watch": _of_etcd({"Watch": Needs.KEYS}, encoded=frozenset({"Watch"})),
+    "etcdserverpb.Watch": _of_etcd({"Watch": Needs.KEYS}),
     "v3lockpb.Lock": _of_etcd({"Lock": Needs.KEYS, "Unlock": Needs.KEYS}),
     "v3electionpb.Election": _of_etcd(
         dict.fromkeys(("Campaign", "Proclaim", "Leader", "Observe", "Resign"), Needs.KEYS)

@@ -116,7 +116,7 @@ class PolicyServer:
         return _FACTORIES[handler.request_streaming, handler.response_streaming](
             stream if is_generator else answer,
             handler.request_deserializer,
-            _kept_encoded(handler.response_serializer) if method in service.encoded else handler.response_serializer,
+            _kept_encoded(handler.response_serializer),
         )
 
 
@@ -132,7 +132,7 @@ def _in_task(serve: FastHandler) -> Any:
 
 
 def _kept_encoded(serialize: Any) -> Any:
-    """Serialize those responses that are not encoded."""
+    """Serialize those responses that are not encoded: handlers encode long ones, and those that many clients get."""
     return lambda response: response if isinstance(response, bytes | Parts | Messages) else serialize(response)
 
 
