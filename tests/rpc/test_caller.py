@@ -9,7 +9,7 @@ import pytest
 
 from meteora.http2 import ClientConnection, Headers, connect, encode_headers
 from meteora.http2.frames import DATA, END_HEADERS, END_STREAM, HEADERS, RST_STREAM, ErrorCode, frame
-from meteora.rpc.client.call import Call, request_headers
+from meteora.rpc.client.call import ClientCall, request_headers
 from meteora.rpc.wire.metadata import encode_metadata
 from meteora.rpc.wire.status import CallFailed, StatusCode
 from tests.rpc.http2_client import framed
@@ -31,13 +31,13 @@ LARGE = bytes(range(256)) * 4000
 """More than any window that a server opens at first."""
 
 
-def begin(connection: ClientConnection, path: str = METHOD, **metadata: str) -> Call:
+def begin(connection: ClientConnection, path: str = METHOD, **metadata: str) -> ClientCall:
     headers = request_headers(connection.scheme, "test", path) + encode_headers(encode_metadata(metadata.items()))
-    return Call(connection, headers, None, max_message_bytes=MAX_MESSAGE_BYTES)
+    return ClientCall(connection, headers, None, max_message_bytes=MAX_MESSAGE_BYTES)
 
 
 @asynccontextmanager
-async def calling(handler: Handler, path: str = METHOD, **metadata: str) -> AsyncIterator[Call]:
+async def calling(handler: Handler, path: str = METHOD, **metadata: str) -> AsyncIterator[ClientCall]:
     async with serving(handler) as address:
         host, _, port = address.rpartition(":")
         connection = await connect(host, int(port))
@@ -53,7 +53,7 @@ async def echo_each(requests: AsyncIterator[bytes], context: Context) -> AsyncIt
         yield request
 
 
-async def ended(call: Call) -> CallFailed:
+async def ended(call: ClientCall) -> CallFailed:
     while await call.read() is not None:
         pass
     failure = call.failure()

@@ -223,7 +223,7 @@ class _Stream:
     """A call with streams both ways, as `BidiStream` uses it, and the connection that it has for itself."""
 
     announced_bytes = 0
-    """As `Call`: messages arrive whole here."""
+    """As `ClientCall`: messages arrive whole here."""
 
     def __init__(self, apis: Apis, process: Process, machine: Machine, path: str, context: Context) -> None:
         assert machine.process is not None
@@ -295,7 +295,7 @@ class _Stream:
             self._on_progress()
 
     def tell(self, on_progress: Callable[[], object]) -> None:
-        """As `Call`; likewise all that follows."""
+        """As `ClientCall`; likewise all that follows."""
         self._on_progress = on_progress
 
     def send(self, message: bytes, *, has_more: bool) -> None:  # noqa: ARG002  the stream stays open

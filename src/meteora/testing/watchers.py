@@ -35,7 +35,7 @@ POLL_SECONDS: Final = 0.2
 ASK_RATE: Final = 0.1
 """How often a watcher that has read a response asks for a promise."""
 
-Call = BidiStream[rpc_pb2.WatchRequest, rpc_pb2.WatchResponse]
+WatchCall = BidiStream[rpc_pb2.WatchRequest, rpc_pb2.WatchResponse]
 
 EVERYTHING: Final = -1
 """The id in a promise for all watches of a call."""
@@ -183,7 +183,7 @@ class Watcher:
                 call.close()
             await asyncio.sleep(self._random.uniform(0, POLL_SECONDS))
 
-    async def _follow(self, call: Call) -> None:
+    async def _follow(self, call: WatchCall) -> None:
         """Read the responses of one call."""
         self._asked_at.clear()
         created: set[int] = set()

@@ -23,7 +23,7 @@ from meteora.observability.histogram import REQUEST_SECONDS, Histogram
 from meteora.observability.logs import get_logger
 from meteora.pb import peer_pb2
 from meteora.raft.message import Message
-from meteora.rpc.client.call import Call, request_headers
+from meteora.rpc.client.call import ClientCall, request_headers
 from meteora.rpc.wire.metadata import encode_metadata
 from meteora.transport.codec import (
     ADDRESS_METADATA_KEY,
@@ -134,7 +134,7 @@ class PeerLink:
         self._report = b""
         self._disk_usage: DiskUsage | None = None
         self._promises: Promises | None = None
-        self._call: Call | None = None
+        self._call: ClientCall | None = None
         """The open stream; None before the peer's welcome."""
         self._takes_parts = False
         """Whether the peer accepts long entries in parts."""
@@ -219,7 +219,7 @@ class PeerLink:
         headers += encode_headers(encode_metadata((*self._metadata, (ADDRESS_METADATA_KEY, self._own_address()))))
         greeting = encode_batch(self._identity, self._peer, ()).SerializeToString()
         try:
-            call = Call(connection, headers, greeting, has_more=True, max_message_bytes=_MAX_WELCOME_BYTES)
+            call = ClientCall(connection, headers, greeting, has_more=True, max_message_bytes=_MAX_WELCOME_BYTES)
         except StreamEnded as ended:
             return Ending(f"UNAVAILABLE: {ended}")
         try:
@@ -235,7 +235,7 @@ class PeerLink:
             await self._carry(call)
         return _ending_of(call)
 
-    async def _carry(self, call: Call) -> None:
+    async def _carry(self, call: ClientCall) -> None:
         """Keep the stream open for `send`, until it ends."""
         self._back_off.opened()
         self._tell_connected()
@@ -328,7 +328,7 @@ def _no_answer() -> Ending:
     return Ending(f"no answer within {WELCOME_TIMEOUT_SECONDS:g} s")
 
 
-def _ending_of(call: Call) -> Ending:
+def _ending_of(call: ClientCall) -> Ending:
     """Return how a finished call ended."""
     failure = call.failure()
     if failure is None:

@@ -39,7 +39,7 @@ from meteora.clocks import monotonic
 from meteora.http2 import Header, StreamEnded
 from meteora.http2.dialling import connect_protocol
 from meteora.http2.headers import encode_headers
-from meteora.rpc.client.call import Call, request_headers
+from meteora.rpc.client.call import ClientCall, request_headers
 from meteora.rpc.wire.status import CallFailed
 
 STANDSTILL_SECONDS: Final = 4 * KEEPALIVE_SECONDS
@@ -312,7 +312,7 @@ class AsyncPool:
             return UNVERIFIED
         headers = self._headers(endpoint, method, None, etcd_id) + encode_headers(metadata)
         try:
-            call = Call(connection, headers, request.SerializeToString(), has_more=has_more)
+            call = ClientCall(connection, headers, request.SerializeToString(), has_more=has_more)
         except StreamEnded as ended:
             return not_taken(ended)
         return BidiStream(connection, call, method, self._has_closed)
@@ -451,7 +451,7 @@ def _begin_call(
 
     Raises `StreamEnded` if the connection takes no more calls.
     """
-    call = Call(connection, headers, message)
+    call = ClientCall(connection, headers, message)
 
     def end() -> None:
         timer.cancel()

@@ -9,7 +9,7 @@ from meteora.client.core.messages import reply_of
 from meteora.client.core.methods import Method, ReplyT, RequestT
 from meteora.client.core.outcome import CLIENT_CLOSING, Failure, failure_of
 from meteora.client.net.connection import NodeConnection
-from meteora.rpc.client.call import Call
+from meteora.rpc.client.call import ClientCall
 from meteora.rpc.wire.status import CallFailed
 
 
@@ -17,7 +17,11 @@ class BidiStream(Generic[RequestT, ReplyT]):
     """A call on asyncio whose replies arrive one by one. It lasts until `close`."""
 
     def __init__(
-        self, connection: NodeConnection, call: Call, method: Method[RequestT, ReplyT], is_closing: Callable[[], bool]
+        self,
+        connection: NodeConnection,
+        call: ClientCall,
+        method: Method[RequestT, ReplyT],
+        is_closing: Callable[[], bool],
     ) -> None:
         """`is_closing` returns whether the client ends its connections."""
         self._connection = connection

@@ -28,7 +28,7 @@ from meteora.client.net.connection import KEEPALIVE_SECONDS, NodeConnection
 from meteora.client.net.dialling import Selector
 from meteora.clocks import monotonic
 from meteora.http2 import StreamEnded
-from meteora.rpc.client.call import Call
+from meteora.rpc.client.call import ClientCall
 from meteora.rpc.wire.status import CallFailed
 
 T = TypeVar("T")
@@ -346,7 +346,7 @@ class BlockingConnection:
         finally:
             self._end(call)
 
-    def _end(self, call: Call) -> None:
+    def _end(self, call: ClientCall) -> None:
         def end() -> None:
             call.cancel()
             self._close_if_done()
@@ -503,7 +503,7 @@ class BlockingConnection:
         self._socket.close()
 
 
-def _begin(caller: Caller, connection: NodeConnection, headers: bytes, message: bytes) -> Call:
-    call = Call(connection, headers, message)
+def _begin(caller: Caller, connection: NodeConnection, headers: bytes, message: bytes) -> ClientCall:
+    call = ClientCall(connection, headers, message)
     call.tell(caller.wake)
     return call

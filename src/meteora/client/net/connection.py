@@ -12,7 +12,7 @@ from meteora.http2.frames import MAX_STREAM_ID, PING, ErrorCode, frame
 from meteora.http2.header_decoder import HeaderDecoder
 from meteora.http2.headers import Headers
 from meteora.http2.keepalive import Keepalive
-from meteora.rpc.client.call import Call, request_headers
+from meteora.rpc.client.call import ClientCall, request_headers
 
 KEEPALIVE_SECONDS: Final = 1.5
 """Seconds without data after which a connection is pinged. It ends if the answer takes as long again.
@@ -71,7 +71,7 @@ class NodeConnection(ClientConnection):
         self._etcd_id: int | None = None
         """The server that has answered the last status request; None before the first."""
         self._authority = ""
-        self._health_check: Call | None = None
+        self._health_check: ClientCall | None = None
 
     def may_carry(self, method: Method[Any, Any], etcd_id: int) -> bool:
         """Return whether a request can't reach another server than the one that it is for."""
@@ -105,7 +105,9 @@ class NodeConnection(ClientConnection):
         """Ask the node for an answer. An etcd gets a health check, as it ends connections that ping it this often."""
         self.cancel_ping()
         if self._etcd_id and self.has_stream_capacity and not self._is_retired:
-            check = self._health_check = Call(self, request_headers(self.scheme, self._authority, _HEALTH_CHECK), b"")
+            check = self._health_check = ClientCall(
+                self, request_headers(self.scheme, self._authority, _HEALTH_CHECK), b""
+            )
             check.tell(check.gather)
         else:
             self._write(frame(PING, 0, 0, bytes(8)))

@@ -27,7 +27,7 @@ from meteora.client.recipes.mirror import AsyncMirror, LiveMapping, State, mirro
 from meteora.client.recipes.residents import F, is_following
 from meteora.client.recipes.settings import Parse
 from meteora.client.recipes.shared import AsyncShared, shared_source
-from meteora.client.recipes.shared_calls import Call
+from meteora.client.recipes.shared_calls import SharedCall
 from meteora.client.recipes.shared_state import SharedMapping, Snapshot
 from meteora.client.recipes.watch import ChangeStream, watching
 from meteora.clocks import monotonic
@@ -258,7 +258,7 @@ class Shared(_Lasting[AsyncShared], SharedMapping):
         The function runs in the client's own thread, and again after a conflict. So it must be short, and change
         nothing but `state`. If it raises, nothing changes. At the deadline, raises `NotApplied` or `OutcomeUnknown`.
         """
-        shared, call = self._here(), Call(function, args, kwargs)
+        shared, call = self._here(), SharedCall(function, args, kwargs)
         # If the client is closed, only the call knows whether its writes were sent.
         with suppress(NotApplied):
             self._background.run(lambda: shared._submit(call))  # noqa: SLF001  it is the same state

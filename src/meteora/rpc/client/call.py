@@ -1,4 +1,4 @@
-"""One gRPC call on an HTTP/2 connection, for both Python clients and for nodes. Only `Call.read` waits.
+"""One gRPC call on an HTTP/2 connection, for both Python clients and for nodes. Only `ClientCall.read` waits.
 
 Rule: a call ends with the status that the server sent. Without one, it ends with gRPC's code for the HTTP status or the
 reset, or as UNAVAILABLE if the connection failed. The failure says whether the server can have seen the request.
@@ -56,7 +56,7 @@ _OF_RESET: Final[dict[int, StatusCode]] = {
 """gRPC's codes for a reset stream; all others mean INTERNAL."""
 
 
-class Call:
+class ClientCall:
     """One call of any kind of method. Messages are bytes.
 
     The owner awaits `read`, or polls `take` when `tell` reports progress. It ends each call with `cancel`.

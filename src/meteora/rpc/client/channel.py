@@ -1,4 +1,4 @@
-"""An adapter from grpcio's generated stubs to `Call`: a channel to one server.
+"""An adapter from grpcio's generated stubs to `ClientCall`: a channel to one server.
 
 Rule: callers can use it as grpcio's own, as far as its methods go. Failures raise `grpc.aio.AioRpcError`.
 """
@@ -13,7 +13,7 @@ from typing import Any, NoReturn, Self
 import grpc
 
 from meteora.http2 import ClientConnection, StreamEnded, encode_headers
-from meteora.rpc.client.call import Call, request_headers
+from meteora.rpc.client.call import ClientCall, request_headers
 from meteora.rpc.wire.deadline import expiry, format_timeout
 from meteora.rpc.wire.metadata import MetadataValue, encode_metadata
 from meteora.rpc.wire.status import CallFailed, StatusCode
@@ -94,7 +94,7 @@ class Http2Channel:
 
     async def _begin(
         self, path: str, metadata: _Metadata, message: bytes | None = None, timeout_seconds: float | None = None
-    ) -> Call:
+    ) -> ClientCall:
         """Begin a call with its only request, or without one for a stream. Raise `AioRpcError`."""
         fields = encode_metadata(metadata)
         if timeout_seconds is not None:
@@ -103,12 +103,12 @@ class Http2Channel:
         try:
             connection = await self.connected()
             headers = request_headers(connection.scheme, self._authority, path) + encode_headers(fields)
-            return Call(connection, headers, message, max_message_bytes=self._max_message_bytes)
+            return ClientCall(connection, headers, message, max_message_bytes=self._max_message_bytes)
         except (ConnectionError, StreamEnded) as error:
             raise _error(CallFailed(StatusCode.UNAVAILABLE, str(error))) from error
 
 
-async def _only_response(call: Call) -> bytes:
+async def _only_response(call: ClientCall) -> bytes:
     """Return the response of a unary call, and end the call. Raise `AioRpcError`."""
     try:
         response = await call.read()
@@ -127,14 +127,14 @@ class StreamCall:
 
     def __init__(
         self,
-        begin: Callable[[], Awaitable[Call]],
+        begin: Callable[[], Awaitable[ClientCall]],
         serialize: Callable[[Any], bytes],
         deserialize: Callable[[bytes], Any],
     ) -> None:
         self._begin = begin
         self._serialize = serialize
         self._deserialize = deserialize
-        self._call: Call | None = None
+        self._call: ClientCall | None = None
         self._error: grpc.aio.AioRpcError | None = None
 
     async def write(self, message: Any) -> None:
@@ -168,7 +168,7 @@ class StreamCall:
         if self._call is not None:
             self._call.cancel()
 
-    async def _begun(self) -> Call:
+    async def _begun(self) -> ClientCall:
         if self._call is None:
             try:
                 self._call = await self._begin()
