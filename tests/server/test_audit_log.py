@@ -9,15 +9,25 @@ import grpc
 import pytest
 
 from meteora.client import Client, UndoConflict
-from meteora.pb import kv_pb2, raft_pb2
+from meteora.pb import common_pb2, kv_pb2, raft_pb2
 from meteora.pb.etcd import election_pb2, lock_pb2
 from meteora.pb.etcd import rpc_pb2 as pb
 from meteora.pb.etcd.auth_pb2 import Permission
 from meteora.pb.etcd.election_pb2_grpc import ElectionStub
 from meteora.pb.etcd.lock_pb2_grpc import LockStub
+from meteora.pb.etcd.rpc_pb2_grpc import AuthStub
+from meteora.pb.raft_pb2_grpc import RaftServiceStub
 from tests.etcd.test_auth import Caller
 from tests.etcd.test_gateway import Http, b64
-from tests.server.served import CALL_SECONDS, ServedCluster, config_of, served_cluster, served_node, wait_until
+from tests.server.served import (
+    CALL_SECONDS,
+    ServedCluster,
+    config_of,
+    make_member_of_three,
+    served_cluster,
+    served_node,
+    wait_until,
+)
 
 SECRET = b"s3cr3t"
 PASSWORD = "pa55w0rd"
@@ -178,6 +188,20 @@ def test_flood_of_denied_calls_displaces_no_applied_one(tmp_path, free_port):
     omitted = sum(line.get("omitted", 0) for line in lines)
     assert [len(line["keys"][0]["key"]) > 1_000 for line in lines if line.get("user") == "alice"] == [True] * 300
     assert sum(line.get("outcome") == "denied" for line in lines) == 300 - omitted < 300
+
+
+def test_call_that_is_cancelled_before_its_admission_counts_as_refused(tmp_path, free_port, loop_thread):
+    config = config_of(tmp_path, free_port, 1, audit_log=tmp_path / "audit", request_timeout_seconds=60)
+    # Without its peers, the node can't learn whether the caller is root.
+    make_member_of_three(config, {node_id: f"127.0.0.1:{free_port()}" for node_id in (2, 3)}, b"key", b"")
+    with served_node(loop_thread, config) as node:
+        call = AuthStub(node.channel).UserDelete.future(pb.AuthUserDeleteRequest(name="x" * 3_000))
+        wait_until(lambda: node.pressure.requests, "the call has begun")
+        RaftServiceStub(node.channel).Status(common_pb2.Null(), timeout=CALL_SECONDS)  # It follows the whole message.
+        call.cancel()
+        wait_until(config.audit_log.read_text, "the line is written")
+    line = json.loads(config.audit_log.read_text())
+    assert (line["outcome"], line.get("cut"), line.get("request")) == ("refused", True, None)
 
 
 def test_key_cannot_forge_a_line(log):

@@ -79,6 +79,8 @@ class Record:
         self.user = ""
         """The user that the caller was admitted as, even if the request has ended its token."""
         self.is_audited = rpc.is_audited
+        self.awaits_admission = False
+        """Whether the node has yet to judge the caller. A request that ends then has done nothing."""
         self.is_of_peer = False
         """Whether it came by the Raft port."""
         self.is_forwarded = False
@@ -180,7 +182,7 @@ class Record:
         if isinstance(error, (Unauthenticated, PermissionDenied)):
             return "denied"
         is_refusal = isinstance(error, (RequestError, DecodeError)) and not isinstance(error, OutcomeUnknown)
-        return "refused" if is_refusal else "unknown"
+        return "refused" if is_refusal or self.awaits_admission else "unknown"
 
     def caller_fields(self) -> dict[str, str]:
         """Return the user, the address and the certificate's name, as far as the caller has them."""

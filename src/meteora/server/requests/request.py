@@ -242,6 +242,11 @@ class Request(Record):
 
     async def admit(self) -> None:
         """Let only a caller pass that is what the method needs. Raises as `Gate.admit`."""
+        self.awaits_admission = True
+        await self._admit()
+        self.awaits_admission = False
+
+    async def _admit(self) -> None:
         policy, service = self._policy, SERVICES[self.rpc.service]
         needs = service.methods[self.rpc.method]
         await self.wait_for_wanted_leader()
@@ -316,6 +321,7 @@ class Request(Record):
 
         Raises `Unauthenticated`. With `needs_leader`, `reads_here` and `writes_here` raise the other errors.
         """
+        self.awaits_admission = True
         await self.wait_for_wanted_leader()
         self._obstacle = None
         try:
@@ -326,6 +332,7 @@ class Request(Record):
             if not needs_leader:
                 raise
             self._obstacle = cause.with_traceback(None)
+        self.awaits_admission = False
 
     async def wait_for_wanted_leader(self) -> None:
         """Outlast an election if the caller `wants_leader`: Kubernetes reopens all watches of a killed node at once."""
