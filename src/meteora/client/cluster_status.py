@@ -105,7 +105,7 @@ def cluster_status(first: raft_pb2.NodeStatusReply, asked: Survey) -> ClusterSta
         else:
             # Releases before 0.4.0 answer requests for any cluster.
             foreign.append(f"{endpoint} {of_other_cluster(answer.cluster_id).reason}")
-    newest = max(by_id.values(), key=lambda answer: (answer.term, answer.applied_index))
+    newest = max(by_id.values(), key=lambda answer: (not answer.is_closed, answer.term, answer.applied_index))
     latest = max(by_id.values(), key=lambda answer: answer.supported_level)
     members = sorted(newest.members, key=lambda member: member.id)
     return ClusterStatus(

@@ -78,3 +78,9 @@ def test_what_a_node_stores_is_known_if_it_says_so() -> None:
     members = cluster_status(first, {1: first, 2: second}).members
     assert members[0].room == NodeRoom(stored_bytes=1, quota_bytes=2, free_bytes=3, min_free_bytes=4)
     assert members[1].room is None
+
+
+def test_the_members_never_come_from_a_closed_node() -> None:
+    lagging, closed = node_status(1, 2, MEMBERS), node_status(3, 2, {})
+    closed.is_closed, closed.applied_index = True, 11
+    assert [each.node_id for each in cluster_status(lagging, {"c:1": closed}).members] == [1, 2, 3]
