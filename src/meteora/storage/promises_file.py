@@ -33,6 +33,6 @@ def write_promises(directory: Path, by_instance: Mapping[int, Numbers]) -> None:
     """Store the promises of each peer, unless the disk refuses that. The node's log reports a failing disk."""
     fields = {"format_version": _FORMAT_VERSION, "by_instance": {str(key): each for key, each in by_instance.items()}}
     content = json.dumps({**fields, "checksum": checksum_of(fields)}).encode() + b"\n"
-    with suppress(OSError), os.fdopen(os.open(directory / PROMISES, os.O_WRONLY | os.O_CREAT, 0o600), "wb") as file:
+    with suppress(OSError), os.fdopen(os.open(directory / PROMISES, os.O_WRONLY | os.O_CREAT, 0o660), "wb") as file:
         file.write(content)
         file.truncate()

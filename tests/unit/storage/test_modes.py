@@ -10,6 +10,7 @@ import pytest
 
 from meteora.embedded.directory import Directory
 from meteora.storage.durable_files import make_directory
+from meteora.storage.promises_file import write_promises
 from tests.unit.offline.backups import backup_with
 from tests.unit.offline.test_restore import restore
 from tests.unit.storage.test_data_directory import as_nobody, identity_at, refusal
@@ -48,6 +49,11 @@ def test_existing_directory_keeps_its_groups_rights(tmp_path: Path, before: int,
 def test_directories_inside_are_closed_from_the_start(tmp_path: Path) -> None:
     make_directory(tmp_path / "raft")
     assert mode_of(tmp_path / "raft") == 0o750
+
+
+def test_group_can_read_the_promises(tmp_path: Path) -> None:
+    write_promises(tmp_path, {})
+    assert mode_of(tmp_path / "promises") == 0o640
 
 
 def test_directories_of_an_earlier_release_are_closed(tmp_path: Path) -> None:
