@@ -236,6 +236,7 @@ def test_file_replaces_flags_and_variables(file: Path, monkeypatch: pytest.Monke
         ('data-dir: "\\0"', "contains a NUL"),
         ("client-cert-auth: true", "it belongs in client-transport-security"),
         ("auto-tls: true\nclient-transport-security: {auto-tls: false}", "auto-tls has no effect there"),
+        ("peer-skip-client-san-verification: true", "it belongs in peer-transport-security, as skip-client-san"),
         ("allowed-cn: [a]", "it belongs in client-transport-security or peer-"),
         ("client-transport-security: {tls-min-version: TLS1.3}", "it belongs in the top level"),
         ("peer-transport-security: {peer-cert-allowed-cn: a}", "peer-transport-security, as allowed-cn"),

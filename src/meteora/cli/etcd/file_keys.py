@@ -87,7 +87,8 @@ def entries(document: object) -> Iterator[Entry]:
 def _at_top(name: str, value: object) -> Entry:
     key = name.casefold()
     flag = flag_named(key.replace("catch-up", "catchup"))
-    is_misplaced = flag in (*CLIENT_TLS, *PEER_TLS) or (flag is None and key in _PLACES)
+    # etcd reads the key that skips a check at the top level only with `experimental-`.
+    is_misplaced = key in (*CLIENT_TLS, *PEER_TLS, f"peer-{_SKIP}") or (flag is None and key in _PLACES)
     return Entry(name, value, flag, _PLACES[key] if is_misplaced else "")
 
 
