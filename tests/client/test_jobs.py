@@ -87,7 +87,7 @@ async def drain(client, prefix, **options):
 @pytest.mark.parametrize("page_keys", [500, 3])
 def test_jobs_come_in_the_order_of_their_creation(run, endpoints, monkeypatch, page_keys):
     monkeypatch.setattr("meteora.client.recipes.backlog.PAGE_KEYS", page_keys)
-    monkeypatch.setattr("meteora.client.recipes.backlog.CHECKED_KEYS", (1, 2))
+    monkeypatch.setattr("meteora.client.recipes.backlog.FIRST_CHECKED_KEYS", 1)
     prefix, random = f"order{page_keys}/", Random(1)
 
     async def scenario(client):

@@ -6,7 +6,7 @@ which of them are left. That keeps the order, because any job that it does not k
 
 import asyncio
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from itertools import islice
 from math import inf
 from operator import attrgetter
@@ -16,6 +16,7 @@ from urllib.parse import quote
 from meteora.client.aio.calls import AsyncCalls
 from meteora.client.core.arguments import as_bytes, key_text
 from meteora.client.core.etcd_methods import READ_TRANSACTION
+from meteora.client.core.retry import TURN_SECONDS
 from meteora.client.errors import HistoryGone
 from meteora.client.recipes.internal_keys import CLAIMS_FOLDER, is_internal, is_queued
 from meteora.client.recipes.watch import watching
@@ -33,8 +34,9 @@ REMEMBERED_PART: Final = 10
 
 REMEMBERED_QUEUES: Final = 64
 
-CHECKED_KEYS: Final = (16, 128)
-"""Remembered jobs that the first read checks, and that each further one does."""
+FIRST_CHECKED_KEYS: Final = 12
+MAX_CHECKED_KEYS: Final = 127
+"""Remembered jobs that one transaction checks. Their number doubles while all of them are gone."""
 
 CANDIDATES: Final = 8
 """Free jobs that a client tries in one transaction, because other clients want the oldest one, too."""
@@ -66,10 +68,17 @@ class Backlog:
         """Return the oldest free jobs. Wait if there are none, and raise `TimeoutError` at that time of the clock."""
         if free := await self._check_remembered():
             return free
-        while True:
+        # One task lists a long queue for all. Tasks that are about to wait for a short one need not take turns.
+        backlogs = self._calls.pool.backlogs
+        async with self._calls.pool.turn(self._folder, TURN_SECONDS) if self._prefix in backlogs else nullcontext():
+            is_renewed = backlogs.get(self._prefix, self._jobs) is not self._jobs
+            if is_renewed and (free := await self._check_remembered()):
+                return free
             revision = await self._list()
+        while True:
             with suppress(HistoryGone):
                 return self._candidates() or await self._wait(revision, waits_until - self._calls.clock())
+            revision = await self._list()
 
     def _free(self) -> Iterator[Candidate]:
         claimed = {key_text(key).rpartition("/")[0] for key in self._claims}
@@ -81,23 +90,21 @@ class Backlog:
     async def _check_remembered(self) -> list[Candidate]:
         """Return the oldest remembered jobs that are there and free, and forget those that are gone."""
         self._jobs = self._calls.pool.backlogs.get(self._prefix, {})
-        if not self._jobs:
-            return []
-        _, (claims,) = await self._read(_keys(*self._claims_range))
-        self._claims = {pair.key for pair in claims.kvs}
-        count, further_count = CHECKED_KEYS
-        while jobs := list(islice(self._free(), count)):
-            _, reads = await self._read(*(_keys(job.key) for job in jobs))
-            found = []
+        count = FIRST_CHECKED_KEYS
+        while True:
+            # The first read comes before the claims are known, and so takes the oldest jobs as they are.
+            jobs = list(islice(self._jobs.values() if count == FIRST_CHECKED_KEYS else self._free(), count))
+            if not jobs:
+                return []
+            _, (claims, *reads) = await self._read(_keys(*self._claims_range), *(_keys(job.key) for job in jobs))
+            self._claims = {pair.key for pair in claims.kvs}
             for job, read in zip(jobs, reads, strict=True):
-                if read.kvs and read.kvs[0].create_revision == job.created:
-                    found.append(job)
-                else:
+                if not read.kvs or read.kvs[0].create_revision != job.created:
                     self._jobs.pop(job.key, None)
-            if found:
-                return found[:CANDIDATES]
-            count = further_count
-        return []
+            # The claim itself checks the further candidates.
+            if (free := self._candidates()) and free[0] in jobs:
+                return free
+            count = min(2 * count, MAX_CHECKED_KEYS)
 
     async def _list(self) -> int:
         """Read the oldest jobs until a free one is among them, or all of them. Return their revision."""
