@@ -159,6 +159,22 @@ def test_lock_can_be_acquired_again_and_again(client):
         lock.release()
 
 
+def test_lock_decorates_a_function(client, run):
+    @client.lock("decorated")
+    def holder():
+        return client.leader("decorated").created
+
+    async def scenario(other):
+        @other.lock("decorated")
+        async def async_holder():
+            return (await other.leader("decorated")).created
+
+        assert await async_holder() < await async_holder()
+
+    assert holder() < holder()
+    run(scenario)
+
+
 def test_acquired_lock_outlasts_its_object(client):
     held = client.lock("forever").acquire()
     gc.collect()

@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 from urllib.parse import quote
 
 from meteora.client.aio.calls import AsyncCalls
+from meteora.client.aio.reader import LONG_TIMEOUTS
 from meteora.client.core.arguments import as_bytes, key_text
 from meteora.client.core.etcd_methods import READ_TRANSACTION
 from meteora.client.core.retry import TURN_SECONDS
@@ -112,7 +113,7 @@ class Backlog:
         limit, by_age = PAGE_KEYS, False
         while True:
             reads = (_keys(*each, limit=limit, by_age=by_age) for each in ranges)
-            revision, (claims, *pages) = await self._read(_keys(*self._claims_range), *reads)
+            revision, (claims, *pages) = await self._read(_keys(*self._claims_range), *reads, is_long=by_age)
             is_whole, count = not any(page.more for page in pages), sum(page.count for page in pages)
             if not (is_whole or by_age) and count <= MAX_SORTED_KEYS:
                 limit, by_age = max(limit, count // REMEMBERED_PART), True
@@ -161,8 +162,9 @@ class Backlog:
             # The names of locks must not contain one another, and those of jobs may.
             self._jobs[key] = Candidate(key, created, key_text(self._folder) + quote(name, safe=""))
 
-    async def _read(self, *reads: rpc_pb2.RequestOp) -> tuple[int, list[rpc_pb2.RangeResponse]]:
-        response = await self._calls.ask(READ_TRANSACTION, rpc_pb2.TxnRequest(success=reads))
+    async def _read(self, *reads: rpc_pb2.RequestOp, is_long: bool = False) -> tuple[int, list[rpc_pb2.RangeResponse]]:
+        seconds = self._calls.timeout_seconds * (LONG_TIMEOUTS if is_long else 1)
+        response = await self._calls.ask(READ_TRANSACTION, rpc_pb2.TxnRequest(success=reads), seconds)
         self.is_known = True
         return response.header.revision, [each.response_range for each in response.responses]
 

@@ -19,7 +19,7 @@ T = TypeVar("T")
 class Hint:
     """The part of a context manager that is used only without its block."""
 
-    statement: str
+    statement = ""
     alternative = ""
     """The words for a use without a block, if there is one."""
 

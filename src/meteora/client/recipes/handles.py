@@ -4,7 +4,7 @@ import asyncio
 import threading
 import warnings
 from collections.abc import Callable, Generator, Hashable
-from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncContextDecorator, ContextDecorator
 from functools import partial
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
@@ -89,7 +89,7 @@ _acquired: Final[set[object]] = set()
 """The blocks that `acquire` has opened. Without this, the garbage collector would release a lock that is in use."""
 
 
-class LockHandle(Hint, Generic[T]):
+class LockHandle(Hint, ContextDecorator, Generic[T]):
     """A lock that threads can take any number of times: by `with`, or by `acquire` and `release`."""
 
     statement = "with client.lock(...) as lock"
@@ -125,7 +125,7 @@ class LockHandle(Hint, Generic[T]):
         return block.__exit__(*ending)
 
 
-class AsyncLockHandle(Hint):
+class AsyncLockHandle(Hint, AsyncContextDecorator):
     """A lock that tasks can take any number of times: by `async with`, or by `acquire` and `release`."""
 
     statement = "async with client.lock(...) as lock"
