@@ -119,6 +119,27 @@ def test_write_is_repeated_on_meteora_after_a_swap(etcd, meteora):
     asyncio.run(scenario())
 
 
+@pytest.mark.parametrize("own", ["etcd", "meteora"])
+def test_new_connection_takes_no_write_to_another_cluster(etcd, new_etcd, own, meteora):
+    address, stranger = (etcd if own == "etcd" else meteora), new_etcd().endpoints
+
+    async def scenario():
+        async with (
+            Relay(address) as relay,
+            AsyncClient([relay.address, address], timeout_seconds=PATIENT_SECONDS) as client,
+        ):
+            await client.entry("a")
+            (connection,) = client._calls.pool._links().open[relay.address]
+            relay.target = stranger
+            relay.cut()
+            await connection.closed
+            await client.transaction(Put("a", "1"))
+
+    asyncio.run(scenario())
+    with Client(stranger, timeout_seconds=PATIENT_SECONDS) as client:
+        assert client.get("a") is None
+
+
 def test_blocking_client_and_its_mirror_follow_swaps(etcd, meteora):
     def use(address, swap):
         with Client(address, timeout_seconds=PATIENT_SECONDS) as client, client.mirror("") as mirror:
