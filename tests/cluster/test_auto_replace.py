@@ -12,6 +12,7 @@ from meteora.storage.promises_file import read_promises
 from tests.cluster.load import Load, assert_kept
 from tests.cluster.processes import ClusterProcesses, NodeProcess, wait_until
 from tests.cluster.secure import SecureCluster
+from tests.cluster.test_divergence import forget_client, put_once
 
 PATIENCE_SECONDS = 60.0
 SOME_WRITES = 50
@@ -165,6 +166,19 @@ def test_damaged_state_is_set_aside_and_replaced(healing: ClusterProcesses, dama
     wait_until_healed(healing, node.start())
     (aside,) = node.data_directory.glob("damaged-*")
     assert list(aside.glob("kv*/CURRENT"))
+    assert recorded_instance(healing, 2) == instance_of(node) != former
+
+
+def test_running_node_replaces_itself_when_its_state_differs(healing: ClusterProcesses) -> None:
+    put_once(healing.kv_ports[0], b"first")
+    wait_until(healing.have_converged, "all have the write", PATIENCE_SECONDS)
+    node = healing.node(2)
+    node.stop()
+    former = instance_of(node)
+    forget_client(node)
+    node.start().wait_until_serving()
+    put_once(healing.kv_ports[0], b"first", retry=True)
+    wait_until_healed(healing, node)
     assert recorded_instance(healing, 2) == instance_of(node) != former
 
 

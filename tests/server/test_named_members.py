@@ -172,6 +172,30 @@ def test_removed_member_stays_out_until_it_is_added(named: Named) -> None:
     assert add(first, third.config) == named.start(third.config).node.node_id == 4
 
 
+def test_replacement_goes_on_after_a_stop_between_removal_and_admission(named: Named) -> None:
+    first, _, third = named.three()
+    former = third.node.node_id
+    third.end()
+    shutil.rmtree(third.config.data_directory)
+    config = replace(third.config, initial_cluster_state="existing", auto_replace=True)
+
+    async def start_until_removal() -> None:
+        starting = asyncio.create_task(Server(config).start())
+        while former in first.node.members.by_id:
+            await asyncio.sleep(0)
+        starting.cancel()
+        await asyncio.wait([starting])
+
+    named.thread.run(start_until_removal())
+    assert named.start(config).node.node_id == 4
+
+
+def test_auto_replace_lets_no_node_in_that_was_not_added(named: Named) -> None:
+    config = replace(named.newcomer("b", named.start(named.config("a"))), auto_replace=True)
+    with pytest.raises(JoinRefused, match="etcdctl member add"):
+        named.start(config)
+
+
 @pytest.mark.parametrize("advertises_it", [True, False])
 def test_running_member_is_updated_and_then_restarted(named: Named, advertises_it: bool) -> None:
     moved, other, _ = named.three()
@@ -367,5 +391,6 @@ def test_copy_of_a_running_member_does_not_start(named: Named) -> None:
     named.start(original).stop()
     shutil.copytree(original.data_directory, copy.data_directory)
     named.start(original)
-    with pytest.raises(DataDirectoryError, match=f"is a copy of that of node 1, which runs at {original.raft_address}"):
+    refusal = f"is a copy of that of node 1, which runs at {original.raft_address}.*by itself, start it without -p"
+    with pytest.raises(DataDirectoryError, match=refusal):
         named.start(replace(copy, peer_raft_address=original.raft_address, initial_cluster_state=None))

@@ -97,6 +97,7 @@ class PeerInbox:
         """Note a peer that has accepted this node's stream. Return False if the node has failed, as by `reminded`."""
         self._membership.note_run(peer, run_id)
         self.reminded(peer, promises)
+        self._promises.note_welcome()
         return not self._lifecycle.failed.done()
 
     def reminded(self, peer: int, promises: Promises) -> None:

@@ -15,7 +15,7 @@ import asyncio
 import secrets
 import shlex
 from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import AbstractAsyncContextManager, contextmanager
+from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -26,6 +26,7 @@ from meteora.features import SUPPORTED_LEVEL
 from meteora.node import Node, Removal
 from meteora.node.disk.recovery import create_cluster
 from meteora.observability.logs import get_logger
+from meteora.pb import peer_pb2
 from meteora.server.directory_notes import note_failure
 from meteora.server.membership.cluster import Cluster, member_of
 from meteora.server.membership.finding import PeerSearch
@@ -114,14 +115,20 @@ async def set_damaged_aside(
         names = ", ".join(each.name for each in earlier)
         raise DataDirectoryError(f"{refusal}, because the data is damaged again: check the disk, and remove {names}")
     _log.error("the data is damaged: asking to replace this member", cause=damage)
-    request = join_request(config, 0)
-    request.replaces = request.is_trial = True
-    request.former_instance_id = directory.identity.instance_id if directory.identity else 0
+    former_instance_id = directory.identity.instance_id if directory.identity else 0
     try:
-        await join(dialler, config.peers_to_ask, request)
+        await join(dialler, config.peers_to_ask, _trial(config, former_instance_id))
     except JoinRefused as error:
         raise DataDirectoryError(f"{refusal}, because {error}") from None
     _log.warning("damaged state set aside", moved_to=directory.set_damaged_aside(datetime.now(UTC)))
+
+
+def _trial(config: NodeConfig, former_instance_id: int) -> peer_pb2.JoinReq:
+    """Return the request that asks whether the node could replace its former self, and changes nothing."""
+    request = join_request(config, 0)
+    request.replaces = request.is_trial = True
+    request.former_instance_id = former_instance_id
+    return request
 
 
 # 2. Go on, join, or found
@@ -160,6 +167,8 @@ async def ensure_member(config: NodeConfig, directory: DataDirectory, dialler: D
     former = directory.former
     request.replaces = config.auto_replace and not (former and former.removed)
     request.former_instance_id = former.instance_id if former and request.replaces else 0
+    if request.replaces and request.needs_announcement:
+        request.needs_announcement = not await _has_former_self(config, directory, dialler, members)
     reply = await join(dialler, members, request)
     directory.begin_catch_up()
     directory.set_cluster(reply.cluster_id, node_id=reply.node_id)
@@ -170,6 +179,20 @@ def _needs_announcement(config: NodeConfig, directory: DataDirectory) -> bool:
     """Return whether the node must have been added. A service manager restarts one that was removed on purpose."""
     state, former = config.initial_cluster_state, directory.former
     return state == "existing" if former is None else state is not None and former.removed
+
+
+async def _has_former_self(
+    config: NodeConfig, directory: DataDirectory, dialler: Dialler, members: Sequence[str]
+) -> bool:
+    """Return whether the node takes a member's place, and so needs no announcement.
+
+    The mark of a new member keeps the answer: once the leader has removed the former self, no record says so.
+    """
+    if not directory.is_catching_up:
+        with suppress(JoinRefused):
+            await join(dialler, members, _trial(config, 0))
+            directory.begin_catch_up()
+    return directory.is_catching_up
 
 
 def _set_aside_removed(directory: DataDirectory) -> None:
@@ -284,10 +307,12 @@ async def ensure_no_copy(config: NodeConfig, directory: DataDirectory, node: Nod
     # With etcd's flags, `ensure_only_cluster` has the better advice.
     is_meant_to_join = config.node_id == ANY_NODE_ID and config.initial_cluster_state is None
     if places and (is_meant_to_join or not is_alone):
+        recovery = f"first run: meteora recover --force-new-cluster -d {shlex.quote(str(directory.path))}"
+        remedy = "start it without -p and --initial-cluster" if is_alone else recovery
         raise DataDirectoryError(
             f"data directory {directory.path} is a copy of that of node {node.node_id}, which runs at {places[0]}. To "
-            f"open the copy by itself, first run: meteora recover --force-new-cluster -d {directory.path}. To add a "
-            "member, start it with an empty directory. To move this member, stop it before you copy its directory"
+            f"open the copy by itself, {remedy}. To add a member, start it with an empty directory. To move this "
+            "member, stop it before you copy its directory"
         )
     if node.failed.done():
         note_failure(directory, node.failed)

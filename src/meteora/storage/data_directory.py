@@ -2,7 +2,7 @@
 
     LOCK                        held while a process uses the directory; says which
     identity                    whose state this is, as JSON with a checksum
-    catching-up                 an empty file: the node has joined, and has never caught up with its cluster
+    catching-up                 an empty file: the node has a place in a cluster, and has never caught up with it
     promises                    what the peers have promised (see `meteora.storage.promises_file`)
     raft/, kv/                  the log and the state; kv-INDEX/ in place of kv/ once a snapshot was installed
     snapshot-in/, snapshot-out/ a snapshot that is received, and one that was made (see `meteora.state.installation`)
@@ -197,7 +197,7 @@ class DataDirectory:
 
     @property
     def is_catching_up(self) -> bool:
-        """Whether the node has joined its cluster, and has never caught up with it."""
+        """Whether the node has a place in a cluster, and has never caught up with it."""
         return (self._path / _CATCHING_UP).exists()
 
     def begin_catch_up(self) -> None:
@@ -272,10 +272,8 @@ class DataDirectory:
             if not (self._path / "identity").exists():
                 replace_file(self._path / "identity", b"")  # Its move marks the end.
             aside = next(iter(self._asides(prefix, are_finished=False)), None) or self._new_aside(prefix, now)
-            states = sorted(self._path.glob("kv*"))
-            for source in (self._path / "raft", *states, self._path / "identity"):
-                if source.exists():
-                    move(source, aside / source.name)
+            for source in (*_databases(self._path), self._path / "identity"):
+                move(source, aside / source.name)
         except OSError as error:
             raise unusable(self._path, error) from error
         self._identity = None
@@ -481,10 +479,16 @@ def contents(path: Path) -> list[Path]:
     return [each for each in path.iterdir() if not _FROM_OTHERS.fullmatch(each.name)] if path.exists() else []
 
 
+def _databases(path: Path) -> list[Path]:
+    """Return the directories of the log and of the states."""
+    return [*path.glob("raft"), *sorted(path.glob("kv*"))]
+
+
 def _refuse_foreign(path: Path, identity: Identity | None, node_id: int) -> None:
     if identity is None:
-        databases = [name for name in ("raft", "kv") if (path / name).exists()]
-        if databases:
+        databases = [each.name for each in _databases(path)]
+        # A restore builds the state before the identity.
+        if databases and path.name != UNFINISHED_RESTORE:
             raise DirectoryDamaged(
                 f"data directory {path} has {' and '.join(databases)} but no identity, so it is not Meteora's, or not "
                 "whole: restore identity from a copy, or choose another directory with -d"

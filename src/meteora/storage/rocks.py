@@ -23,6 +23,7 @@ some 10 ms. Any thread may call anything, but `close` wants to be alone, and a `
 from __future__ import annotations
 
 import ctypes
+import errno
 import math
 import os
 import sys
@@ -459,6 +460,9 @@ class Rocks:
         except Corruption as error:
             raise Corruption(f"{error}. {CORRUPTION_ADVICE}") from error
         except Exception as error:
+            # RocksDB takes a missing manifest for an I/O error.
+            if os.strerror(errno.ENOENT) in str(error) and "MANIFEST" in str(error):
+                raise Corruption(f"{path}: {error}. {CORRUPTION_ADVICE}") from error
             raise _classified(error, path) from error
         write_options = WriteOptions()
         # Its stub says that this is a method.

@@ -250,7 +250,7 @@ def test_a_directory_of_a_node_that_never_was_in_a_cluster_becomes_that_of_anoth
     assert identity_at(tmp_path) == Identity(node_id=1, instance_id=78)
 
 
-@pytest.mark.parametrize("names", [["raft"], ["kv"], ["raft", "kv"]])
+@pytest.mark.parametrize("names", [["raft"], ["kv"], ["kv-70"], ["raft", "kv"]])
 def test_databases_without_an_identity_are_refused(tmp_path: Path, names: list[str]) -> None:
     for name in names:
         (tmp_path / name).mkdir()

@@ -332,6 +332,14 @@ def test_view_has_a_fixed_value_that_is_deleted_since(rocks: Rocks) -> None:
         assert view.get_fixed(list(pairs)) == list(pairs.values())
 
 
+def test_missing_manifest_is_corruption(tmp_path: Path) -> None:
+    Rocks(tmp_path / "db", KEY_VALUE).close()
+    for manifest in tmp_path.glob("db/MANIFEST-*"):
+        manifest.unlink()
+    with pytest.raises(Corruption, match="MANIFEST"):
+        Rocks(tmp_path / "db", KEY_VALUE)
+
+
 def test_count_over_a_corrupt_block_raises(tmp_path: Path) -> None:
     with_a_corrupt_block(tmp_path / "db")
     database = Rocks(tmp_path / "db", RAFT_LOG)

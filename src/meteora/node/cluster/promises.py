@@ -45,8 +45,8 @@ class PromiseRecord:
         self._membership = membership
         self._known = dict(settings.known_promises)
         self._reported, self._repeat_at = Promises(), 0.0
-        self._first_members = None if membership.is_stranger else membership.members
-        self._first_position = raw.term, raw.last_index
+        self._first_position: tuple[int, int] | None = raw.term, raw.last_index
+        """The term and the last index at the start, for as long as this run has promised nothing."""
 
     # The peers' promises
 
@@ -89,21 +89,20 @@ class PromiseRecord:
 
     def ensure_kept(self, peer: int, promises: Promises) -> None:
         """Raise `DirectoryDamaged` unless this node's disk has what a peer knows it to have promised."""
-        term, last_index = self._first_position if self._has_run_alone() else (self._raw.term, self._raw.last_index)
+        term, last_index = self._first_position or (self._raw.term, self._raw.last_index)
         if last_index < promises.committed_index or (term, last_index) < (promises.term, promises.accepted_index):
             index = max(promises.committed_index, promises.accepted_index)
             raise DirectoryDamaged(
                 f"the data of node {self._node_id} is an old copy: it ends with entry {last_index} in term {term}, and "
                 f"node {peer} has seen this member at entry {index} in term {promises.term}. Start the member with its "
-                "latest directory. If that is lost, start it with --auto-replace and -p; or run 'meteora leave -i "
+                "latest directory. If that is lost, start it with --auto-replace; or run 'meteora leave -i "
                 f"{self._node_id}' at another member, and start it with -p and an empty directory. To open this copy "
                 "by itself, run 'meteora recover --force-new-cluster' on it"
             )
 
-    def _has_run_alone(self) -> bool:
-        """Return whether this node has been the only member since its start. Its own entries then hide a gap."""
-        first, now = self._first_members, self._membership.members
-        return first is not None and {*first.by_id, *now.by_id} == {self._node_id} and first.removed == now.removed
+    def note_welcome(self) -> None:
+        """Note that this run can make promises. Until then, the terms and entries that it gets would hide a gap."""
+        self._first_position = None
 
     def reject_heartbeat(self, heartbeat: Message) -> None:
         """Take a heartbeat that commits beyond this log: the leader has an acknowledgement of these entries.

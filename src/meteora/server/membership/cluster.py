@@ -106,10 +106,9 @@ class Cluster:
         if request.is_trial:
             await self._decided(lambda: self._removal_of_former_self(request), asked, is_forced=False)
             return request.node_id
-        has_replaced = request.replaces and await self._change(lambda: self._removal_of_former_self(request), asked)
-        if has_replaced:
+        if request.replaces and await self._change(lambda: self._removal_of_former_self(request), asked):
             _log.warning("removed a member that has lost its data", address=request.address.raft_address)
-        return await self._admit(request, asked, needs_announcement=request.needs_announcement and not has_replaced)
+        return await self._admit(request, asked)
 
     def _removal_of_former_self(self, request: peer_pb2.JoinReq) -> ConfChange | None:
         """Return the change that makes way for a node without its data; None if it needs none.
@@ -131,7 +130,7 @@ class Cluster:
         ensure_replaceable(self._node, former)
         return ConfChange((Change(ChangeKind.REMOVE, former),))
 
-    async def _admit(self, request: peer_pb2.JoinReq, asked: Asked, *, needs_announcement: bool) -> int:
+    async def _admit(self, request: peer_pb2.JoinReq, asked: Asked) -> int:
         node_id, is_new = 0, False
 
         def admission() -> ConfChange | None:
@@ -144,7 +143,8 @@ class Cluster:
             if is_new and (known is None or known.raft_address != newcomer.raft_address):
                 self._ensure_vacant(newcomer.raft_address)
             if known is None:
-                self._ensure_needs_no_announcement(node_id, newcomer.raft_address, is_wished=needs_announcement)
+                is_wished = request.needs_announcement
+                self._ensure_needs_no_announcement(node_id, newcomer.raft_address, is_wished=is_wished)
             elif self._node.has_other_process(node_id, newcomer.instance_id, request.run_id):
                 raise NotApplied(f"another process runs as node {node_id}: stop one of the two")
             else:
