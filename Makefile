@@ -22,7 +22,7 @@ compiled_tests += tests/unit/state/keyspace/test_pairs.py tests/unit/state/keysp
 compiled_tests += tests/unit/server/services/etcd/test_requests.py tests/etcd/test_same_as_etcd.py
 compiled_tests += tests/unit/state/keyspace/test_counts.py::test_count_of_a_few_last_keys_does_not_pass_those_before
 compiled_tests += tests/unit/state/keyspace/test_counts.py::test_lists_at_one_revision_keep_their_own_counts
-compiled_tests += tests/etcd/test_watch.py
+compiled_tests += tests/unit/server/services/test_fields.py tests/unit/rpc/host/test_driver.py tests/etcd/test_watch.py
 
 # The tests of what depends on the releases of libraries.
 lowest_tests := tests/rpc tests/server tests/unit/cli tests/etcd/test_gateway.py tests/etcd/test_same_as_etcd.py tests/client

@@ -18,7 +18,7 @@ from meteora.rpc.wire.status import CallFailed
 from meteora.server.requests.call import OwnCall
 from meteora.server.requests.gate import Gate
 from meteora.server.requests.limits import Limits
-from meteora.server.requests.methods import SERVICES, rpc_of
+from meteora.server.requests.methods import rpc_of
 from meteora.server.requests.policy import Policy
 from meteora.server.requests.request import Request
 from meteora.server.requests.server import PolicyServer
@@ -94,8 +94,7 @@ def begin(node: Node, service: str, handler: Any, message: Any, **metadata: str)
     """Run a handler without a task, and return the future of its response or of its own error."""
     headers = {key.encode(): value.encode() for key, value in metadata.items()}
     request = Request(policy_of(node), rpc_of(service, "Put"), headers, None, Stranger().stream)
-    parses_itself = SERVICES[service].parses_itself
-    return without_task(partial(handler, message.SerializeToString() if parses_itself else message, request))
+    return without_task(partial(handler, message.SerializeToString(), request))
 
 
 class Served:

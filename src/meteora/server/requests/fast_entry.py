@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Any
 
 from meteora.raft.errors import ensure
 from meteora.rpc.host import Parts, Remote
@@ -16,17 +15,9 @@ from meteora.server.requests.request import Request
 class FastEntry:
     """The entry to one method, for all its requests."""
 
-    def __init__(
-        self,
-        policy: Policy,
-        rpc: Rpc,
-        parse: Callable[[bytes], Any] | None,
-        handler: Callable[[Any, Request], Awaitable[bytes | Parts]],
-    ) -> None:
-        """Without `parse`, the handler takes the message encoded."""
+    def __init__(self, policy: Policy, rpc: Rpc, handler: Callable[[bytes, Request], Awaitable[bytes | Parts]]) -> None:
         self._policy = policy
         self._rpc = rpc
-        self._parse = parse
         self._handler = handler
 
     async def serve(
@@ -36,7 +27,7 @@ class FastEntry:
         request = Request(self._policy, self._rpc, metadata, timeout_seconds, remote)
         request.size_bytes = len(encoded)
         try:
-            response = await self._handler(encoded if self._parse is None else self._parse(encoded), request)
+            response = await self._handler(encoded, request)
             ensure(request.is_identified, "a handler answers without asking who calls")
         except (Exception, asyncio.CancelledError) as error:
             request.end(error, 0)

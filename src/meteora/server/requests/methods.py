@@ -32,9 +32,7 @@ class Service(NamedTuple):
     with_context: frozenset[str] = frozenset()
     """Methods whose handlers take the `ServerCall` and no `Request`: those of other projects, and streams of peers."""
     fast: frozenset[str] = frozenset()
-    """Methods whose handlers run without a task: see `meteora.rpc.host.driver`. They return encoded responses."""
-    parses_itself: bool = False
-    """Whether those handlers take the message encoded."""
+    """Methods whose handlers run without a task: see `meteora.rpc.host.driver`. Their messages are encoded."""
     raise_status: Callable[[BaseException, Mapping[bytes, bytes]], None] = errors.raise_status
     """Raises the status and the words that clients of this API expect for an error."""
     is_of_etcd: bool = False
@@ -119,7 +117,7 @@ SERVICES: Final[Mapping[str, Service]] = {
             "Txn": Needs.KEYS,
             "Compact": Needs.ROOT,
         },
-    )._replace(fast=frozenset({"Range", "Put", "DeleteRange", "Txn"}), parses_itself=True),
+    )._replace(fast=frozenset({"Range", "Put", "DeleteRange", "Txn"})),
     "meteora.round.RoundService": _of_etcd(dict.fromkeys(_OF_ROUNDS, Needs.KEYS))._replace(fast=_OF_ROUNDS),
     "etcdserverpb.Lease": _of_etcd(
         {

@@ -50,12 +50,7 @@ class PolicyServer:
         for name in method_handlers:
             ensure(name in service.methods, f"no rule says what /{service_name}/{name} needs of its callers")
         fast = {
-            name: FastEntry(
-                self._policy,
-                rpc_of(service_name, name),
-                None if service.parses_itself else handler.request_deserializer,
-                handler.unary_unary,
-            ).serve
+            name: FastEntry(self._policy, rpc_of(service_name, name), handler.unary_unary).serve
             for name, handler in method_handlers.items()
             if name in service.fast
         }

@@ -90,9 +90,7 @@ class Port:
 
     def register(self, service: str, method: str, behaviour: Any) -> Any:
         """Return the function that the server calls for a request."""
-        self.policed.add_registered_method_handlers(
-            service, {method: grpc.unary_unary_rpc_method_handler(behaviour, bytes)}
-        )
+        self.policed.add_registered_method_handlers(service, {method: grpc.unary_unary_rpc_method_handler(behaviour)})
         return self.server._application.methods[f"/{service}/{method}"].behaviour
 
 

@@ -8,7 +8,7 @@ from typing import Final
 from meteora.errors import TooCostly
 from meteora.pb.etcd import rpc_pb2
 from meteora.server.requests.etcd_errors import EtcdError, Reason
-from meteora.server.services.etcd.fields import Fields, Unusual, parsed
+from meteora.server.services.fields import Fields, Unusual, parsed
 from meteora.state.keyspace.query import Order, Query
 from meteora.state.keyspace.transaction import (
     Compare,

@@ -6,13 +6,14 @@ from meteora.server.requests.request import Request
 from meteora.server.services.meteora.batch import serve_operations
 from meteora.server.services.meteora.operations import (
     Write,
+    delete_of,
     ensure_may_read,
     may_get,
     may_write,
     note_write,
+    put_of,
     queue_get,
     queue_write,
-    write_of,
 )
 from meteora.server.services.meteora.replies import Replies
 
@@ -24,9 +25,10 @@ class KvService:
         self._node = node
         self._replies = replies
 
-    async def Get(self, message: kv_pb2.GetReq, request: Request) -> bytes:  # noqa: N802  as in the proto
+    async def Get(self, message: bytes, request: Request) -> bytes:  # noqa: N802  as in the proto
         """Return the value of a key: linearizable, unless the client asks for the one that this node has."""
-        key, serializable = message.key, message.serializable
+        get = kv_pb2.GetReq.FromString(message)
+        key, serializable = get.key, get.serializable
         request.subject = key
         await request.admit_read(serializable=serializable)
         state = self._node.stale_reads.state() if serializable else None
@@ -36,13 +38,13 @@ class KvService:
         ensure_may_read(request, key)
         return self._replies.get(value, state)
 
-    async def Put(self, message: kv_pb2.PutReq, request: Request) -> bytes:  # noqa: N802
+    async def Put(self, message: bytes, request: Request) -> bytes:  # noqa: N802
         """Set a key."""
-        return await self._write(write_of(message, is_put=True), request)
+        return await self._write(put_of(message), request)
 
-    async def Delete(self, message: kv_pb2.DeleteReq, request: Request) -> bytes:  # noqa: N802
+    async def Delete(self, message: bytes, request: Request) -> bytes:  # noqa: N802
         """Remove a key."""
-        return await self._write(write_of(message, is_put=False), request)
+        return await self._write(delete_of(message), request)
 
     async def _write(self, write: Write, request: Request) -> bytes:
         note_write(request, write)

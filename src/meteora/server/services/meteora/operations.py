@@ -4,14 +4,24 @@ Rule: a `may_` function returns False if the client has to ask the leader itself
 """
 
 import asyncio
-from typing import Any
+from typing import Any, Final
 
 from meteora.errors import InvalidRequest, NotApplied
 from meteora.node.node import Node
 from meteora.node.requests.keyspace_changes import Written
+from meteora.pb import kv_pb2
 from meteora.server.requests.request import Request
+from meteora.server.services.fields import Fields, Unusual, parsed
 from meteora.state.command import CommandKind, named
 from meteora.state.users import Access
+
+# The numbers of the fields of a `PutReq` and a `DeleteReq`.
+_KEY: Final = 1
+_PUT_VALUE: Final = 2
+_PUT_REQUEST_ID: Final = 3
+_PUT_TELL_REVISION: Final = 4
+_DELETE_REQUEST_ID: Final = 2
+_DELETE_TELL_REVISION: Final = 3
 
 
 class WrongLeader(NotApplied):
@@ -54,7 +64,7 @@ class Write:
 
 
 def write_of(message: Any, is_put: bool) -> Write:
-    """Return the write in a `PutReq` or a `DeleteReq`."""
+    """Return the write in a `PutReq` or a `DeleteReq` of a batch, which protobuf has read."""
     write = Write(is_put)
     write.key, write.tells_revision = message.key, message.tell_revision
     if is_put:
@@ -63,6 +73,43 @@ def write_of(message: Any, is_put: bool) -> Write:
         given = message.request_id
         write.request_id = given.client_id, given.sequence, given.first_outstanding, given.retry
     return write
+
+
+def put_of(message: bytes) -> Write:
+    """Return an encoded `PutReq`. Raises protobuf's `DecodeError`."""
+    return parsed(message, lambda fields: _write(fields, True), kv_pb2.PutReq)
+
+
+def delete_of(message: bytes) -> Write:
+    """Return an encoded `DeleteReq`. Raises protobuf's `DecodeError`."""
+    return parsed(message, lambda fields: _write(fields, False), kv_pb2.DeleteReq)
+
+
+def _write(fields: Fields, is_put: bool) -> Write:
+    write = Write(is_put)
+    while field := fields.next():
+        fields.once(field)
+        if field == _KEY:
+            write.key = fields.text()
+        elif field == _PUT_VALUE and is_put:
+            write.value = fields.text()
+        elif field == (_PUT_REQUEST_ID if is_put else _DELETE_REQUEST_ID):
+            write.request_id = _request_id(fields.message())
+        elif field == (_PUT_TELL_REVISION if is_put else _DELETE_TELL_REVISION):
+            write.tells_revision = fields.unsigned() != 0
+        else:
+            raise Unusual
+    return write
+
+
+def _request_id(fields: Fields) -> tuple[int, int, int, bool]:
+    numbers = [0] * 5
+    while field := fields.next():
+        if field >= len(numbers):
+            raise Unusual
+        numbers[field] = fields.unsigned()
+    _, client_id, sequence, first_outstanding, retry = numbers
+    return client_id, sequence, first_outstanding, retry != 0
 
 
 def note_write(request: Request, write: Write) -> None:

@@ -20,38 +20,39 @@ class RoundService:
         self._rounds: dict[bytes, Rounds] = {}
         self._numbers = count(1)
 
-    async def Enter(self, message: round_pb2.EnterReq, request: Request) -> bytes:  # noqa: N802  as in the proto
+    async def Enter(self, message: bytes, request: Request) -> bytes:  # noqa: N802  as in the proto
         """Wait for the ticket of a prefix."""
-        prefix = message.prefix
+        asked = round_pb2.EnterReq.FromString(message)
+        prefix = asked.prefix
         await request.admit_read()
         _ensure_may(request, prefix)
         if prefix not in self._rounds:
             self._rounds[prefix] = Rounds(prefix, self._numbers, partial(self._rounds.pop, prefix))
-        reply = await self._rounds[prefix].enter(request.deadline, is_alone=message.alone)
+        reply = await self._rounds[prefix].enter(request.deadline, is_alone=asked.alone)
         if request.have_users_changed and reply.HasField("ticket"):
             _ensure_may(request, prefix)
         return reply.SerializeToString()
 
-    async def Commit(self, message: round_pb2.CommitReq, request: Request) -> bytes | Parts:  # noqa: N802
+    async def Commit(self, message: bytes, request: Request) -> bytes | Parts:  # noqa: N802
         """Apply a transaction at the end of its round; at once if its ticket has ended."""
-        request_id = request.request_id()
+        asked, request_id = round_pb2.CommitReq.FromString(message), request.request_id()
         is_retry = request_id is not None and request_id.retry
         await request.admit_write(is_retry=is_retry)
-        rounds = self._held(message.ticket, request)
+        rounds = self._held(asked.ticket, request)
         if rounds is None or is_retry:
             if rounds is not None:
                 rounds.pass_on()
-            return await self._transact(message.transaction.SerializeToString(), request)
-        await rounds.hold(message.transaction)
+            return await self._transact(asked.transaction.SerializeToString(), request)
+        await rounds.hold(asked.transaction)
         try:
-            return await self._transact(message.transaction.SerializeToString(), request)
+            return await self._transact(asked.transaction.SerializeToString(), request)
         finally:
             rounds.finish(0 if request.effect is None else request.effect.revision)
 
-    async def Leave(self, message: round_pb2.Ticket, request: Request) -> bytes:  # noqa: N802
+    async def Leave(self, message: bytes, request: Request) -> bytes:  # noqa: N802
         """Pass a ticket on."""
         await request.admit_read(serializable=True)
-        if rounds := self._held(message, request):
+        if rounds := self._held(round_pb2.Ticket.FromString(message), request):
             rounds.pass_on()
         return b""
 

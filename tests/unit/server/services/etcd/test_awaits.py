@@ -140,7 +140,7 @@ class Scene:
 
         policy = policy_of(node)
         policy.journal.samplers.append(lambda record: self.records.append((record.outcome(), record.error)))
-        entry = FastEntry(policy, rpc_of("etcdserverpb.KV", method), None, Paused(serve, on_wait))
+        entry = FastEntry(policy, rpc_of("etcdserverpb.KV", method), Paused(serve, on_wait))
         metadata = {b"token": b"alice"} | ({b"meteora-request-id": b"1-1-1-1"} if at.is_retry else {})
         return without_task(partial(entry.serve, at.message.SerializeToString(), metadata, None, Stranger().stream))
 

@@ -1,4 +1,4 @@
-"""The fields of an encoded request of etcd's API.
+"""The fields of an encoded request.
 
 With protobuf's messages, a get costs the node a fifth more CPU, and a transaction a third. Protobuf also reads only 49
 of the 128 levels of a transaction. So this module reads the encoding itself. It knows only the form that encoders
@@ -89,6 +89,12 @@ class Fields:
         if self._is_delimited:
             raise Unusual
         return self._number - (1 << 64) if self._number > _MAX_INT64 else self._number
+
+    def unsigned(self) -> int:
+        """Return the current field as a uint64."""
+        if self._is_delimited:
+            raise Unusual
+        return self._number
 
     def enum(self) -> int:
         """Return the current field as an enum, without its sign."""
