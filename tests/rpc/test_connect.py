@@ -373,7 +373,7 @@ def test_headers_reach_the_handler_as_metadata() -> None:
 
 # Callers
 
-ALICE = PeerCertificate("alice", ("a.example",))
+ALICE = ("alice", ("a.example",))
 
 
 @pytest.fixture
@@ -401,7 +401,8 @@ def test_who_has_shown_a_certificate_by_http_1_is_known_to_the_handler(authority
         service = Service(echo)
         async with serving(service, asking(authority)) as port:
             assert await asyncio.to_thread(get, port) == 200
-        assert service.client == ALICE
+        assert service.client is not None
+        assert (service.client.common_name, service.client.alternative_names) == ALICE
 
     run(story())
 
@@ -424,7 +425,8 @@ def test_who_has_shown_a_certificate_by_http_2_is_known_to_the_handler(authority
             assert dict(stream.headers)[b":status"] == b"200"
             connection.close()
             await connection.closed
-        assert service.client == ALICE
+        assert service.client is not None
+        assert (service.client.common_name, service.client.alternative_names) == ALICE
 
     run(story())
 

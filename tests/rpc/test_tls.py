@@ -8,7 +8,7 @@ import grpc
 import pytest
 
 from meteora.rpc.host import RpcServer
-from meteora.tls import Certificates, IncomingTls, PeerCertificate, Refusal
+from meteora.tls import Certificates, IncomingTls, Refusal
 from tests.certificates import LONG_AGO, UNREADABLE_NAMES, YESTERDAY, Authority, Pair, self_signed
 from tests.rpc.probe import MAX_MESSAGE_BYTES, METHOD, Context, Handler, echo, failure_of, register, run, unary_unary
 
@@ -129,7 +129,7 @@ def test_who_is_on_the_list_is_served(authority: Authority) -> None:
 
 
 def test_a_handler_knows_who_calls(authority: Authority) -> None:
-    seen: list[object] = []
+    seen = []
 
     async def look(request: bytes, context: Context) -> bytes:
         seen.append(context.stream.certificate)
@@ -140,7 +140,7 @@ def test_a_handler_knows_who_calls(authority: Authority) -> None:
             await call(address, authority, authority.issue("client", "a.example", common_name="alice"))
 
     run(story())
-    assert seen == [PeerCertificate("alice", ("a.example",))]
+    assert [(each.common_name, each.alternative_names) for each in seen] == [("alice", ("a.example",))]
 
 
 def test_a_handler_knows_nobody_who_has_shown_nothing(authority: Authority) -> None:
