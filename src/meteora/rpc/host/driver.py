@@ -30,7 +30,9 @@ class Driver:
         if self.awaited is None or not self.awaited.cancel():
             self._must_cancel = True
 
-    def _step(self, _: object) -> None:
+    def _step(self, done: object) -> None:
+        # The future's error would refer to this frame, and the cycle would keep the request in memory.
+        del done
         steps, self._steps, self.awaited = self._steps, None, None
         assert steps is not None
         # `next` is `send(None)` without the cost of `StopIteration`.

@@ -1,6 +1,8 @@
 """The driver runs a coroutine as a task does: each story runs on both."""
 
 import asyncio
+import gc
+import weakref
 from collections.abc import Awaitable, Callable
 
 import pytest
@@ -103,3 +105,20 @@ def test_cancelled_coroutine_may_wait_again(start: Start) -> None:
         assert await ended == "cleaned up"
 
     asyncio.run(story())
+
+
+def test_error_of_a_future_leaves_no_work_to_the_garbage_collector(start: Start) -> None:
+    """From Python 3.12 on, the traceback reaches the frame that has resumed the coroutine."""
+
+    async def story() -> None:
+        futures = [asyncio.Future[None]()]
+        failed = weakref.ref(futures[0])
+        asyncio.get_running_loop().call_later(0, futures[0].set_exception, KeyError())
+        _, ended = await start(futures.pop)
+        assert (await ended, failed()) == (KeyError, None)
+
+    gc.disable()
+    try:
+        asyncio.run(story())
+    finally:
+        gc.enable()
