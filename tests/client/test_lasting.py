@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import threading
+import weakref
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
@@ -228,6 +229,28 @@ def test_closed_client_releases_its_acquired_locks(run, endpoints):
         assert await client.leader("closing") is None
 
     run(scenario)
+
+
+def test_task_keeps_no_lock_that_it_has_released(run):
+    async def scenario(client):
+        lock, held = client.lock("released"), weakref.WeakSet()
+        for _ in range(5):
+            held.add(await lock.acquire())
+            await lock.release()
+        gc.collect()
+        assert len(held) <= 1
+
+    run(scenario)
+
+
+def test_process_keeps_no_client_that_was_closed_with_an_acquired_lock(endpoints):
+    closed = weakref.WeakSet()
+    for _ in range(3):
+        with Client(endpoints, timeout_seconds=PATIENT_SECONDS) as client:
+            client.lock("abandoned").acquire()
+        closed.add(client)
+    gc.collect()
+    assert set(closed) == {client}
 
 
 def test_cancelled_acquire_leaves_the_queue(run):

@@ -85,8 +85,15 @@ class _Blocks(Generic[B]):
         return found[1]
 
 
-_acquired: Final[set[object]] = set()
-"""The blocks that `acquire` has opened. Without this, the garbage collector would release a lock that is in use."""
+_acquired: Final[dict[object, Any]] = {}
+"""The locks from `acquire`, by their blocks. Without this, the garbage collector would release one that is in use."""
+
+
+def _forget_ended() -> None:
+    """Drop the blocks that nobody needs to release: their locks are lost, or their clients are closed."""
+    for block, lock in _acquired.copy().items():
+        if not lock.seconds_left:
+            _acquired.pop(block, None)
 
 
 class LockHandle(Hint, ContextDecorator, Generic[T]):
@@ -101,9 +108,9 @@ class LockHandle(Hint, ContextDecorator, Generic[T]):
 
     def acquire(self) -> T:
         """Wait for the lock, and return it. It is held until `release`, or until the client is closed."""
+        _forget_ended()
         block = self._new_block()
-        lock = self._enter(block)
-        _acquired.add(block)
+        lock = _acquired[block] = self._enter(block)
         return lock
 
     def release(self) -> None:
@@ -121,7 +128,7 @@ class LockHandle(Hint, ContextDecorator, Generic[T]):
 
     def __exit__(self, *ending: Any) -> bool | None:
         block = self._blocks.pop(threading.get_ident())
-        _acquired.discard(block)
+        _acquired.pop(block, None)
         return block.__exit__(*ending)
 
 
