@@ -6,6 +6,7 @@ from itertools import pairwise
 
 import pytest
 
+from meteora.client import OutcomeUnknown
 from meteora.client.core.etcd_methods import LEASE_KEEP_ALIVE, TRANSACTION
 from tests.simulation.test_clients import world  # noqa: F401  a fixture
 
@@ -57,6 +58,23 @@ def test_slow_put_does_not_shorten_the_life_of_its_key(world, monkeypatch, delay
 
         monkeypatch.setattr(client._calls, "write", slow)
         assert await lifetime(world, client, "slow", 5) >= 5
+
+    world.tell(world.run(use))
+
+
+def test_put_does_not_succeed_if_its_key_has_expired_before_the_answer(world, monkeypatch):
+    async def use(client):
+        write, delays = client._calls.write, [8]
+
+        async def answers_late(method, *arguments):
+            response = await write(method, *arguments)
+            if method is TRANSACTION and delays:
+                await asyncio.sleep(delays.pop())
+            return response
+
+        monkeypatch.setattr(client._calls, "write", answers_late)
+        with pytest.raises(OutcomeUnknown, match="expired"):
+            await client.put("once", "", if_absent=True, ttl_seconds=5)
 
     world.tell(world.run(use))
 

@@ -95,7 +95,9 @@ class Writer:
             seconds, began_at = ttl_seconds + 2 * (now - began_at), now
             try:
                 revision, ends_at = self._put_with_lease(key, value, _at(key, revision), seconds)
-            except Conflict:
+            except Conflict as conflict:
+                if conflict.found[key_text(key)] is None and clock() >= ends_at:
+                    raise OutcomeUnknown("the key was put so slowly that it has expired") from None
                 break
             except RequestError as error:
                 raise OutcomeUnknown(f"the key was put slowly, and may expire early: {error}") from error
