@@ -128,6 +128,24 @@ def test_job_that_kills_its_workers_is_set_aside(world):
     assert len(attempts) == 2
 
 
+def test_lost_answer_to_the_count_of_attempts_costs_no_attempt(world, monkeypatch):
+    async def use(client):
+        write, errors = client._calls.write, [OutcomeUnknown("as if the leader of an etcd had failed")]
+
+        async def loses_answer(method, request, *arguments):
+            response = await write(method, request, *arguments)
+            if method is TRANSACTION and b"#attempts/" in request.success[0].request_put.key and errors:
+                raise errors.pop()
+            return response
+
+        await client.enqueue("jobs/", "only once")
+        monkeypatch.setattr(client._calls, "write", loses_answer)
+        async with client.take("jobs/", wait_seconds=20, max_attempts=1) as job:
+            assert (job.item.text, errors) == ("only once", [])
+
+    world.tell(world.run(use))
+
+
 def test_waiting_lead_stops_during_an_outage(world):
     process = world.process()
 

@@ -10,6 +10,7 @@ import asyncio
 import json
 from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
+from functools import partial
 from math import inf
 from typing import Final
 
@@ -120,7 +121,12 @@ class _Attempt:
     async def _count(self) -> None:
         record = json.dumps({"created": self.job.item.created, "attempts": self._number})
         self._has_record = True
-        await self._writer.put(self._record_key, record, ttl_seconds=ATTEMPTS_SECONDS)
+        put = partial(self._writer.put, self._record_key, record, ttl_seconds=ATTEMPTS_SECONDS)
+        try:
+            await put()
+        except OutcomeUnknown:
+            # The same number twice is harmless. To give up would cost the job an attempt, or its pause.
+            await put()
 
     async def _pause(self) -> None:
         job = self.job
