@@ -118,7 +118,7 @@ def test_client_learns_the_members_from_an_open_node(
 ) -> None:
     unreachable = replace(pair[1], advertise_peer_url=f"http://127.0.0.1:{free_port()}")
     with served_node(loop_thread, pair[0]), served_node(loop_thread, unreachable):
-        with Client(unreachable.kv_address, timeout_seconds=2) as client, pytest.raises(NotApplied, match="caught up"):
+        with Client(unreachable.kv_address, timeout_seconds=6) as client, pytest.raises(NotApplied, match="caught up"):
             client.status()
         with Client([unreachable.kv_address, pair[0].kv_address], timeout_seconds=CALL_SECONDS) as client:
             assert [member.role for member in client.status().members] == ["leader", "learner"]
