@@ -23,6 +23,7 @@ from meteora.http2.frames import (
     settings_frame,
 )
 from meteora.http2.server import ServerConnection
+from meteora.rpc.host import RpcServer
 from meteora.rpc.host.application import Application
 from meteora.rpc.wire.deadline import parse_timeout_seconds
 from meteora.rpc.wire.framing import MessageReader, gunzip, whole_message
@@ -143,12 +144,12 @@ PATHS = (
 
 def application_of_all() -> Application:
     """Methods of every shape, and real services."""
-    application = Application(MAX_MESSAGE_BYTES)
-    application.add_generic_rpc_handlers((grpc.method_handlers_generic_handler("fuzz.Probe", HANDLERS),))
-    application.add_registered_method_handlers("fuzz.Probe", HANDLERS)
+    server = RpcServer("127.0.0.1", 0, max_message_bytes=MAX_MESSAGE_BYTES)
+    server.add_registered_method_handlers("fuzz.Probe", HANDLERS)
     servicer = health.aio.HealthServicer()
-    health_pb2_grpc.add_HealthServicer_to_server(servicer, application)  # type: ignore[no-untyped-call]
-    add_ServerReflectionServicer_to_server(reflection_of([]), application)
+    health_pb2_grpc.add_HealthServicer_to_server(servicer, server)  # type: ignore[no-untyped-call]
+    add_ServerReflectionServicer_to_server(reflection_of([]), server)
+    application = server._application
     application.running.loop = asyncio.get_running_loop()
     return application
 
@@ -224,7 +225,7 @@ async def _call(choices: Choices) -> None:
     await application.running.stop(0)
     await application.running.wait_for_end()
     assert not application.running.calls
-    assert not application.running.outcomes
+    assert not application.running.fast_calls
     judge(bytes(wire.written))
 
 

@@ -381,7 +381,7 @@ async def _try_gate(choices: Choices) -> None:
         node = served.node
         for key in KEYS:
             await served.call(KV + "Put", kv_pb2.PutReq(key=key, value=b"old").SerializeToString())
-        loop_time = served.state_machine.database._clock
+        loop_time = served.state_machine.database.clock
         await node.change_users(_first_change(choices), loop_time() + 5.0)
         for _ in range(MAX_CALLS):
             if not choices:
