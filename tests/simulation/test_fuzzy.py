@@ -29,14 +29,14 @@ VOTES = {
 }
 
 
-def told(break_things: Callable[[Cluster], Awaitable[None]]) -> Report:
+def told(break_things: Callable[[Cluster], Awaitable[None]], seed: int = 1) -> Report:
     """Return the result of a run in which all five voted, as each of them knew, before this fault."""
 
     async def story(cluster: Cluster) -> None:
         await until(lambda: all(known_voters(each) == 5 for each in cluster.machines.values()), "all vote")
         await break_things(cluster)
 
-    report = Simulation(1, story=Story(story, MACHINES)).run()
+    report = Simulation(seed, story=Story(story, MACHINES)).run()
     assert report.summary == ""
     assert report.operations > 20
     assert report.entries > 20
@@ -131,7 +131,8 @@ def test_members_that_are_removed_and_added_again_and_again() -> None:
             await remove(cluster, machine)
             await add(cluster, machine)
 
-    report = told(story)
+    # Seed 1 draws long values and tiny chunks, so that a snapshot takes minutes.
+    report = told(story, seed=2)
     assert report.faults["removed"] == 3
     assert report.faults["added"] == 3
 

@@ -19,9 +19,11 @@ from tests.simulation.waiting import ask, until, voters
 VIRTUAL_SECONDS = 20.0
 
 
-def told(break_things: Callable[[Cluster], Awaitable[None]], snapshot_catchup_entries: int = 5_000) -> Report:
+def told(
+    break_things: Callable[[Cluster], Awaitable[None]], snapshot_catchup_entries: int = 5_000, seed: int = 1
+) -> Report:
     story = Story(break_things, machines=5, snapshot_catchup_entries=snapshot_catchup_entries)
-    report = Simulation(1, story=story).run()
+    report = Simulation(seed, story=story).run()
     assert report.summary == ""
     assert report.operations > 20
     assert report.entries > 20
@@ -103,7 +105,8 @@ def test_snapshots_all_the_time_of_which_some_chunks_are_spoilt() -> None:
         for _ in range(3):
             await leave_two_behind(cluster)
 
-    report = told(story, snapshot_catchup_entries=1)
+    # Seed 1 draws long values, so that a snapshot with spoilt chunks takes minutes.
+    report = told(story, snapshot_catchup_entries=1, seed=2)
     assert report.faults["left behind"] == 6
     assert report.faults["chunk spoilt"] > 5
     assert report.snapshots >= 6
