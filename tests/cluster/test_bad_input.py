@@ -477,7 +477,8 @@ def test_the_id_of_a_live_member_is_refused_with_the_ways_out(
         assert complaint(options(mine, tmp_path / "2", "-i", "1", "-p", peer)) == (
             f"the cluster at {peer} refuses this node: node id 1 belongs to the member at {peer}. If this is that "
             "member, start it with its own data directory (-d); if not, choose another id (-i). Only if the member's "
-            "data is lost for good, remove it first: meteora leave -i 1"
+            "data is lost for good, remove it first: meteora leave -i 1; or start it at that address with "
+            "--auto-replace"
         )
         assert delete(ports[1], b"key")["state"] == "OK"
         # The first of the ways out.

@@ -33,7 +33,15 @@ PAGES = {"README": ROOT / "README.md"} | {name: ROOT / "docs" / f"{name}.md" for
 EXAMPLES = {path.read_text() for path in (ROOT / "examples").glob("*.py")}
 """Programs that tests/client/test_examples.py runs."""
 
-APART = ("make start", "docker build", "meteora start -i 1", "meteora put greeting hello -a", "PEERS", "def test_")
+APART = (
+    "make start",
+    "docker build",
+    "meteora start -i 1",
+    "meteora put greeting hello -a",
+    "PEERS",
+    "def test_",
+    "@pytest",
+)
 """Beginnings of the blocks that need more than one node, or no node. Each has a test of its own below."""
 
 OPTIONAL_PROGRAMS = ("curl", "etcdctl")
@@ -207,3 +215,17 @@ def test_first_of_three_hosts_starts_alone(reader: Reader, free_port: Callable[[
 def test_tests_of_the_library_page_pass(reader: Reader) -> None:
     (reader.folder / "test_page.py").write_text(apart("def test_"))
     assert "2 passed" in reader.sh("python -m pytest -p meteora.pytest_plugin")
+
+
+def test_application_fixture_of_the_library_page_works(reader: Reader) -> None:
+    (reader.folder / "shop").mkdir()
+    (reader.folder / "shop" / "app.py").write_text("import meteora\nclient = meteora.Client.from_env()\n")
+    test = """
+def test_app(app):
+    assert app.client.get("settings/debug") == b"true"
+
+def test_without_a_plugin(meteora_async_client):
+    asyncio.run(test_order(meteora_async_client))
+"""
+    (reader.folder / "test_page.py").write_text(f"import asyncio, importlib, pytest\n{apart('@pytest')}{test}")
+    assert "2 passed" in reader.sh("python -m pytest -p meteora.pytest_plugin -k 'not test_order'")
