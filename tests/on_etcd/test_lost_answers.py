@@ -165,6 +165,20 @@ def test_blocking_client_and_its_mirror_follow_swaps(etcd, meteora):
     asyncio.run(scenario())
 
 
+@pytest.mark.parametrize("first", ["etcd", "meteora"])
+def test_watch_notices_a_swap_before_its_first_response(etcd, meteora, first):
+    old, new = (etcd, meteora) if first == "etcd" else (meteora, etcd)
+
+    async def scenario():
+        async with relayed(old) as (relay, client, _), client.watch("key", wait_seconds=5) as changes:
+            relay.target = new
+            relay.cut()
+            with pytest.raises(HistoryGone):
+                await anext(changes)
+
+    asyncio.run(scenario())
+
+
 def test_watch_notices_an_etcd_that_has_gone_back(new_etcd, free_port):
     ports = free_port(), free_port()
     old = new_etcd(ports=iter(ports).__next__)

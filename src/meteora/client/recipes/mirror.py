@@ -243,11 +243,13 @@ class Follower(AsyncMirror):
         """Read all entries, and begin to watch from there."""
         listed_at = self._calls.lease_clock()
         entries, revision = await read_entries(self._calls, self._prefix)
+        changes = ChangeStream(self._calls, self._first_key, end_of_prefix(self._prefix), revision)
+        changes.pin_cluster()
         skipped: set[str] = set()
         state = await self._changed_by(MirrorState(), skipped, (Change(each.key, each, revision) for each in entries))
         self._skipped = skipped
         self._complete_until = self._listed_at = listed_at
-        self._changes = ChangeStream(self._calls, self._first_key, end_of_prefix(self._prefix), revision)
+        self._changes = changes
         self._changes.on_progress = self._note_progress
         self._changes.on_etcd_asked = self._begin_confirming
         self._show(state, revision)

@@ -78,7 +78,7 @@ class ChangeStream(AsyncChanges):
         self._asked_at: float | None = None
         """Time of the oldest request for progress without a response."""
         self._cluster_id = 0
-        """The cluster that the revisions are from; 0 before the first response."""
+        """The cluster that the revisions are from; 0 while that is unknown."""
         self._seen_revision = 0
         """The highest revision that the cluster has reported."""
         self._is_etcd = False
@@ -142,6 +142,10 @@ class ChangeStream(AsyncChanges):
                 self._failed(response or Failure(AttemptOutcome.NOT_APPLIED, "the node has ended the watch"))
             if is_due:
                 self._ask_progress()
+
+    def pin_cluster(self) -> None:
+        """Note that the client has just read the revision, so that another cluster can't pass for the first one."""
+        self._cluster_id, self._seen_revision = self._calls.routes.cluster_id, self._revision
 
     def skip_to(self, revision: int) -> None:
         """Leave out the changes up to a revision."""
@@ -299,9 +303,10 @@ async def watching(
     begin = as_bytes(prefix or b"") if key is None else as_bytes(key)
     end = end_of_prefix(begin) if key is None else b""
     begin = begin or b"\x00"
+    revision = await read_revision(calls, begin) if after is None else checked_int("after", after)
+    changes = ChangeStream(calls, begin, end, revision, wait_seconds)
     if after is None:
-        after = await read_revision(calls, begin)
-    changes = ChangeStream(calls, begin, end, checked_int("after", after), wait_seconds)
+        changes.pin_cluster()
     try:
         yield changes
     finally:
