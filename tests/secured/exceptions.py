@@ -20,6 +20,7 @@ EXCLUDED = {
 AS_ROOT = (
     "*compact",
     "client/test_mirror.py::test_mirror_that_missed_changes",
+    "client/test_undo.py::test_command_prints_odd_keys",
     "client/test_undo.py::test_export",
     "client/test_undo.py::test_import_of_the_past",
     "client/test_undo.py::test_import_of_a_backup",
