@@ -72,9 +72,18 @@ def leaderless_without_forwarding(
         yield node
 
 
+@pytest.fixture
+def leaderless_with_long_ticks(
+    tmp_path: Path, free_port: Callable[[], int], loop_thread: LoopThread
+) -> Iterator[ServedNode]:
+    """As `leaderless`. A read that begins at its deadline has until the next tick: enough on a busy machine, too."""
+    with _leaderless(tmp_path, free_port, loop_thread, tick_seconds=1.0) as node:
+        yield node
+
+
 @contextmanager
 def _leaderless(
-    folder: Path, free_port: Callable[[], int], loop_thread: LoopThread, **settings: bool
+    folder: Path, free_port: Callable[[], int], loop_thread: LoopThread, **settings: float
 ) -> Iterator[ServedNode]:
     config = config_of(folder, free_port, 1, request_timeout_seconds=REQUEST_TIMEOUT_SECONDS, **settings)
     others = {node_id: f"127.0.0.1:{free_port()}" for node_id in (2, 3)}

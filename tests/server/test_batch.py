@@ -156,9 +156,10 @@ def test_a_leader_that_does_not_forward_serves_a_batch(three_without_forwarding:
     assert list(ask(three_without_forwarding.leader, put(key, b"value"), delete(b"other")).results) == [OK, OK]
 
 
-def test_without_a_leader_each_operation_says_what_became_of_it(leaderless: ServedNode) -> None:
+def test_without_a_leader_each_operation_says_what_became_of_it(leaderless_with_long_ticks: ServedNode) -> None:
     retry = put(b"key", b"new", client_id=next(_client_ids), sequence=1, retry=True)
-    reply = ask(leaderless, put(b"key", b"new"), retry, get(b"key"), get(b"key", serializable=True))
+    operations = put(b"key", b"new"), retry, get(b"key"), get(b"key", serializable=True)
+    reply = ask(leaderless_with_long_ticks, *operations)
     not_applied = (number(grpc.StatusCode.UNAVAILABLE), "not-applied")
     unknown = (number(grpc.StatusCode.DEADLINE_EXCEEDED), "unknown")
     assert failures(reply) == [not_applied, unknown, not_applied, (0, "")]
