@@ -359,7 +359,9 @@ class Simulation:
         to_promote = {node_id for node_id in members.configuration.learners if members.by_id[node_id].promote}
         moved = {each for each in members.by_id if members.by_id[each].raft_address != self._address_of(each)}
         is_complete = up == members.by_id.keys() and not moved and not to_promote
-        return is_complete and not members.configuration.is_joint
+        # Until a majority knows of a promotion, the new voter can't make up for the loss of the leader.
+        knowing = {each.node_id for each in self.cluster.running() if each.configuration == members.configuration}
+        return is_complete and not members.configuration.is_joint and members.configuration.has_majority(knowing)
 
     def _address_of(self, node_id: int) -> str:
         return self.cluster.machines[node_id].raft_address
