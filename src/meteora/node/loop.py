@@ -48,6 +48,7 @@ from meteora.node.requests.reads import ReadRounds
 from meteora.node.requests.writes import PendingWrites
 from meteora.node.settings import NodeSettings
 from meteora.node.watch.precedence import Precedence
+from meteora.node.watch.watches import Watches
 from meteora.raft import Entry, EntryKind, Fetch, HardState, Message, MessageKind, Persist, RawNode, Ready
 from meteora.raft.errors import Compacted, ProposalDropped
 from meteora.state.keyspace.reader import PendingRead
@@ -84,6 +85,7 @@ class MainLoop:
     promises: PromiseRecord
     leadership: Leadership
     leases: Leases
+    watches: Watches
     precedence: Precedence
     feature_level: FeatureLevel
     snapshot_sending: SnapshotSending
@@ -154,7 +156,8 @@ class MainLoop:
         self._make_up_missed_ticks()
         is_stalled = self._applies_too_slowly
         for message in inbox:
-            self._notices.heard(message)
+            if self._notices.heard(message):
+                self._notices.send((), self._transport.send)
             if message.kind is MessageKind.PROPOSE:
                 self._forwarded.add(message, self.state_machine.level)
             elif message.kind is MessageKind.SNAPSHOT:
@@ -279,7 +282,7 @@ class MainLoop:
 
     def _persisted(self, persist: Persist) -> None:
         """Send the messages that speak for entries that are durable by now, and tell the core."""
-        if persist.messages and (messages := self._notices.without_repeats(persist.messages)):
+        if persist.messages and (messages := self._notices.answers(persist.messages, has_watches=self.watches.has_any)):
             self._transport.send(messages)
         # The first commit of a term answers the reads that came before it.
         self._make_up_missed_ticks()

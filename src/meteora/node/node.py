@@ -184,6 +184,7 @@ class Node:
             log=self._log,
             state_machine=self._state_machine,
             lifecycle=self._lifecycle,
+            watches=self.watches,
             precedence=self.watches.precedence,
             writes=self._writes,
             reads=self._reads,

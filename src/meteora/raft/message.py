@@ -19,7 +19,8 @@ class MessageKind(IntEnum):
     APPEND = 2
     """Leader to peer. index, log_term: the entry before the first of entries; commit."""
     APPEND_RESPONSE = 3
-    """index: last matching index; with reject, the rejected index, and hint, log_term: the next place to try."""
+    """index: last matching index; with reject, the rejected index, and hint, log_term: the next place to try.
+    Without reject, the core ignores hint, and nodes mark in it that they have watches."""
     VOTE = 4
     """Candidate to voter. index, log_term: the candidate's last entry; commit, hint: the candidate's commit index and
     the term there; context: TRANSFER if the leader has asked for the campaign."""

@@ -2,13 +2,17 @@
 
 import asyncio
 from collections.abc import Callable, Coroutine
+from pathlib import Path
 from typing import Any
 
 import pytest
 
-from meteora.node.commit_notices import HOLD_SECONDS, REPEAT_SECONDS, CommitNotices
+from meteora.features import OWN_RELEASE
+from meteora.node.commit_notices import HAS_WATCHES, HOLD_SECONDS, REPEAT_SECONDS, CommitNotices
 from meteora.raft import Entry, Message, MessageKind
+from meteora.state.keyspace.events import Selection
 from meteora.testing.loop import SimulatedLoop
+from tests.unit.node.nodes import has_spread, three, until
 
 
 def notice(commit: int, *, receiver: int = 2, index: int = 5, term: int = 3) -> Message:
@@ -24,8 +28,8 @@ def heartbeat(receiver: int = 2) -> Message:
     return Message(MessageKind.HEARTBEAT, 1, receiver, 3)
 
 
-def acknowledgement(index: int, *, term: int = 3, reject: bool = False) -> Message:
-    return Message(MessageKind.APPEND_RESPONSE, 2, 1, term, index, reject=reject)
+def acknowledgement(index: int, *, term: int = 3, reject: bool = False, hint: int = 0) -> Message:
+    return Message(MessageKind.APPEND_RESPONSE, 2, 1, term, index, reject=reject, hint=hint)
 
 
 class Sent:
@@ -45,8 +49,12 @@ class Sent:
         self.hear(MessageKind.PROPOSE, sender)
         self._notices.proposed(last_index)
 
-    def answer(self, *messages: Message) -> None:
-        self.messages += self._notices.without_repeats(messages)
+    def hear_answer(self, message: Message) -> None:
+        if self._notices.heard(message):
+            self.send()
+
+    def answer(self, *messages: Message, has_watches: bool = False) -> None:
+        self.messages += self._notices.answers(messages, has_watches=has_watches)
 
     def drop(self) -> None:
         self._notices.drop()
@@ -132,7 +140,8 @@ def test_what_goes_to_another_peer_leaves_a_notice_where_it_is() -> None:
 def test_a_peer_that_sends_writes_is_told_at_once() -> None:
     async def story(sent: Sent) -> None:
         sent.append_writes_of(2, 5)
-        sent.send(notice(4), notice(5), notice(5, receiver=3))
+        sent.send(notice(4))
+        sent.send(notice(5), notice(5, receiver=3))
         assert sent.messages == [notice(4), notice(5)]
 
     told(story)
@@ -141,8 +150,58 @@ def test_a_peer_that_sends_writes_is_told_at_once() -> None:
 def test_a_peer_that_knows_of_the_commit_of_its_writes_waits_again() -> None:
     async def story(sent: Sent) -> None:
         sent.append_writes_of(2, 4)
-        sent.send(notice(4), notice(5))
+        sent.send(notice(4))
+        sent.send(notice(5))
         assert sent.messages == [notice(4)]
+
+    told(story)
+
+
+def test_peer_is_told_at_once_while_it_has_watches() -> None:
+    async def story(sent: Sent) -> None:
+        sent.hear_answer(acknowledgement(3, hint=HAS_WATCHES))
+        sent.send(notice(3), notice(3, receiver=3))
+        sent.send(notice(4))
+        sent.hear_answer(acknowledgement(5))
+        sent.send(notice(5))
+        assert sent.messages == [notice(3), notice(4)]
+
+    told(story)
+
+
+def test_first_watch_of_a_peer_releases_its_notice() -> None:
+    async def story(sent: Sent) -> None:
+        sent.send(notice(5), notice(5, receiver=3))
+        sent.hear_answer(acknowledgement(5, hint=HAS_WATCHES))
+        assert sent.messages == [notice(5)]
+
+    told(story)
+
+
+def test_append_of_the_same_pass_replaces_an_awaited_notice() -> None:
+    async def story(sent: Sent) -> None:
+        sent.hear_answer(acknowledgement(5, hint=HAS_WATCHES))
+        sent.send(notice(5), append(5))
+        assert sent.messages == [append(5)]
+
+    told(story)
+
+
+def test_hint_of_a_rejection_is_no_mark() -> None:
+    async def story(sent: Sent) -> None:
+        sent.hear_answer(acknowledgement(5, reject=True, hint=HAS_WATCHES))
+        sent.send(notice(5))
+        assert sent.messages == []
+
+    told(story)
+
+
+def test_node_with_watches_marks_only_acknowledgements() -> None:
+    async def story(sent: Sent) -> None:
+        rejection = acknowledgement(7, reject=True, hint=4)
+        sent.answer(acknowledgement(5))
+        sent.answer(acknowledgement(5), acknowledgement(5), rejection, has_watches=True)
+        assert sent.messages == [acknowledgement(5), acknowledgement(5, hint=HAS_WATCHES), rejection]
 
     told(story)
 
@@ -206,3 +265,18 @@ def test_a_snapshot_is_always_acknowledged() -> None:
         assert sent.messages == [acknowledgement(5)] * 2
 
     told(story)
+
+
+def test_follower_with_a_watch_is_told_before_the_writer(tmp_path: Path) -> None:
+    async def run() -> None:
+        async with three(tmp_path, release=OWN_RELEASE) as trio:
+            leader, follower = trio.leader, trio.followers[0].node
+            follower.watches.open().watch(Selection(lambda _: b"", b"key"))
+            for is_marked in (False, *[True] * 5):
+                await leader.put(b"key")
+                appends = trio.network.sent_by(leader.node.node_id, MessageKind.APPEND)
+                told = max(each.commit for each in appends if each.receiver == follower.node_id)
+                assert told == leader.node.status().commit_index or not is_marked
+                await until(lambda: has_spread(leader.node.status()))
+
+    asyncio.run(run())

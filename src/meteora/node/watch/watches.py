@@ -170,6 +170,11 @@ class Watches:
         return sum(len(stream.watches) for stream in self._streams)
 
     @property
+    def has_any(self) -> bool:
+        """Whether this node has a watch."""
+        return self._watches_bytes > 0
+
+    @property
     def behind(self) -> int:
         """How many watches are behind."""
         return sum(len(stream.behind) for stream in self._streams)
