@@ -12,23 +12,32 @@ import importlib
 import inspect
 import pkgutil
 from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import fields, is_dataclass
+from http.client import HTTPConnection
 
 import click
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
 
-import meteora.pb
+import meteora.pb.etcd
+from meteora import pytest_plugin
 from meteora.cli import commands, exit_status
+from meteora.embedded.cluster import Cluster, Member
 from meteora.observability.etcd_metrics import ETCD_METRICS
 from meteora.observability.metrics import METRICS
+from meteora.server.services.etcd.routes import ROUTES
 from tests.house.source import ROOT
 
 MADE_BY_CLIENTS = {
     f"meteora.client.{prefix}{name}"
     for prefix in ("", "Async")
     for name in ("Announcement", "Changes", "Job", "Lease", "Lock", "Mirror")
-}
-"""Classes whose objects programs get from a client. How these are made is nobody's affair."""
+} | {"meteora.embedded.cluster.Member"}
+"""Classes whose objects programs get from a client or a cluster. How these are made is nobody's affair."""
+
+PAGES = "/ /keys /status.json /metrics /health /version /livez /livez/node /livez/disk /readyz /readyz/node"
+PAGES += " /readyz/disk /readyz/leader /readyz/read-index"
+"""The paths that a node is asked for."""
 
 STORED = ROOT / "tests" / "data" / "public_surface.txt"
 
@@ -56,6 +65,26 @@ def python_facts() -> Iterator[str]:
                 yield from call_facts(f"{name}.{public}", value)
             else:
                 yield f"{name}.{public}"
+    for kind in (Cluster, Member):
+        yield from class_facts(f"{kind.__module__}.{kind.__name__}", kind)
+
+
+def fixture_facts() -> Iterator[str]:
+    for name, value in vars(pytest_plugin).items():
+        if name.startswith("meteora_"):
+            yield f"fixture {name}, of scope {value._fixture_function_marker.scope}"
+
+
+def http_facts() -> Iterator[str]:
+    """The paths of HTTP. Each method also has the path of its gRPC name, which the protos give."""
+    yield from (f"POST {path} calls {method}" for path, method in ROUTES.items())
+    with meteora.Node() as node, closing(HTTPConnection(node.endpoint)) as connection:
+        for path in PAGES.split():
+            connection.request("GET", path)
+            response = connection.getresponse()
+            response.read()
+            if response.status in {200, 503}:
+                yield f"GET {path}"
 
 
 def class_facts(path: str, kind: type) -> Iterator[str]:
@@ -87,7 +116,9 @@ def how_called(function: object) -> str:
 
 def proto_facts() -> Iterator[str]:
     """The modules of `meteora.pb`, and the messages and methods of all protos but that between nodes."""
-    for name in (each.name for each in pkgutil.iter_modules(meteora.pb.__path__) if not each.ispkg):
+    names = [each.name for each in pkgutil.iter_modules(meteora.pb.__path__) if not each.ispkg]
+    names += [each.name for each in pkgutil.iter_modules(meteora.pb.etcd.__path__, "etcd.")]
+    for name in names:
         module = importlib.import_module(f"meteora.pb.{name}")
         if name in {"peer_pb2", "peer_pb2_grpc"}:
             continue
@@ -113,6 +144,8 @@ def message_facts(message: Descriptor) -> Iterator[str]:
         yield f"{field.full_name} = {field.number}: {'repeated ' * field.is_repeated}{name}"
     for nested in message.nested_types:
         yield from message_facts(nested)
+    for kind in message.enum_types:
+        yield from (f"{kind.full_name}.{value.name} = {value.number}" for value in kind.values)
 
 
 def scalar_names() -> dict[int, str]:
@@ -138,7 +171,8 @@ def facts() -> set[str]:
     """All that programs may rely on, and can be read from the code."""
     statuses = {f"exit status {name} = {value}" for name, value in vars(exit_status).items() if name.isupper()}
     metrics = {f"metric {each.name}, {each.kind.value}{{{', '.join(each.labels)}}}" for each in METRICS + ETCD_METRICS}
-    return {*python_facts(), *proto_facts(), *command_facts("meteora", commands), *statuses, *metrics}
+    wire = {*proto_facts(), *http_facts()}
+    return {*python_facts(), *fixture_facts(), *wire, *command_facts("meteora", commands), *statuses, *metrics}
 
 
 def test_all_that_was_offered_is_still_there() -> None:
