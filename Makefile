@@ -7,6 +7,7 @@ develop_ready := .venv/.ready-to-develop
 bench_ready := .venv/.ready-to-bench
 document_ready := .venv/.ready-to-document
 fuzz_ready := .venv/.ready-to-fuzz
+release_ready := .venv/.ready-to-release
 pip_install := $(python) -m pip install --quiet --disable-pip-version-check --editable
 
 # The tests that answer for the core, and so have to reach every branch of it. tests/properties reach no others, and take
@@ -24,6 +25,9 @@ compiled_tests += tests/unit/state/keyspace/test_counts.py::test_count_of_a_few_
 compiled_tests += tests/unit/state/keyspace/test_counts.py::test_lists_at_one_revision_keep_their_own_counts
 compiled_tests += tests/unit/server/services/test_fields.py tests/unit/rpc/host/test_driver.py tests/etcd/test_watch.py
 
+# The tests of an installed wheel: the quick ones of the compiled modules, and of whole nodes with both clients.
+wheel_tests := -m "not long and not faults" $(compiled_tests) tests/server tests/client tests/embedded
+
 # The tests of what depends on the releases of libraries.
 lowest_tests := tests/rpc tests/server tests/unit/cli tests/etcd/test_gateway.py tests/etcd/test_same_as_etcd.py tests/client
 
@@ -34,13 +38,19 @@ ETCD ?= $(packaged_etcd)
 compiled := build/compiled
 compiled_ready := $(compiled)/.ready
 
+# The Python that `make dist` compiles a wheel for, and the oldest systems that it is for: those of rocksdict's wheels.
+wheel_python ?= $(python)
+wheel_platform = manylinux_2_28_$(shell uname -m)
+wheel = dist/*-$(shell $(wheel_python) -c 'import sys; print("cp%d%d" % sys.version_info[:2])')-*manylinux*.whl
+installed := build/installed
+
 export PYTHON
 
 # Many processes load the same modules. So the first one stores them compiled.
 unexport PYTHONDONTWRITEBYTECODE
 
 # .venv has the sources, which are edited there.
-$(run_ready) $(develop_ready) $(bench_ready) $(document_ready) $(fuzz_ready): export METEORA_COMPILE := 0
+$(run_ready) $(develop_ready) $(bench_ready) $(document_ready) $(fuzz_ready) $(release_ready): export METEORA_COMPILE := 0
 
 # The runs of `make sim`, the seed of the first of them, and how many run side by side, on a core each. A run is a
 # cluster under faults for 60 virtual seconds.
@@ -52,7 +62,7 @@ sim_workers ?= 2
 fuzz_seconds ?= 600
 
 .PHONY: help start cluster test test-long test-compiled test-lowest test-secured test-etcd faults fuzz fuzz-corpus cover sim sim-mutants
-.PHONY: bench bench-quick soak endure check docs fix proto lock screenshots clean
+.PHONY: bench bench-quick soak endure check docs dist test-dist fix proto lock screenshots clean
 .DELETE_ON_ERROR:
 
 help:
@@ -134,11 +144,27 @@ check: $(develop_ready) ## lint, format, types, layers, generated code, document
 docs: $(document_ready) ## the documentation as a site in build/site; fails at the first warning, such as a link to nowhere
 	NO_MKDOCS_2_WARNING=1 $(python) -m mkdocs build --quiet $(ARGS)
 
+dist: $(release_ready) ## the source package, a pure wheel and a compiled one in dist/; wheel_python=python3.14
+	rm -rf build/wheel
+	METEORA_COMPILE=0 $(python) -m uv build --quiet --python $(python)
+	METEORA_COMPILE=1 $(python) -m uv build --quiet --python $(wheel_python) --wheel --out-dir build/wheel \
+		dist/meteora_kv-$$($(python) -c 'import meteora; print(meteora.__version__)').tar.gz
+	rm -f $(wheel)
+	PATH="$(abspath .venv/bin):$$PATH" auditwheel repair --plat $(wheel_platform) --wheel-dir dist build/wheel/*.whl
+
+test-dist: $(release_ready) ## installs the compiled wheel of make dist without a compiler, and tests it; wheel_python as there
+	$(python) -m uv venv --quiet --clear --python $(wheel_python) $(installed)
+	$(python) -m uv pip install --quiet --python $(installed) --only-binary :all: $(wheel)
+	$(installed)/bin/python tools/check_installation.py
+	$(python) -m uv pip install --quiet --python $(installed) "$$(echo $(wheel))[dev]"
+	$(installed)/bin/python -m pytest -p tests.compiled $(or $(ARGS),$(side_by_side) $(wheel_tests))
+
 fix: $(develop_ready) ## mends what `check` finds, as far as a machine can
 	$(python) tools/generate_pb.py
 	$(python) tools/generate_blocking_client.py
 	$(python) tools/generate_configuration_reference.py
 	$(python) tools/generate_metrics_reference.py
+	$(python) tools/generate_python_reference.py
 	$(python) -m ruff check --fix-only .
 	$(python) -m ruff format .
 
@@ -195,3 +221,9 @@ $(fuzz_ready): pyproject.toml
 	@echo "Installing Meteora and what it is fuzzed with in .venv ..."
 	@$(pip_install) '.[dev,fuzz]'
 	@touch $(run_ready) $(develop_ready) $@
+
+$(release_ready): pyproject.toml
+	@sh tools/make_venv.sh
+	@echo "Installing Meteora and what its wheels are built with in .venv ..."
+	@$(pip_install) '.[release]'
+	@touch $(run_ready) $@

@@ -1,0 +1,69 @@
+# Builds and tests all that a release consists of. It publishes nothing: the files are the artifacts of the run.
+name: Release
+
+on:
+  push:
+    tags: ["v*"]
+
+permissions:
+  contents: read
+
+jobs:
+  version:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+      - name: The package and the changelog have the tag's version
+        run: |
+          grep --fixed-strings --line-regexp "__version__ = \"${GITHUB_REF_NAME#v}\"" src/meteora/__init__.py
+          grep --fixed-strings "## ${GITHUB_REF_NAME#v} (" CHANGELOG.md
+
+  wheel:
+    needs: version
+    strategy:
+      fail-fast: false
+      matrix:
+        machine: [ubuntu-24.04, ubuntu-24.04-arm]
+        python: ["3.11", "3.12", "3.13", "3.14"]
+    runs-on: ${{ matrix.machine }}
+    container: python:${{ matrix.python }}-bookworm
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v4
+      - run: make dist test-dist
+      - uses: actions/upload-artifact@v4
+        with:
+          name: wheel-${{ matrix.python }}-${{ matrix.machine }}
+          path: dist/*manylinux*.whl
+          if-no-files-found: error
+      # All jobs build the same two files.
+      - if: strategy.job-index == 0
+        uses: actions/upload-artifact@v4
+        with:
+          name: source
+          path: |
+            dist/*.tar.gz
+            dist/*-none-any.whl
+          if-no-files-found: error
+
+  image:
+    needs: version
+    strategy:
+      fail-fast: false
+      matrix:
+        machine: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.machine }}
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+      - run: docker build --build-arg "VERSION=${GITHUB_REF_NAME#v}" --build-arg "REVISION=$GITHUB_SHA" --tag meteorakvs/meteora .
+      - name: The image's node becomes healthy, and serves
+        run: |
+          docker run --detach --name meteora --read-only --cap-drop ALL meteorakvs/meteora
+          timeout 120 sh -c 'until [ "$(docker inspect --format "{{.State.Health.Status}}" meteora)" = healthy ]; do sleep 1; done'
+          docker exec meteora meteora put greeting hello
+          [ "$(docker exec meteora meteora get greeting)" = hello ]
+          docker stop --timeout 30 meteora
+          [ "$(docker inspect --format "{{.State.ExitCode}}" meteora)" = 0 ]
+      - if: failure()
+        run: docker logs meteora
