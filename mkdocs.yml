@@ -17,19 +17,6 @@ theme:
 
 plugins:
   - search
-  - mkdocstrings:
-      handlers:
-        python:
-          paths: [src]
-          options:
-            show_source: false
-            show_root_heading: true
-            show_symbol_type_heading: true
-            heading_level: 3
-            members_order: source
-            separate_signature: true
-            show_signature_annotations: true
-            inherited_members: false
 
 hooks:
   - tools/docs_site.py
@@ -44,26 +31,32 @@ markdown_extensions:
 
 nav:
   - Home: index.md
+  - Tutorial: tutorial.md
   - Programs:
       - Concepts: concepts.md
       - Python client: python-client.md
       - Nodes in your program: library.md
       - etcd's API: etcd.md
       - HTTP and JSON: http.md
-      - Python reference: reference/python.md
-      - gRPC reference: reference/wire.md
   - Operations:
       - Deployment: deployment.md
+      - Sizing: sizing.md
       - Configuration: configuration.md
       - Move from etcd: move-from-etcd.md
-      - Failures and upgrades: operations.md
+      - Symptoms and cures: troubleshooting.md
+      - Failures and members: operations.md
+      - Upgrades: upgrades.md
       - Monitoring: monitoring.md
       - See and undo: inspect.md
       - Backup and restore: backup.md
       - Security: security.md
       - Users and roles: auth.md
       - Limits: limits.md
-      - Command reference: reference/commands.md
+  - Reference:
+      - Python: python-reference.md
+      - Commands: reference/commands.md
+      - gRPC: reference/wire.md
+      - Releases: releases.md
   - Internals:
       - Architecture: architecture.md
       - Guarantees: guarantees.md

@@ -1,7 +1,6 @@
 """Extensions of MkDocs for `make docs`: pages and pictures from other files of the repository.
 
-- `reference/wire.md` is made of the proto files, `reference/commands.md` of the help of the commands, and
-  `reference/python.md` of docstrings, which `python_reference.md` lists.
+- `reference/wire.md` is made of the proto files, and `reference/commands.md` of the help of the commands.
 - The README, the changelog and the contributors' page are pages, too. They stand at the root, so their links differ.
 - The plots of the benchmark stay beside the figures that they were made of.
 
@@ -29,8 +28,6 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
     """Adds what is not in docs/."""
     files.append(File.generated(config, "reference/wire.md", content=proto_reference.reference()))
     files.append(File.generated(config, "reference/commands.md", content=command_reference.reference()))
-    listed = Path(__file__).with_name("python_reference.md").read_text()
-    files.append(File.generated(config, "reference/python.md", content=listed))
     for page, source in PAGES.items():
         files.append(File.generated(config, page, content=_LINK_TO_DOCS.sub("", (ROOT / source).read_text())))
     pages = "\n".join(path.read_text() for path in (ROOT / "docs").glob("*.md"))

@@ -124,7 +124,8 @@ spec:
               cpu: 500m
               memory: 512Mi
             limits:
-              memory: 2Gi
+              # A node takes 4 GiB if its clients reach all limits at once (docs/limits.md).
+              memory: 5Gi
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -156,7 +156,7 @@ class NotRead(NotApplied):
 
 
 class OutcomeUnknown(RequestError):
-    """A forwarded write got no answer in time. It may have been applied, or may still be."""
+    """A write got no answer in time. It may have been applied, or may still be."""
 
 
 class NotReported(OutcomeUnknown):

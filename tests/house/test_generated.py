@@ -9,7 +9,13 @@ from tests.house.source import ROOT
 
 
 @pytest.mark.parametrize(
-    "generator", ["generate_pb.py", "generate_blocking_client.py", "generate_configuration_reference.py"]
+    "generator",
+    [
+        "generate_pb.py",
+        "generate_blocking_client.py",
+        "generate_configuration_reference.py",
+        "generate_python_reference.py",
+    ],
 )
 def test_what_is_generated_is_current(generator: str) -> None:
     outcome = subprocess.run(

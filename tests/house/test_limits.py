@@ -176,16 +176,16 @@ MEMORY_BYTES: Final = {
 
 
 def rows() -> dict[str, str]:
-    """The second cells of all tables, by the first."""
+    """The text of each row of all tables, by its first cell."""
     lines = [line.strip("|").split(" | ") for line in PAGE.splitlines() if line.startswith("| ")]
     cells = [[cell.strip() for cell in line] for line in lines]
-    return {line[0]: line[1] for line in cells if line[0] not in {"what", "|", ""}}
+    return {line[0]: " ".join(line[1:]) for line in cells if line[0] not in {"what", "|", ""}}
 
 
 @pytest.mark.parametrize("row", ROWS)
 def test_a_row_has_the_numbers_of_its_constants(row: str) -> None:
-    second = rows()[row]
-    assert [each for each in ROWS[row] if not re.search(rf"(?<![\d,]){re.escape(each)}(?![\d,]*\d)", second)] == []
+    text = rows()[row]
+    assert [each for each in ROWS[row] if not re.search(rf"(?<![\d,]){re.escape(each)}(?![\d,]*\d)", text)] == []
 
 
 def test_every_row_is_checked() -> None:
