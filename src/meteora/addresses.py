@@ -15,6 +15,12 @@ _HOST_AND_PORT: Final = re.compile(r"(?:\[(?P<ipv6>[^\[\]]+)\]|(?P<name>[^\s\[\]
 
 MAX_PORT: Final = 65_535
 
+UNIX_PORT: Final = -1
+"""The port in the address of a Unix socket, whose host is its path."""
+
+_UNIX_URL: Final = re.compile(r"unix(?P<tls>s?):(?://)?(?P<path>[^\s,?#]{1,107})")
+"""Linux allows 107 bytes in the path of a socket."""
+
 MAX_HOST_CHARACTERS: Final = 253
 """Characters of the longest name in DNS. Addresses are in the records of members and in every reply, so their length
 must have a limit."""
@@ -38,7 +44,14 @@ class Address(NamedTuple):
     host: str
     port: int
 
+    @property
+    def is_unix(self) -> bool:
+        """Return whether this is a Unix socket."""
+        return self.port == UNIX_PORT
+
     def __str__(self) -> str:
+        if self.is_unix:
+            return self.host
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
 
@@ -49,7 +62,7 @@ class Url(NamedTuple):
     is_tls: bool = False
 
     def __str__(self) -> str:
-        return f"{'https' if self.is_tls else 'http'}://{self.address}"
+        return f"{'unix' if self.address.is_unix else 'http'}{'s' if self.is_tls else ''}://{self.address}"
 
 
 def parse_url(text: str, *, min_port: int = 1) -> Url:
@@ -59,6 +72,13 @@ def parse_url(text: str, *, min_port: int = 1) -> Url:
         with suppress(ConfigurationError):
             return Url(parse_address(address.removesuffix("/"), min_port=min_port), scheme.lower() == "https")
     raise ConfigurationError(f"{text[:300]!r} is not a node's URL: expected http://host:port or https://host:port")
+
+
+def parse_client_url(text: str, *, min_port: int = 0) -> Url:
+    """Return a URL for clients, which may also be unix://PATH, or unixs://PATH with TLS. Raise as `parse_url`."""
+    if (match := _UNIX_URL.fullmatch(text.strip())) and text.strip().isprintable():
+        return Url(Address(match["path"], UNIX_PORT), bool(match["tls"]))
+    return parse_url(text, min_port=min_port)
 
 
 def parse_address(text: str, *, min_port: int = 1) -> Address:

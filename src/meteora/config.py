@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Literal, NamedTuple, get_args
 
-from meteora.addresses import MAX_PORT, Address, Url, parse_url
+from meteora.addresses import MAX_PORT, Address, Url, parse_client_url, parse_url
 from meteora.retention import DEFAULT_HISTORY
 from meteora.settings import Choice, Count, Directory, File, Flag, Names, Seconds, Text, WholeNumber, declared, setting
 
@@ -18,6 +18,12 @@ DEFAULT_MAX_REQUEST_BYTES = 1_572_864
 HIGHEST_MAX_REQUEST_BYTES = 32 << 20
 """Highest value of `--max-request-bytes`: half of the longest message between peers, which also has the key and other
 small messages; and half of the bytes that may wait to be written."""
+
+DEFAULT_MAX_TXN_OPS: Final = 128
+"""As in etcd. It is also the lowest value: shared state of the client needs that many."""
+
+HIGHEST_MAX_TXN_OPS: Final = 20_000
+"""Highest value of `--max-txn-ops`: as many keys as an undo changes. The event loop reads and checks a transaction."""
 
 DEFAULT_KV_PORT = 5000
 DEFAULT_RAFT_PORT = 7000
@@ -41,6 +47,7 @@ _REQUEST_BYTES = WholeNumber(
     "BYTES", "number of bytes", HIGHEST_MAX_REQUEST_BYTES, reason="32 MiB, the limit for messages between members"
 )
 
+_TXN_OPS = WholeNumber("COUNT", "number of operations", HIGHEST_MAX_TXN_OPS, minimum=DEFAULT_MAX_TXN_OPS)
 _CONNECTIONS = WholeNumber("COUNT", "number of connections", 1_000_000)
 _REQUESTS = WholeNumber("COUNT", "number of requests", 1_000_000)
 _BUFFERED_BYTES = WholeNumber("BYTES", "number of bytes", 1 << 40, minimum=1 << 20, reason="1 MiB to 1 TiB")
@@ -142,7 +149,8 @@ class NodeConfig:
         (),
         "--listen-client-urls",
         kind=_URLS,
-        meaning="URLs to listen on for clients, in place of --address and --kv-port. Only those with https speak TLS.",
+        meaning="URLs to listen on for clients, in place of --address and --kv-port: http, https, or unix://PATH and "
+        "unixs://PATH for a Unix socket. Only https and unixs speak TLS.",
     )
     listen_peer_urls: tuple[str, ...] = setting(
         (), "--listen-peer-urls", kind=_URLS, meaning="The same for other nodes, in place of --address and --raft-port."
@@ -221,6 +229,12 @@ class NodeConfig:
         kind=_REQUEST_BYTES,
         meaning="Longest value in bytes. For etcd's Put it is the longest request, with the key.",
     )
+    max_txn_ops: int = setting(
+        DEFAULT_MAX_TXN_OPS,
+        "--max-txn-ops",
+        kind=_TXN_OPS,
+        meaning="Compares of a transaction, and operations in each of its branches. Other writes wait for a long one.",
+    )
     quota_bytes: int = setting(
         8 << 30,
         "--quota-bytes",
@@ -297,6 +311,8 @@ class NodeConfig:
     has_etcd_flags: bool = False
     """Whether `meteora etcd` runs the node. Then it is ready only once it has a leader, and its Raft address comes from
     its record after the first start."""
+    bound_client_port: int = 0
+    """The port that replaces 0 in the advertised URLs, once the system has chosen it."""
     cert_file: Path | None = setting(
         None,
         "--cert-file",
@@ -443,7 +459,8 @@ class NodeConfig:
     @property
     def client_urls(self) -> tuple[Url, ...]:
         """Return where clients reach this node."""
-        return tuple(map(parse_url, self.advertise_client_urls)) or (self._advertised(self.client_listeners[0]),)
+        given = tuple(map(parse_client_url, self.advertise_client_urls))
+        return tuple(map(self._with_port, given)) or (self._advertised(self.client_listeners[0]),)
 
     @property
     def peer_url(self) -> Url:
@@ -452,8 +469,13 @@ class NodeConfig:
         return self._advertised(self.peer_listeners[0]) if given is None else parse_url(given)
 
     def _advertised(self, listener: Url) -> Url:
+        if listener.address.is_unix:
+            return listener
         host, port = listener.address
-        return Url(Address((self.advertise_address or host).strip("[]"), port), listener.is_tls)
+        return self._with_port(Url(Address((self.advertise_address or host).strip("[]"), port), listener.is_tls))
+
+    def _with_port(self, url: Url) -> Url:
+        return url if url.address.port else url._replace(address=Address(url.address.host, self.bound_client_port))
 
     @property
     def timing(self) -> Timing:
@@ -477,12 +499,16 @@ class NodeConfig:
 
     @property
     def kv_address(self) -> str:
-        """Return host:port of this node's KV service, for others."""
-        return str(self.client_urls[0].address)
+        """Return host:port of this node's KV service, for others.
+
+        A member needs one, so a node with only Unix sockets names its Raft port: that leads to no other store.
+        """
+        urls = (*self.client_urls, *map(self._advertised, self.client_listeners), self.peer_url)
+        return str(next(url.address for url in urls if not url.address.is_unix))
 
 
 def _listeners(urls: tuple[str, ...]) -> tuple[Url, ...]:
-    return tuple(dict.fromkeys(parse_url(url, min_port=0) for url in urls))
+    return tuple(dict.fromkeys(map(parse_client_url, urls)))
 
 
 SETTINGS: Final = declared(NodeConfig)

@@ -170,5 +170,13 @@ def test_r9_streamed_range_comes_in_parts_of_one_revision(cluster, store):
 
 def test_r9_streamed_range_has_no_other_order(cluster):
     stub = KVStub(cluster.nodes[0].channel)
-    request = pb.RangeRequest(key=b"a", range_end=b"b", sort_target="VERSION")
+    request = pb.RangeRequest(key=b"a", range_end=b"b", sort_target="VERSION", sort_order="ASCEND")
     assert refusal(lambda: list(stub.RangeStream(request)))[0] == "UNIMPLEMENTED"
+
+
+def test_r9_streamed_range_takes_a_sort_target_alone(cluster, store):
+    for key in (b"b", b"c", b"a"):
+        store.put(key)
+    request = pb.RangeRequest(key=b"a", range_end=b"z", sort_target="CREATE", limit=2)
+    (part,) = (each.range_response for each in KVStub(cluster.nodes[0].channel).RangeStream(request))
+    assert ([pair.key for pair in part.kvs], part.count, part.more) == ([b"b", b"c"], 3, True)

@@ -45,8 +45,21 @@ def cut_off(tmp_path_factory: pytest.TempPathFactory, free_port: Callable[[], in
 
 def test_every_metric_of_etcd_has_a_value(nodes: ServedCluster) -> None:
     KVStub(nodes.leader.channel).Put(pb.PutRequest(key=b"a"), timeout=CALL_SECONDS)
-    exported = families(nodes.leader)
-    assert [each.name for each in ETCD_METRICS if not exported[each.name.removesuffix("_total")].samples] == []
+    exported = families(nodes.leader).values()
+    names = {sample.name.removesuffix("_count") for family in exported for sample in family.samples}
+    assert [each.name for each in ETCD_METRICS if each.name not in names] == []
+
+
+def test_each_member_counts_the_puts_of_a_transaction(nodes: ServedCluster) -> None:
+    def counts() -> list[float]:
+        for each in nodes.nodes:
+            KVStub(each.channel).Range(pb.RangeRequest(key=b"a"), timeout=CALL_SECONDS)
+        return [value_of(each, "etcd_mvcc_put_total") for each in nodes.nodes]
+
+    before = counts()
+    puts = [pb.RequestOp(request_put=pb.PutRequest(key=key)) for key in (b"a", b"b")]
+    KVStub(nodes.leader.channel).Txn(pb.TxnRequest(success=puts), timeout=CALL_SECONDS)
+    assert counts() == [count + 2 for count in before]
 
 
 def test_client_traffic_is_the_bytes_of_the_messages(nodes: ServedCluster) -> None:

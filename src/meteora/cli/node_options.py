@@ -84,7 +84,7 @@ def with_config_option(command: _Function) -> _Function:
     )(command)
 
 
-def node_config(context: click.Context) -> NodeConfig:
+def node_config(context: click.Context, *, has_etcd_flags: bool = False) -> NodeConfig:
     """Return the settings of a node, from all sources. Raise `ConfigurationError`."""
     file = config_file(context)
     if file is not None and file.problems:
@@ -95,7 +95,7 @@ def node_config(context: click.Context) -> NodeConfig:
     if values["name"] and context.get_parameter_source("node_id") is ParameterSource.DEFAULT:
         values["node_id"] = ANY_NODE_ID
     try:
-        return checked(NodeConfig(**values))
+        return checked(NodeConfig(**values, has_etcd_flags=has_etcd_flags))
     except ConfigurationError as error:
         raise ConfigurationError(placed(context, str(error))) from None
 

@@ -5,8 +5,9 @@ option.
 """
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -18,6 +19,7 @@ from meteora.addresses import (
     is_ipv6,
     is_wildcard,
     parse_address,
+    parse_client_url,
     parse_url,
 )
 from meteora.config import NodeConfig
@@ -102,15 +104,17 @@ def _with_urls(config: NodeConfig) -> NodeConfig:
         raise ConfigurationError(f"--advertise-client-urls has more than {MAX_CLIENT_URLS} URLs")
     if config.listen_client_urls and config.etcd_port is not None:
         raise ConfigurationError("--etcd-port has no effect with --listen-client-urls: add a URL with that port")
-    clients = _urls("--listen-client-urls", config.listen_client_urls, min_port=0)
-    metrics = _urls("--listen-metrics-urls", config.listen_metrics_urls, min_port=0)
-    http = _urls("--listen-client-http-urls", config.listen_client_http_urls, min_port=0)
-    peers = _urls("--listen-peer-urls", config.listen_peer_urls, min_port=0)
+    clients = _urls("--listen-client-urls", config.listen_client_urls)
+    metrics = _urls("--listen-metrics-urls", config.listen_metrics_urls)
+    http = _urls("--listen-client-http-urls", config.listen_client_http_urls)
+    peers = _urls("--listen-peer-urls", config.listen_peer_urls, partial(parse_url, min_port=0))
     _check_schemes([*clients, *http, *metrics], "--", has_tls=config.has_client_tls, is_all=bool(clients))
-    _check_schemes(
-        [*peers, *_urls("--advertise-peer-url", peer)], "--peer-", has_tls=config.has_peer_tls, is_all=bool(peers)
-    )
-    if (clients and not config.client_urls[0].address.port) or (peers and not config.peer_url.address.port):
+    advertised = _urls("--advertise-peer-url", peer, parse_url)
+    _check_schemes([*peers, *advertised], "--peer-", has_tls=config.has_peer_tls, is_all=bool(peers))
+    # Under `meteora etcd`, a node advertises the port that it has got.
+    gets_port = config.has_etcd_flags and not all(url.address.is_unix for url in clients)
+    lacks_port = any(not url.address.port for url in config.client_urls) or config.kv_address.endswith(":0")
+    if (lacks_port and not gets_port) or (peers and not config.peer_url.address.port):
         raise ConfigurationError("port 0 can't be advertised: give --advertise-client-urls, or --advertise-peer-url")
     addresses = [url.address for url in (*clients, *http, *metrics, *peers) if url.address.port]
     if twice := [address for address in addresses if addresses.count(address) > 1]:
@@ -118,9 +122,9 @@ def _with_urls(config: NodeConfig) -> NodeConfig:
     return config
 
 
-def _urls(option: str, texts: Iterable[str], *, min_port: int = 1) -> list[Url]:
+def _urls(option: str, texts: Iterable[str], parse: Callable[[str], Url] = parse_client_url) -> list[Url]:
     try:
-        return list(dict.fromkeys(parse_url(text, min_port=min_port) for text in texts))
+        return list(dict.fromkeys(map(parse, texts)))
     except ConfigurationError as error:
         raise ConfigurationError(f"{option} {error}") from None
 

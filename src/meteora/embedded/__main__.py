@@ -145,7 +145,7 @@ class Child:
 
 def _ports_of(config: NodeConfig) -> set[int]:
     listeners = (*config.client_listeners, *config.peer_listeners, *config.metrics_listeners)
-    return {each.address.port for each in listeners} - {0}
+    return {each.address.port for each in listeners if each.address.port > 0}
 
 
 if __name__ == "__main__":

@@ -4,6 +4,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from meteora.observability.histogram import DISK_SECONDS, Histogram
+from meteora.state.keyspace.store import Revisions
 
 SLOW_APPLY_SECONDS: Final = 0.1
 """Seconds after which applying a batch counts as slow, as in etcd. Applying blocks the loop, and so heartbeats."""
@@ -53,6 +54,9 @@ class Load:
     unflushed_bytes: int
     commit_seconds: Histogram
     """Seconds of each write to the state's database."""
+    puts: int
+    """Applied puts, since the node was started or has installed a snapshot."""
+    revisions: Revisions | None
     history_bytes: int
     history_seconds: float
     """How far back the history reaches that this node keeps as the leader."""

@@ -457,6 +457,8 @@ class Node:
             first_index=self._log.first_index(),
             unflushed_bytes=self._state_machine.database.unflushed_bytes,
             commit_seconds=self._state_machine.database.commit_seconds,
+            puts=self._state_machine.puts,
+            revisions=self._state_machine.revisions(),
             history_bytes=self._state_machine.history_size.kept_bytes,
             history_seconds=self._upkeep.history.kept_seconds,
         )

@@ -1,4 +1,4 @@
-"""The metrics of `--etcd-metrics`: those that etcd's alerts and dashboard (etcd-mixin) read, with etcd's labels.
+"""The metrics of `--etcd-metrics`: those that alerts and dashboards for etcd read, with etcd's labels.
 
 Rule: a name is here only if a node measures what it means in etcd. Members are labelled by their ids in hexadecimal.
 """
@@ -12,7 +12,25 @@ _OF_METHOD = ("grpc_service", "grpc_method", "grpc_type")
 
 HAS_LEADER: Final = Metric("etcd_server_has_leader", _GAUGE, "1 if this node knows a leader, else 0.")
 IS_LEADER: Final = Metric("etcd_server_is_leader", _GAUGE, "1 if this node leads, else 0.")
+IS_LEARNER: Final = Metric("etcd_server_is_learner", _GAUGE, "1 if this node is a learner, else 0.")
+SERVER_ID: Final = Metric("etcd_server_id", _GAUGE, "Always 1; the label is this member's id.", ("server_id",))
+SERVER_VERSION: Final = Metric(
+    "etcd_server_version", _GAUGE, "Always 1; the label is the release whose API a node has.", ("server_version",)
+)
+CLUSTER_VERSION: Final = Metric(
+    "etcd_cluster_version", _GAUGE, "The same, without the patch release.", ("cluster_version",)
+)
 LEADER_CHANGES: Final = Metric("etcd_server_leader_changes_seen_total", _COUNTER, "Changes of the leader.")
+PROPOSALS_COMMITTED: Final = Metric(
+    "etcd_server_proposals_committed_total", _GAUGE, "The commit index. An entry can have many writes."
+)
+PROPOSALS_APPLIED: Final = Metric("etcd_server_proposals_applied_total", _GAUGE, "The applied index.")
+PROPOSALS_PENDING: Final = Metric("etcd_server_proposals_pending", _GAUGE, "Writes that wait for their commit.")
+SLOW_APPLIES: Final = Metric("etcd_server_slow_apply_total", _COUNTER, "Batches that took over 0.1 s to apply.")
+PUTS: Final = Metric("etcd_mvcc_put_total", _COUNTER, "Puts that this member has applied, also in transactions.")
+WATCHES: Final = Metric("etcd_debugging_mvcc_watcher_total", _GAUGE, "Watches on this node.")
+REVISION: Final = Metric("etcd_debugging_mvcc_current_revision", _GAUGE, "The latest revision.")
+COMPACTED: Final = Metric("etcd_debugging_mvcc_compact_revision", _GAUGE, "The revision of the last compaction.")
 PROPOSALS_FAILED: Final = Metric("etcd_server_proposals_failed_total", _COUNTER, "Rejected and timed-out writes.")
 QUOTA_BYTES: Final = Metric("etcd_server_quota_backend_bytes", _GAUGE, "The quota; absent if there is none.")
 STORED_BYTES: Final = Metric("etcd_mvcc_db_total_size_in_bytes", _GAUGE, "Bytes that count against the quota.")
@@ -59,7 +77,19 @@ CALL_SECONDS: Final = Metric(
 ETCD_METRICS: Final = (
     HAS_LEADER,
     IS_LEADER,
+    IS_LEARNER,
+    SERVER_ID,
+    SERVER_VERSION,
+    CLUSTER_VERSION,
     LEADER_CHANGES,
+    PROPOSALS_COMMITTED,
+    PROPOSALS_APPLIED,
+    PROPOSALS_PENDING,
+    SLOW_APPLIES,
+    PUTS,
+    WATCHES,
+    REVISION,
+    COMPACTED,
     PROPOSALS_FAILED,
     QUOTA_BYTES,
     STORED_BYTES,

@@ -46,13 +46,21 @@ _LEVELS: dict[LogLevel, int] = {
 }
 
 
-def configure(level: LogLevel, log_format: LogFormat, node_id: int | None = None, stream: TextIO | None = None) -> None:
+def configure(
+    level: LogLevel,
+    log_format: LogFormat,
+    node_id: int | None = None,
+    stream: TextIO | None = None,
+    *,
+    has_etcd_fields: bool = False,
+) -> None:
     """Send this process's events, from `level` upwards, to `stream` (stderr if None).
 
-    Each line names the node if `node_id` is given. A second call replaces the first.
+    Each line names the node if `node_id` is given. A second call replaces the first. With `has_etcd_fields`, a line
+    of JSON also has its time and its event under etcd's names.
     """
     handler = _LineHandler(stream)
-    handler.setFormatter(_JsonFormatter(node_id) if log_format == "json" else _TextFormatter(node_id))
+    handler.setFormatter(_JsonFormatter(node_id, has_etcd_fields) if log_format == "json" else _TextFormatter(node_id))
     root = logging.getLogger()
     for earlier in [each for each in root.handlers if isinstance(each, _LineHandler)]:
         root.removeHandler(earlier)
@@ -193,9 +201,10 @@ class _TextFormatter(logging.Formatter):
 class _JsonFormatter(logging.Formatter):
     """Objects for programs. The event's fields are in an object of their own, so that their names can't collide."""
 
-    def __init__(self, node_id: int | None) -> None:
+    def __init__(self, node_id: int | None, has_etcd_fields: bool) -> None:
         super().__init__()
         self._node = {} if node_id is None else {"node": node_id}
+        self._has_etcd_fields = has_etcd_fields
 
     def format(self, record: logging.LogRecord) -> str:
         event = _event_of(record)
@@ -207,6 +216,8 @@ class _JsonFormatter(logging.Formatter):
             "event": event.name,
             "fields": {key: _plain(value) for key, value in event.fields.items()},
         }
+        if self._has_etcd_fields:
+            facts |= {"ts": facts["time"], "msg": event.name}
         return json.dumps(facts)
 
 

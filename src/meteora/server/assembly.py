@@ -255,6 +255,7 @@ class Server:
         self.tls = await self._open_tls()
         self._dialler = Dialler(self.tls.outgoing, config.peer_routes)
         raft_server, kv_server = self._bind()
+        config = self._config = replace(config, bound_client_port=_client_port(config, kv_server))
         if self._damage is not None or needs_peers(config, self._directory):
             self._parts.callback(asyncio.get_running_loop().call_later(ADMISSION_SECONDS, self._on_started).cancel)
         if self._damage is not None:
@@ -435,7 +436,7 @@ class Server:
         if config.rpc_server == "grpcio":
             _log.warning("--rpc-server grpcio has no effect: the node uses its own gRPC server")
         raft_server = self._create_raft_server()
-        kv_server = self.kv_server = _server_at(
+        kv_server = self.kv_server = self._server_at(
             (*config.client_listeners, *config.http_listeners),
             self.tls.kv,
             http_only=[url.address for url in config.http_listeners],
@@ -451,9 +452,15 @@ class Server:
                 server.bind()
         return raft_server, kv_server
 
+    def _server_at(self, urls: Sequence[Url], tls: IncomingTls | None, **options: Any) -> RpcServer:
+        """Return one server for all of `urls`. The options are those of `RpcServer`."""
+        first, *more = sorted(urls, key=lambda url: not url.is_tls)
+        tls = tls if first.is_tls else None
+        return RpcServer(*first.address, tls=tls, more=more, is_dual_stack=self._config.has_etcd_flags, **options)
+
     def _create_raft_server(self) -> RpcServer:
         config = self._config
-        return _server_at(
+        return self._server_at(
             config.peer_listeners,
             self.tls.raft,
             max_message_bytes=MAX_PEER_MESSAGE_BYTES,
@@ -482,7 +489,7 @@ class Server:
         tls = of_clients and IncomingTls(
             of_clients.certificates, service="metrics", allowed_names=of_clients.allowed_names
         )
-        return _server_at(urls, tls, max_message_bytes=0, bounds=METRICS_BOUNDS)
+        return self._server_at(urls, tls, max_message_bytes=0, bounds=METRICS_BOUNDS)
 
     @cached_property
     def _kv_bounds(self) -> Bounds:
@@ -566,7 +573,7 @@ class Server:
     def _register_etcd(self, port: PolicyServer, administration: Administration) -> None:
         node, cluster, cluster_id = self.node, self._cluster, self._cluster.cluster_id
         sizes = self._config.max_request_bytes, self._config.max_buffered_bytes
-        kv = EtcdKvService(node, cluster_id, *sizes)
+        kv = EtcdKvService(node, cluster_id, *sizes, self._config.max_txn_ops)
         port.serve(add_KVServicer_to_server, kv)
         port.serve(add_RoundServiceServicer_to_server, RoundService(kv))
         self._lease_service = LeaseService(node, cluster_id, self._lease_requests(), self._config.max_buffered_bytes)
@@ -663,10 +670,10 @@ class Server:
         await stopping
 
 
-def _server_at(urls: Sequence[Url], tls: IncomingTls | None, **options: Any) -> RpcServer:
-    """Return one server for all of `urls`. The options are those of `RpcServer`."""
-    first, *more = sorted(urls, key=lambda url: not url.is_tls)
-    return RpcServer(*first.address, tls=tls if first.is_tls else None, more=more, **options)
+def _client_port(config: NodeConfig, kv_server: RpcServer) -> int:
+    """Return the port that the system has chosen for clients, or else one that they use; 0 without any."""
+    addresses = [url.address for url in config.client_listeners if not url.address.is_unix]
+    return kv_server.ports[min(addresses, key=lambda address: address.port)] if addresses else 0
 
 
 async def _cancel(task: asyncio.Task[Any]) -> None:

@@ -4,7 +4,7 @@ import ipaddress
 import math
 from collections.abc import Iterable
 
-from meteora.addresses import Url
+from meteora.addresses import Address, Url
 from meteora.config import NodeConfig
 from meteora.errors import NotApplied
 from meteora.node import Node
@@ -37,11 +37,11 @@ async def warn_of_open_ports(config: NodeConfig, node: Node) -> None:
 
 def _open(urls: Iterable[Url], *, has_ca: bool) -> str:
     """Return the addresses that other hosts can use without a certificate, with commas between them."""
-    return ",".join(str(url.address) for url in urls if not (url.is_tls and has_ca) and not _is_local(url.address.host))
+    return ",".join(str(url.address) for url in urls if not (url.is_tls and has_ca) and not _is_local(url.address))
 
 
-def _is_local(host: str) -> bool:
+def _is_local(address: Address) -> bool:
     try:
-        return ipaddress.ip_address(host).is_loopback
+        return address.is_unix or ipaddress.ip_address(address.host).is_loopback
     except ValueError:
-        return host.lower() == "localhost"
+        return address.host.lower() == "localhost"

@@ -102,7 +102,7 @@ def _self_signed(config: NodeConfig, data_directory: Path, service: str) -> tupl
         *config.peer_listeners,
         config.peer_url,
     )
-    hosts = {socket.gethostname(), *(url.address.host for url in urls)}
+    hosts = {socket.gethostname(), *(url.address.host for url in urls if not url.address.is_unix)}
     try:
         return self_signed_files(folder, service, hosts | set(_LOCAL_HOSTS))
     except OSError as error:

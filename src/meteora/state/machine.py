@@ -261,6 +261,11 @@ class StateMachine:
         return self._store.history_size
 
     @property
+    def puts(self) -> int:
+        """See `Keyspace.puts`. An installed snapshot begins at 0."""
+        return self._store.keyspace.puts if isinstance(self._store, KeyspaceStore) else 0
+
+    @property
     def deletions(self) -> int:
         """See `Keyspace.deletions`. An installed snapshot begins anew."""
         return self._store.keyspace.deletions if isinstance(self._store, KeyspaceStore) else 0

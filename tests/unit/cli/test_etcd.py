@@ -99,6 +99,22 @@ def test_without_flags_a_node_has_etcds_defaults() -> None:
         ("--auto-compaction-retention 1h30m", "history", "1h30m"),
         ("--auto-compaction-mode revision --auto-compaction-retention 1000", "history", "1000rev"),
         ("--experimental-watch-progress-notify-interval=5s", "watch_progress_seconds", 5.0),
+        ("--auto-compaction-mode revision --auto-compaction-retention 5m", "history", "300000000000rev"),
+        ("--auto-compaction-retention 500ms", "history", "1s"),
+        ("--quota-backend-bytes 0x10", "quota_bytes", 16),
+        ("--quota-backend-bytes 010", "quota_bytes", 8),
+        ("--max-txn-ops 1024", "max_txn_ops", 1024),
+        ("--max-txn-ops 64", "max_txn_ops", 128),
+        ("--max-txn-ops 100000", "max_txn_ops", 20_000),
+        ("--max-request-bytes 52428800", "max_request_bytes", 32 << 20),
+        ("--auth-token-ttl 0", "auth_token_ttl_seconds", 300),
+        ("--auth-token-ttl 7 --auth-token simple", "auth_token_ttl_seconds", 7),
+        ("--auth-token-ttl 7 --auth-token jwt,priv-key=k", "auth_token_ttl_seconds", 300),
+        ("--auth-token jwt,priv-key=k,sign-method=RS256,ttl=10m", "auth_token_ttl_seconds", 600),
+        ("-v --snapshot=7 --log-output stderr --name a", "name", "a"),
+        (f"{PEERS} --peer-client-cert-file c --peer-client-key-file k", "peer_cert_file", Path("c")),
+        ("--listen-client-urls unix:///run/a,http://a:1 --advertise-client-urls unix:///run/a", "kv_address", "a:1"),
+        ("--listen-client-urls unix://clients:0", "kv_address", "localhost:2380"),
         ("--log-level warn", "log_level", "warning"),
         ("--log-format console", "log_format", "text"),
         (f"{CLIENTS} --client-cert-auth", "cert_users", True),
@@ -120,18 +136,19 @@ def test_flag_is_translated(line: str, attribute: str, value: Any) -> None:
         ("--auto-tls false", "'false' is not a flag"),
         ("--auto-tls=maybe", "expected true or false"),
         ("grpc-proxy start", "no gateway or grpc-proxy"),
-        ("--wal-dir /x", "--wal-dir is not supported"),
+        ("--discovery-srv x", "can't start a new member"),
         ("--peer-crl-file x", "checks no revocation lists"),
-        ("--auth-token jwt,priv-key=k", "tokens are no JWTs"),
+        ("--auth-token jwt,pub-key=k", "that another program has signed"),
+        ("--auth-token jwt,priv-key", "unknown form"),
+        ("--auth-token jwt,priv-key=k,ttl=x", "--auth-token 'x' is not a duration"),
         ("--auth-token=", "turns logins off"),
         ("--bcrypt-cost 11", "argon2id"),
         ("--experimental-auto-tls", "no flag --experimental-auto-tls"),
         (f"{PEERS} --peer-cert-allowed-cn ,", "empty names literally"),
         (f"{CLIENTS} --client-cert-allowed-hostname 'a, b'", "spaces around a name"),
         ("--listen-client-http-urls http://localhost:2379", "each needs an address of its own"),
-        ("--max-txn-ops 129", "at most 128 operations"),
         ("--force-new-cluster", "meteora recover"),
-        ("--listen-client-urls unix://a:0", "--listen-client-urls 'unix://a:0' is not a node's URL"),
+        ("--listen-peer-urls unix://a:0", "--listen-peer-urls 'unix://a:0' is not a node's URL"),
         ("--listen-client-urls https://a:1", "needs --cert-file"),
         ("--initial-cluster a=b:1", "--initial-cluster 'b:1' is not a node's URL"),
         ("--heartbeat-interval 1s", "expected a whole number"),
@@ -148,9 +165,55 @@ def test_wrong_or_refused_flag_is_one_clear_line(run: Run, line: str, cause: str
 
 
 def test_ignored_flags_are_named_in_one_line() -> None:
-    assert warnings("--snapshot-count=1 --experimental-initial-corrupt-check --max-txn-ops 128") == [
-        "these flags of etcd have no effect in Meteora: --snapshot-count, --initial-corrupt-check, --max-txn-ops"
+    assert warnings("--snapshot-count=1 --experimental-initial-corrupt-check --bcrypt-cost 10") == [
+        "these flags of etcd have no effect in Meteora: --snapshot-count, --initial-corrupt-check, --bcrypt-cost"
     ]
+
+
+@pytest.mark.parametrize(
+    ("line", "difference"),
+    [
+        ("--auth-token jwt,priv-key=k", "issues its own tokens"),
+        ("--wal-dir /x", "keeps its log in --data-dir"),
+        ("--max-txn-ops 20001", "--max-txn-ops counts as 20000"),
+        ("--max-request-bytes 52428800", "--max-request-bytes counts as 33554432"),
+    ],
+)
+def test_flag_with_another_effect_is_warned_of(line: str, difference: str) -> None:
+    assert difference in warnings(line)[-1]
+
+
+@pytest.mark.parametrize("data", ["member", "identity"])
+def test_member_with_data_ignores_discovery(tmp_path: Path, data: str) -> None:
+    (tmp_path / data).touch()
+    config = settings(f"--data-dir {tmp_path} --discovery-srv example.org --initial-cluster-state new")
+    assert config.initial_cluster_state == "existing"
+
+
+@pytest.mark.parametrize(
+    ("text", "line"),
+    [
+        ("name:\ta\t# comment\n", "--name a"),
+        ('{\n\t"name": "a\\/b",\n\t"data-dir":\t"d"\n}', "--name a/b --data-dir d"),
+        ("---\nname: a\n---\n", "--name a"),
+        ("name: a\n---\nname: b\n", "--name a"),
+        ("quota-backend-bytes: 8e9", "--quota-backend-bytes 8000000000"),
+        ("watch-progress-notify-interval: 5e9", "--watch-progress-notify-interval 5s"),
+        ("enable-grpc-gateway: n", "--enable-grpc-gateway=false"),
+        ("name: 12:30", "--name 12:30"),
+        ("name: 2026-13-45", "--name 2026-13-45"),
+        ("name: =", "--name ="),
+        ("# nothing", ""),
+    ],
+)
+def test_file_is_read_as_go_reads_it(file: Path, text: str, line: str) -> None:
+    file.write_text(text)
+    assert settings(f"--config-file {file}") == settings(line)
+
+
+def test_later_document_of_a_file_is_warned_of(file: Path) -> None:
+    file.write_text("name: a\n---\nname: b\n")
+    assert warnings(f"--config-file {file}") == [f"{file} has several documents: as in etcd, only the first one counts"]
 
 
 def test_certificate_without_an_https_url_is_warned_of() -> None:
@@ -172,9 +235,8 @@ def test_each_flag_in_the_help_of_etcd_is_known() -> None:
     flags = re.findall(
         r"^  --(?:experimental-)?([a-z0-9-]+) ?('true'|'false')?", usage.stdout + usage.stderr, re.MULTILINE
     )
-    of_3_4_only = {"log-package-levels", "next-cluster-version-compatible"}
-    assert {flag for flag, _ in flags} - FLAGS <= of_3_4_only
-    assert {flag for flag, truth in flags if truth} - SWITCHES <= of_3_4_only
+    assert {flag for flag, _ in flags} <= FLAGS
+    assert {flag for flag, truth in flags if truth} <= SWITCHES
 
 
 def test_variables_from_a_file_of_windows_count(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -228,9 +290,9 @@ def test_file_replaces_flags_and_variables(file: Path, monkeypatch: pytest.Monke
     ("text", "cause"),
     [
         ("name: a\n\tdata-dir: b", ":2: this is not YAML"),
-        ("name: 2026-13-45", "is not YAML"),
+        ("name: !!timestamp 2026-13-45", "is not YAML"),
         ("name: !!python/name:os.getcwd", "this is not YAML"),
-        ("- " * 1_000, "is not YAML"),
+        ("- " * 30_000, "is not YAML"),
         ("ETCD_NAME=a", "has no settings"),
         ("name: {a: b}", "name has settings of its own"),
         ('data-dir: "\\0"', "contains a NUL"),

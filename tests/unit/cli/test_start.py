@@ -23,6 +23,7 @@ OPTIONS: list[tuple[list[str], str, str, str, Any]] = [
     (["--metrics-address"], "METEORA_METRICS_ADDRESS", "a:9000", "metrics_address", "a:9000"),
     (["--advertise-address"], "METEORA_ADVERTISE_ADDRESS", "a", "advertise_address", "a"),
     (["--max-request-bytes"], "METEORA_MAX_REQUEST_BYTES", "10", "max_request_bytes", 10),
+    (["--max-txn-ops"], "METEORA_MAX_TXN_OPS", "1024", "max_txn_ops", 1024),
     (["--quota-bytes"], "METEORA_QUOTA_BYTES", "0", "quota_bytes", 0),
     (["--history"], "METEORA_HISTORY", "24h", "history", "24h"),
     (["--min-free-bytes"], "METEORA_MIN_FREE_BYTES", "10", "min_free_bytes", 10),
@@ -75,7 +76,7 @@ FLAGS = [
     (["--peer-auto-tls"], "METEORA_PEER_AUTO_TLS", "peer_auto_tls"),
 ]
 
-NOT_OPTIONS = {"has_etcd_flags", "peer_routes", "tick_seconds"}
+NOT_OPTIONS = {"has_etcd_flags", "bound_client_port", "peer_routes", "tick_seconds"}
 """Settings that users have not been promised."""
 
 
@@ -171,7 +172,7 @@ def test_every_setting_has_an_option_and_is_tested_here() -> None:
         (["-a", "0.0.0.0:5000"], "--address '0.0.0.0:5000' is not a host"),
         (["--advertise-address", "a:5000"], "--advertise-address 'a:5000' is not a host"),
         (["--name", "a\nb"], "is not a name"),
-        (["--listen-client-urls", "unix://a:1"], "--listen-client-urls 'unix://a:1' is not a node's URL"),
+        (["--listen-peer-urls", "unix://a:1"], "--listen-peer-urls 'unix://a:1' is not a node's URL"),
         (["--listen-client-urls", "https://a:1"], "https://a:1 needs --cert-file"),
         (["--listen-metrics-urls", "https://a:1"], "https://a:1 needs --cert-file"),
         (["--advertise-peer-url", "https://a:1"], "https://a:1 needs --peer-cert-file"),

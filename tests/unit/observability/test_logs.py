@@ -57,6 +57,13 @@ def test_the_time_is_that_of_the_event_in_utc(stream: io.StringIO) -> None:
     assert stream.getvalue() == "2026-11-23T02:33:02.999Z INFO  x: m\n"
 
 
+def test_json_can_have_etcds_fields_too(stream: io.StringIO) -> None:
+    logs.configure("info", "json", 7, stream, has_etcd_fields=True)
+    logs.get_logger("raft").info("became leader")
+    facts = json.loads(stream.getvalue())
+    assert (facts["ts"], facts["msg"], facts["event"]) == (facts["time"], "became leader", "became leader")
+
+
 def test_json_holds_the_same_facts_with_their_types(stream: io.StringIO) -> None:
     logs.configure("info", "json", 7, stream)
     logs.get_logger("raft").info("became leader", term=3, slow=False, cause=None, data=Path("a b"), node="other")

@@ -2,14 +2,13 @@
 
 import os
 from collections.abc import Iterable, Mapping
-from dataclasses import replace
 
 import click
 from click.core import ParameterSource
 
 from meteora import __version__
 from meteora.cli.error_messages import words_of
-from meteora.cli.etcd.flags import AS_GIVEN, CONFIG_FILE, CONVERTED, IGNORED, REFUSED
+from meteora.cli.etcd.flags import AS_GIVEN, CONFIG_FILE, CONVERTED, DISCOVERY, IGNORED, REFUSED
 from meteora.cli.etcd.sources import HELP, VERSION, gather, parse_arguments
 from meteora.cli.etcd.translation import Translation, in_terms_of_etcd, translate
 from meteora.cli.exit_status import SUCCESS
@@ -40,7 +39,7 @@ def _flags(title: str, flags: Iterable[str]) -> str:
 def etcd(context: click.Context, flags: tuple[str, ...]) -> int:
     """Run a node of Meteora by etcd's flags.
 
-    The flags, the ETCD_ variables and the YAML file of --config-file are those of etcd 3.5 to 3.7, with their
+    The flags, the ETCD_ variables and the YAML file of --config-file are those of etcd 3.4 to 3.7, with their
     defaults. METEORA_ variables set what these leave open. A link named etcd to the program meteora runs this command.
     """
     arguments = parse_arguments(flags)
@@ -71,11 +70,22 @@ def configured(arguments: Mapping[str, str]) -> tuple[NodeConfig, list[str]]:
     try:
         translation = translate(given.values)
         config = _node_config(translation)
+        _ensure_no_discovery(given.values, config)
     except (ConfigurationError, click.UsageError) as error:
         message = in_terms_of_etcd(words_of(error) if isinstance(error, click.UsageError) else str(error))
         raise ConfigurationError(f"{given.file}: {message}" if given.file else message) from None
     others = {name: value for name, value in os.environ.items() if "METEORA_" in name}
     return config, [*given.warnings, *translation.warnings, *warnings_of(others)]
+
+
+def _ensure_no_discovery(flags: Mapping[str, str], config: NodeConfig) -> None:
+    """Raise `ConfigurationError` if etcd would discover its cluster now, because the member has no data."""
+    has_data = any(os.path.exists(config.data_directory / name) for name in ("identity", "member"))  # noqa: PTH110  never raises
+    for flag in DISCOVERY:
+        if flag in flags and not has_data:
+            raise ConfigurationError(
+                f"--{flag} can't start a new member: there is no discovery, so list the members in --initial-cluster"
+            )
 
 
 def _node_config(translation: Translation) -> NodeConfig:
@@ -88,7 +98,7 @@ def _node_config(translation: Translation) -> NodeConfig:
         if text is not None:
             context.set_parameter_source(setting.field, ParameterSource.COMMANDLINE)
             context.params[setting.field] = _converted(context, options[setting.field], text)
-    return replace(node_config(context), has_etcd_flags=True)
+    return node_config(context, has_etcd_flags=True)
 
 
 def _converted(context: click.Context, option: click.Parameter, text: str) -> object:

@@ -1,4 +1,4 @@
-"""All flags of etcd 3.5 to 3.7, by what a node does with them.
+"""All flags of etcd 3.4 to 3.7, by what a node does with them.
 
 Rule: a flag about security means the same as in etcd, or stops the start. Such a flag, or one about durability, is
 ignored only if a node is at least as safe without it.
@@ -23,7 +23,6 @@ PEER_TLS: Final = tuple(f"peer-{flag.replace('client-cert-allowed', 'cert-allowe
 AS_GIVEN: Final = {
     "name": "name",
     "data-dir": "data-directory",
-    "auth-token-ttl": "auth-token-ttl-seconds",
     **{flag: flag for flag in (*CLIENT_TLS, *PEER_TLS) if "allowed" not in flag},
     **{
         flag: flag
@@ -34,7 +33,6 @@ AS_GIVEN: Final = {
             "listen-metrics-urls",
             "advertise-client-urls",
             "initial-cluster-state",
-            "max-request-bytes",
             "snapshot-catchup-entries",
             "cors",
             "cipher-suites",
@@ -46,6 +44,10 @@ AS_GIVEN: Final = {
 """Flags whose values a node takes as they are, with the keys of its settings."""
 
 CONVERTED: Final = {
+    "auth-token-ttl": "auth-token-ttl-seconds",
+    "auth-token": "auth-token-ttl-seconds",
+    "max-request-bytes": "max-request-bytes",
+    "max-txn-ops": "max-txn-ops",
     "enable-grpc-gateway": "no-http-api",
     "peer-skip-client-san-verification": "peer-host-check",
     "initial-advertise-peer-urls": "advertise-peer-url",
@@ -74,24 +76,20 @@ class Refusal(NamedTuple):
     """A regular expression for the values that ask for nothing."""
 
 
-_NO_DISCOVERY: Final = Refusal("there is no discovery: list the members in --initial-cluster")
+DISCOVERY: Final = ("discovery", "discovery-srv", "discovery-endpoints")
+"""Flags that etcd reads only at a member's first start. A node ignores them if it has data, and else refuses them."""
+
 _NO_REVOCATION: Final = Refusal("a node checks no revocation lists: name the allowed certificates, or replace the CA")
 _ONE_CERTIFICATE: Final = Refusal("a node shows its peers one certificate: give --peer-cert-file one for both uses")
 
 REFUSED: Final = {
-    "discovery": _NO_DISCOVERY,
-    "discovery-srv": _NO_DISCOVERY,
-    "discovery-endpoints": _NO_DISCOVERY,
     "client-crl-file": _NO_REVOCATION,
     "peer-crl-file": _NO_REVOCATION,
     "peer-client-cert-file": _ONE_CERTIFICATE,
     "peer-client-key-file": _ONE_CERTIFICATE,
-    "wal-dir": Refusal("the log is in the data directory: put --data-dir on the disk that is meant for the log"),
     "force-new-cluster": Refusal("run `meteora recover --force-new-cluster -d DIRECTORY` once instead", "false"),
-    "auth-token": Refusal("tokens are no JWTs: leave the flag out, and set their time by --auth-token-ttl", "simple"),
     "bcrypt-cost": Refusal("passwords are hashed by argon2id, about as hard as cost 10: leave the flag out", r"\d|10"),
     "host-whitelist": Refusal("a node checks no Host header; it refuses all web pages but those of --cors", r"\*"),
-    "max-txn-ops": Refusal("a transaction has at most 128 operations", r"\d\d?|1[01]\d|12[0-8]"),
     "proxy": Refusal("there is no proxy mode: give clients the addresses of the members", "off|false"),
 }
 
@@ -109,6 +107,7 @@ _IGNORED_SWITCHES: Final = (
     "initial-corrupt-check",
     "initial-election-tick-advance",
     "memory-mlock",
+    "next-cluster-version-compatible",
     "pre-vote",
     "socket-reuse-address",
     "socket-reuse-port",
@@ -118,8 +117,17 @@ _IGNORED_SWITCHES: Final = (
     "unsafe-no-fsync",
 )
 
+OBSOLETE: Final = (
+    *(f"cluster-{part}" for part in ("active-size", "remove-delay", "sync-interval")),
+    *("config", "force", "max-result-buffer", "max-retry-attempts", "retry-interval", "snapshot", "v", "vv"),
+    *("peer-election-timeout", "peer-heartbeat-interval"),
+)
+"""Flags that etcd itself ignores. They take any value, but only after `=`."""
+
 IGNORED: Final = (
     *_IGNORED_SWITCHES,
+    *OBSOLETE,
+    *DISCOVERY,
     *(f"backend-{part}" for part in ("batch-interval", "batch-limit", "bbolt-freelist-type")),
     *(f"discovery-{part}" for part in ("cacert", "cert", "key", "user", "password", "token", "fallback", "proxy")),
     *(f"discovery-{part}-timeout" for part in ("dial", "request", "keepalive")),
@@ -139,7 +147,9 @@ IGNORED: Final = (
     "enable-v2v3",
     "feature-gates",
     "initial-cluster-token",  # Each new cluster draws its id.
+    "log-output",
     "log-outputs",
+    "log-package-levels",
     "log-rotation-config-json",
     "logger",
     "max-concurrent-streams",
@@ -154,6 +164,7 @@ IGNORED: Final = (
     "self-signed-cert-validity",  # Those of a node last a year, etcd's least, and are renewed.
     "snapshot-count",
     "v2-deprecation",
+    "wal-dir",  # The log is in the data directory.
     "warning-apply-duration",
     "warning-unary-request-duration",
 )

@@ -7,11 +7,11 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from meteora.cli.config_file import MAX_FILE_BYTES, nearest
+from meteora.cli.config_file import nearest
 from meteora.cli.etcd.file_keys import Entry, entries
-from meteora.cli.etcd.flags import CONFIG_FILE, FLAGS, SWITCHES, flag_named, flag_of_variable
+from meteora.cli.etcd.flags import CONFIG_FILE, FLAGS, OBSOLETE, SWITCHES, flag_named, flag_of_variable
 from meteora.errors import ConfigurationError
-from meteora.text_files import read_text, without_traces_of_files
+from meteora.text_files import without_traces_of_files
 
 HELP: Final = "help"
 VERSION: Final = "version"
@@ -44,7 +44,7 @@ def parse_arguments(arguments: Sequence[str]) -> dict[str, str]:
         if (flag := flag_named(name)) is None:
             proposal = nearest(name.removeprefix("experimental-"), set(FLAGS))
             raise ConfigurationError(f"etcd has no flag --{name}{proposal}")
-        found = value if has_value else "true" if flag in SWITCHES else next(words, None)
+        found = value if has_value else "true" if flag in SWITCHES or flag in OBSOLETE else next(words, None)
         if found is None:
             raise ConfigurationError(f"--{name} needs a value")
         values[flag] = _checked(flag, without_traces_of_files(found), f"--{name}")
@@ -90,14 +90,19 @@ def _set(values: Mapping[str, str]) -> dict[str, str]:
 
 
 def _read_file(path: Path) -> Given:
-    document = _load(path)
+    from meteora.cli.etcd.yaml_file import documents_in  # noqa: PLC0415  no other command should wait for it to load
+
+    document, *others = documents_in(path)
     try:
         found = list(entries(document))
         values = _values(found)
     except ConfigurationError as error:
         raise ConfigurationError(f"{path}: {error}") from None
     unknown = [entry.name for entry in found if entry.flag is None and not entry.place]
-    return Given(values, _listed(f"{path} has keys that etcd does not know", unknown), path)
+    warnings = _listed(f"{path} has keys that etcd does not know", unknown)
+    if any(others):
+        warnings.append(f"{path} has several documents: as in etcd, only the first one counts")
+    return Given(values, warnings, path)
 
 
 def _values(found: Sequence[Entry]) -> dict[str, str]:
@@ -105,8 +110,8 @@ def _values(found: Sequence[Entry]) -> dict[str, str]:
     for name, value, flag, place in found:
         if flag is None or place or value is None:
             continue
-        is_duration = flag == "watch-progress-notify-interval" and type(value) is int
-        text = f"{value}ns" if is_duration else _text(value, name, is_exact="-allowed-" in flag)
+        is_duration = flag == "watch-progress-notify-interval" and type(value) in {int, float}
+        text = f"{value:.0f}ns" if is_duration else _text(value, name, is_exact="-allowed-" in flag)
         text = text and _checked(flag, text, name)
         if values.setdefault(flag, text) != text:
             raise ConfigurationError(f"{name} is there twice, in different spellings: keep one")
@@ -115,19 +120,6 @@ def _values(found: Sequence[Entry]) -> dict[str, str]:
         if place and value and values.get(flag or "", "") in {"", "false"}:
             raise ConfigurationError(f"{name} has no effect there: it belongs in {place}")
     return _set(values)
-
-
-def _load(path: Path) -> object:
-    import yaml  # noqa: PLC0415  no other command should wait for it to load
-
-    try:
-        return yaml.safe_load(read_text(path, MAX_FILE_BYTES))
-    except yaml.MarkedYAMLError as error:
-        line = "" if error.problem_mark is None else f":{error.problem_mark.line + 1}"
-        raise ConfigurationError(f"{path}{line}: this is not YAML: {error.problem}") from None
-    except (yaml.YAMLError, ValueError, LookupError, AttributeError, RecursionError) as error:
-        # Impossible dates, values that don't fit their tags, and deep nesting raise no `YAMLError`.
-        raise ConfigurationError(f"{path} is not YAML: {error}") from None
 
 
 def _text(value: object, place: str, *, is_exact: bool = False) -> str:

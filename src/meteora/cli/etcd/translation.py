@@ -1,11 +1,13 @@
 """From etcd's flags to the settings of a node, as the options of `meteora start` would give them."""
 
+import math
 import re
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
-from meteora.addresses import Url, parse_url
-from meteora.cli.etcd.flags import AS_GIVEN, CLIENT_TLS, CONVERTED, IGNORED, PEER_TLS, REFUSED
+from meteora.addresses import Url, parse_client_url, parse_url
+from meteora.cli.etcd.flags import AS_GIVEN, CLIENT_TLS, CONVERTED, DISCOVERY, IGNORED, PEER_TLS, REFUSED
+from meteora.config import DEFAULT_MAX_TXN_OPS, HIGHEST_MAX_REQUEST_BYTES, HIGHEST_MAX_TXN_OPS
 from meteora.durations import parse_duration
 from meteora.errors import ConfigurationError
 from meteora.retention import UNTIL_COMPACT
@@ -13,6 +15,10 @@ from meteora.retention import UNTIL_COMPACT
 _PEER_URL: Final = "http://localhost:2380"
 _CLIENT_URL: Final = "http://localhost:2379"
 _QUOTA_BYTES: Final = 2 << 30
+_JWT_TTL: Final = "5m"
+
+_HIGHEST: Final = {"max-request-bytes": HIGHEST_MAX_REQUEST_BYTES, "max-txn-ops": HIGHEST_MAX_TXN_OPS}
+"""Limits that etcd lets operators raise at will. A higher value counts as this one."""
 
 _LOG_LEVELS: Final = {"warn": "warning", "dpanic": "error", "panic": "error", "fatal": "error"}
 
@@ -31,11 +37,10 @@ class Translation(NamedTuple):
 
 def translate(flags: Flags) -> Translation:
     """Return the settings for etcd's flags. Raise `ConfigurationError` for a wrong flag, or one that is refused."""
-    for flag, (reason, harmless) in REFUSED.items():
-        if flag in flags and not re.fullmatch(harmless, flags[flag]):
-            raise ConfigurationError(f"--{flag} is not supported: {reason}")
+    _ensure_none_refused(flags)
     ignored = ", ".join(f"--{flag}" for flag in flags if flag in IGNORED or flag in REFUSED)
     warnings = [f"these flags of etcd have no effect in Meteora: {ignored}"] if ignored else []
+    warnings += _differences(flags)
     peer_urls = _own_peer_urls(flags)
     if len(peer_urls) > 1:
         warnings.append(f"a member has one peer URL: this node advertises {peer_urls[0]}")
@@ -48,6 +53,7 @@ def translate(flags: Flags) -> Translation:
     flags = {flag: value for flag, value in flags.items() if flag not in unused}
     given: dict[str, object] = {key: flags[flag] for flag, key in AS_GIVEN.items() if flag in flags}
     given |= dict((*_addresses(flags, peer_urls), *_access(flags), *_times(flags), *_storage(flags), *_logs(flags)))
+    given |= dict((*_tokens(flags), *_limits(flags)))
     return Translation({key: str(value) for key, value in given.items()}, _defaults(flags), warnings)
 
 
@@ -55,6 +61,25 @@ def in_terms_of_etcd(message: str) -> str:
     """Return a message about a node's options with etcd's flags in their place."""
     flags = {key: flag for flag, key in reversed({**AS_GIVEN, **CONVERTED}.items())}
     return re.sub(r"(?<=--)[a-z-]+", lambda key: flags.get(key[0], key[0]), message)
+
+
+def _ensure_none_refused(flags: Flags) -> None:
+    for flag, (reason, harmless) in REFUSED.items():
+        # A member may name its one certificate for both uses.
+        is_repeated = flag.startswith("peer-client-") and flags.get(flag) == flags.get(flag.replace("client-", ""))
+        if flag in flags and not is_repeated and not re.fullmatch(harmless, flags[flag]):
+            raise ConfigurationError(f"--{flag} is not supported: {reason}")
+
+
+def _differences(flags: Flags) -> Iterator[str]:
+    """Yield a warning for each flag that gets something else than it asks for."""
+    if _jwt_options(flags):
+        yield "--auth-token asks for JWTs: this node issues its own tokens, valid for the ttl after their last use"
+    if "wal-dir" in flags:
+        yield "this node keeps its log in --data-dir, not in --wal-dir: that disk needs a fast fsync"
+    for flag, highest in _HIGHEST.items():
+        if _number(flags, flag) > highest:
+            yield f"--{flag} counts as {highest}, the most that a node takes"
 
 
 def _defaults(flags: Flags) -> dict[str, str]:
@@ -101,6 +126,9 @@ def _members(flags: Flags) -> dict[str, list[Url]]:
 def _addresses(flags: Flags, peer_urls: list[Url]) -> _Settings:
     if peer_urls:
         yield "advertise-peer-url", peer_urls[0]
+    if not flags.keys().isdisjoint(DISCOVERY):
+        # A member that has lost its data must not found a cluster of its own.
+        yield "initial-cluster-state", "existing"
     members = _members(flags)
     is_alone = members.keys() == {flags.get("name", "default")} or members == {"default": [parse_url(_PEER_URL)]}
     if members and not is_alone:
@@ -138,6 +166,36 @@ def _access(flags: Flags) -> _Settings:
             yield f"{side}-allowed-names", ",".join(names or hosts)
 
 
+def _jwt_options(flags: Flags) -> dict[str, str]:
+    """Return the options of --auth-token; none for simple tokens. Raise `ConfigurationError` unless etcd would sign."""
+    kind, *items = flags.get("auth-token", "simple").split(",")
+    if kind == "simple":
+        return {}
+    if kind != "jwt" or any(item.count("=") != 1 for item in items):
+        raise ConfigurationError("--auth-token has an unknown form: expected simple, or jwt,priv-key=FILE,ttl=TIME")
+    options = dict(item.split("=") for item in items)
+    if not options.get("priv-key"):
+        raise ConfigurationError(
+            "--auth-token without priv-key is not supported: a node can't check JWTs that another program has signed"
+        )
+    return options
+
+
+def _tokens(flags: Flags) -> _Settings:
+    if options := _jwt_options(flags):
+        yield "auth-token-ttl-seconds", _duration("auth-token", options.get("ttl") or _JWT_TTL)
+    elif seconds := _number(flags, "auth-token-ttl"):
+        yield "auth-token-ttl-seconds", seconds
+
+
+def _limits(flags: Flags) -> _Settings:
+    if "max-request-bytes" in flags:
+        yield "max-request-bytes", min(_number(flags, "max-request-bytes"), HIGHEST_MAX_REQUEST_BYTES)
+    if "max-txn-ops" in flags:
+        # Meteora's own client needs the default.
+        yield "max-txn-ops", min(max(_number(flags, "max-txn-ops"), DEFAULT_MAX_TXN_OPS), HIGHEST_MAX_TXN_OPS)
+
+
 def _times(flags: Flags) -> _Settings:
     for flag in ("heartbeat-interval", "election-timeout"):
         if flag in flags:
@@ -152,11 +210,14 @@ def _storage(flags: Flags) -> _Settings:
     mode, retention = flags.get("auto-compaction-mode", "periodic"), "auto-compaction-retention"
     if mode not in {"periodic", "revision"}:
         raise ConfigurationError(f"--auto-compaction-mode is {mode!r}: expected periodic or revision")
-    if mode == "revision" or flags.get(retention, "").isdecimal():
-        if count := _number(flags, retention):
+    if flags.get(retention, "").isdecimal():
+        if count := flags[retention].lstrip("0"):
             yield "history", f"{count}{'rev' if mode == 'revision' else 'h'}"
-    elif _seconds(flags, retention):
-        yield "history", flags[retention]
+    elif (seconds := _seconds(flags, retention)) and mode == "revision":
+        # etcd takes the nanoseconds of a duration as a number of revisions.
+        yield "history", f"{math.ceil(seconds * 1e9)}rev"
+    elif seconds:
+        yield "history", flags[retention] if seconds >= 1 else "1s"
 
 
 def _logs(flags: Flags) -> _Settings:
@@ -185,6 +246,8 @@ def _urls(flags: Flags, flag: str) -> list[Url]:
 
 def _url(flag: str, text: str) -> Url:
     try:
+        if flag.startswith(("listen-client", "listen-metrics")):
+            return parse_client_url(text)
         return parse_url(text, min_port=0 if flag.startswith("listen") else 1)
     except ConfigurationError as error:
         raise ConfigurationError(f"--{flag} {error}") from None
@@ -192,13 +255,18 @@ def _url(flag: str, text: str) -> Url:
 
 def _number(flags: Flags, flag: str, default: int = 0) -> int:
     text = flags.get(flag, str(default))
-    if not re.fullmatch(r"-?[0-9]{1,19}", text):
+    if not re.fullmatch(r"[-+]?(0x[0-9a-fA-F]{1,16}|0[0-7]{0,21}|[1-9](_?[0-9]){0,19})", text):
         raise ConfigurationError(f"--{flag} is {text!r}: expected a whole number")
-    return int(text)
+    # Go reads a number with a leading zero as octal.
+    return int(text, 8 if re.match(r"[-+]?0[0-7]", text) else 0)
 
 
 def _seconds(flags: Flags, flag: str) -> float:
+    return _duration(flag, flags.get(flag, "0"))
+
+
+def _duration(flag: str, text: str) -> float:
     try:
-        return parse_duration(flags.get(flag, "0"))
+        return parse_duration(text)
     except ValueError as error:
         raise ConfigurationError(f"--{flag} {error}") from None

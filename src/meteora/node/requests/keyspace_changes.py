@@ -5,7 +5,8 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final, TypeVar
 
-from meteora.errors import HistoryGone, NotApplied, OutcomeUnknown, Overloaded
+from meteora.config import HIGHEST_MAX_REQUEST_BYTES, MAX_KEY_BYTES
+from meteora.errors import HistoryGone, NotApplied, OutcomeUnknown, Overloaded, TooCostly
 from meteora.features import LEVEL_OF_COUNTS, LEVEL_OF_REVISIONS
 from meteora.node.cluster.releases import FeatureLevel
 from meteora.node.disk.disk_space import SpaceMonitor
@@ -13,6 +14,7 @@ from meteora.node.requests.writes import PendingWrites
 from meteora.observability.sizes import size_text
 from meteora.state.command import Command, CommandKind, RequestId, named
 from meteora.state.kept_results import read_result
+from meteora.state.keyspace.changes import LONG_KEYS
 from meteora.state.keyspace.copying import CopiedKeys, CopiedRevisions
 from meteora.state.keyspace.lease_commands import Grant, encode_revocation
 from meteora.state.keyspace.records import encode_revision
@@ -22,6 +24,9 @@ from meteora.state.result import WriteResult
 
 SMALL_DELETION_BYTES: Final = 1 << 20
 """History of a delete that is accepted however full a disk is."""
+
+MAX_TRANSACTION_BYTES: Final = HIGHEST_MAX_REQUEST_BYTES + MAX_KEY_BYTES
+"""Bytes of an encoded transaction that members take from one another. Each part is longer there than in a request."""
 
 _T = TypeVar("_T")
 
@@ -75,7 +80,10 @@ class KeyspaceChanges:
         self._ensure_taken(request_id, needs_room=reach.has_puts)
         if reach.has_counts:
             self._feature_level.ensure(LEVEL_OF_COUNTS)
-        return self._begin(_kind_of(reach), encode(transaction), deadline, request_id, transaction)
+        value = encode(transaction)
+        if len(value) > MAX_TRANSACTION_BYTES:
+            raise TooCostly(f"the transaction would take over {MAX_TRANSACTION_BYTES} bytes in the log: split it")
+        return self._begin(_kind_of(reach), value, deadline, request_id, transaction)
 
     async def _delete_ranges(
         self, transaction: Transaction, reach: Reach, deadline: float, request_id: RequestId | None
@@ -162,8 +170,9 @@ class KeyspaceChanges:
 
 
 def _kind_of(reach: Reach) -> CommandKind:
-    """Return the kind that has an entry of its own, if the work of a transaction can far exceed its length."""
-    return CommandKind.RANGE_TRANSACTION if reach.ranges or reach.read_values else CommandKind.TRANSACTION
+    """Return the kind that has an entry of its own, if a transaction can be too much work for the event loop."""
+    may_be_long = bool(reach.ranges or reach.read_values) or len(reach.keys) > LONG_KEYS
+    return CommandKind.RANGE_TRANSACTION if may_be_long else CommandKind.TRANSACTION
 
 
 async def before_retry(read: Callable[[], Awaitable[_T]]) -> _T:

@@ -8,8 +8,10 @@ import errno
 import socket
 from collections.abc import Iterable, Sequence
 from contextlib import ExitStack
+from pathlib import Path
 from typing import Any, Final
 
+from meteora.addresses import UNIX_PORT, Address
 from meteora.errors import AddressInUse
 
 BACKLOG: Final = 1024
@@ -39,13 +41,17 @@ _HINTS: Final = {
 }
 
 
-def bind(host: str, port: int) -> list[socket.socket]:
+def bind(host: str, port: int, *, is_dual_stack: bool = False) -> list[socket.socket]:
     """Bind `port` on each address of `host`, without listening. Port 0: any port that is free on all of them.
 
     If this host lacks some addresses of the name, such as `::1` without IPv6, they are skipped. Raise `AddressInUse`
-    with the reason and the remedy.
+    with the reason and the remedy. With `is_dual_stack`, 0.0.0.0 stands for all addresses of IPv6 too.
     """
+    if port == UNIX_PORT:
+        return [_bound_to_path(host)]
     addresses = _addresses_of(host, port)
+    if is_dual_stack and host == "0.0.0.0":
+        addresses.append((socket.AF_INET6, ("::", port, 0, 0)))
     for _ in range(_ATTEMPTS_AT_ANY_PORT):
         try:
             return _bound(host, port, addresses)
@@ -54,6 +60,21 @@ def bind(host: str, port: int) -> list[socket.socket]:
             if port or len(addresses) == 1:
                 raise
     return _bound(host, port, addresses)
+
+
+def _bound_to_path(path: str) -> socket.socket:
+    """Return a Unix socket. It replaces the file of one that an ended process has left, and no other file."""
+    try:
+        if Path(path).is_socket():
+            with socket.socket(socket.AF_UNIX) as probe:
+                probe.setblocking(False)
+                if probe.connect_ex(path) == errno.ECONNREFUSED:
+                    Path(path).unlink()
+        return _bound_to(socket.AF_UNIX, path, is_one_of_many=False)
+    except OSError as error:
+        is_taken = error.errno == errno.EADDRINUSE
+        reason = "another process or file has this path" if is_taken else error.strerror or str(error)
+        raise _refusal(path, UNIX_PORT, reason) from error
 
 
 def _addresses_of(host: str, port: int) -> list[_Address]:
@@ -87,7 +108,7 @@ def _bound(host: str, port: int, addresses: Sequence[_Address]) -> list[socket.s
     return listeners
 
 
-def _bound_to(family: socket.AddressFamily, address: tuple[Any, ...], *, is_one_of_many: bool) -> socket.socket:
+def _bound_to(family: socket.AddressFamily, address: tuple[Any, ...] | str, *, is_one_of_many: bool) -> socket.socket:
     listener = socket.socket(family, socket.SOCK_STREAM)
     try:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -105,7 +126,7 @@ def listen(listeners: Iterable[socket.socket], host: str, port: int) -> None:
     """Let clients connect to the sockets of `bind`. Raises `AddressInUse` if another process was faster."""
     for listener in listeners:
         for level, option, value in _KEEPALIVE:
-            if option is not None:
+            if option is not None and port != UNIX_PORT:
                 listener.setsockopt(level, option, value)
         listener.setblocking(False)
         try:
@@ -116,7 +137,7 @@ def listen(listeners: Iterable[socket.socket], host: str, port: int) -> None:
 
 def address_of(host: str, port: int) -> str:
     """Return host:port, with brackets around an IPv6 address."""
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    return str(Address(host, port))
 
 
 def _refusal(host: str, port: int, reason: str) -> AddressInUse:

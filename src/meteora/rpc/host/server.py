@@ -9,7 +9,7 @@ from typing import Final
 
 import grpc
 
-from meteora.addresses import Address, Url
+from meteora.addresses import Address, Url, is_ipv6
 from meteora.http1 import Http1Gateway
 from meteora.http2 import Bounds, Endpoint, Protocols
 from meteora.observability.histogram import CallCounts
@@ -55,10 +55,12 @@ class RpcServer:
         refusal_metadata: Sequence[tuple[str, str]] = (),
         more: Sequence[Url] = (),
         http_only: Collection[Address] = (),
+        is_dual_stack: bool = False,
     ) -> None:
         """Clients can also connect to the URLs in `more`. Those without TLS are exempt from `tls`.
 
         If there are addresses in `http_only`, those serve the web application alone, and all others gRPC alone.
+        With `is_dual_stack`, the host 0.0.0.0 takes IPv6 too, unless another URL has IPv6 on its port.
 
         Beyond `bounds`, the server rejects all requests with `refusal_metadata`, except a few for `reserved_services`.
         """
@@ -67,6 +69,9 @@ class RpcServer:
         self._host = host
         self._more = more
         self._http_only = http_only
+        self._is_dual_stack = is_dual_stack
+        self.ports: dict[Address, int] = {}
+        """The real port of each address of TCP, after `bind`."""
         self._bound: dict[socket.socket, Url] = {}
         self._application = Application(
             max_message_bytes, reserved_services=reserved_services, refusal_metadata=refusal_metadata
@@ -136,9 +141,16 @@ class RpcServer:
         """
         if not self._bound:
             # The first address has TLS if the server has.
-            for url in (Url(Address(self._host, self.port), is_tls=True), *self._more):
-                self._bound |= dict.fromkeys(listener.bind(*url.address), url)
-            self.port = next(iter(self._bound)).getsockname()[1]
+            urls = (Url(Address(self._host, self.port), is_tls=True), *self._more)
+            of_ipv6 = {url.address.port for url in urls if is_ipv6(url.address.host)}
+            for url in urls:
+                sockets = listener.bind(
+                    *url.address, is_dual_stack=self._is_dual_stack and url.address.port not in of_ipv6
+                )
+                self._bound |= dict.fromkeys(sockets, url)
+                if not url.address.is_unix:
+                    self.ports[url.address] = sockets[0].getsockname()[1]
+            self.port = self.ports.get(urls[0].address, self.port)
 
     def _release(self) -> None:
         while self._bound:

@@ -26,7 +26,7 @@ from typing import TypeVar
 import grpc
 from google.protobuf.message import DecodeError
 
-from meteora.addresses import MAX_CLIENT_URLS, ensure_member_name, parse_address, parse_url
+from meteora.addresses import MAX_CLIENT_URLS, ensure_member_name, parse_address, parse_client_url
 from meteora.errors import (
     ChangeRefused,
     ConfigurationError,
@@ -507,7 +507,7 @@ def _ensure_name_and_urls(request: peer_pb2.JoinReq) -> None:
     try:
         ensure_member_name(request.name)
         for url in request.client_urls:
-            parse_url(url)
+            parse_client_url(url, min_port=1)
     except ConfigurationError as error:
         raise InvalidRequest(str(error)) from error
 
@@ -520,7 +520,7 @@ def member_of(request: peer_pb2.JoinReq) -> Member:
         request.instance_id,
         promote=not request.learner,
         name=request.name,
-        client_urls=tuple(str(parse_url(url)) for url in request.client_urls),
+        client_urls=tuple(str(parse_client_url(url)) for url in request.client_urls),
     )
 
 

@@ -38,7 +38,7 @@ def run(config: NodeConfig, warnings: Sequence[str] = (), on_started: Callable[[
     `MeteoraError` if the node can't start, or can't go on.
     """
     unblock_stderr()
-    configure(config.log_level, config.log_format, config.node_id or None)
+    configure(config.log_level, config.log_format, config.node_id or None, has_etcd_fields=config.has_etcd_flags)
     for warning in warnings:
         _log.warning(warning)
     core_files.write_none()
@@ -99,7 +99,7 @@ async def _serve_once(server: Server, config: NodeConfig, stop: asyncio.Event, m
         if not starting.done():
             return False
         await starting
-        configure(config.log_level, config.log_format, server.node.node_id)
+        configure(config.log_level, config.log_format, server.node.node_id, has_etcd_fields=config.has_etcd_flags)
         await server.run_until(stopped)
         if stop.is_set():
             manager.tell(STOPPING)

@@ -11,6 +11,7 @@ from meteora.observability import etcd_metrics as metrics
 from meteora.observability.histogram import CallCounts
 from meteora.observability.metrics import Sample
 from meteora.rpc.host import RpcServer, described
+from meteora.server.services.etcd.version import VERSION
 from meteora.transport.incoming import PeerReceiver
 from meteora.transport.outgoing import GrpcTransport
 
@@ -52,9 +53,14 @@ class EtcdMetrics:
     def read(self) -> Iterator[Sample]:
         """Yield the current values."""
         node, load, usage = self._node, self._node.load, self._node.disk_space.usage
-        yield metrics.HAS_LEADER, (), node.leader_id != 0
-        yield metrics.IS_LEADER, (), node.leads
-        yield metrics.LEADER_CHANGES, (), node.counts.leader_changes
+        yield from self._member()
+        yield metrics.PROPOSALS_PENDING, (), load.writes_pending
+        yield metrics.SLOW_APPLIES, (), node.counts.slow_applies
+        yield metrics.PUTS, (), load.puts
+        yield metrics.WATCHES, (), len(node.watches)
+        if load.revisions is not None:
+            yield metrics.REVISION, (), load.revisions.latest
+            yield metrics.COMPACTED, (), load.revisions.compacted
         yield metrics.PROPOSALS_FAILED, (), load.writes_failed
         if usage.quota_bytes:
             # The alerts would take 0 for a quota that is exceeded.
@@ -70,6 +76,18 @@ class EtcdMetrics:
         if calls:
             yield metrics.CLIENT_SENT_BYTES, (), sum(counts.sent_bytes for counts in calls.values())
             yield metrics.CLIENT_RECEIVED_BYTES, (), sum(counts.received_bytes for counts in calls.values())
+
+    def _member(self) -> Iterator[Sample]:
+        node, status = self._node, self._node.status()
+        yield metrics.HAS_LEADER, (), node.leader_id != 0
+        yield metrics.IS_LEADER, (), node.leads
+        yield metrics.IS_LEARNER, (), node.node_id in node.members.configuration.learners
+        yield metrics.SERVER_ID, (f"{node.node_id:x}",), 1
+        yield metrics.SERVER_VERSION, (VERSION,), 1
+        yield metrics.CLUSTER_VERSION, (VERSION.rpartition(".")[0],), 1
+        yield metrics.LEADER_CHANGES, (), node.counts.leader_changes
+        yield metrics.PROPOSALS_COMMITTED, (), status.commit_index
+        yield metrics.PROPOSALS_APPLIED, (), status.applied_index
 
     def _peers(self) -> Iterator[Sample]:
         for peer, link in self._transport.links.items():

@@ -73,6 +73,8 @@ class Keyspace:
         self.versions = LatestVersions(records)
         self.deletions = 0
         """About how many records were deleted since the node started: scans pass them until they are merged."""
+        self.puts = 0
+        """Puts since the node started."""
         self.history = History()
         self.leases = Leases(leases or {}, attached)
         self.is_bounded = True
@@ -210,6 +212,7 @@ class Keyspace:
 
     def _put(self, key: bytes, value: bytes, lease: int) -> bytes | None:
         old = self.versions.recent[key]
+        self.puts += 1
         new = next_version(old, self.revision, lease, value)
         if not is_inline(new):
             self._put_apart(self.revision, key, value)

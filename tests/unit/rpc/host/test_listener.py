@@ -2,10 +2,12 @@ import errno
 import socket
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
+from pathlib import Path
 from typing import Any
 
 import pytest
 
+from meteora.addresses import UNIX_PORT
 from meteora.errors import AddressInUse
 from meteora.rpc.host import listener
 from meteora.rpc.host.listener import address_of, bind, listen
@@ -164,3 +166,19 @@ def test_connections_of_clients_that_lost_their_power_are_found() -> None:
 @pytest.mark.parametrize(("host", "address"), [(HOST, "127.0.0.1:5000"), ("::1", "[::1]:5000"), ("node", "node:5000")])
 def test_an_address_can_be_written_down(host: str, address: str) -> None:
     assert address_of(host, 5000) == address
+
+
+def test_unix_socket_of_a_running_server_is_kept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    with bound("socket", UNIX_PORT) as first:
+        listen([first], "socket", UNIX_PORT)
+        with pytest.raises(AddressInUse, match="can't listen on socket: another process or file"):
+            bind("socket", UNIX_PORT)
+
+
+def test_unix_socket_replaces_no_other_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("file").write_text("kept")
+    with pytest.raises(AddressInUse):
+        bind("file", UNIX_PORT)
+    assert Path("file").read_text() == "kept"

@@ -8,42 +8,59 @@ from meteora.node.node import Node
 from meteora.pb.etcd import rpc_pb2
 from meteora.server.requests.etcd_errors import REASONS, EtcdError, Reason
 from meteora.server.requests.request import Request
-from meteora.server.services.etcd.answers import read_chunk
+from meteora.server.services.etcd.answers import read_chunk, read_keys
 from meteora.server.services.etcd.operations import KvOperations
-from meteora.server.services.etcd.requests import query_of
+from meteora.server.services.etcd.requests import MAX_OPERATIONS, query_of
 from meteora.state.keyspace.budget import DEFAULT_BUFFERED_BYTES
 from meteora.state.keyspace.effects import Refusal
 from meteora.state.keyspace.pairs import varint
-from meteora.state.keyspace.query import Order
+from meteora.state.keyspace.query import Order, Query
+from meteora.state.keyspace.ranges import Chunk
+from meteora.state.keyspace.store import Revisions
+from meteora.state.keyspace.views import QueryView
 from meteora.state.users import Access
 
 _RANGE_RESPONSE: Final = b"\x0a"
 """The tag of the only field of a `RangeStreamResponse`."""
 
 
+def _read_whole(query: Query, buffered_bytes: int, view: QueryView, revisions: Revisions) -> Chunk:
+    return Chunk(answer=read_keys(query, buffered_bytes, view, revisions), keys=0, following=None)
+
+
 class KvService:
     """Serves the keyspace of one node."""
 
     def __init__(
-        self, node: Node, cluster_id: int, max_request_bytes: int, buffered_bytes: int = DEFAULT_BUFFERED_BYTES
+        self,
+        node: Node,
+        cluster_id: int,
+        max_request_bytes: int,
+        buffered_bytes: int = DEFAULT_BUFFERED_BYTES,
+        max_operations: int = MAX_OPERATIONS,
     ) -> None:
-        operations = KvOperations(node, cluster_id, max_request_bytes, buffered_bytes)
+        operations = KvOperations(node, cluster_id, max_request_bytes, buffered_bytes, max_operations)
         self.Range, self.Put = operations.read, operations.put
         self.DeleteRange, self.Txn = operations.delete, operations.transact
         self._node = node
+        self._buffered_bytes = buffered_bytes
         self._headers = operations.headers
 
     async def RangeStream(  # noqa: N802  the name in the proto
         self, message: rpc_pb2.RangeRequest, request: Request
     ) -> AsyncIterator[bytes]:
-        """Read keys in chunks, each when the client has taken the one before. The last key comes with the header."""
+        """Read keys in chunks, each when the client has taken the one before. The last key comes with the header.
+
+        etcd refuses all other orders, but takes a sort target without an order. Such a range is one chunk.
+        """
         query = query_of(message.SerializeToString())
-        if query.order is not Order.KEY or query.is_descending or query.has_filters:
+        is_sorted = query.order is not Order.KEY
+        if (is_sorted and message.sort_order) or query.is_descending or query.has_filters:
             raise EtcdError(Reason.STREAM_OPTIONS)
         await request.admit_read(serializable=query.is_serializable)
         request.ensure_may(Access.READ, query.key, query.end)
         permissions = request.permissions()
-        read = partial(read_chunk, query, 0)
+        read = partial(_read_whole, query, self._buffered_bytes) if is_sorted else partial(read_chunk, query, 0)
         chunk = await self._node.read_keyspace(read, request.deadline, serializable=query.is_serializable)
         revision = chunk.answer.revision
         while True:

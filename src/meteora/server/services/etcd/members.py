@@ -28,18 +28,21 @@ def listed(
     """Return the members in `by_id`, whose roles are those of `members`, for the list that the caller gets."""
     for node_id, member in sorted(by_id.items()):
         is_started = member.instance_id != 0
-        urls = [url.partition("://") for url in member.client_urls or [schemes.clients + member.kv_address]]
+        urls = member.client_urls or [schemes.clients + member.kv_address]
         yield rpc_pb2.Member(
             ID=node_id,
             name=(member.name or f"node-{node_id}") if is_started else "",
             peerURLs=[schemes.peers + request.reachable(member.raft_address)],
-            clientURLs=[f"{scheme}://{request.reachable(address)}" for scheme, _, address in urls]
-            if is_started
-            else [],
+            clientURLs=[_reachable(url, request) for url in urls] if is_started else [],
             # An announced member has the role that was asked for. A started one is a learner until it votes: tools wait
             # for that before they stop another member.
             isLearner=node_id not in members.configuration.voters and (is_started or not member.promote),
         )
+
+
+def _reachable(url: str, request: Request) -> str:
+    scheme, _, address = url.partition("://")
+    return url if scheme.startswith("unix") else f"{scheme}://{request.reachable(address)}"
 
 
 def address_in(urls: Iterable[str]) -> str:

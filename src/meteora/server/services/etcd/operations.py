@@ -27,11 +27,14 @@ CONDITION_BYTES: Final = 6 * MAX_KEY_BYTES
 class KvOperations:
     """The unary methods of `etcdserverpb.KV` on the keys of one node."""
 
-    def __init__(self, node: Node, cluster_id: int, max_request_bytes: int, buffered_bytes: int) -> None:
+    def __init__(
+        self, node: Node, cluster_id: int, max_request_bytes: int, buffered_bytes: int, max_operations: int
+    ) -> None:
         self.node = node
         self.headers = Headers(node, cluster_id)
         self.buffered_bytes = buffered_bytes
         self._max_request_bytes = max_request_bytes
+        self._max_operations = max_operations
 
     async def read(self, message: bytes, request: Request) -> bytes | Parts:
         """Read keys, as they are or as they were."""
@@ -59,7 +62,7 @@ class KvOperations:
 
     async def transact(self, message: bytes, request: Request) -> bytes | Parts:
         """Compare keys, and change or read others at the same instant."""
-        transaction = request.subject = transaction_of(message)
+        transaction = request.subject = transaction_of(message, self._max_operations)
         if len(message) > self._max_request_bytes:
             self._ensure_conditional_put(transaction, len(message))
         parts = parts_of(transaction)

@@ -5,6 +5,7 @@ Pure. Raises `EtcdError`, `TooCostly`, or protobuf's `DecodeError`.
 
 from typing import Final
 
+from meteora.config import DEFAULT_MAX_TXN_OPS
 from meteora.errors import TooCostly
 from meteora.pb.etcd import rpc_pb2
 from meteora.server.requests.etcd_errors import EtcdError, Reason
@@ -23,13 +24,16 @@ from meteora.state.keyspace.transaction import (
     may_change_twice,
 )
 
-MAX_OPERATIONS: Final = 128
-"""In a transaction: the longest of its compares and branches. A transaction within it may have what that leaves."""
+MAX_OPERATIONS: Final = DEFAULT_MAX_TXN_OPS
+"""In a transaction: the longest of its compares and branches. A transaction within it may have what that leaves.
+
+`--max-txn-ops` raises this only for the outermost one. So no transaction is deeper than every release can apply."""
 
 MAX_PARTS: Final = 5_000
 """Compares and operations of a transaction and of all transactions within it: the event loop checks and applies them.
 
-64 transactions of 64 operations fit, the most that etcd takes on two levels."""
+64 transactions of 64 operations fit, the most that etcd takes on two levels by default. The parts that only a raised
+`--max-txn-ops` allows don't count."""
 
 MAX_RANGES: Final = 3 * MAX_OPERATIONS
 """Ranges that they compare or delete: as many as without nesting. Each is a scan that later writes wait for."""
@@ -100,9 +104,9 @@ def delete_of(message: bytes) -> Delete:
     return parsed(message, _delete, rpc_pb2.DeleteRangeRequest)
 
 
-def transaction_of(message: bytes) -> Transaction:
+def transaction_of(message: bytes, max_operations: int = MAX_OPERATIONS) -> Transaction:
     """Return the transaction of an encoded `TxnRequest`."""
-    return parsed(message, _whole_transaction, rpc_pb2.TxnRequest)
+    return parsed(message, lambda fields: _whole_transaction(fields, max_operations), rpc_pb2.TxnRequest)
 
 
 def _query(fields: Fields) -> Query:
@@ -216,10 +220,10 @@ def _compare(fields: Fields) -> Compare:
     return _new(Compare, (_TARGETS[target], _RELATIONS[relation], key, end, number, value))
 
 
-def _whole_transaction(fields: Fields) -> Transaction:
+def _whole_transaction(fields: Fields, max_operations: int) -> Transaction:
     parser = _TransactionParser()
-    transaction = parser.transaction(fields, MAX_OPERATIONS)
-    if parser.parts > MAX_RANGES and len(Reach(transaction).ranges) > MAX_RANGES:
+    transaction = parser.transaction(fields, max_operations)
+    if parser.parts + parser.extra_parts > MAX_RANGES and len(Reach(transaction).ranges) > MAX_RANGES:
         raise TooCostly(f"too many operations in txn request: at most {MAX_RANGES} compare or delete a range")
     if may_change_twice(transaction):
         raise EtcdError(Reason.DUPLICATE_KEY)
@@ -231,6 +235,8 @@ class _TransactionParser:
 
     def __init__(self) -> None:
         self.parts = 0
+        self.extra_parts = 0
+        """Parts beyond `MAX_OPERATIONS` in their list."""
 
     def transaction(self, fields: Fields, max_operations: int) -> Transaction:
         compares: list[Fields] = []
@@ -245,10 +251,13 @@ class _TransactionParser:
             longest = max(longest, len(parts))
             if longest > max_operations:
                 raise EtcdError(Reason.TOO_MANY_OPERATIONS)
-            self.parts += 1
+            if len(parts) > MAX_OPERATIONS:
+                self.extra_parts += 1
+            else:
+                self.parts += 1
         if self.parts > MAX_PARTS:
             raise TooCostly(f"too many operations in txn request: at most {MAX_PARTS} with nested ones and compares")
-        left = max_operations - longest
+        left = min(max_operations - longest, MAX_OPERATIONS - 1)
         return _new(
             Transaction,
             (

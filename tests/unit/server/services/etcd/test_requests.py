@@ -168,3 +168,8 @@ def test_transaction_may_be_nested_as_deep_as_on_etcd(levels):
 def test_deeper_transaction_has_too_many_operations(levels):
     with pytest.raises(EtcdError, match="too many operations"):
         transaction_of(nested(levels))
+
+
+def test_raised_limit_allows_no_deeper_transaction():
+    with pytest.raises(EtcdError, match="too many operations"):
+        transaction_of(nested(MAX_OPERATIONS + 1), 20_000)

@@ -1,0 +1,55 @@
+"""YAML as etcd reads it. Go's library is a port of libyaml, so both allow tabs between tokens, and so all of JSON."""
+
+import re
+from pathlib import Path
+from typing import Final
+
+import yaml
+
+from meteora.cli.config_file import MAX_FILE_BYTES
+from meteora.errors import ConfigurationError
+from meteora.text_files import read_text
+
+MAX_DEPTH: Final = 100
+"""Lists and mappings within one another. libyaml's binding would overflow its stack with some thousands."""
+
+_SCALARS: Final = {
+    "null": r"~|null|Null|NULL|",
+    "merge": r"<<",
+    "bool": r"[yYnN]|yes|Yes|YES|no|No|NO|true|True|TRUE|false|False|FALSE|on|On|ON|off|Off|OFF",
+    "int": r"[-+]?(0x[0-9a-fA-F_]+|0[0-7_]*|[1-9][0-9_]*)",
+    "float": r"[-+]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?",
+}
+"""The types of values without quotes. Unlike PyYAML, Go has `y`, `n` and `8e9`, and takes dates and `12:30` as text."""
+
+
+# PyYAML lacks libyaml only if it was built from source without it.
+class _Loader(getattr(yaml, "CSafeLoader", yaml.SafeLoader)):  # type: ignore[misc]
+    """A safe loader with the types of `_SCALARS`."""
+
+    bool_values = yaml.SafeLoader.bool_values | {"y": True, "n": False}
+    yaml_implicit_resolvers = {  # noqa: RUF012  PyYAML declares it
+        None: [(f"tag:yaml.org,2002:{tag}", re.compile(rf"({form})\Z")) for tag, form in _SCALARS.items()]
+    }
+
+
+def documents_in(path: Path) -> list[object]:
+    """Return the documents of a file; one that is None for an empty file. Raise `ConfigurationError`."""
+    text = read_text(path, MAX_FILE_BYTES)
+    try:
+        _ensure_shallow(text)
+        return list(yaml.load_all(text, _Loader)) or [None]
+    except yaml.MarkedYAMLError as error:
+        line = "" if error.problem_mark is None else f":{error.problem_mark.line + 1}"
+        raise ConfigurationError(f"{path}{line}: this is not YAML: {error.problem}") from None
+    except (yaml.YAMLError, ValueError, LookupError, AttributeError, RecursionError) as error:
+        # Values that don't fit their tags, and long chains of merges, raise no `YAMLError`.
+        raise ConfigurationError(f"{path} is not YAML: {error}") from None
+
+
+def _ensure_shallow(text: str) -> None:
+    depth = 0
+    for event in yaml.parse(text, _Loader):
+        depth += isinstance(event, yaml.CollectionStartEvent) - isinstance(event, yaml.CollectionEndEvent)
+        if depth > MAX_DEPTH:
+            raise ValueError(f"it has more than {MAX_DEPTH} levels")
