@@ -317,3 +317,30 @@ def test_undo_takes_10000_keys_and_16_mib(tmp_path, free_port):
 
     with served_cluster(tmp_path, free_port, 1) as cluster:
         asyncio.run(scenario(cluster.nodes[0].config.kv_address))
+
+
+def test_keys_are_those_of_the_entries(client):
+    names = [f"page/{number:03}" for number in range(120)]
+    revision = client.transaction(*(Put(name, "value") for name in names))
+    client.delete(names[0])
+    assert client.keys("page/") == names[1:]
+    assert client.keys("", limit=2, revision=revision) == names[:2]
+
+
+def test_ls_prints_a_line_for_each_key(client, run):
+    client.transaction(Put("a/1", "value"), Put("a/x y", ""), Put(b"b\xff", ""))
+    assert run("ls") == (0, "a/1\na/x\\x20y\nb\\xff\n", "")
+    assert run("ls", "a/", "--limit", 1) == (0, "a/1\n", "")
+    assert run("ls", "none/") == (0, "", "")
+
+
+def test_ls_prints_exact_keys_as_json(client, run):
+    client.transaction(Put("a b", ""), Put(b"\xff", ""))
+    assert list(map(json.loads, run("ls", "-o", "json")[1].splitlines())) == [{"key": "a b"}, {"key_base64": "/w=="}]
+
+
+@pytest.mark.parametrize("ttl", ["600", "10m"])
+def test_put_with_a_time_to_live_has_a_lease_that_long(client, run, ttl):
+    assert run("put", "brief", "value", "--ttl", ttl) == (0, "OK\n", "")
+    (lease,) = (each for each in client.leases() if each.keys)
+    assert 300 < lease.seconds_left < 700

@@ -1,7 +1,12 @@
 """Nodes whose standard input, output or error is closed, or whose log nobody reads."""
 
 import os
+import pty
+import shlex
+import subprocess
+import sys
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -66,3 +71,22 @@ def test_node_without_standard_streams_serves_and_stops(
         assert node.stop() == 0
     finally:
         node.end()
+
+
+def test_start_on_a_terminal_ends_with_a_command_that_works(tmp_path: Path, free_port: Callable[[], int]) -> None:
+    program = Path(sys.executable).with_name("meteora")
+    command = [program, "start", "-a", "127.0.0.1", "-r", str(free_port()), "-k", str(free_port()), "-d", tmp_path]
+    screen, terminal = pty.openpty()
+    with os.fdopen(screen, encoding="utf-8") as lines, subprocess.Popen(command, stderr=terminal) as node:
+        os.close(terminal)
+        try:
+            line = next(line for line in lines if line.startswith("  Next"))
+            _, _, *words = shlex.split(line.partition("(")[0])
+            assert subprocess.check_output([program, *words, "--timeout", "30"]) == b"OK\n"
+        finally:
+            node.terminate()
+        later = []
+        # Linux ends a terminal without a process by an error.
+        with suppress(OSError):
+            later.extend(lines)
+    assert "feature level" not in "".join(later)

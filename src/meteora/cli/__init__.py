@@ -4,7 +4,7 @@ Each group of commands has a module: `start` and `etcd` run a node. `kv`, `watch
 use keys. `cluster` shows and changes the members, and `users` the users and roles. `disk` checks the data of a stopped
 node, or makes a new cluster of it. `backup` takes and restores backups, `export` writes and reads keys as lines of
 JSON. `inspection` shows what fills the store, and who uses it. `history` lists and undoes changes.
-`configuration` shows a node's settings, and `completion` is for shells.
+`configuration` shows a node's settings, and `completion` is for shells. `menu` lays out the help.
 
 Rule: an error is one line on stderr that begins with `meteora: error:`, and an exit status that gives its kind
 (`exit_status`). A command imports slow modules only when it needs them.
@@ -31,9 +31,10 @@ from meteora.cli.export import export, import_
 from meteora.cli.help_text import examples, listing
 from meteora.cli.history import history, undo
 from meteora.cli.inspection import du, top
-from meteora.cli.kv import delete, get, put
+from meteora.cli.kv import delete, get, ls, put
 from meteora.cli.leases import lease
 from meteora.cli.locks import elect, lock
+from meteora.cli.menu import Menu
 from meteora.cli.one_dash import reject_one_dash
 from meteora.cli.start import start
 from meteora.cli.transactions import compact, txn
@@ -55,6 +56,7 @@ _EXAMPLES = examples(
     "meteora start                 run a node, alone",
     "meteora put greeting hello    set a key",
     "meteora get greeting          print its value",
+    "meteora ls                    list the keys",
     "meteora status                show the members and the leader",
 )
 
@@ -68,6 +70,7 @@ _EXIT_STATUS = listing(
 
 
 @click.group(
+    cls=Menu,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
     epilog=f"{_EXAMPLES}\n\n{_EXIT_STATUS}",
     invoke_without_command=True,
@@ -80,40 +83,20 @@ def commands(context: click.Context) -> None:
         click.echo(context.get_help())
 
 
-for command in (
-    start,
-    etcd,
-    put,
-    get,
-    delete,
-    watch,
-    history,
-    undo,
-    txn,
-    compact,
-    lock,
-    elect,
-    lease,
-    status,
-    du,
-    top,
-    add_member,
-    leave,
-    transfer,
-    auth,
-    user,
-    role,
-    verify,
-    recover,
-    downgrade,
-    backup,
-    restore,
-    export,
-    import_,
-    config,
-    completion,
-):
-    commands.add_command(command)
+commands.offer(
+    {
+        "Run a node": (start, etcd, config),
+        "Read and write keys": (put, get, ls, delete, watch, txn),
+        "See and undo the past": (history, undo, compact),
+        "Coordinate programs": (lock, elect, lease),
+        "Inspect the cluster": (status, du, top),
+        "Change the members": (add_member, leave, transfer),
+        "Manage access": (auth, user, role),
+        "Back up and move data": (backup, restore, export, import_),
+        "Check and repair a stopped node": (verify, recover, downgrade),
+        "Set up the shell": (completion,),
+    }
+)
 
 
 def main() -> NoReturn:

@@ -3,7 +3,7 @@
 import os
 import sys
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -11,9 +11,12 @@ from meteora.cli.connection import with_client
 from meteora.cli.exit_status import SUCCESS
 from meteora.cli.help_text import examples
 from meteora.cli.history import with_moment
-from meteora.cli.output import write_line, write_output
+from meteora.cli.json_lines import field_of, json_line
+from meteora.cli.output import write_line, write_lines, write_output
 from meteora.cli.standard_input import is_terminal, read_bytes
+from meteora.cli.watch import with_output_format
 from meteora.config import HIGHEST_MAX_REQUEST_BYTES
+from meteora.durations import parse_duration
 from meteora.errors import RequestError
 from meteora.escapes import readable, readable_key
 
@@ -21,9 +24,17 @@ if TYPE_CHECKING:
     from meteora.client import Client, SerializableRead
 
 
+def _time_to_live(text: str) -> float:
+    with suppress(ValueError):
+        if (seconds := parse_duration(text if text[-1:].isalpha() else f"{text}s")) > 0:
+            return seconds
+    raise click.BadParameter(f"{text!r} is not a time above 0: expected seconds, or a unit as in 90s, 10m or 7d.")
+
+
 @click.command(
     epilog=examples(
         "meteora put greeting hello",
+        "meteora put --ttl 10m session/7 alice",
         "meteora put picture < picture.png",
         "printf -- - | meteora put dash",
         "meteora put -- -key -value",
@@ -31,14 +42,22 @@ if TYPE_CHECKING:
 )
 @click.argument("key")
 @click.argument("value", default="-")
+@click.option(
+    "--ttl",
+    "ttl_seconds",
+    metavar="TIME",
+    type=_time_to_live,
+    help="Delete the key after this time, and never earlier: seconds, or as in 90s, 10m, 7d.",
+)
 @with_client
-def put(client: "Client", key: str, value: str) -> int:
+def put(client: "Client", key: str, value: str, ttl_seconds: float | None) -> int:
     """Set KEY to VALUE.
 
     Without VALUE, or if it is -, the value comes from stdin, byte for byte. Prints OK when the value is on the disks of
-    a majority.
+    a majority. Without --ttl the key stays, even if it had a time to live before.
     """
-    client.put(os.fsencode(key), _value_from_standard_input() if value == "-" else os.fsencode(value))
+    data = _value_from_standard_input() if value == "-" else os.fsencode(value)
+    client.put(os.fsencode(key), data, ttl_seconds=ttl_seconds)
     write_line("OK")
     return SUCCESS
 
@@ -96,6 +115,31 @@ def get(
     return SUCCESS
 
 
+@click.command(
+    epilog=examples("meteora ls", "meteora ls settings/", "meteora ls -o json | jq .key", 'meteora ls --at "15m ago"')
+)
+@click.argument("prefix", default="")
+@click.option("--limit", metavar="NUMBER", type=click.IntRange(min=1), help="Only the first NUMBER keys.")
+@with_moment
+@with_output_format
+@with_client
+def ls(client: "Client", /, *, prefix: str, output_format: str, **selection: Any) -> int:
+    """List the keys that begin with PREFIX, or all keys.
+
+    A line has one key, with escapes for backslashes, control characters and spaces. With -o json, a line is an object
+    with the exact key. `meteora get --prefix` prints the values too.
+    """
+    keys = map(os.fsencode, client.keys(os.fsencode(prefix), **selection))
+    lines = (
+        map(readable_key, keys)
+        if output_format == "text"
+        else (json_line(dict([field_of("key", key)])) for key in keys)
+    )
+    if text := "\n".join(lines):
+        write_lines(text)
+    return SUCCESS
+
+
 @click.command(epilog=examples("meteora delete greeting", "meteora delete --prefix settings/"))
 @click.argument("key")
 @click.option("--prefix", "is_prefix", is_flag=True, help="Remove all keys that begin with KEY, and print how many.")
@@ -122,7 +166,7 @@ def _value_from_standard_input() -> bytes:
 def _hint(client: "Client", prefix: bytes) -> str:
     """Return how to read the keys that begin with `prefix`; nothing if there are none, or none can be read."""
     with suppress(RequestError):
-        if client.entries(prefix, limit=1):
+        if client.keys(prefix, limit=1):
             return ": --prefix prints the keys that begin with it"
     return ""
 

@@ -10,6 +10,7 @@ in; and the disk is closed when nobody can write to it any more.
 """
 
 import asyncio
+import os
 import random
 import secrets
 import time
@@ -59,6 +60,7 @@ from meteora.server.activity.audit import AuditLog
 from meteora.server.background_errors import monitor_background_errors
 from meteora.server.directory_notes import PromiseNotes, keep_level_noted, note_failure, note_removal
 from meteora.server.exposure import warn_of_open_ports
+from meteora.server.greeting import greet
 from meteora.server.leases import LeaderLine, LeaseRequests
 from meteora.server.membership.cluster import Cluster, member_of
 from meteora.server.membership.finding import PeerSearch, asking_by
@@ -188,6 +190,9 @@ _SHARED_SERVICE = "meteora.raft.RaftService"
 _RESERVED_SERVICES = (_SHARED_SERVICE, health.SERVICE_NAME)
 """On the KV port: they tell what is going on when there is too much of it."""
 
+STANDARD_ERROR = 2
+"""Its descriptor: a node replaces `sys.stderr` by a stream that is never a terminal."""
+
 IGNORED_BODY_BYTES = 64 << 10
 """Longest body of a request to `--metrics-address`. None has an effect, but some probes send one."""
 
@@ -282,6 +287,8 @@ class Server:
             self._parts.push_async_callback(self._metrics_server.stop, 0.0)
         self._tell_where()
         self._run_beside(self._tell_ready())
+        if config.log_format == "text" and os.isatty(STANDARD_ERROR):
+            self._run_beside(greet(self._config, self.node, lambda: self._stored_identity.level, kv_server.ports))
         self._on_started()
 
     def _open_directory(self) -> None:

@@ -1,14 +1,17 @@
 """Common behaviour of all commands: usage errors, exit statuses, the process around them."""
 
 import os
+import re
 import signal
 import subprocess
 import sys
 from pathlib import Path
 
+import click
 import pytest
 
 import meteora
+from meteora.cli import commands
 from meteora.cli.exit_status import exit_status_of
 from meteora.errors import (
     AddressInUse,
@@ -36,6 +39,8 @@ COMMAND = Path(sys.executable).with_name("meteora")
         (["get", "key", "more"], "more"),
         (["put"], "KEY"),
         (["put", "key", "value", "more"], "more"),
+        (["put", "key", "value", "--ttl", "0"], "--ttl"),
+        (["put", "key", "value", "--ttl", "soon"], "90s, 10m or 7d"),
         (["delete"], "KEY"),
         (["leave"], "--id"),
         (["leave", "-i", "0"], "node id"),
@@ -69,7 +74,33 @@ def test_help_and_version_are_no_errors(run: Run) -> None:
     assert out in versions
 
 
-@pytest.mark.parametrize("command", ["start", "put", "get", "delete", "status", "leave"])
+def test_help_has_each_command_under_one_task(run: Run) -> None:
+    listing = run("--help").out.decode().partition("Run a node:")[2].partition("Examples:")[0]
+    assert sorted(re.findall(r"^  ([a-z][a-z-]*)  ", listing, re.MULTILINE)) == sorted(commands.commands)
+
+
+@pytest.mark.parametrize(
+    "group", ["", *(name for name, each in commands.commands.items() if isinstance(each, click.Group))]
+)
+def test_list_of_commands_cuts_no_line(run: Run, monkeypatch: pytest.MonkeyPatch, group: str) -> None:
+    monkeypatch.setenv("COLUMNS", "60")
+    lines = run(*group.split(), "--help").out.decode().splitlines()
+    assert [line for line in lines if line.endswith("...") and not line.endswith("[ARGS]...")] == []
+
+
+@pytest.mark.parametrize(
+    ("verb", "ours"), [("set", "put"), ("SET", "put"), ("rm", "delete"), ("keys", "ls"), ("version", "--version")]
+)
+def test_verb_of_another_store_leads_to_ours(run: Run, verb: str, ours: str) -> None:
+    status, _, err = run(verb, "key")
+    assert (status, f"Use `meteora {ours}`" in err) == (2, True)
+
+
+def test_no_hint_hides_a_command(run: Run) -> None:
+    assert [name for name in commands.commands if run(name, "--help").status] == []
+
+
+@pytest.mark.parametrize("command", ["start", "put", "get", "ls", "delete", "status", "leave"])
 def test_every_command_has_examples(run: Run, command: str) -> None:
     assert f"  Examples:\n    meteora {command}" in run(command, "--help").out.decode()
 

@@ -52,10 +52,21 @@ class Reader:
 
         With `revision` or `at`, they are from the past, as the value of `get`.
         """
+        return self._list(prefix, limit, revision, at, keys_only=False)
+
+    def keys(
+        self, prefix: bytes | str, *, limit: int | None = None, revision: int | None = None, at: Time | None = None
+    ) -> list[str]:
+        """Return the keys of `entries`, without reading their values."""
+        return [entry.key for entry in self._list(prefix, limit, revision, at, keys_only=True)]
+
+    def _list(
+        self, prefix: bytes | str, limit: int | None, revision: int | None, at: Time | None, *, keys_only: bool
+    ) -> list[Entry]:
         most = checked_limit("limit", limit)
         if revision := past_revision(self._calls, revision, at):
-            return (_read_pages(self._calls, as_bytes(prefix), most, revision))[0]
-        return (read_entries(self._calls, prefix, most))[0]
+            return (_read_pages(self._calls, as_bytes(prefix), most, revision, keys_only=keys_only))[0]
+        return (read_entries(self._calls, prefix, most, keys_only=keys_only))[0]
 
     def leader(self, name: str) -> Entry | None:
         """Return the entry of the client that leads, or has the lock, with its `value`; None if there is none."""
@@ -104,21 +115,27 @@ def read_holder(calls: Calls, name: str) -> Entry | None:
     return entry_of(response.kvs[0]) if response.kvs else None
 
 
-def read_entries(calls: Calls, prefix: bytes | str, most: int = sys.maxsize) -> tuple[list[Entry], int]:
+def read_entries(
+    calls: Calls, prefix: bytes | str, most: int = sys.maxsize, *, keys_only: bool = False
+) -> tuple[list[Entry], int]:
     """Return the first keys that begin with `prefix`, `most` at most, and the revision that they are from."""
     for _ in range(LISTINGS - 1):
         # A cluster that replaces this one between two pages may not have their revision yet.
         with suppress(HistoryGone, InvalidRequest):
-            return _read_pages(calls, as_bytes(prefix), most)
-    return _read_pages(calls, as_bytes(prefix), most)
+            return _read_pages(calls, as_bytes(prefix), most, keys_only=keys_only)
+    return _read_pages(calls, as_bytes(prefix), most, keys_only=keys_only)
 
 
-def _read_pages(calls: Calls, prefix: bytes, most: int, revision: int = 0) -> tuple[list[Entry], int]:
+def _read_pages(
+    calls: Calls, prefix: bytes, most: int, revision: int = 0, *, keys_only: bool = False
+) -> tuple[list[Entry], int]:
     key, end = prefix or b"\x00", end_of_prefix(prefix)
     entries: list[Entry] = []
     limit, timeout_seconds = FIRST_PAGE_ENTRIES, long_timeout(calls, RANGE.name) if revision else None
     while True:
-        request = rpc_pb2.RangeRequest(key=key, range_end=end, revision=revision, limit=min(limit, most - len(entries)))
+        request = rpc_pb2.RangeRequest(
+            key=key, range_end=end, revision=revision, limit=min(limit, most - len(entries)), keys_only=keys_only
+        )
         try:
             response = calls.ask(RANGE, request, timeout_seconds)
         except InvalidRequest:

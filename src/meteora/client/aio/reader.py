@@ -51,10 +51,21 @@ class AsyncReader:
 
         With `revision` or `at`, they are from the past, as the value of `get`.
         """
+        return await self._list(prefix, limit, revision, at, keys_only=False)
+
+    async def keys(
+        self, prefix: bytes | str, *, limit: int | None = None, revision: int | None = None, at: Time | None = None
+    ) -> list[str]:
+        """Return the keys of `entries`, without reading their values."""
+        return [entry.key for entry in await self._list(prefix, limit, revision, at, keys_only=True)]
+
+    async def _list(
+        self, prefix: bytes | str, limit: int | None, revision: int | None, at: Time | None, *, keys_only: bool
+    ) -> list[Entry]:
         most = checked_limit("limit", limit)
         if revision := await past_revision(self._calls, revision, at):
-            return (await _read_pages(self._calls, as_bytes(prefix), most, revision))[0]
-        return (await read_entries(self._calls, prefix, most))[0]
+            return (await _read_pages(self._calls, as_bytes(prefix), most, revision, keys_only=keys_only))[0]
+        return (await read_entries(self._calls, prefix, most, keys_only=keys_only))[0]
 
     async def leader(self, name: str) -> Entry | None:
         """Return the entry of the client that leads, or has the lock, with its `value`; None if there is none."""
@@ -103,21 +114,27 @@ async def read_holder(calls: AsyncCalls, name: str) -> Entry | None:
     return entry_of(response.kvs[0]) if response.kvs else None
 
 
-async def read_entries(calls: AsyncCalls, prefix: bytes | str, most: int = sys.maxsize) -> tuple[list[Entry], int]:
+async def read_entries(
+    calls: AsyncCalls, prefix: bytes | str, most: int = sys.maxsize, *, keys_only: bool = False
+) -> tuple[list[Entry], int]:
     """Return the first keys that begin with `prefix`, `most` at most, and the revision that they are from."""
     for _ in range(LISTINGS - 1):
         # A cluster that replaces this one between two pages may not have their revision yet.
         with suppress(HistoryGone, InvalidRequest):
-            return await _read_pages(calls, as_bytes(prefix), most)
-    return await _read_pages(calls, as_bytes(prefix), most)
+            return await _read_pages(calls, as_bytes(prefix), most, keys_only=keys_only)
+    return await _read_pages(calls, as_bytes(prefix), most, keys_only=keys_only)
 
 
-async def _read_pages(calls: AsyncCalls, prefix: bytes, most: int, revision: int = 0) -> tuple[list[Entry], int]:
+async def _read_pages(
+    calls: AsyncCalls, prefix: bytes, most: int, revision: int = 0, *, keys_only: bool = False
+) -> tuple[list[Entry], int]:
     key, end = prefix or b"\x00", end_of_prefix(prefix)
     entries: list[Entry] = []
     limit, timeout_seconds = FIRST_PAGE_ENTRIES, await long_timeout(calls, RANGE.name) if revision else None
     while True:
-        request = rpc_pb2.RangeRequest(key=key, range_end=end, revision=revision, limit=min(limit, most - len(entries)))
+        request = rpc_pb2.RangeRequest(
+            key=key, range_end=end, revision=revision, limit=min(limit, most - len(entries)), keys_only=keys_only
+        )
         try:
             response = await calls.ask(RANGE, request, timeout_seconds)
         except InvalidRequest:
