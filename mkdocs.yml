@@ -59,6 +59,7 @@ nav:
       - Releases: releases.md
   - Internals:
       - Architecture: architecture.md
+      - Peer protocol: peer-protocol.md
       - Guarantees: guarantees.md
       - Testing: testing.md
       - Performance: performance.md

@@ -15,7 +15,7 @@ import grpc
 from google.protobuf.message import DecodeError
 
 from meteora.errors import MeteoraError
-from meteora.features import Release
+from meteora.features import FIRST_RELEASE, Release
 from meteora.node.cluster.divergence import DivergenceAlarm
 from meteora.node.disk.disk_space import SpaceMonitor
 from meteora.pb import peer_pb2
@@ -27,8 +27,9 @@ from meteora.raft.memory_log import MemoryLog
 from meteora.raft.message import Message, MessageKind
 from meteora.raft.text import message_text
 from meteora.state.checksum import decode_checkpoints, encode_checkpoints
-from meteora.transport.codec import PROTOCOL_VERSION, IncomingEntries, MalformedBatch, decode_messages
-from meteora.transport.incoming import PeerReceiver, _Refused, _stated_by
+from meteora.transport.codec import PROTOCOL_VERSION, IncomingEntries, MalformedBatch
+from meteora.transport.incoming import PeerReceiver
+from meteora.transport.intake import Intake, Reception, Refused, Stated
 from meteora.transport.interface import (
     DiskUsage,
     Identity,
@@ -38,6 +39,8 @@ from meteora.transport.interface import (
     SnapshotChunk,
     SnapshotPosition,
 )
+from meteora.transport.legacy import from_protobuf
+from meteora.transport.packed import MARK, pack_batch, pack_message, unpack_batch
 from tests.fuzz.choices import Choices
 from tests.fuzz.messages import message_of
 from tests.fuzz.wire import nothing_logged, run
@@ -224,7 +227,7 @@ async def _ignoring_result(work: Any) -> None:
 def peer_bytes(data: bytes) -> None:
     """Anything as a batch, a part of a snapshot, an entry, a change of membership, a report."""
     with suppress(DecodeError, MalformedBatch):
-        decode_messages(peer_pb2.Batch.FromString(data))
+        unpack_batch(from_protobuf(peer_pb2.Batch.FromString(data).messages), 1, NODE, IncomingEntries())
     with suppress(CorruptEntry):
         assert decode_entry(data).encode() == data
     with suppress(InvalidConfChange):
@@ -234,6 +237,34 @@ def peer_bytes(data: bytes) -> None:
     alarm = DivergenceAlarm(NODE)
     alarm.heard(1, data)
     alarm.compare(checkpoints, Configuration.of((1, 2, 3)), 1)
+
+
+def peer_packed(data: bytes) -> None:
+    """Packed batches on a stream: any bytes, and batches that are nearly right with a byte changed or cut off."""
+    _take_packed(MARK + data)
+    choices = Choices(data)
+    for batch in _batches(choices):
+        packed = bytearray(from_protobuf(batch.messages))
+        if len(packed) > 1 and choices.flag():
+            packed[1 + choices.byte() % (len(packed) - 1)] = choices.byte()
+        _take_packed(bytes(packed[: 1 + choices.byte()] if choices.byte() > 200 else packed))
+
+
+def _take_packed(batch: bytes) -> None:
+    """An accepted batch was read to its end, and its messages survive being packed again."""
+    inbox = _Inbox()
+    with suppress(MalformedBatch):
+        _intake(inbox, peer_pb2.Batch(sender=1)).take(batch)
+        again = pack_batch([pack_message(message, {}) for message in inbox.messages])
+        assert len(again) == len(batch)
+        assert unpack_batch(again, 1, NODE, IncomingEntries()) == inbox.messages
+        return
+    assert not inbox.messages, "a part of a malformed batch was delivered"
+
+
+def _intake(inbox: _Inbox, introduction: peer_pb2.Batch) -> Intake:
+    reception = Reception(Identity(CLUSTER, NODE, 1, "127.0.0.1:1"), inbox)
+    return Intake(reception, Stated(0, 0, FIRST_RELEASE), introduction)
 
 
 async def _send_snapshot(choices: Choices) -> None:
@@ -315,13 +346,12 @@ class _Member:
 def raft_core(data: bytes) -> None:
     """Pass messages that transport accepts to the core of a member, between its own ticks and requests."""
     choices, member = Choices(data), _Member()
-    receiver = PeerReceiver(Identity(CLUSTER, NODE, 1, "127.0.0.1:1"), _Inbox())
     try:
         with nothing_logged():
             for _ in range(64):
                 if not choices:
                     break
-                _disturb(choices, member, receiver)
+                _disturb(choices, member)
                 member.settle()
                 member.look()
     except InvariantViolation as error:
@@ -329,7 +359,7 @@ def raft_core(data: bytes) -> None:
             raise
 
 
-def _disturb(choices: Choices, member: _Member, receiver: PeerReceiver) -> None:
+def _disturb(choices: Choices, member: _Member) -> None:
     node = member.node
     action = choices.byte() % 16
     if action == 0:
@@ -350,14 +380,12 @@ def _disturb(choices: Choices, member: _Member, receiver: PeerReceiver) -> None:
             node.step(Message(kind, 3, NODE, max(1, node.term)))
             member.settle()
     else:
-        _receive(node, receiver, batch_from(choices))
+        _receive(node, batch_from(choices))
 
 
-def _receive(node: RawNode, receiver: PeerReceiver, batch: peer_pb2.Batch) -> None:
+def _receive(node: RawNode, batch: peer_pb2.Batch) -> None:
     """Process a batch as `PeerReceiver` does, and its messages as the node does."""
-    context: Any = _Context(())
-    stated = _stated_by(context)
-    with suppress(MalformedBatch, _Refused):
-        for message in receiver._checked(context, stated, IncomingEntries(), batch):
+    with suppress(MalformedBatch, Refused):
+        for message in _intake(_Inbox(), batch).checked(batch):
             with suppress(ProposalDropped):
                 node.step(message)

@@ -27,6 +27,7 @@ TARGETS: Final[dict[str, str]] = {
     "peer-join": "service_targets.peer_join",
     "peer-bytes": "peer_targets.peer_bytes",
     "peer-exchange": "peer_targets.peer_exchange",
+    "peer-packed": "peer_targets.peer_packed",
     "peer-snapshot": "peer_targets.peer_snapshot",
     "raft-core": "peer_targets.raft_core",
     "log-frames": "storage_targets.log_frames_",

@@ -2,7 +2,8 @@
 
 Invariants:
 
-- Frames are written in the order of the calls, in one write per iteration of the event loop unless they are long.
+- Frames are written in the order of the calls, in one write per iteration of the event loop unless they are long,
+  or their sender asks for a write at once.
 - No data exceeds the peer's windows, and streams take turns, a frame each.
 - The answers that a peer can cause have a limit: a peer that does not read them is disconnected.
 """
@@ -185,6 +186,18 @@ class Sender(StreamOwner):
         for part in parts[1:-1]:
             self._write_control(frames.frame(CONTINUATION, 0, stream_id, part))
         self._write_control(frames.frame(CONTINUATION, END_HEADERS, stream_id, parts[-1]))
+
+    def try_send(self, stream: Stream, data: bytes) -> bool:
+        """Write one frame of data to the socket, if it has to wait for nothing. Return whether it was written."""
+        size = len(data)
+        if not self.is_clear or size > self.send_window or size > stream.send_window or size > self.max_send_bytes:
+            return False
+        self.send_window -= size
+        stream.send_window -= size
+        self._out.append(HEAD.pack(size >> 16, size & 0xFFFF, DATA, 0, stream.id))
+        self._out.append(data)
+        self.flush()
+        return True
 
     def pump(self, stream: Stream) -> None:
         """Send the stream's queue, as far as the windows allow."""

@@ -135,6 +135,7 @@ class ServerStream(Stream):
         "is_opened",
         "known",
         "server_connection",
+        "sink",
     )
 
     def __init__(self, connection: Responder, stream_id: int, send_window: int, known: Known) -> None:
@@ -143,6 +144,8 @@ class ServerStream(Stream):
         self.known = known
         self.is_opened = False
         """Whether the request was passed to its route."""
+        self.sink: Callable[[bytes], None] | None = None
+        """Takes data as they arrive, which then count as read. Set it only when no data wait."""
         self.body_bytes = 0
         """Bytes of the body so far."""
         self._swept: tuple[int, int] | None = None
@@ -189,7 +192,14 @@ class ServerStream(Stream):
     # Bytes that are held for the client
 
     def feed(self, data: bytes) -> None:
-        """Take received data, and hold their bytes."""
+        """Pass received data to the sink. Without one, keep them, and hold their bytes."""
+        sink = self.sink
+        if sink is not None:
+            self.return_window(len(data))
+            sink(data)
+            if self.is_remote_done:
+                self.wake_reader()
+            return
         if data:
             self._hold(len(data))
         super().feed(data)

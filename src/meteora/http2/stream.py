@@ -61,6 +61,14 @@ class StreamOwner(asyncio.Protocol):
         """Send the stream's queue, as far as the windows allow."""
         raise NotImplementedError
 
+    def try_send(self, stream: "Stream", data: bytes) -> bool:
+        """Write one frame of data to the socket, if it has to wait for nothing. Return whether it was written."""
+        raise NotImplementedError
+
+    def flush(self) -> None:
+        """Write to the socket now, without waiting for the end of the iteration."""
+        raise NotImplementedError
+
     def finish_local(self, stream: "Stream") -> None:
         """Note that this end sends no more on the stream."""
         raise NotImplementedError
@@ -155,6 +163,12 @@ class Stream:
             self.queue.append(memoryview(data) if len(data) > self.connection.max_send_bytes else data)
         self.queue_ends = is_end
         self.connection.pump(self)
+
+    def send_now(self, data: bytes) -> None:
+        """As `send`, and write to the socket without waiting for the end of the iteration."""
+        if self.queue or self.ending is not None or self.is_local_done or not self.connection.try_send(self, data):
+            self.send(data)
+            self.connection.flush()
 
     async def drained(self) -> None:
         """Return when the queue is sent. Raise `StreamEnded`."""

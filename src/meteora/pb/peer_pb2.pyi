@@ -64,16 +64,18 @@ class Room(_message.Message):
     def __init__(self, stored_bytes: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., free_bytes: _Optional[int] = ..., min_free_bytes: _Optional[int] = ..., is_over_quota: _Optional[bool] = ..., is_disk_low: _Optional[bool] = ...) -> None: ...
 
 class Welcome(_message.Message):
-    __slots__ = ("node_id", "takes_parts", "run_id", "promises")
+    __slots__ = ("node_id", "takes_parts", "run_id", "promises", "takes_packed")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     TAKES_PARTS_FIELD_NUMBER: _ClassVar[int]
     RUN_ID_FIELD_NUMBER: _ClassVar[int]
     PROMISES_FIELD_NUMBER: _ClassVar[int]
+    TAKES_PACKED_FIELD_NUMBER: _ClassVar[int]
     node_id: int
     takes_parts: bool
     run_id: int
     promises: Promises
-    def __init__(self, node_id: _Optional[int] = ..., takes_parts: _Optional[bool] = ..., run_id: _Optional[int] = ..., promises: _Optional[_Union[Promises, _Mapping]] = ...) -> None: ...
+    takes_packed: bool
+    def __init__(self, node_id: _Optional[int] = ..., takes_parts: _Optional[bool] = ..., run_id: _Optional[int] = ..., promises: _Optional[_Union[Promises, _Mapping]] = ..., takes_packed: _Optional[bool] = ...) -> None: ...
 
 class Message(_message.Message):
     __slots__ = ("kind", "term", "index", "log_term", "commit", "entries", "reject", "hint", "context")

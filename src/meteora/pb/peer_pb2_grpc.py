@@ -67,7 +67,8 @@ class PeerServiceServicer:
     def Exchange(self, request_iterator, context):
         """One long-lived stream from each node to each of its peers, carrying batches one way. The first batch
         introduces the sender; a receiver that refuses it ends the stream with FAILED_PRECONDITION and the reason.
-        The way back carries one Welcome, so that the sender knows it was let in.
+        The way back carries one Welcome, so that the sender knows it was let in. If that says so, the sender puts
+        Raft messages into packed batches, which are not protobuf: see docs/peer-protocol.md.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -36,7 +36,8 @@ class PeerServiceStub:
     Exchange: _grpc.StreamStreamMultiCallable[_peer_pb2.Batch, _peer_pb2.Welcome]
     """One long-lived stream from each node to each of its peers, carrying batches one way. The first batch
     introduces the sender; a receiver that refuses it ends the stream with FAILED_PRECONDITION and the reason.
-    The way back carries one Welcome, so that the sender knows it was let in.
+    The way back carries one Welcome, so that the sender knows it was let in. If that says so, the sender puts
+    Raft messages into packed batches, which are not protobuf: see docs/peer-protocol.md.
     """
     SendSnapshot: _grpc.StreamStreamMultiCallable[_peer_pb2.SnapshotPart, _peer_pb2.SnapshotWanted]
     """Carries a snapshot of the state to a peer that lacks entries which the sender no longer has. It begins with an
@@ -58,7 +59,8 @@ class PeerServiceAsyncStub(PeerServiceStub):
     Exchange: _aio.StreamStreamMultiCallable[_peer_pb2.Batch, _peer_pb2.Welcome]  # type: ignore[assignment]
     """One long-lived stream from each node to each of its peers, carrying batches one way. The first batch
     introduces the sender; a receiver that refuses it ends the stream with FAILED_PRECONDITION and the reason.
-    The way back carries one Welcome, so that the sender knows it was let in.
+    The way back carries one Welcome, so that the sender knows it was let in. If that says so, the sender puts
+    Raft messages into packed batches, which are not protobuf: see docs/peer-protocol.md.
     """
     SendSnapshot: _aio.StreamStreamMultiCallable[_peer_pb2.SnapshotPart, _peer_pb2.SnapshotWanted]  # type: ignore[assignment]
     """Carries a snapshot of the state to a peer that lacks entries which the sender no longer has. It begins with an
@@ -83,7 +85,8 @@ class PeerServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_abc.Iterator[_peer_pb2.Welcome], _abc.AsyncIterator[_peer_pb2.Welcome]]:
         """One long-lived stream from each node to each of its peers, carrying batches one way. The first batch
         introduces the sender; a receiver that refuses it ends the stream with FAILED_PRECONDITION and the reason.
-        The way back carries one Welcome, so that the sender knows it was let in.
+        The way back carries one Welcome, so that the sender knows it was let in. If that says so, the sender puts
+        Raft messages into packed batches, which are not protobuf: see docs/peer-protocol.md.
         """
 
     @_abc_1.abstractmethod

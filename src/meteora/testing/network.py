@@ -2,8 +2,8 @@
 
 A stream to a peer is opened, refused, broken and opened again as the real one is, and the node is told what the real
 transport would tell it. The network is worse than TCP: what it loses may be lost in silence, and what it delivers may
-come late, in another order, or twice. Messages travel as the core's own objects: those are immutable, so nothing is
-shared by accident, and their encoding has tests of its own.
+come late, in another order, or twice. Messages are packed and unpacked as by the real transport, so a node gets only
+the fields that the format carries, and a message that the format rejects fails the run.
 """
 
 from collections import Counter
@@ -15,6 +15,7 @@ from meteora.raft.message import Message, MessageKind
 from meteora.raft.reads import is_leader_lease_context
 from meteora.testing.loop import Process, SimulatedLoop
 from meteora.testing.snapshot_streams import SnapshotEndpoint, send_snapshot
+from meteora.transport.codec import IncomingEntries
 from meteora.transport.incoming import PeerReceiver
 from meteora.transport.interface import (
     DiskUsage,
@@ -26,6 +27,7 @@ from meteora.transport.interface import (
     SnapshotNotSent,
     Transport,
 )
+from meteora.transport.packed import pack_batch, pack_message, unpack_batch
 
 CONNECT_TIMEOUT_SECONDS = 3.0
 """As the real transport's."""
@@ -384,5 +386,7 @@ class _Stream:
         elif isinstance(packet, Promises):
             endpoint.inbox.promises_reported(sender, self._owner.identity.instance_id, packet)
         else:
-            self._network.on_delivery(packet)
-            endpoint.inbox.receive(sender, packet)
+            batch = pack_batch([pack_message(message, {}) for message in packet])
+            messages = unpack_batch(batch, sender, self._peer, IncomingEntries())
+            self._network.on_delivery(messages)
+            endpoint.inbox.receive(sender, messages)

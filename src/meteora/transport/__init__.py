@@ -6,8 +6,8 @@ Rules:
   does, when it knows that the message is still useful.
 - Sending never waits. A slow, dead or rejecting peer fills only its own queue, which is bounded.
 - Appends to one peer arrive in the order in which they were sent. Small messages overtake them.
-- Each batch is checked for its cluster, receiver and sender before it is read, and each entry for its checksum.
+- Each batch is checked for its sender before it is read, and each entry for its checksum.
 
-`interface` is the part that the node uses; `outgoing`, `link` and `queue` send; `incoming` receives; `codec` and
-`channel` define the format and settings of both ends.
+`interface` is the part that the node uses; `outgoing`, `link`, `outbox` and `queue` send; `incoming` and `intake`
+receive; `packed`, `codec` and `channel` define the format and settings of both ends; `legacy` serves earlier releases.
 """

@@ -1,13 +1,9 @@
-"""The receiving end: checks the sender, and passes well-formed messages to the node's `Inbox`.
-
-Rule: every batch is checked, not only the first, because a node can be removed while its stream is open.
-"""
+"""The receiving end: accepts or rejects streams, and passes their batches to an `Intake`, and snapshots to the node."""
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
-from functools import partial
-from typing import NamedTuple, NoReturn
+from typing import NoReturn
 
 import grpc
 
@@ -16,9 +12,7 @@ from meteora.features import Release
 from meteora.observability.logs import OnceLog, get_logger
 from meteora.pb import peer_pb2
 from meteora.pb.peer_pb2_grpc import PeerServiceServicer
-from meteora.raft.message import Message
 from meteora.rpc.host import each_request
-from meteora.transport.channel import MAX_MESSAGE_BYTES
 from meteora.transport.codec import (
     ADDRESS_METADATA_KEY,
     INSTANCE_METADATA_KEY,
@@ -27,13 +21,10 @@ from meteora.transport.codec import (
     REFUSAL_METADATA_KEY,
     RUN_METADATA_KEY,
     VERSION_METADATA_KEY,
-    IncomingEntries,
     MalformedBatch,
-    decode_disk_usage,
-    decode_messages,
-    decode_promises,
     encode_promises,
 )
+from meteora.transport.intake import Intake, Reception, Refused, Stated
 from meteora.transport.interface import (
     REMOVALS,
     Identity,
@@ -46,12 +37,6 @@ from meteora.transport.interface import (
 
 PART_TIMEOUT_SECONDS = 30.0
 """Seconds for the next part of a snapshot. A sender that has stopped must not block others."""
-
-MAX_INCOMPLETE_BYTES = 4 * MAX_MESSAGE_BYTES
-"""Bytes of incomplete messages on all streams together."""
-
-MAX_COUNTED_SENDERS = 1024
-"""Senders whose bytes are counted: more than a cluster has members."""
 
 _MAX_NUMBER = 2**64 - 1
 _MAX_DIGITS = len(str(_MAX_NUMBER))
@@ -70,35 +55,15 @@ class SnapshotStalled(MeteoraError):
     """The sender has stopped sending a snapshot. Ends the stream, and stays inside this package."""
 
 
-class _Stated(NamedTuple):
-    """The facts about a sender in the metadata of its stream."""
-
-    instance_id: int
-    """0 if it is missing or malformed."""
-    run_id: int
-    """Likewise."""
-    release: Release
-
-
-class _Refused(Exception):
-    """The sender of this batch is rejected."""
-
-    def __init__(self, refusal: Refusal, batch: peer_pb2.Batch) -> None:
-        super().__init__(refusal)
-        self.refusal = refusal
-        self.batch = batch
-
-
 class PeerReceiver(PeerServiceServicer):
-    """The service `PeerService` without `Join`, which the server adds. Runs on any host of asynchronous servicers."""
+    """The service `PeerService` without `Join`, which the server adds. It needs Meteora's host, for packed batches."""
 
     def __init__(self, identity: Identity, inbox: Inbox) -> None:
         self._identity = identity
         self._inbox = inbox
         self._refusals = OnceLog(_log)
-        self._incomplete: set[IncomingEntries] = set()
-        """Incomplete entries of all open streams."""
-        self.received_bytes: dict[int, int] = {}
+        self._reception = Reception(identity, inbox)
+        self.received_bytes = self._reception.received_bytes
         """Received bytes by sender."""
 
     async def SendSnapshot(  # noqa: N802  the method's name in the proto
@@ -106,7 +71,7 @@ class PeerReceiver(PeerServiceServicer):
     ) -> AsyncIterator[peer_pb2.SnapshotWanted]:
         """Receive a snapshot. End the stream when it is complete, or with the reason for rejecting it."""
         offer = (await anext(request_iterator, peer_pb2.SnapshotPart())).offer
-        refusal = self._refusal_of(offer, _stated_by(context))
+        refusal = self._reception.refusal_of(offer, _stated_by(context))
         if refusal is not None:
             await self._refuse(offer, refusal, context)
         try:
@@ -127,83 +92,30 @@ class PeerReceiver(PeerServiceServicer):
     ) -> AsyncIterator[peer_pb2.Welcome]:
         """Receive batches while they are valid. Otherwise, end the stream with FAILED_PRECONDITION or DATA_LOSS."""
         stated = _stated_by(context)
-        entries = IncomingEntries()
-        self._incomplete.add(entries)
+        introduction = await anext(request_iterator, None)
+        if introduction is None:
+            return
+        intake = Intake(self._reception, stated, introduction)
         try:
-            introduction = await anext(request_iterator, None)
-            if introduction is None:
-                return
-            messages = self._checked(context, stated, entries, introduction)
+            messages = intake.checked(introduction)
             address = _value_of(context, ADDRESS_METADATA_KEY)
             promises = self._inbox.introduced(introduction.sender, stated.instance_id, address, stated.release)
-            me = self._identity
             yield peer_pb2.Welcome(
-                node_id=me.node_id, takes_parts=True, run_id=me.run_id, promises=encode_promises(promises)
+                node_id=self._identity.node_id,
+                run_id=self._identity.run_id,
+                promises=encode_promises(promises),
+                takes_parts=True,
+                takes_packed=True,
             )
-            self._pass_on(introduction, stated, messages)
-            await each_request(request_iterator, partial(self._take, context, stated, entries))
-        except _Refused as refused:
+            intake.pass_on(introduction, messages, introduction.ByteSize())
+            await each_request(request_iterator, intake.take)
+        except Refused as refused:
             await self._refuse(refused.batch, refused.refusal, context)
         except MalformedBatch as error:
+            _log.error("batch dropped", sender=introduction.sender, sender_address=context.peer(), cause=error)
             await context.abort(grpc.StatusCode.DATA_LOSS, str(error))
         finally:
-            self._incomplete.discard(entries)
-
-    def _take(self, context: _Context, stated: _Stated, entries: IncomingEntries, batch: peer_pb2.Batch) -> None:
-        self._pass_on(batch, stated, self._checked(context, stated, entries, batch))
-
-    def _checked(
-        self, context: _Context, stated: _Stated, entries: IncomingEntries, batch: peer_pb2.Batch
-    ) -> list[Message]:
-        """Return the messages of a batch. Raise `_Refused` or `MalformedBatch`."""
-        refusal = self._refusal_of(batch, stated)
-        if refusal is not None:
-            raise _Refused(refusal, batch)
-        try:
-            if batch.HasField("entry_part"):
-                self._put_together(entries, batch.entry_part)
-            return decode_messages(batch, entries)
-        except MalformedBatch as error:
-            _log.error("batch dropped", sender=batch.sender, sender_address=context.peer(), cause=error)
-            raise
-
-    def _put_together(self, entries: IncomingEntries, part: peer_pb2.EntryPart) -> None:
-        """Take a part of a long entry. Raise `MalformedBatch`."""
-        size_bytes = len(part.data)
-        if entries.size_bytes + size_bytes > MAX_MESSAGE_BYTES:
-            raise MalformedBatch(f"a message with more than {MAX_MESSAGE_BYTES} bytes")
-        if sum(each.size_bytes for each in self._incomplete) + size_bytes > MAX_INCOMPLETE_BYTES:
-            raise MalformedBatch(f"more than {MAX_INCOMPLETE_BYTES} bytes of incomplete messages")
-        entries.feed(part)
-
-    def _pass_on(self, batch: peer_pb2.Batch, stated: _Stated, messages: Sequence[Message]) -> None:
-        self._count(batch)
-        if messages:
-            self._inbox.receive(batch.sender, messages)
-        if batch.state_report:
-            self._inbox.reported(batch.sender, batch.state_report)
-        if batch.HasField("room"):
-            self._inbox.disk_usage_reported(batch.sender, decode_disk_usage(batch.room))
-        if batch.HasField("promises"):
-            self._inbox.promises_reported(batch.sender, stated.instance_id, decode_promises(batch.promises))
-
-    def _count(self, batch: peer_pb2.Batch) -> None:
-        received = self.received_bytes
-        # This node may not know the members at this point, and a sender may lie. So the number of senders is limited.
-        if batch.sender in received or len(received) < MAX_COUNTED_SENDERS:
-            received[batch.sender] = received.get(batch.sender, 0) + batch.ByteSize()
-
-    def _refusal_of(self, batch: _Introduction, stated: _Stated) -> Refusal | None:
-        if batch.protocol_version != PROTOCOL_VERSION:
-            return Refusal.PROTOCOL_VERSION
-        if batch.cluster_id != self._identity.cluster_id:
-            self._inbox.called_by_other_cluster(batch.cluster_id, batch.receiver)
-            return Refusal.FOREIGN_CLUSTER
-        if batch.receiver != self._identity.node_id:
-            return Refusal.WRONG_RECEIVER
-        if batch.sender in (0, self._identity.node_id):
-            return Refusal.FORGED_SENDER
-        return self._inbox.admits(batch.sender, stated.instance_id, stated.release.level, stated.run_id)
+            intake.close()
 
     async def _refuse(self, batch: _Introduction, refusal: Refusal, context: _Context | _SnapshotContext) -> NoReturn:
         detail = self._explain(batch, refusal, _stated_by(context).release)
@@ -246,10 +158,10 @@ class PeerReceiver(PeerServiceServicer):
                 )
 
 
-def _stated_by(context: _Context | _SnapshotContext) -> _Stated:
+def _stated_by(context: _Context | _SnapshotContext) -> Stated:
     version = _value_of(context, VERSION_METADATA_KEY)[:_MAX_VERSION_CHARACTERS]
     release = Release(_number_of(context, LEVEL_METADATA_KEY), version)
-    return _Stated(_number_of(context, INSTANCE_METADATA_KEY), _number_of(context, RUN_METADATA_KEY), release)
+    return Stated(_number_of(context, INSTANCE_METADATA_KEY), _number_of(context, RUN_METADATA_KEY), release)
 
 
 def _number_of(context: _Context | _SnapshotContext, key: str) -> int:

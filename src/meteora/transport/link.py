@@ -1,13 +1,8 @@
-"""The connection to one peer: its queue, and the one task that keeps a stream open.
+"""The connection to one peer: the one task that keeps a stream open for its `Outbox`.
 
 Rules:
 
 - Each attempt has a new connection.
-- A long entry is sent in parts, with heartbeats and votes in between, if the peer's release accepts parts.
-- All messages of one iteration of the event loop share a batch, which leaves in the same iteration, without waking a
-  task.
-- The link accepts messages while it connects and while the stream is open. It drops messages in the pause between
-  attempts, and queued ones when a stream ends: Raft sends useful ones again.
 - The link logs and reports only changes: connected, rejected, and unreachable if that lasts for a while.
 """
 
@@ -22,7 +17,6 @@ from meteora.http2 import ClientConnection, StreamEnded, encode_headers
 from meteora.observability.histogram import REQUEST_SECONDS, Histogram
 from meteora.observability.logs import get_logger
 from meteora.pb import peer_pb2
-from meteora.raft.message import Message
 from meteora.rpc.client.call import ClientCall, request_headers
 from meteora.rpc.wire.metadata import encode_metadata
 from meteora.transport.codec import (
@@ -32,13 +26,12 @@ from meteora.transport.codec import (
     REFUSAL_METADATA_KEY,
     RUN_METADATA_KEY,
     VERSION_METADATA_KEY,
-    EncodedEntries,
     decode_promises,
     encode_batch,
 )
 from meteora.transport.dialler import Dialler
-from meteora.transport.interface import REMOVALS, DiskUsage, Identity, Inbox, Promises, Refusal
-from meteora.transport.queue import OutgoingQueue
+from meteora.transport.interface import REMOVALS, Identity, Inbox, Refusal
+from meteora.transport.outbox import Outbox
 
 FIRST_PAUSE_SECONDS = 0.05
 MAX_PAUSE_SECONDS = 1.0
@@ -54,10 +47,6 @@ WELCOME_TIMEOUT_SECONDS = 3.0
 
 UNREACHABLE_LOG_SECONDS = 3.0
 """Seconds after which the log reports an unreachable peer. Peers that are starting or stopping take less."""
-
-TURN_BYTES = 2 * 1024 * 1024
-"""Bytes per iteration of the event loop. A peer that reads as fast as this node sends would otherwise block other work.
-"""
 
 _EXCHANGE = "/meteora.peer.PeerService/Exchange"
 
@@ -102,7 +91,7 @@ class BackOff:
 
 
 class PeerLink:
-    """Sends to one peer, at one address, until its task is cancelled."""
+    """Connects to one peer, at one address, until its task is cancelled."""
 
     def __init__(
         self,
@@ -126,20 +115,10 @@ class PeerLink:
         )
         self._peer = peer
         self._inbox = inbox
-        self._queue = OutgoingQueue()
-        self.sent_bytes = 0
-        self.failures = 0
-        """Dropped messages, and attempts and streams that have ended."""
+        self.outbox = Outbox(identity, peer, inbox)
         self.ping_seconds = Histogram(REQUEST_SECONDS)
-        self._report = b""
-        self._disk_usage: DiskUsage | None = None
-        self._promises: Promises | None = None
         self._call: ClientCall | None = None
         """The open stream; None before the peer's welcome."""
-        self._takes_parts = False
-        """Whether the peer accepts long entries in parts."""
-        self._is_pausing = self._is_flush_due = False
-        self._is_loss_told = False
         self._back_off = BackOff()
         # The last logged state; None at first.
         self._state: str | None = None
@@ -161,38 +140,11 @@ class PeerLink:
         if self._call is not None:
             self._call.connection.time_ping(self.ping_seconds.observe)
 
-    def send(self, message: Message, encoded: EncodedEntries) -> None:
-        """Queue the message until `flush`, or drop it if the queue is full or the peer is unreachable."""
-        if self._is_pausing or not self._queue.offer(message, encoded):
-            self.failures += 1
-            self._tell_loss()
-
-    def report(self, report: bytes) -> None:
-        """Send a report of the node's state with the next batch, if the peer can be reached."""
-        if not self._is_pausing:
-            self._report = report
-            self.flush()
-
-    def report_disk_usage(self, usage: DiskUsage) -> None:
-        """Send a report of the node's disk space with the next batch, if the peer can be reached."""
-        if not self._is_pausing:
-            self._disk_usage = usage
-            self.flush()
-
-    def report_promises(self, promises: Promises) -> None:
-        """Send the node's promises with the next batch. They never become wrong, so they may wait for a stream."""
-        self._promises = promises
-        self.flush()
-
     async def _run(self) -> None:
         while True:
-            self._is_pausing = self._is_loss_told = False
+            self.outbox.expect_stream()
             ending = await self._attempt()
-            self._is_pausing = True
-            self.failures += 1
-            self._queue.clear()
-            self._report, self._disk_usage = b"", None
-            self._tell_loss()
+            self.outbox.pause()
             self._tell_ending(ending)
             seconds = self._back_off.next_seconds()
             await asyncio.sleep(min(seconds, CLOSED_PORT_PAUSE_SECONDS) if ending.is_port_closed else seconds)
@@ -231,76 +183,17 @@ class PeerLink:
             welcome = peer_pb2.Welcome.FromString(answer)
             if not self._inbox.welcomed(self._peer, welcome.run_id, decode_promises(welcome.promises)):
                 return Ending("this node is stopping")
-            self._takes_parts = welcome.takes_parts
-            await self._carry(call)
+            await self._carry(call, welcome)
         return _ending_of(call)
 
-    async def _carry(self, call: ClientCall) -> None:
-        """Keep the stream open for `send`, until it ends."""
+    async def _carry(self, call: ClientCall, welcome: peer_pb2.Welcome) -> None:
+        """Keep the stream open for the outbox, until it ends."""
         self._back_off.opened()
         self._tell_connected()
         self._call = call
-        self._flush()
+        self.outbox.open(call.stream, welcome)
         while await call.read() is not None:
             pass
-
-    def flush(self) -> None:
-        """Send queued messages at once. If that has happened in this iteration of the loop, do it at its end."""
-        if not self._is_flush_due:
-            self._flush_soon()
-            self._flush()
-
-    def _flush_soon(self) -> None:
-        if not self._is_flush_due:
-            self._is_flush_due = True
-            self._loop.call_soon(self._end_turn)
-
-    def _end_turn(self) -> None:
-        self._is_flush_due = False
-        self._flush()
-
-    def _flush(self) -> None:
-        """Send queued messages in as few batches as possible, as long as the peer reads them."""
-        call = self._call
-        if call is None:
-            return
-        stream = call.stream
-        turn_ends_at = self.sent_bytes + TURN_BYTES
-        while not stream.queue and not call.is_over and (self._queue or self._has_reports):
-            batch = self._next_batch()
-            self.sent_bytes += len(batch)
-            call.send(batch, has_more=True)
-            # Write to the socket now. That frees memory for the next batch.
-            call.connection.flush()
-            if self.sent_bytes >= turn_ends_at:
-                self._flush_soon()
-                return
-        if stream.queue:
-            stream.on_drained = self._flush
-
-    @property
-    def _has_reports(self) -> bool:
-        return bool(self._report or self._disk_usage or self._promises)
-
-    def _next_batch(self) -> bytes:
-        """Remove the next batch from the queue, and return it."""
-        part = self._queue.take_part() if self._takes_parts else None
-        messages = self._queue.take(in_parts=self._takes_parts)
-        report, usage, promises = self._report, self._disk_usage, self._promises
-        self._report, self._disk_usage, self._promises = b"", None, None
-        if not self._queue:
-            self._is_loss_told = False
-        batch = encode_batch(
-            self._identity, self._peer, messages, report, usage=usage, promises=promises, entry_part=part
-        )
-        return batch.SerializeToString()
-
-    def _tell_loss(self) -> None:
-        """Report a lost message to the node, once until the queue is empty or the next attempt begins."""
-        if not self._is_loss_told:
-            self._is_loss_told = True
-            # Called later, because the node may be in its own call of `send`.
-            self._loop.call_soon(self._inbox.unreachable, self._peer)
 
     def _tell_connected(self) -> None:
         self._state = "connected"

@@ -8,6 +8,7 @@ from meteora.transport.codec import EncodedEntries
 from meteora.transport.dialler import Dialler
 from meteora.transport.interface import DiskUsage, Identity, Inbox, OutgoingSnapshot, Promises, SnapshotNotSent
 from meteora.transport.link import PeerLink
+from meteora.transport.outbox import Outbox
 from meteora.transport.snapshots import send_snapshot
 
 
@@ -26,35 +27,34 @@ class GrpcTransport:
         self._inbox = inbox
         self._dialler = dialler
         self._links: dict[int, PeerLink] = {}
+        self._outboxes: dict[int, Outbox] = {}
         # Tasks of all links, those that are closing included.
         self._tasks: set[asyncio.Task[None]] = set()
 
     def send(self, messages: Sequence[Message]) -> None:
         """See `Transport.send`."""
         encoded: EncodedEntries = {}
-        links: dict[PeerLink, None] = {}
         for message in messages:
-            link = self._links.get(message.receiver)
-            if link is not None:
-                link.send(message, encoded)
-                links[link] = None
-        for link in links:
-            link.flush()
+            outbox = self._outboxes.get(message.receiver)
+            if outbox is not None:
+                outbox.send(message, encoded)
+        for outbox in self._outboxes.values():
+            outbox.flush()
 
     def report(self, report: bytes) -> None:
         """See `Transport.report`."""
-        for link in self._links.values():
-            link.report(report)
+        for outbox in self._outboxes.values():
+            outbox.report(report)
 
     def report_disk_usage(self, usage: DiskUsage) -> None:
         """See `Transport.report_disk_usage`."""
-        for link in self._links.values():
-            link.report_disk_usage(usage)
+        for outbox in self._outboxes.values():
+            outbox.report_disk_usage(usage)
 
     def report_promises(self, promises: Promises) -> None:
         """See `Transport.report_promises`."""
-        for link in self._links.values():
-            link.report_promises(promises)
+        for outbox in self._outboxes.values():
+            outbox.report_promises(promises)
 
     def set_peers(self, addresses: Mapping[int, str]) -> None:
         """See `Transport.set_peers`."""
@@ -64,6 +64,7 @@ class GrpcTransport:
         for peer, address in addresses.items():
             if peer not in self._links:
                 self._links[peer] = self._open(peer, address)
+        self._outboxes = {peer: link.outbox for peer, link in self._links.items()}
 
     @property
     def links(self) -> Mapping[int, PeerLink]:

@@ -1,6 +1,6 @@
 """The messages that wait to be sent to one peer.
 
-Invariants:
+Each is kept in its packed form. Invariants:
 
 - The number of messages and bytes is limited. A full queue rejects new messages, and never drops old ones.
 - Appends and proposals keep their order, because a follower rejects an append that leaves a gap.
@@ -10,43 +10,40 @@ Invariants:
 """
 
 from collections import deque
+from typing import Final
 
 from meteora.pb import peer_pb2
 from meteora.raft.message import Message, MessageKind
-from meteora.transport.codec import LONG_ENTRY_BYTES, EncodedEntries, LongEntry, encode_message, is_long
+from meteora.transport.codec import LONG_ENTRY_BYTES, EncodedEntries, LongEntry, is_long
+from meteora.transport.packed import pack_message
 
-MAX_BATCH_BYTES = LONG_ENTRY_BYTES
-"""Bytes of entries in one batch. A heartbeat waits for one batch: 8 ms at 1 Gbit/s."""
+MAX_BATCH_BYTES: Final = LONG_ENTRY_BYTES
+"""Bytes of appends and proposals in one batch. A heartbeat waits for one batch: 8 ms at 1 Gbit/s."""
 
-MAX_QUEUED_BYTES = 32 * 1024 * 1024
+MAX_QUEUED_BYTES: Final = 32 * 1024 * 1024
 """Bytes of entries that wait for one peer, without the last message: a quarter of a second at 1 Gbit/s."""
 
-MAX_QUEUED_MESSAGES = 4096
+MAX_QUEUED_MESSAGES: Final = 4096
 """Messages that wait for one peer, in each of the two queues: far above the core's window of appends in flight."""
-
-_BULK_KINDS = frozenset({MessageKind.APPEND, MessageKind.PROPOSE})
 
 
 class _Bulk:
     """A queued message with its long entries."""
 
-    __slots__ = ("batch_bytes", "long_entries", "message", "size_bytes")
+    __slots__ = ("long_entries", "original", "packed", "size_bytes")
 
     def __init__(self, message: Message, encoded: EncodedEntries, size_bytes: int) -> None:
-        self.message = encode_message(message, encoded)
-        self.long_entries = deque([LongEntry(entry, encoded) for entry in message.entries if is_long(entry)])
+        self.packed = pack_message(message, encoded, in_parts=True)
+        self.long_entries = [LongEntry(entry, encoded) for entry in message.entries if is_long(entry)]
         """Long entries that are not sent yet."""
+        self.original = message if self.long_entries else None
         self.size_bytes = size_bytes
-        self.batch_bytes = size_bytes
-        """Bytes of the entries in the message itself."""
 
     def fill_in(self) -> None:
         """Put the long entries back into the message, for a receiver that does not accept parts."""
-        if self.long_entries:
-            entries = self.message.entries
-            for place, encoded in enumerate(entries):
-                if not encoded:
-                    entries[place] = self.long_entries.popleft().whole()
+        if self.original is not None:
+            self.packed, self.original = pack_message(self.original, {}), None
+            self.long_entries.clear()
 
 
 class OutgoingQueue:
@@ -55,20 +52,22 @@ class OutgoingQueue:
     __slots__ = ("_bulk", "_bulk_bytes", "_small")
 
     def __init__(self) -> None:
-        self._small: deque[peer_pb2.Message] = deque()
+        self._small: list[bytes] = []
         self._bulk: deque[_Bulk] = deque()
         self._bulk_bytes = 0
 
-    def __len__(self) -> int:
-        return len(self._small) + len(self._bulk)
+    @property
+    def is_empty(self) -> bool:
+        """Return whether no message waits."""
+        return not self._small and not self._bulk
 
     def offer(self, message: Message, encoded: EncodedEntries) -> bool:
         """Add a message if there is space. Return whether it was added."""
-        if message.kind in _BULK_KINDS:
+        if message.kind is MessageKind.APPEND or message.kind is MessageKind.PROPOSE:
             return self._offer_bulk(message, encoded)
         if len(self._small) >= MAX_QUEUED_MESSAGES:
             return False
-        self._small.append(encode_message(message, encoded))
+        self._small.append(pack_message(message, encoded))
         return True
 
     def take_part(self) -> peer_pb2.EntryPart | None:
@@ -78,26 +77,26 @@ class OutgoingQueue:
         bulk = self._bulk[0]
         part = bulk.long_entries[0].next_part()
         if part.is_last:
-            bulk.long_entries.popleft()
-            bulk.batch_bytes = sum(map(len, bulk.message.entries))
+            bulk.long_entries.pop(0)
         return part
 
-    def take(self, *, in_parts: bool = False) -> list[peer_pb2.Message]:
+    def take(self, *, in_parts: bool = False) -> list[bytes]:
         """Remove and return the messages for the next batch, up to `MAX_BATCH_BYTES`; none if the queue is empty.
 
         With `in_parts`, a message with long entries waits until `take_part` has returned all of them. Otherwise, it is
         a batch by itself.
         """
-        messages = list(self._small)
-        self._small.clear()
+        messages, self._small = self._small, []
         batch_bytes = 0
-        while self._bulk and (batch_bytes == 0 or batch_bytes + self._bulk[0].batch_bytes <= MAX_BATCH_BYTES):
-            if in_parts and self._bulk[0].long_entries:
+        while self._bulk:
+            bulk = self._bulk[0]
+            if not in_parts:
+                bulk.fill_in()
+            if bulk.long_entries or (batch_bytes and batch_bytes + len(bulk.packed) > MAX_BATCH_BYTES):
                 break
-            bulk = self._bulk.popleft()
-            bulk.fill_in()
-            messages.append(bulk.message)
-            batch_bytes += bulk.batch_bytes
+            self._bulk.popleft()
+            messages.append(bulk.packed)
+            batch_bytes += len(bulk.packed)
             self._bulk_bytes -= bulk.size_bytes
         return messages
 

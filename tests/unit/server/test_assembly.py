@@ -6,6 +6,8 @@ from meteora.state.command import Command, CommandKind
 from meteora.state.command import encode_batch as encode_commands
 from meteora.transport.codec import encode_batch
 from meteora.transport.interface import Identity
+from meteora.transport.legacy import to_protobuf
+from meteora.transport.packed import pack_batch
 from meteora.transport.queue import MAX_QUEUED_MESSAGES, OutgoingQueue
 
 LARGEST = (1 << 64) - 1
@@ -24,9 +26,10 @@ def test_the_longest_write_that_can_be_allowed_fits_into_one_message_to_a_peer()
     for _ in range(MAX_QUEUED_MESSAGES):
         assert queue.offer(small, {})
     assert queue.offer(Message(MessageKind.APPEND, 1, 2, LARGEST, LARGEST, LARGEST, LARGEST, (entry,)), {})
-    batch = encode_batch(IDENTITY, 2, queue.take())
-    assert not queue
-    assert batch.ByteSize() <= MAX_PEER_MESSAGE_BYTES
+    messages = queue.take()
+    assert queue.is_empty
+    assert len(pack_batch(messages)) <= MAX_PEER_MESSAGE_BYTES
+    assert encode_batch(IDENTITY, 2, map(to_protobuf, messages)).ByteSize() <= MAX_PEER_MESSAGE_BYTES
 
 
 def test_the_longest_write_that_can_be_allowed_may_wait_for_its_turn() -> None:

@@ -13,6 +13,7 @@ from meteora.features import Release
 from meteora.pb.peer_pb2_grpc import PeerServiceServicer, add_PeerServiceServicer_to_server
 from meteora.raft.entry import Entry
 from meteora.raft.message import Message, MessageKind
+from meteora.rpc.host import RpcServer
 from meteora.transport.channel import MAX_MESSAGE_BYTES
 from meteora.transport.dialler import Dialler
 from meteora.transport.incoming import PeerReceiver
@@ -83,7 +84,7 @@ class RecordingInbox:
 
 @asynccontextmanager
 async def serving(servicer: PeerServiceServicer, port: int = 0) -> AsyncIterator[str]:
-    """The address at which the servicer is served; 0 for a free port."""
+    """The address at which grpcio serves the servicer, as earlier releases could; 0 for a free port."""
     # A grpc.aio server hangs up on a client that pings more often than it answers.
     options = (("grpc.max_receive_message_length", MAX_MESSAGE_BYTES), ("grpc.http2.max_ping_strikes", 0))
     server = grpc.aio.server(options=options)
@@ -101,10 +102,14 @@ async def listening(
     inbox: RecordingInbox, node_id: int = 2, *, cluster_id: int = CLUSTER, port: int = 0
 ) -> AsyncIterator[str]:
     """The address of a node whose peers' messages go to `inbox`."""
-    async with serving(
-        PeerReceiver(Identity(cluster_id, node_id, instance_id=0, raft_address="127.0.0.1:7002"), inbox), port
-    ) as address:
-        yield address
+    server = RpcServer("127.0.0.1", port, MAX_MESSAGE_BYTES)
+    identity = Identity(cluster_id, node_id, instance_id=0, raft_address="127.0.0.1:7002")
+    add_PeerServiceServicer_to_server(PeerReceiver(identity, inbox), server)
+    await server.start()
+    try:
+        yield f"127.0.0.1:{server.port}"
+    finally:
+        await server.stop(0.0)
 
 
 @asynccontextmanager
@@ -155,6 +160,9 @@ class Cable:
 
     def cut(self) -> None:
         self._is_whole.clear()
+
+    def mend(self) -> None:
+        self._is_whole.set()
 
     async def _connect(self, near_reader: asyncio.StreamReader, near_writer: asyncio.StreamWriter) -> None:
         host, _, port = self._target.rpartition(":")

@@ -1,7 +1,7 @@
 import asyncio
 import logging
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 
 import grpc
 import pytest
@@ -10,10 +10,21 @@ from meteora.pb import peer_pb2
 from meteora.pb.peer_pb2_grpc import PeerServiceStub
 from meteora.raft.entry import Entry
 from meteora.raft.message import MessageKind
-from meteora.transport import incoming
+from meteora.transport import intake
 from meteora.transport.codec import PROTOCOL_VERSION
 from meteora.transport.interface import Refusal
-from tests.unit.transport.peers import CLUSTER, SENDER, RecordingInbox, events_of, listening, sending, until, until_sent
+from meteora.transport.packed import pack_batch, pack_message
+from tests.unit.transport.peers import (
+    CLUSTER,
+    SENDER,
+    RecordingInbox,
+    events_of,
+    heartbeat,
+    listening,
+    sending,
+    until,
+    until_sent,
+)
 
 HEARTBEAT = peer_pb2.Message(kind=MessageKind.HEARTBEAT, term=3)
 
@@ -50,7 +61,8 @@ def test_who_introduces_itself_is_welcomed() -> None:
     async def story() -> None:
         async with stream_to(RecordingInbox()) as call:
             await call.write(batch())
-            assert await call.read() == peer_pb2.Welcome(node_id=2, takes_parts=True, promises=peer_pb2.Promises())
+            welcome = peer_pb2.Welcome(node_id=2, takes_parts=True, takes_packed=True, promises=peer_pb2.Promises())
+            assert await call.read() == welcome
 
     asyncio.run(story())
 
@@ -207,7 +219,7 @@ def test_a_batch_with_a_corrupt_entry_is_dropped_whole_and_ends_the_stream(caplo
 def test_an_entry_whose_parts_make_no_sense_ends_the_stream(
     parts: list[peer_pb2.EntryPart], why: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(incoming, "MAX_MESSAGE_BYTES", 100)
+    monkeypatch.setattr(intake, "MAX_PARTS_BYTES", 100)
 
     async def story() -> None:
         inbox = RecordingInbox()
@@ -228,7 +240,7 @@ def test_an_entry_whose_parts_make_no_sense_ends_the_stream(
 def test_entries_that_are_not_whole_are_bounded_on_all_streams_together(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(incoming, "MAX_INCOMPLETE_BYTES", 100)
+    monkeypatch.setattr(intake, "MAX_INCOMPLETE_BYTES", 100)
     part = peer_pb2.EntryPart(data=bytes(60))
 
     async def story() -> None:
@@ -284,3 +296,42 @@ def test_the_inbox_learns_what_a_sender_runs() -> None:
             await until(lambda: inbox.releases == {1: SENDER.release})
 
     asyncio.run(scenario())
+
+
+def test_sender_of_packed_batches_is_refused_once_removed() -> None:
+    async def story() -> None:
+        inbox, ours = RecordingInbox(), RecordingInbox()
+        async with listening(inbox) as address, sending(ours, {2: address}) as transport:
+            await until_sent(transport, inbox)
+            inbox.refusals[1] = Refusal.REMOVED_SENDER
+            transport.send([heartbeat(commit=9)])
+            await until(lambda: ours.refused_by)
+            assert heartbeat(commit=9) not in inbox.messages
+
+    asyncio.run(story())
+
+
+PACKED = pack_batch([pack_message(heartbeat(), {})])
+
+
+@pytest.mark.parametrize(
+    ("batches", "code"),
+    [
+        pytest.param([PACKED], grpc.StatusCode.INTERNAL, id="packed before the introduction"),
+        pytest.param([batch().SerializeToString(), PACKED[:-1]], grpc.StatusCode.DATA_LOSS, id="cut short"),
+        pytest.param([batch().SerializeToString(), b"\xff"], grpc.StatusCode.DATA_LOSS, id="of neither form"),
+    ],
+)
+def test_unreadable_batch_ends_the_stream(batches: list[bytes], code: grpc.StatusCode) -> None:
+    async def story() -> None:
+        inbox = RecordingInbox()
+        async with listening(inbox) as address, grpc.aio.insecure_channel(address) as channel:
+            call = channel.stream_stream("/meteora.peer.PeerService/Exchange")()
+            for each in batches:
+                await call.write(each)
+                with suppress(grpc.aio.AioRpcError):
+                    await call.read()
+            assert await call.code() == code
+            assert inbox.batches == []
+
+    asyncio.run(story())

@@ -6,12 +6,14 @@ from contextlib import AsyncExitStack
 
 import pytest
 
+from meteora.http2.stream import STREAM_WINDOW_BYTES
 from meteora.pb import peer_pb2
 from meteora.pb.peer_pb2_grpc import PeerServiceServicer
 from meteora.raft.message import MessageKind
 from meteora.transport.dialler import Dialler
 from meteora.transport.interface import DiskUsage
 from meteora.transport.outgoing import GrpcTransport
+from meteora.transport.packed import pack_batch, pack_message
 from meteora.transport.queue import MAX_QUEUED_BYTES
 from tests.unit.transport.peers import (
     SENDER,
@@ -119,19 +121,46 @@ def test_messages_go_to_their_receivers_only() -> None:
     asyncio.run(story())
 
 
-def test_what_is_sent_in_one_turn_of_the_loop_is_sent_at_once_and_the_rest_of_it_in_one_batch() -> None:
+def test_messages_of_one_call_share_a_batch() -> None:
     async def story() -> None:
         inbox = RecordingInbox()
         async with listening(inbox) as address, sending(RecordingInbox(), {2: address}) as transport:
-            await until_sent(transport, inbox)
-            # One more round trip: nothing that was sent before is on its way any more.
-            transport.send([heartbeat(commit=1)])
-            await until(lambda: inbox.messages[-1].commit == 1)
-            inbox.batches.clear()
-            for index in range(1, 101):
-                transport.send([append(index)])
-            await until(lambda: len(inbox.messages) == 100)
-            assert [len(messages) for _, messages in inbox.batches] == [1, 99]
+            await until(lambda: not transport.disconnected())
+            transport.send([append(index) for index in range(1, 101)])
+            await until(lambda: inbox.batches)
+            assert [len(messages) for _, messages in inbox.batches] == [100]
+
+    asyncio.run(story())
+
+
+def test_peer_of_this_release_gets_packed_bytes() -> None:
+    async def story() -> None:
+        async with listening(RecordingInbox()) as address, sending(RecordingInbox(), {2: address}) as transport:
+            await until(lambda: not transport.disconnected())
+            transport.send([append(1)])
+            assert transport.links[2].outbox.sent_bytes == len(pack_batch([pack_message(append(1), {})]))
+
+    asyncio.run(story())
+
+
+def test_stalled_connection_bounds_packed_batches_and_keeps_order() -> None:
+    async def story() -> None:
+        inbox, ours, data = RecordingInbox(), RecordingInbox(), bytes(50_000)
+        async with AsyncExitStack() as stack:
+            cable = Cable(await stack.enter_async_context(listening(inbox)))
+            transport = await stack.enter_async_context(
+                sending(ours, {2: await stack.enter_async_context(cable.laid())})
+            )
+            await until(lambda: not transport.disconnected())
+            outbox, count = transport.links[2].outbox, 0
+            cable.cut()
+            while not outbox.failures:
+                count += 1
+                transport.send([append(count, data=data)])
+            assert outbox.sent_bytes <= STREAM_WINDOW_BYTES + 2 * len(data)
+            cable.mend()
+            await until(lambda: len(inbox.messages) == count - 1)
+            assert [message.index for message in inbox.messages] == list(range(count - 1))
 
     asyncio.run(story())
 
@@ -223,9 +252,11 @@ def test_what_finds_no_room_is_dropped_and_the_loss_is_told_once() -> None:
             for index in range(1, TOO_MANY):
                 transport.send([append(index, data=MEBIBYTE)])
             transport.send([heartbeat()])
+            dropped = transport.links[2].outbox.failures
+            assert 0 < dropped < TOO_MANY - ROOM
             slow.may_read.set()
-            # One was sent before the queue filled up, and the heartbeat has room of its own.
-            await until(lambda: len(slow.messages) == ROOM + 2)
+            await until(lambda: len(slow.messages) == TOO_MANY - dropped)
+            assert MessageKind.HEARTBEAT in [message.kind for message in slow.messages]
             assert ours.lost == [2]
 
     asyncio.run(story())

@@ -1,5 +1,7 @@
+from meteora.pb import peer_pb2
 from meteora.raft.entry import Entry
 from meteora.raft.message import Message, MessageKind
+from meteora.transport.legacy import to_protobuf
 from meteora.transport.queue import MAX_BATCH_BYTES, MAX_QUEUED_BYTES, MAX_QUEUED_MESSAGES, OutgoingQueue
 from tests.unit.transport.peers import append, heartbeat
 
@@ -20,8 +22,13 @@ def fill(queue: OutgoingQueue, data: bytes) -> int:
     return taken
 
 
+def next_batch(queue: OutgoingQueue, *, in_parts: bool = False) -> list[peer_pb2.Message]:
+    """Return the next messages, in a form that shows their fields."""
+    return [to_protobuf(message) for message in queue.take(in_parts=in_parts)]
+
+
 def indices(queue: OutgoingQueue) -> list[int]:
-    return [message.index for message in queue.take()]
+    return [message.index for message in next_batch(queue)]
 
 
 def test_an_empty_queue_gives_nothing() -> None:
@@ -32,7 +39,11 @@ def test_appends_and_proposals_leave_in_the_order_in_which_they_came() -> None:
     queue = OutgoingQueue()
     propose = Message(MessageKind.PROPOSE, 1, 2, entries=(Entry(0, 0, b"x"),))
     assert offer(queue, append(1), propose, append(2))
-    assert [message.kind for message in queue.take()] == [MessageKind.APPEND, MessageKind.PROPOSE, MessageKind.APPEND]
+    assert [message.kind for message in next_batch(queue)] == [
+        MessageKind.APPEND,
+        MessageKind.PROPOSE,
+        MessageKind.APPEND,
+    ]
 
 
 def test_an_append_without_entries_keeps_its_place_among_appends() -> None:
@@ -44,7 +55,7 @@ def test_an_append_without_entries_keeps_its_place_among_appends() -> None:
 def test_small_messages_overtake_appends() -> None:
     queue = OutgoingQueue()
     assert offer(queue, append(1), heartbeat())
-    assert [message.kind for message in queue.take()] == [MessageKind.HEARTBEAT, MessageKind.APPEND]
+    assert [message.kind for message in next_batch(queue)] == [MessageKind.HEARTBEAT, MessageKind.APPEND]
 
 
 def test_small_messages_keep_their_order_among_themselves() -> None:
@@ -72,12 +83,12 @@ def test_a_long_entry_leaves_in_parts_before_its_message() -> None:
     data = bytes(range(256)) * (MAX_BATCH_BYTES // 128)
     assert offer(queue, append(1), append(2, data=data), append(3))
     assert queue.take_part() is None
-    assert [message.index for message in queue.take(in_parts=True)] == [0]
+    assert [message.index for message in next_batch(queue, in_parts=True)] == [0]
     parts = [queue.take_part()]
     assert offer(queue, heartbeat())
-    assert [message.kind for message in queue.take(in_parts=True)] == [MessageKind.HEARTBEAT]
+    assert [message.kind for message in next_batch(queue, in_parts=True)] == [MessageKind.HEARTBEAT]
     while parts[-1] is not None:
-        assert queue.take(in_parts=True) == [] or parts[-1].is_last
+        assert next_batch(queue, in_parts=True) == [] or parts[-1].is_last
         parts.append(queue.take_part())
     assert b"".join(part.data for part in parts if part) == append(2, data=data).entries[0].encode()
 
@@ -88,9 +99,9 @@ def test_a_message_follows_the_last_part_of_its_entries() -> None:
     while (part := queue.take_part()) is not None:
         last = part
     assert last.is_last
-    first, second = queue.take(in_parts=True)
+    first, second = next_batch(queue, in_parts=True)
     assert (list(first.entries), first.index, second.index) == ([b""], 0, 1)
-    assert len(queue) == 0
+    assert queue.is_empty
 
 
 def test_a_message_longer_than_the_whole_queue_is_taken_when_nothing_else_waits() -> None:
@@ -148,4 +159,4 @@ def test_a_cleared_queue_has_all_its_room_again() -> None:
     queue = OutgoingQueue()
     taken = fill(queue, QUARTER_BATCH)
     queue.clear()
-    assert (len(queue), fill(queue, QUARTER_BATCH)) == (0, taken)
+    assert (queue.is_empty, fill(queue, QUARTER_BATCH)) == (True, taken)

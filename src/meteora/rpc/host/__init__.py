@@ -12,10 +12,10 @@ from meteora.http2.bounds import HeldBytes
 from meteora.rpc.host.call import ServerCall, aborted
 from meteora.rpc.host.driver import Driver
 from meteora.rpc.host.fast_path import FastHandler
+from meteora.rpc.host.handover import each_request
 from meteora.rpc.host.json.connect import longest_body_bytes
 from meteora.rpc.host.json.plain_call import described
 from meteora.rpc.host.remote import Remote
-from meteora.rpc.host.request_stream import each_request
 from meteora.rpc.host.server import Pressure, RpcServer
 from meteora.rpc.host.slots import slots_of
 from meteora.rpc.wire.framing import frame

@@ -95,6 +95,11 @@ class MessageReader:
         return message
 
     @property
+    def is_empty(self) -> bool:
+        """Return whether no byte of the next message has been read."""
+        return not self._buffer
+
+    @property
     def announced_bytes(self) -> int:
         """Return the length of the next message; 0 if its prefix is incomplete."""
         return 0 if len(self._buffer) < PREFIX_BYTES else int(PREFIX.unpack_from(self._buffer)[1])

@@ -1,0 +1,47 @@
+"""Raft messages as protobuf, for members of release 0.4.0 and earlier.
+
+Both directions convert from or to the packed form, so queues and checks know only that one. A flag without a field in
+`peer.proto` is left out.
+"""
+
+from collections.abc import Iterable
+
+from meteora.pb import peer_pb2
+from meteora.transport.packed import HEAD, HEAD_BYTES, LENGTH, LENGTH_BYTES, REJECT, pack_batch, unknown_kind
+
+_MAX_KIND = 0xFF
+
+
+def to_protobuf(packed: bytes) -> peer_pb2.Message:
+    """Return a message that this node has packed."""
+    kind, flags, term, index, log_term, commit, hint, context_bytes, count = HEAD.unpack_from(packed)
+    at = HEAD_BYTES + context_bytes
+    message = peer_pb2.Message(
+        kind=kind,
+        term=term,
+        index=index,
+        log_term=log_term,
+        commit=commit,
+        reject=bool(flags & REJECT),
+        hint=hint,
+        context=packed[HEAD_BYTES:at],
+    )
+    for _ in range(count):
+        start = at + LENGTH_BYTES
+        at = start + LENGTH.unpack_from(packed, at)[0]
+        message.entries.append(packed[start:at])
+    return message
+
+
+def from_protobuf(messages: Iterable[peer_pb2.Message]) -> bytes:
+    """Return a peer's messages as a packed batch, unchecked. Raise `MalformedBatch` for a kind that does not fit."""
+    parts: list[bytes] = []
+    for message in messages:
+        if message.kind > _MAX_KIND:
+            raise unknown_kind(message.kind)
+        flags = REJECT if message.reject else 0
+        numbers = message.term, message.index, message.log_term, message.commit, message.hint
+        parts += HEAD.pack(message.kind, flags, *numbers, len(message.context), len(message.entries)), message.context
+        for entry in message.entries:
+            parts += LENGTH.pack(len(entry)), entry
+    return pack_batch(parts)

@@ -1,0 +1,154 @@
+"""The messages and reports for one peer, on their way into its stream.
+
+Rules:
+
+- `flush` writes to the socket within the call, and schedules nothing, unless the peer reads too slowly.
+- A long entry is sent in parts, with heartbeats and votes in between, if the peer's release accepts parts.
+- The outbox accepts messages while the link connects and while the stream is open. It drops messages in the pause
+  between attempts, and queued ones when a stream ends: Raft sends useful ones again.
+"""
+
+import asyncio
+from typing import Final
+
+from meteora.http2.stream import Stream
+from meteora.pb import peer_pb2
+from meteora.raft.message import Message
+from meteora.rpc.wire.framing import PREFIX, frame
+from meteora.transport.codec import EncodedEntries, encode_batch
+from meteora.transport.interface import DiskUsage, Identity, Inbox, Promises
+from meteora.transport.legacy import to_protobuf
+from meteora.transport.packed import pack_batch
+from meteora.transport.queue import OutgoingQueue
+
+TURN_BYTES: Final = 2 * 1024 * 1024
+"""Bytes after which other work gets a turn. A peer that reads as fast as this node sends would otherwise block it."""
+
+_LONG_BYTES: Final = 64 << 10
+"""Length from which a batch is sent without a copy behind its prefix."""
+
+
+class Outbox:
+    """Sends to one peer, on the streams that its `PeerLink` opens."""
+
+    def __init__(self, identity: Identity, peer: int, inbox: Inbox) -> None:
+        self._identity = identity
+        self._peer = peer
+        self._inbox = inbox
+        self._loop = asyncio.get_running_loop()
+        self._queue = OutgoingQueue()
+        self._report = b""
+        self._disk_usage: DiskUsage | None = None
+        self._promises: Promises | None = None
+        self._stream: Stream | None = None
+        """The open stream; None before the peer's welcome."""
+        self._takes_parts = self._takes_packed = False
+        self._is_pausing = self._is_flush_due = self._is_loss_told = False
+        self.sent_bytes = 0
+        self.failures = 0
+        """Dropped messages, and attempts and streams that have ended."""
+
+    def expect_stream(self) -> None:
+        """Note that an attempt to connect begins, and queue messages for it."""
+        self._is_pausing = self._is_loss_told = False
+
+    def open(self, stream: Stream, welcome: peer_pb2.Welcome) -> None:
+        """Send on this stream from now on, in the forms that the peer accepts."""
+        self._stream = stream
+        self._takes_parts, self._takes_packed = welcome.takes_parts, welcome.takes_packed
+        self.flush()
+
+    def pause(self) -> None:
+        """Note that the attempt, or its stream, has ended. Drop messages until `expect_stream`."""
+        self._stream = None
+        self._is_pausing = True
+        self._queue.clear()
+        self._report, self._disk_usage = b"", None
+        self._note_loss()
+
+    def send(self, message: Message, encoded: EncodedEntries) -> None:
+        """Queue the message until `flush`, or drop it if the queue is full or the peer is unreachable."""
+        if self._is_pausing or not self._queue.offer(message, encoded):
+            self._note_loss()
+
+    def report(self, report: bytes) -> None:
+        """Send a report of the node's state, if the peer can be reached."""
+        if not self._is_pausing:
+            self._report = report
+            self.flush()
+
+    def report_disk_usage(self, usage: DiskUsage) -> None:
+        """Send a report of the node's disk space, if the peer can be reached."""
+        if not self._is_pausing:
+            self._disk_usage = usage
+            self.flush()
+
+    def report_promises(self, promises: Promises) -> None:
+        """Send the node's promises. They never become wrong, so they may wait for a stream."""
+        self._promises = promises
+        self.flush()
+
+    def flush(self) -> None:
+        """Send queued messages and reports in as few batches as possible, as long as the peer reads them."""
+        stream = self._stream
+        if stream is None or self._is_flush_due:
+            return
+        turn_ends_at = self.sent_bytes + TURN_BYTES
+        while not self._queue.is_empty or self._has_reports:
+            if stream.is_remote_done or stream.ending is not None:
+                return
+            if stream.queue:
+                stream.on_drained = self.flush
+                return
+            if self.sent_bytes >= turn_ends_at:
+                self._is_flush_due = True
+                self._loop.call_soon(self._flush_again)
+                return
+            self._send_next(stream)
+
+    def _flush_again(self) -> None:
+        self._is_flush_due = False
+        self.flush()
+
+    @property
+    def _has_reports(self) -> bool:
+        return bool(self._report) or self._disk_usage is not None or self._promises is not None
+
+    def _send_next(self, stream: Stream) -> None:
+        """Send the reports, the next part of a long entry, and the next messages."""
+        part = self._queue.take_part() if self._takes_parts else None
+        messages = self._queue.take(in_parts=self._takes_parts)
+        if self._queue.is_empty:
+            self._is_loss_told = False
+        if not self._takes_packed:
+            self._write(stream, self._batch_with(part, [to_protobuf(message) for message in messages]))
+            return
+        if part is not None or self._has_reports:
+            self._write(stream, self._batch_with(part, []))
+        if messages:
+            self._write(stream, pack_batch(messages))
+
+    def _batch_with(self, part: peer_pb2.EntryPart | None, messages: list[peer_pb2.Message]) -> bytes:
+        """Return a `Batch` of protobuf with these and the reports, and forget the reports."""
+        report, usage, promises = self._report, self._disk_usage, self._promises
+        self._report, self._disk_usage, self._promises = b"", None, None
+        batch = encode_batch(
+            self._identity, self._peer, messages, report, usage=usage, promises=promises, entry_part=part
+        )
+        return batch.SerializeToString()
+
+    def _write(self, stream: Stream, batch: bytes) -> None:
+        self.sent_bytes += len(batch)
+        if len(batch) < _LONG_BYTES:
+            stream.send_now(frame(batch))
+        else:
+            stream.send(PREFIX.pack(0, len(batch)))
+            stream.send_now(batch)
+
+    def _note_loss(self) -> None:
+        """Count a failure. Report it to the node, once until the queue is empty or the next attempt begins."""
+        self.failures += 1
+        if not self._is_loss_told:
+            self._is_loss_told = True
+            # Called later, because the node may be in its own call of `send`.
+            self._loop.call_soon(self._inbox.unreachable, self._peer)

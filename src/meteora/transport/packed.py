@@ -1,0 +1,165 @@
+"""Raft messages in their packed form, in which members exchange them. `docs/peer-protocol.md` has the layout.
+
+Entries have the same encoding as on disk, checksum included, and are always checked.
+
+As Raft assumes, members may fail, but do not lie; so the content of messages is trusted. But messages that no member
+could send are malformed: one without a term, entries with gaps or decreasing terms, numbers close to the limit of 64
+bits. The core would take them for a broken invariant, and stop its node.
+"""
+
+import struct
+from typing import Final
+
+from meteora.raft.entry import Entry, decode_entry
+from meteora.raft.errors import CorruptEntry
+from meteora.raft.message import Message, MessageKind
+from meteora.transport.codec import PROTOCOL_VERSION, EncodedEntries, IncomingEntries, MalformedBatch, is_long
+
+MARK: Final = b"\0"
+"""The first byte of a packed batch. No message of protobuf begins with it."""
+
+HEAD: Final = struct.Struct(">BBQQQQQII")
+"""Kind, flags, term, index, log term, commit, hint, bytes of the context, number of entries."""
+
+Head = tuple[int, int, int, int, int, int, int, int, int]
+
+HEAD_BYTES: Final = 50
+
+LENGTH: Final = struct.Struct(">I")
+"""Bytes of the entry that follows; 0 for a long one, which has come in parts."""
+
+LENGTH_BYTES: Final = 4
+
+REJECT: Final = 0x01
+"""The flag for `Message.reject`. A receiver ignores flags that it does not know."""
+
+MAX_NUMBER: Final = 2**63 - 1
+"""Highest term or index. The next number, too, fits into 64 bits."""
+
+_WITHOUT_TERM: Final = frozenset({MessageKind.PROPOSE, MessageKind.READ_INDEX, MessageKind.TRANSFER_LEADER})
+
+_KINDS: Final = {kind.value: kind for kind in MessageKind if kind is not MessageKind.SNAPSHOT}
+"""All kinds but SNAPSHOT: no batch carries that message. The node passes it to the core after it has received a
+snapshot."""
+
+_pack_head: Final = HEAD.pack
+_unpack_head: Final = HEAD.unpack_from
+_pack_length: Final = LENGTH.pack
+_unpack_length: Final = LENGTH.unpack_from
+
+
+def pack_message(message: Message, encoded: EncodedEntries, *, in_parts: bool = False) -> bytes:
+    """Return the message without its sender and receiver, which its stream has. `in_parts` leaves long entries out.
+
+    Reads encodings from `encoded`, and adds new ones to it.
+    """
+    head = _pack_head(
+        message.kind,
+        REJECT if message.reject else 0,
+        message.term,
+        message.index,
+        message.log_term,
+        message.commit,
+        message.hint,
+        len(message.context),
+        len(message.entries),
+    )
+    parts = [head, message.context]
+    for entry in message.entries:
+        data = b"" if in_parts and is_long(entry) else _encode_once(entry, encoded)
+        parts.append(_pack_length(len(data)))
+        parts.append(data)
+    return b"".join(parts)
+
+
+def _encode_once(entry: Entry, encoded: EncodedEntries) -> bytes:
+    key = id(entry)
+    known = encoded.get(key)
+    if known is None:
+        known = encoded[key] = entry.encode()
+    return known
+
+
+def pack_batch(messages: list[bytes]) -> bytes:
+    """Return the content of one gRPC message with these packed messages."""
+    return b"".join([MARK, *messages])
+
+
+def is_packed(batch: bytes) -> bool:
+    """Return whether the content of a gRPC message is a packed batch, and no `Batch` of protobuf."""
+    return batch.startswith(MARK)
+
+
+def unpack_batch(batch: bytes, sender: int, receiver: int, long_entries: IncomingEntries) -> list[Message]:
+    """Return the messages of a packed batch, all checked. Raise `MalformedBatch` if one of them can't be read.
+
+    `long_entries` are those of its stream.
+    """
+    messages: list[Message] = []
+    at = len(MARK)
+    while at < len(batch):
+        context_at = _end_within(batch, at, HEAD_BYTES)
+        head: Head = _unpack_head(batch, at)
+        number, flags, term, index, log_term, commit, hint, context_bytes, count = head
+        kind = _KINDS.get(number)
+        if kind is None:
+            raise unknown_kind(number)
+        at = _end_within(batch, context_at, context_bytes)
+        context = batch[context_at:at]
+        entries: list[Entry] = []
+        for _ in range(count):
+            entry_at = _end_within(batch, at, LENGTH_BYTES)
+            at = _end_within(batch, entry_at, _unpack_length(batch, at)[0])
+            entries.append(long_entries.take() if at == entry_at else _decode_entry(kind, batch[entry_at:at]))
+        reject = flags & REJECT != 0
+        message = Message(kind, sender, receiver, term, index, log_term, commit, tuple(entries), reject, hint, context)
+        _ensure_possible(message)
+        messages.append(message)
+    return messages
+
+
+def unknown_kind(number: int) -> MalformedBatch:
+    """Return the error for a message of a kind that no batch carries."""
+    return MalformedBatch(f"a message of kind {number}, which is not in version {PROTOCOL_VERSION}")
+
+
+def _end_within(batch: bytes, start: int, size_bytes: int) -> int:
+    """Return the end of a field. Raise `MalformedBatch` if the batch ends before it."""
+    end = start + size_bytes
+    if end > len(batch):
+        raise MalformedBatch(f"a batch of {len(batch)} bytes ends within a message")
+    return end
+
+
+def _decode_entry(kind: MessageKind, encoded: bytes) -> Entry:
+    try:
+        return decode_entry(encoded)
+    except CorruptEntry as error:
+        raise MalformedBatch(f"{kind.name} message: {error}") from error
+
+
+def _ensure_possible(message: Message) -> None:
+    """Raise `MalformedBatch` for a message that no member sends in any state."""
+    kind = message.kind
+    if (message.term == 0) != (kind in _WITHOUT_TERM):
+        raise MalformedBatch(f"{kind.name} message with term {message.term}")
+    if message.term | message.index | message.log_term | message.commit | message.hint > MAX_NUMBER:
+        raise MalformedBatch(f"{kind.name} message with a number above {MAX_NUMBER}")
+    if kind is MessageKind.APPEND:
+        _ensure_log(message)
+    elif message.entries and kind is not MessageKind.PROPOSE:
+        raise MalformedBatch(f"{kind.name} message with entries")
+
+
+def _ensure_log(message: Message) -> None:
+    """Raise `MalformedBatch` unless the entries can follow the message's index and term in a log."""
+    index, term = message.index, message.log_term
+    for entry in message.entries:
+        index += 1
+        if entry.index != index or entry.term < term:
+            raise MalformedBatch(
+                f"APPEND message: entry {entry.index}@{entry.term} where {index}@{term} or later must be"
+            )
+        term = entry.term
+    if term > message.term:
+        raise MalformedBatch(f"APPEND message of term {message.term} with an entry of term {term}")
