@@ -42,6 +42,8 @@ LogFormat = Literal["text", "json"]
 LogLevel = Literal["debug", "info", "warning", "error"]
 
 NODE_ID: Final = WholeNumber("ID", "node id", MAX_NODE_ID)
+BCRYPT_COST: Final = WholeNumber("COST", "cost of bcrypt", 31, minimum=10)
+"""The minimum is etcd's default."""
 _PORT = WholeNumber("PORT", "port", MAX_PORT)
 _REQUEST_BYTES = WholeNumber(
     "BYTES", "number of bytes", HIGHEST_MAX_REQUEST_BYTES, reason="32 MiB, the limit for messages between members"
@@ -195,6 +197,12 @@ class NodeConfig:
         kind=Flag(),
         meaning="Serve metrics and probes under etcd's names, too.",
     )
+    etcd_snapshots: bool = setting(
+        False,
+        "--etcd-snapshots",
+        kind=Flag(),
+        meaning="Answer `etcdctl snapshot save` in etcd's own format, which etcdutl restores; also without a majority.",
+    )
     no_forward: bool = setting(
         False,
         "--no-forward",
@@ -286,6 +294,13 @@ class NodeConfig:
         "--auth-token-ttl-seconds",
         kind=Seconds(),
         meaning="Time that a login is valid; by etcd's API, after its last use.",
+    )
+    bcrypt_cost: int | None = setting(
+        None,
+        "--bcrypt-cost",
+        kind=BCRYPT_COST,
+        meaning="Hash new passwords by bcrypt at this cost, so that etcd can check them.",
+        default_meaning="argon2id",
     )
     watch_progress_seconds: float = setting(
         600.0,

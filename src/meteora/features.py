@@ -16,7 +16,7 @@ heard from every member, so that all replicas are at the new level from the same
 | 3     | 0.4.0 | the command that marks the time of a revision, and the records of the timeline |
 | 3     | 0.4.0 | a compare of the number of keys in a range |
 | 3     | 0.4.0 | a compare of the last change of a key, which may be its deletion |
-| 3     | 0.4.0 | a password hash may be bcrypt, from a snapshot of etcd |
+| 3     | 0.4.0 | a password hash may be bcrypt, as in etcd |
 | 3     | 0.4.0 | `name`, `client_urls` and `moved_from` in the record of a member |
 
 Rules for whoever adds to what nodes write for one another, be it in the log, the state, a snapshot or a message:
@@ -71,7 +71,7 @@ LEVEL_OF_UNDO: Final = 3
 """A compare of the last change of a key, which may be its deletion."""
 
 LEVEL_OF_BCRYPT: Final = 3
-"""A password hash may be bcrypt, from a snapshot of etcd."""
+"""A password hash may be bcrypt, as in etcd."""
 
 LEVEL_OF_NAMES: Final = 3
 """`name`, `client_urls` and `moved_from` in the record of a member."""

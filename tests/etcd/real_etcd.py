@@ -32,6 +32,14 @@ def etcd_version() -> tuple[int, int]:
     return int(found[1]), int(found[2])
 
 
+def etcdutl(*arguments: str) -> str:
+    """Return the output of etcd's offline tool, which is part of etcdctl up to 3.4."""
+    tool = program("etcdutl" if etcd_version() >= (3, 5) else "etcdctl")
+    done = subprocess.run([tool, *arguments], capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
 class Etcds:
     """The members of a new etcd, which run from `with` to its end."""
 
@@ -82,6 +90,15 @@ class Etcds:
         for address in list(self.processes):
             self.kill(address)
 
+    def restore(self, snapshot: Path, *options: str) -> Self:
+        """Make the directory of every member from a snapshot, before `with`."""
+        kept = ("--name=", "--data-dir=", "--initial-")
+        for command in self._commands.values():
+            etcdutl(
+                "snapshot", "restore", str(snapshot), *(each for each in command if each.startswith(kept)), *options
+            )
+        return self
+
     def start(self, address: str) -> None:
         self.processes[address] = subprocess.Popen(self._commands[address])
 
@@ -109,8 +126,8 @@ def _serves(address: str) -> bool:
     with grpc.insecure_channel(address, CHANNEL_OPTIONS) as channel:
         try:
             KVStub(channel).Range(pb.RangeRequest(key=b"a"), timeout=CALL_SECONDS)
-        except grpc.RpcError:
-            return False
+        except grpc.RpcError as error:
+            return "user name is empty" in error.details()
     return True
 
 

@@ -80,6 +80,7 @@ WIRING: dict[str, set[str]] = {
     "meteora.testing.proxy": {"embedded.proxy"},
     "meteora.server.assembly": {"state", "storage"},
     "meteora.server.directory_notes": {"storage"},
+    "meteora.server.services.etcd.snapshots": {"offline.etcd.writing", "state.backup", "storage.external_sort"},
     "meteora.server.startup": {"storage"},
 }
 """Further imports of single modules, to connect parts or to keep the data directory."""

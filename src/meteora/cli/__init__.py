@@ -3,8 +3,8 @@
 Each group of commands has a module: `start` and `etcd` run a node. `kv`, `watch`, `transactions`, `locks` and `leases`
 use keys. `cluster` shows and changes the members, and `users` the users and roles. `disk` checks the data of a stopped
 node, or makes a new cluster of it. `backup` takes and restores backups, `export` writes and reads keys as lines of
-JSON. `inspection` shows what fills the store, and who uses it. `history` lists and undoes changes.
-`configuration` shows a node's settings, and `completion` is for shells. `menu` lays out the help.
+JSON, and `etcd_snapshot` data for etcd. `inspection` shows what fills the store, and who uses it. `history` lists and
+undoes changes. `configuration` shows a node's settings, and `completion` is for shells. `menu` lays out the help.
 
 Rule: an error is one line on stderr that begins with `meteora: error:`, and an exit status that gives its kind
 (`exit_status`). A command imports slow modules only when it needs them.
@@ -26,6 +26,7 @@ from meteora.cli.configuration import config
 from meteora.cli.disk import downgrade, recover, verify
 from meteora.cli.error_messages import with_options, words_of
 from meteora.cli.etcd.command import etcd
+from meteora.cli.etcd_snapshot import etcd_snapshot
 from meteora.cli.exit_status import FAILED, INTERRUPTED, SUCCESS, USAGE, exit_status_of
 from meteora.cli.export import export, import_
 from meteora.cli.help_text import examples, listing
@@ -92,7 +93,7 @@ commands.offer(
         "Inspect the cluster": (status, du, top),
         "Change the members": (add_member, leave, transfer),
         "Manage access": (auth, user, role),
-        "Back up and move data": (backup, restore, export, import_),
+        "Back up and move data": (backup, restore, etcd_snapshot, export, import_),
         "Check and repair a stopped node": (verify, recover, downgrade),
         "Set up the shell": (completion,),
     }

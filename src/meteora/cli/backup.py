@@ -2,7 +2,7 @@
 
 import os
 import shlex
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from io import BufferedReader
 from pathlib import Path
@@ -24,6 +24,7 @@ from meteora.errors import BackupDamaged
 
 if TYPE_CHECKING:
     from meteora.client import Client
+    from meteora.offline.etcd.reading import Checked
     from meteora.offline.etcd.records import Contents
     from meteora.offline.restore import Read
 
@@ -77,7 +78,7 @@ def backup(file: Path, is_check: bool, is_quiet: bool, **options: Any) -> int:
     backup goes to stdout.
     """
     if is_check:
-        write_line(f"complete: {_summary(_verified(file, is_quiet))}")
+        write_line(f"complete: {_verified(file, is_quiet)}")
         return SUCCESS
     return _take(file=file, is_quiet=is_quiet, **options)
 
@@ -115,12 +116,12 @@ def restore(*, file: Path, bump_revision: int | None, skips_hash: bool, is_quiet
             "bump_revision": bump_revision,
         }
         contents = None
-        if _is_of_etcd(source):
+        if is_of_etcd(source):
             _refuse_if_in_use(source)
             contents, revision = restore_etcd_snapshot(
                 source, config.data_directory, checks_hash=not skips_hash, **options
             )
-            summary = _summary_of_etcd(contents)
+            summary = _summary_of_etcd(contents, key=contents.keys)
         else:
             read = restore_backup(source, config.data_directory, **options)
             summary, revision = _summary(read), read.first_revision
@@ -133,7 +134,7 @@ def restore(*, file: Path, bump_revision: int | None, skips_hash: bool, is_quiet
     return SUCCESS
 
 
-def _is_of_etcd(source: BufferedReader) -> bool:
+def is_of_etcd(source: BufferedReader) -> bool:
     """Return whether a file begins with the number of page 0. A pipe may show only its first byte."""
     return source.peek(1)[:1] == b"\x00"
 
@@ -150,13 +151,23 @@ def _refuse_if_in_use(source: BufferedReader) -> None:
         return  # The file system has no locks, so no etcd runs on it.
 
 
-def _summary_of_etcd(contents: "Contents") -> str:
-    counts = {"key": contents.keys, "lease": contents.leases, "user": contents.users, "role": contents.roles}
-    keys, leases, users, roles = (f"{count} {noun}{'' if count == 1 else 's'}" for noun, count in counts.items())
-    return (
-        f"{keys}, {leases}, {users} and {roles} of etcd's "
-        f"revision {contents.revision}; auth is {'enabled' if contents.is_auth_enabled else 'disabled'}"
-    )
+def _summary_of_etcd(found: "Contents | Checked", **first_count: int) -> str:
+    counts = {**first_count, "lease": found.leases, "user": found.users, "role": found.roles}
+    first, leases, users, roles = (f"{count} {noun}{'' if count == 1 else 's'}" for noun, count in counts.items())
+    counted = f"{first}, {leases}, {users} and {roles}"
+    auth = f"auth is {'enabled' if found.is_auth_enabled else 'disabled'}"
+    if found.header is None:
+        return f"{counted} of etcd's revision {found.revision}; {auth}"
+    return f"{counted} of revision {found.revision}, in etcd's format; {auth}; {found.header}"
+
+
+def warn_of_passwords(names: Sequence[str]) -> None:
+    """Name the users that could not log in on an etcd with this data."""
+    if names:
+        warn(
+            f"etcd can't check the passwords of these users: {', '.join(names)}. Set them again, to 72 bytes at most, "
+            "on a node that runs by meteora etcd or with --bcrypt-cost, and take a new snapshot"
+        )
 
 
 def _write_advice(contents: "Contents", config: NodeConfig) -> None:
@@ -184,21 +195,25 @@ def _start_command(config: NodeConfig) -> str:
     return shlex.join(words)
 
 
-def _verified(file: Path, is_quiet: bool) -> "Read":
-    from meteora.offline.restore import verify_backup  # noqa: PLC0415  takes long to load
+def _verified(file: Path, is_quiet: bool) -> str:
+    """Check a backup of either format, and return its summary."""
+    from meteora.offline.etcd.reading import seekable, verify_snapshot  # noqa: PLC0415  takes long to load
+    from meteora.offline.restore import verify_backup  # noqa: PLC0415  likewise
 
     with opened_backup(file) as (source, size_bytes), progress("reading", is_quiet=is_quiet) as show:
-        if _is_of_etcd(source):
-            raise BackupDamaged("it is none of Meteora's. To check a snapshot of etcd, restore it to a spare directory")
-        return verify_backup(source, lambda position: show(position, size_bytes))
+        if not is_of_etcd(source):
+            return _summary(verify_backup(source, lambda position: show(position, size_bytes)))
+        with seekable(source, None) as snapshot:
+            found = verify_snapshot(snapshot, lambda position: show(position, size_bytes))
+    warn_of_passwords(found.unknown_to_etcd)
+    return _summary_of_etcd(found, change=found.changes)
 
 
 def _summary(read: "Read") -> str:
     header, summary, members, _ = read
     known = ", ".join(f"{each} at {member.raft_address}" for each, member in members.by_id.items())
     return (
-        f"{summary.records} records as of entry {summary.index} of term {summary.term}; taken "
-        f"{header.created_at} by node {header.node_id} of cluster {header.cluster_id}, release {header.release}, with "
+        f"{summary.records} records as of entry {summary.index} of term {summary.term}; {header}, with "
         f"the members {known}"
     )
 

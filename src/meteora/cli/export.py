@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Final, NamedTuple
 
 import click
 
-from meteora.cli.backup import opened_backup
+from meteora.cli.backup import is_of_etcd, opened_backup
 from meteora.cli.connection import with_async_client, with_client, with_options_of_client
 from meteora.cli.copying import Etcd, copy_from, copy_to, with_etcd
 from meteora.cli.exit_status import SUCCESS
@@ -57,7 +57,7 @@ _file = click.argument("file", default="-", type=click.Path(path_type=Path, dir_
     "backup",
     metavar="BACKUP",
     type=click.Path(path_type=Path, dir_okay=False, allow_dash=True),
-    help="Read a file of `meteora backup`, and no cluster; - is stdin.",
+    help="Read a backup or a snapshot of etcd, and no cluster; - is stdin.",
 )
 @with_etcd("--to-etcd", "Copy the cluster, with its leases, to an etcd without keys, and follow it until Ctrl-C.")
 @with_options_of_client
@@ -75,11 +75,12 @@ def export(*, file: Path, prefix: str, revision: int | None, backup: Path | None
         raise click.UsageError("FILE would replace the backup: choose another one")
     from meteora.offline.export import export_backup  # noqa: PLC0415  takes long to load
 
-    with (
-        opened_backup(backup) as (source, _),
-        closing(export_backup(source, os.fsencode(prefix), revision or 0, _warn_of_leased)) as pairs,
-    ):
-        return _write_pairs(file, pairs, prefix)
+    with opened_backup(backup) as (source, _):
+        pairs = export_backup(
+            source, os.fsencode(prefix), revision or 0, _warn_of_leased, is_of_etcd=is_of_etcd(source)
+        )
+        with closing(pairs):
+            return _write_pairs(file, pairs, prefix)
 
 
 @with_client

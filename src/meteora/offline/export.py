@@ -13,38 +13,58 @@ from typing import BinaryIO
 
 from meteora.errors import BackupDamaged, DiskFailure, DiskFull
 from meteora.features import SUPPORTED_LEVEL
-from meteora.state.backup import BackupReader
+from meteora.offline.etcd.reading import values_in_snapshot
+from meteora.state.backup import BackupReader, Header
 from meteora.state.keyspace.records import CHANGES, DELETED, LARGE, LATEST, decode_garbage_key
 from meteora.state.records import APPLIED_KEY, LEVEL_KEY, USER_PREFIX, encode_level, new_database
 from meteora.state.scan import Values
 from meteora.storage.bulk_writes import write_all
 from meteora.storage.disk_errors import is_full
+from meteora.storage.rocks import Rocks
 
 
 def export_backup(
-    file: BinaryIO, prefix: bytes, revision: int = 0, on_leased: Callable[[int], object] | None = None
+    file: BinaryIO,
+    prefix: bytes,
+    revision: int = 0,
+    on_leased: Callable[[int], object] | None = None,
+    *,
+    is_of_etcd: bool = False,
 ) -> Generator[tuple[bytes, bytes], None, None]:
     """Yield the keys that begin with `prefix` and their values, at a revision in the backup; 0: the latest. Blocks.
 
-    Keys with a lease are left out. If there are any, `on_leased` gets their number at the end.
+    Keys with a lease are left out. If there are any, `on_leased` gets their number at the end. `is_of_etcd`: the
+    file is a snapshot in etcd's format.
 
     Raises `BackupDamaged` before the first key; `HistoryGone`, `InvalidRequest` or `DiskFailure`.
     """
-    reader, leased = BackupReader(file), count()
+    values_in, leased = values_in_snapshot if is_of_etcd else _values_in_backup, count()
     try:
-        with TemporaryDirectory(prefix="meteora-export-") as folder, closing(new_database(Path(folder))) as database:
-            write_all(
-                database, (pair for pair in reader.records() if _is_needed(pair[0], prefix, has_history=revision > 0))
-            )
-            if (database.get(LEVEL_KEY) or b"") > encode_level(SUPPORTED_LEVEL):
-                raise BackupDamaged(f"it is of a newer release: use {reader.header.release}, or a later one")
-            with closing(Values(database, prefix, revision, leased.__next__)) as pairs:
-                yield from pairs
+        with TemporaryDirectory(prefix="meteora-export-") as folder:
+            yield from values_in(file, Path(folder), prefix, revision, leased.__next__)
     except (OSError, DiskFull, DiskFailure) as error:
         why = "it is full" if is_full(error) else error
         raise DiskFailure(f"the temporary directory can't take the keys: {why}. Name another one by TMPDIR") from error
     if (leased_keys := next(leased)) and on_leased is not None:
         on_leased(leased_keys)
+
+
+def _values_in_backup(
+    file: BinaryIO, scratch: Path, prefix: bytes, revision: int, on_leased: Callable[[], object]
+) -> Generator[tuple[bytes, bytes], None, None]:
+    reader = BackupReader(file)
+    with closing(new_database(scratch)) as database:
+        needed = (pair for pair in reader.records() if _is_needed(pair[0], prefix, has_history=revision > 0))
+        write_all(database, needed)
+        ensure_known_level(database, reader.header)
+        with closing(Values(database, prefix, revision, on_leased)) as pairs:
+            yield from pairs
+
+
+def ensure_known_level(database: Rocks, header: Header) -> None:
+    """Raise `BackupDamaged` if the records of a backup are of a feature level that this release does not know."""
+    if (database.get(LEVEL_KEY) or b"") > encode_level(SUPPORTED_LEVEL):
+        raise BackupDamaged(f"it is of a newer release: use {header.release}, or a later one")
 
 
 def _is_needed(record_key: bytes, prefix: bytes, *, has_history: bool) -> bool:

@@ -14,7 +14,6 @@ The cluster gets a new id. Members of the one that was backed up can't be mixed 
 
 import asyncio
 import secrets
-import shutil
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
@@ -26,7 +25,8 @@ from meteora.errors import BackupDamaged, Corruption, DataDirectoryError, Releas
 from meteora.node.cluster.members import Member, Members
 from meteora.node.disk.new_history import begin_history
 from meteora.offline.etcd.bolt import Bolt
-from meteora.offline.etcd.records import INDEX, TERM, Contents, Conversion
+from meteora.offline.etcd.reading import seekable
+from meteora.offline.etcd.records import Contents, Conversion
 from meteora.raft import HardState
 from meteora.state.backup import BackupReader, Header, Summary
 from meteora.state.machine import StateMachine
@@ -126,27 +126,14 @@ def restore_etcd_snapshot(
 ) -> tuple[Contents, int]:
     """Do as `restore_backup`, with a snapshot of etcd. Return its contents, and the first revision."""
     with _workshop(root) as work:
-        with _seekable(file, work / "snapshot") as source:
+        with seekable(file, work) as source:
             conversion = Conversion(Bolt(source), tell, checks_hash=checks_hash)
             with closing(conversion.records(work / "scratch")) as records:
                 tables = _write_tables(work, records)
-        _make_state(work, tables, INDEX, TERM)
-        bump = Bump(time.time(), bump_revision)
-        revision = _make_member(work, (INDEX, TERM), node_id, Member(kv_address, raft_address), bump)
+        _make_state(work, tables, *conversion.position)
+        bump = _bump(conversion.contents.header, bump_revision)
+        revision = _make_member(work, conversion.position, node_id, Member(kv_address, raft_address), bump)
     return conversion.contents, revision
-
-
-@contextmanager
-def _seekable(file: BinaryIO, path: Path) -> Iterator[BinaryIO]:
-    """Yield the file, or a copy at `path` if it is a pipe."""
-    if file.seekable():
-        yield file
-        return
-    with path.open("w+b") as copy:
-        shutil.copyfileobj(file, copy)
-        copy.flush()
-        yield copy
-    path.unlink()
 
 
 @contextmanager
@@ -194,8 +181,10 @@ def _make_as_it_was(root: Path, *, existed: bool) -> None:
                 root.rmdir()
 
 
-def _bump(header: Header, distance: int | None) -> Bump:
+def _bump(header: Header | None, distance: int | None) -> Bump:
     now = time.time()
+    if header is None:
+        return Bump(now, distance)
     try:
         return Bump(now, distance, now - datetime.fromisoformat(header.created_at).timestamp())
     except ValueError:

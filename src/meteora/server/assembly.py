@@ -91,6 +91,7 @@ from meteora.server.services.etcd.lock import LockService
 from meteora.server.services.etcd.maintenance import MaintenanceService as EtcdMaintenanceService
 from meteora.server.services.etcd.members import Schemes
 from meteora.server.services.etcd.routes import ROUTES
+from meteora.server.services.etcd.snapshots import EtcdSnapshots
 from meteora.server.services.etcd.watch import WatchService
 from meteora.server.services.meteora.auth_service import AuthService
 from meteora.server.services.meteora.copy_service import CopyService
@@ -531,7 +532,7 @@ class Server:
         policy.journal.auditor = None if self._audit_log is None else self._audit_log.take
         raft_port = PolicyServer(raft_server, policy, takes_members=True, long_calls=LongCalls(RAFT_BOUNDS))
         kv_port = PolicyServer(kv_server, policy, takes_members=False, long_calls=LongCalls(self._kv_bounds))
-        passwords = Passwords()
+        passwords = Passwords(config.bcrypt_cost)
         self._parts.push_async_callback(passwords.close)
         administration = Administration(
             node, passwords, token_ttl_seconds=config.auth_token_ttl_seconds, has_cert_users=config.cert_users
@@ -596,7 +597,8 @@ class Server:
         self._parts.push_async_callback(claims.close)
         port.serve(add_LockServicer_to_server, LockService(node, cluster_id, claims))
         port.serve(add_ElectionServicer_to_server, ElectionService(node, cluster_id, claims))
-        port.serve(add_MaintenanceServicer_to_server, EtcdMaintenanceService(node, cluster))
+        snapshots = EtcdSnapshots(node, cluster_id, self._directory.path) if self._config.etcd_snapshots else None
+        port.serve(add_MaintenanceServicer_to_server, EtcdMaintenanceService(node, cluster, snapshots))
 
     def _lease_requests(self) -> LeaseRequests:
         line = LeaderLine(self._dialler, lambda: self._gate.member_authorization)

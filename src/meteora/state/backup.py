@@ -24,8 +24,10 @@ import struct
 import zlib
 from collections.abc import Iterable, Iterator
 from dataclasses import asdict, dataclass
+from datetime import UTC, datetime
 from typing import Any, BinaryIO, Final, TypeVar
 
+from meteora import __version__
 from meteora.errors import BackupDamaged
 from meteora.raft.errors import ensure
 
@@ -73,6 +75,15 @@ class Header:
     """UTC, as ISO 8601 has it."""
     format_version: int = FORMAT_VERSION
 
+    def __str__(self) -> str:
+        return f"taken {self.created_at} by node {self.node_id} of cluster {self.cluster_id}, release {self.release}"
+
+
+def new_header(cluster_id: int, node_id: int) -> Header:
+    """Return the header of a backup that a node takes now."""
+    created_at = datetime.now(UTC).isoformat(timespec="seconds")
+    return Header(cluster_id=f"{cluster_id:016x}", node_id=node_id, release=__version__, created_at=created_at)
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Summary:
@@ -95,7 +106,7 @@ class BackupWriter:
 
     def begin(self, header: Header) -> bytes:
         """The first piece."""
-        return self._taken(MAGIC + _frame(_HEADER, _encode(header)))
+        return self._taken(MAGIC + _frame(_HEADER, encode_json(header)))
 
     def add(self, pairs: Iterable[Pair]) -> bytes:
         """The piece for these records, which come after those before. Together they are at most `MAX_RECORDS_BYTES`."""
@@ -112,7 +123,7 @@ class BackupWriter:
     def end(self, index: int, term: int) -> bytes:
         """The last piece."""
         summary = Summary(index=index, term=term, records=self.records)
-        end = self._taken(_frame(_END, _encode(summary)))
+        end = self._taken(_frame(_END, encode_json(summary)))
         return end + self._digest.digest()
 
     def _taken(self, piece: bytes) -> bytes:
@@ -215,7 +226,7 @@ class BackupReader:
 
     def _decoded(self, kind: type[T], payload: bytes) -> T:
         try:
-            return _decode(kind, payload)
+            return decode_json(kind, payload)
         except (ValueError, TypeError, KeyError, RecursionError) as error:
             raise self._damaged(f"its {kind.__name__.lower()} can't be read: {error!r}") from error
 
@@ -231,11 +242,12 @@ def _checksum(kind: bytes, payload: bytes) -> int:
     return zlib.crc32(payload, zlib.crc32(kind + len(payload).to_bytes(4, "big")))
 
 
-def _encode(fields: Header | Summary) -> bytes:
+def encode_json(fields: Header | Summary) -> bytes:
+    """Return the payload of a header or a summary."""
     return json.dumps(asdict(fields)).encode()
 
 
-def _decode(kind: type[T], payload: bytes) -> T:
+def decode_json(kind: type[T], payload: bytes) -> T:
     """The header or the summary in a payload. Raises `ValueError` and its like if there is none."""
     fields: dict[str, Any] = json.loads(payload)
     annotations = kind.__annotations__

@@ -19,6 +19,7 @@ from meteora.state.records import (
     LEVEL_KEY,
     MEMBERSHIP_KEY,
     ROLLING_HASH_KEY,
+    SESSION_PREFIX,
     SESSIONS_DROPPED_KEY,
     USER_PREFIX,
     decode_level,
@@ -31,7 +32,6 @@ from meteora.state.users import USERS_PREFIX, Users, take_record
 from meteora.storage.rocks import KEY_VALUE, without_advice
 from meteora.storage.salvage import Tell, salvaged
 
-_SESSION_PREFIX = session_key(0)[:1]
 _SESSION_KEY_BYTES = len(session_key(0))
 
 
@@ -70,7 +70,7 @@ def _take(path: Path, key: bytes, record: bytes, found: FoundState) -> None:
         found.keys += 1
     elif check_record(key, record):
         found.keys += key[:1] == LATEST
-    elif key[:1] == _SESSION_PREFIX and len(key) == _SESSION_KEY_BYTES:
+    elif key[:1] == SESSION_PREFIX and len(key) == _SESSION_KEY_BYTES:
         decode_session(record)
         found.sessions += 1
     elif key == APPLIED_KEY:

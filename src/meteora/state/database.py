@@ -28,7 +28,7 @@ from meteora.state.records import (
     new_table,
     viewed,
 )
-from meteora.state.scan import Everything, OnLeased, StateScan, Values
+from meteora.state.scan import Derive, Derived, Everything, OnLeased, Source, StateScan, Values
 from meteora.state.snapshots import build_state, write_snapshot
 from meteora.storage.disk_thread import DiskThread
 from meteora.storage.rocks import Rocks, TableWriter, WriteBatch
@@ -230,7 +230,11 @@ class StateDatabase:
         """Scan the users' keys that begin with `prefix`, with their values at a revision (0: now), as `scan` does."""
         return await self._open_scan(Values, self.rocks, prefix, revision, on_leased)
 
-    async def _open_scan(self, kind: Callable[[*Arguments], Everything | Values], *arguments: *Arguments) -> StateScan:
+    async def scan_derived(self, derive: Derive) -> StateScan:
+        """Scan the bytes that a function makes of the state, as `scan` does."""
+        return await self._open_scan(Derived, self.rocks, derive)
+
+    async def _open_scan(self, kind: Callable[[*Arguments], Source], *arguments: *Arguments) -> StateScan:
         with ExitStack() as work:
             throttle = work.enter_context(self.throttled())
             scan = await self._scanner.run(kind, *arguments)

@@ -44,7 +44,7 @@ LEVEL_KEY: Final = b"mlevel"
 END: Final = b"\xff"
 """Above every key."""
 
-_SESSION_PREFIX: Final = b"s"
+SESSION_PREFIX: Final = b"s"
 
 _POSITION: Final = struct.Struct(">BQQ")
 _REVISIONS: Final = struct.Struct(">QQ")
@@ -106,7 +106,7 @@ def load_state(path: Path, database: Rocks) -> State:
 
 def session_key(client_id: int) -> bytes:
     """Where a client's session is."""
-    return _SESSION_PREFIX + _CLIENT_ID.pack(client_id)
+    return SESSION_PREFIX + _CLIENT_ID.pack(client_id)
 
 
 def encode_position(index: int, term: int, level: int = 0, revisions: Revisions | None = None) -> bytes:
@@ -200,7 +200,7 @@ def decode_level(path: Path, record: bytes | None) -> int:
 
 def _load_sessions(path: Path, database: Rocks) -> Sessions:
     ever_dropped = database.get(SESSIONS_DROPPED_KEY) is not None
-    pairs = database.scan(_SESSION_PREFIX, _SESSION_PREFIX + b"\xff" * (_CLIENT_ID.size + 1))
+    pairs = database.scan(SESSION_PREFIX, SESSION_PREFIX + b"\xff" * (_CLIENT_ID.size + 1))
     try:
         stored = [(_CLIENT_ID.unpack(key[1:])[0], decode_session(record)) for key, record in pairs]
         results = [decode_result_key(key) for key, _ in database.scan(KEPT_RESULTS, bytes([KEPT_RESULTS[0] + 1]))]

@@ -3,12 +3,12 @@
 A scan keeps RocksDB from removing what it merges meanwhile: whoever has one must go on with it, or close it.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from typing import Final, TypeVar
 
 from meteora.errors import InvalidRequest
 from meteora.state.keyspace.past import ensure_readable
-from meteora.state.keyspace.reads import value_of, versions
+from meteora.state.keyspace.reads import View, value_of, versions
 from meteora.state.keyspace.records import encode_revision, is_ahead, lease_of
 from meteora.state.keyspace.transaction import FROM_KEY, prefix_range
 from meteora.state.legacy.conversion import UnconvertedView
@@ -25,6 +25,8 @@ PAGE_RECORDS: Final = 1_024
 
 Pairs = list[tuple[bytes, bytes]]
 OnLeased = Callable[[], object]
+Derive = Callable[[View], Generator[bytes, None, None]]
+"""Yields after each short step of its work, if only an empty piece."""
 T = TypeVar("T")
 
 
@@ -87,12 +89,29 @@ class Values(Iterator[tuple[bytes, bytes]]):
         self._view.close()
 
 
+class Derived(Iterator[tuple[bytes, bytes]]):
+    """The bytes that a function makes of a state at one instant, as the values of records without keys."""
+
+    def __init__(self, database: Rocks, derive: Derive) -> None:
+        self._view = database.view(fills_cache=False)
+        self._pieces = derive(self._view)
+
+    def __next__(self) -> tuple[bytes, bytes]:
+        return b"", next(self._pieces)
+
+    def close(self) -> None:
+        """Let go of the database."""
+        self._pieces.close()
+        self._view.close()
+
+
+Source = Everything | Values | Derived
+
+
 class StateScan:
     """One scan. To be used by one task; `close` when it is done with."""
 
-    def __init__(
-        self, thread: DiskThread, throttle: Throttle, scan: Everything | Values, done: Callable[[], object]
-    ) -> None:
+    def __init__(self, thread: DiskThread, throttle: Throttle, scan: Source, done: Callable[[], object]) -> None:
         """Use `StateDatabase.scan`."""
         self._thread = thread
         self._throttle = throttle

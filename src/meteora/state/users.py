@@ -38,9 +38,12 @@ FROM_KEY: Final = b"\x00"
 META_KEY: Final = b"um"
 """Whose record holds the members' secret."""
 
+BCRYPT_PREFIX: Final = "$2"
+"""The beginning of the only kind of hash that etcd can check."""
+
 _USER_PREFIX: Final = b"uu"
 _ROLE_PREFIX: Final = b"ur"
-_TOKEN_PREFIX: Final = b"ut"
+TOKEN_PREFIX: Final = b"ut"
 
 
 class Access(IntFlag):
@@ -213,7 +216,7 @@ class Users:
         for name, role in change.roles.items():
             yield _ROLE_PREFIX + name.encode(), None if role is None else _record(_encode_role(role))
         for digest, token in change.tokens.items():
-            yield _TOKEN_PREFIX + digest, None if token is None else _record(list(token))
+            yield TOKEN_PREFIX + digest, None if token is None else _record(list(token))
         if not change.is_of_tokens_alone:
             yield META_KEY, _meta_record(self, self.secret)
 
@@ -227,7 +230,7 @@ def take_record(users: Users, key: bytes, record: bytes) -> None:
             users.users[name.decode()] = _decode_user(content)
         elif kind == _ROLE_PREFIX:
             users.roles[name.decode()] = _decode_role(content)
-        elif kind == _TOKEN_PREFIX:
+        elif kind == TOKEN_PREFIX:
             users.tokens[name] = _decode_token(content)
         elif key == META_KEY:
             users.is_enabled, users.revision = flag(content["enabled"]), number(content["revision"])
@@ -236,6 +239,12 @@ def take_record(users: Users, key: bytes, record: bytes) -> None:
             raise Corruption("no release writes this key")
     except (KeyError, TypeError, ValueError, AttributeError) as error:
         raise Corruption(f"a record of users or roles can't be read: {error!r}") from error
+
+
+def unknown_to_etcd(users: Mapping[str, User]) -> list[str]:
+    """Return the names of the users whose passwords etcd can't check."""
+    hashes = {name: user.password_hash for name, user in users.items()}
+    return sorted(name for name, each in hashes.items() if each and not each.startswith(BCRYPT_PREFIX))
 
 
 def with_secret(record: bytes, secret: bytes) -> bytes:

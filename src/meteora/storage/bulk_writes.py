@@ -1,8 +1,18 @@
 """Fills a scratch database from a stream of records, in bounded memory."""
 
 from collections.abc import Iterable
+from typing import Final
 
-from meteora.storage.rocks import MEBIBYTE, Rocks, WriteBatch
+from meteora.storage.rocks import MEBIBYTE, Profile, Rocks, WriteBatch
+
+SCRATCH: Final = Profile(
+    write_ahead_log=False,
+    memtable_bytes=32 * MEBIBYTE,
+    memtable_count=2,
+    block_cache_bytes=8 * MEBIBYTE,
+    bloom_bits_per_key=0,
+    compressed=True,
+)
 
 Write = tuple[bytes, bytes | None]
 """A key with its record; None deletes the key."""

@@ -66,6 +66,8 @@ def test_without_flags_a_node_has_etcds_defaults() -> None:
         quota_bytes=2 << 30,
         history="until-compact",
         etcd_metrics=True,
+        etcd_snapshots=True,
+        bcrypt_cost=10,
         log_format="json",
         has_etcd_flags=True,
     )
@@ -115,6 +117,9 @@ def test_without_flags_a_node_has_etcds_defaults() -> None:
         (f"{PEERS} --peer-client-cert-file c --peer-client-key-file k", "peer_cert_file", Path("c")),
         ("--listen-client-urls unix:///run/a,http://a:1 --advertise-client-urls unix:///run/a", "kv_address", "a:1"),
         ("--listen-client-urls unix://clients:0", "kv_address", "localhost:2380"),
+        ("--bcrypt-cost 12", "bcrypt_cost", 12),
+        ("--bcrypt-cost 4", "bcrypt_cost", 10),
+        ("--bcrypt-cost 32", "bcrypt_cost", 10),
         ("--log-level warn", "log_level", "warning"),
         ("--log-format console", "log_format", "text"),
         (f"{CLIENTS} --client-cert-auth", "cert_users", True),
@@ -142,7 +147,6 @@ def test_flag_is_translated(line: str, attribute: str, value: Any) -> None:
         ("--auth-token jwt,priv-key", "unknown form"),
         ("--auth-token jwt,priv-key=k,ttl=x", "--auth-token 'x' is not a duration"),
         ("--auth-token=", "turns logins off"),
-        ("--bcrypt-cost 11", "argon2id"),
         ("--experimental-auto-tls", "no flag --experimental-auto-tls"),
         (f"{PEERS} --peer-cert-allowed-cn ,", "empty names literally"),
         (f"{CLIENTS} --client-cert-allowed-hostname 'a, b'", "spaces around a name"),
@@ -165,8 +169,8 @@ def test_wrong_or_refused_flag_is_one_clear_line(run: Run, line: str, cause: str
 
 
 def test_ignored_flags_are_named_in_one_line() -> None:
-    assert warnings("--snapshot-count=1 --experimental-initial-corrupt-check --bcrypt-cost 10") == [
-        "these flags of etcd have no effect in Meteora: --snapshot-count, --initial-corrupt-check, --bcrypt-cost"
+    assert warnings("--snapshot-count=1 --experimental-initial-corrupt-check --proxy off") == [
+        "these flags of etcd have no effect in Meteora: --snapshot-count, --initial-corrupt-check, --proxy"
     ]
 
 

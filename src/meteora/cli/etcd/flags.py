@@ -62,6 +62,7 @@ CONVERTED: Final = {
     "client-cert-allowed-cn": "client-allowed-names",
     "peer-cert-allowed-cn": "peer-allowed-names",
     "peer-cert-allowed-hostname": "peer-allowed-names",
+    "bcrypt-cost": "bcrypt-cost",
     "log-level": "log-level",
     "log-format": "log-format",
 }
@@ -88,7 +89,6 @@ REFUSED: Final = {
     "peer-client-cert-file": _ONE_CERTIFICATE,
     "peer-client-key-file": _ONE_CERTIFICATE,
     "force-new-cluster": Refusal("run `meteora recover --force-new-cluster -d DIRECTORY` once instead", "false"),
-    "bcrypt-cost": Refusal("passwords are hashed by argon2id, about as hard as cost 10: leave the flag out", r"\d|10"),
     "host-whitelist": Refusal("a node checks no Host header; it refuses all web pages but those of --cors", r"\*"),
     "proxy": Refusal("there is no proxy mode: give clients the addresses of the members", "off|false"),
 }

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from meteora.addresses import Url, parse_client_url, parse_url
 from meteora.cli.etcd.flags import AS_GIVEN, CLIENT_TLS, CONVERTED, DISCOVERY, IGNORED, PEER_TLS, REFUSED
-from meteora.config import DEFAULT_MAX_TXN_OPS, HIGHEST_MAX_REQUEST_BYTES, HIGHEST_MAX_TXN_OPS
+from meteora.config import BCRYPT_COST, DEFAULT_MAX_TXN_OPS, HIGHEST_MAX_REQUEST_BYTES, HIGHEST_MAX_TXN_OPS
 from meteora.durations import parse_duration
 from meteora.errors import ConfigurationError
 from meteora.retention import UNTIL_COMPACT
@@ -95,6 +95,8 @@ def _defaults(flags: Flags) -> dict[str, str]:
         "quota-bytes": str(_QUOTA_BYTES),
         "history": UNTIL_COMPACT,
         "etcd-metrics": "true",
+        "etcd-snapshots": "true",
+        "bcrypt-cost": str(BCRYPT_COST.minimum),
         "log-format": "json",
     }
 
@@ -155,6 +157,9 @@ def _access(flags: Flags) -> _Settings:
         yield "cert-users", "true"
     if flags.get("enable-grpc-gateway") == "false":
         yield "no-http-api", "true"
+    # etcd takes its default for an invalid cost. Here a lower cost than that gets the default, too.
+    if BCRYPT_COST.minimum <= (cost := _number(flags, "bcrypt-cost")) <= BCRYPT_COST.maximum:
+        yield "bcrypt-cost", cost
     if "peer-cert-file" in flags:
         yield "peer-host-check", "outgoing" if flags.get("peer-skip-client-san-verification") == "true" else "both"
     for side in ("client", "peer"):

@@ -7,6 +7,8 @@ No membership change is applied before the disk knows that it is committed, so w
 membership that it had left behind.
 """
 
+from collections.abc import Iterable, Iterator
+
 from meteora.node.cluster.members import Member, Members, encode_context
 from meteora.raft import Change, ChangeKind, ConfChange, Entry, EntryKind, HardState, decode_conf_change
 from meteora.raft.errors import InvalidConfChange, ensure
@@ -45,11 +47,14 @@ def replay(log: RaftLog, state_machine: StateMachine) -> int:
         f"entry {state_machine.applied_index} was applied, but the log ends at {log.last_index()}",
     )
     began_at = state_machine.applied_index
-    while state_machine.applied_index < committed:
-        low = state_machine.applied_index + 1
-        for run in _runs(log.read(low, committed + 1, REPLAY_BATCH_BYTES)):
-            _apply(run, state_machine)
+    apply_entries(_entries(log, began_at + 1, committed + 1), state_machine)
     return state_machine.applied_index - began_at
+
+
+def apply_entries(entries: Iterable[Entry], state_machine: StateMachine) -> None:
+    """Apply the entries that follow the state, whether or not they are committed; blocks."""
+    for run in _runs(entries):
+        _apply(run, state_machine)
 
 
 def members_at_end(log: RaftLog, members: Members, applied_index: int) -> Members:
@@ -57,25 +62,36 @@ def members_at_end(log: RaftLog, members: Members, applied_index: int) -> Member
 
     Raises `Corruption`.
     """
-    low = applied_index + 1
-    while low <= log.last_index():
-        entries = log.read(low, log.last_index() + 1, REPLAY_BATCH_BYTES)
-        for entry in entries:
-            if entry.kind is EntryKind.CONF_CHANGE:
-                members = _after(members, entry)
-        low = entries[-1].index + 1
+    return members_after(_entries(log, applied_index + 1, log.last_index() + 1), members)
+
+
+def members_after(entries: Iterable[Entry], members: Members) -> Members:
+    """Return the members once the entries are applied."""
+    for entry in entries:
+        if entry.kind is EntryKind.CONF_CHANGE:
+            members = _after(members, entry)
     return members
 
 
-def _runs(entries: list[Entry]) -> list[list[Entry]]:
-    """Commands together, each membership change alone."""
-    runs: list[list[Entry]] = []
+def _entries(log: RaftLog, low: int, high: int) -> Iterator[Entry]:
+    while low < high:
+        entries = log.read(low, high, REPLAY_BATCH_BYTES)
+        yield from entries
+        low = entries[-1].index + 1
+
+
+def _runs(entries: Iterable[Entry]) -> Iterator[list[Entry]]:
+    """Yield commands together, up to `REPLAY_BATCH_BYTES` of them, and each membership change alone."""
+    run: list[Entry] = []
+    size_bytes = 0
     for entry in entries:
-        if entry.kind is EntryKind.COMMAND and runs and runs[-1][-1].kind is EntryKind.COMMAND:
-            runs[-1].append(entry)
-        else:
-            runs.append([entry])
-    return runs
+        size_bytes += entry.size_bytes()
+        if run and (size_bytes > REPLAY_BATCH_BYTES or EntryKind.CONF_CHANGE in (entry.kind, run[-1].kind)):
+            yield run
+            run, size_bytes = [], entry.size_bytes()
+        run.append(entry)
+    if run:
+        yield run
 
 
 def _apply(run: list[Entry], state_machine: StateMachine) -> None:

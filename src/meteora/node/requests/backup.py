@@ -3,13 +3,11 @@
 import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
-from datetime import UTC, datetime
 from hashlib import sha256
 from pathlib import Path
 from typing import NamedTuple
 
-import meteora
-from meteora.state.backup import BackupWriter, Header, padding_of
+from meteora.state.backup import BackupWriter, new_header, padding_of
 from meteora.state.records import APPLIED_KEY, decode_position
 from meteora.state.scan import Pairs, StateScan
 from meteora.state.users import META_KEY, with_secret
@@ -25,11 +23,7 @@ class Piece(NamedTuple):
 async def backup_pieces(scan: StateScan, cluster_id: int, node_id: int) -> AsyncGenerator[Piece, None]:
     """The backup file of `scan`, piece by piece; one or two of them are in memory. Raises as `StateScan.page` does."""
     backup = _Backup()
-    created_at = datetime.now(UTC).isoformat(timespec="seconds")
-    header = Header(
-        cluster_id=f"{cluster_id:016x}", node_id=node_id, release=meteora.__version__, created_at=created_at
-    )
-    yield Piece(backup.writer.begin(header), 0)
+    yield Piece(backup.writer.begin(new_header(cluster_id, node_id)), 0)
     while (piece := await scan.page(backup.add)) is not None:
         yield piece
     yield Piece(backup.end(), backup.writer.records)

@@ -3,6 +3,7 @@
 A scan keeps RocksDB from removing old data, and takes half a core. Two scans would take twice of both.
 """
 
+import math
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
@@ -13,7 +14,7 @@ from meteora.state.keyspace.reader import ABANDONED
 from meteora.state.keyspace.reads import View
 from meteora.state.keyspace.store import Revisions
 from meteora.state.machine import StateMachine
-from meteora.state.scan import OnLeased, StateScan
+from meteora.state.scan import Derive, OnLeased, StateScan
 from meteora.storage.throttle import Abandoned
 
 _T = TypeVar("_T")
@@ -54,6 +55,10 @@ class Scans:
         """Scan the keys that begin with `prefix`, and their values, as `Values` does. Else as `everything`."""
         scan = partial(self._state_machine.database.scan_values, prefix, revision, on_leased)
         return self._opened(scan, deadline, serializable=serializable)
+
+    def derived(self, derive: Derive) -> AbstractAsyncContextManager[StateScan]:
+        """Scan the bytes that a function makes of the state as this node has it. Else as `everything`."""
+        return self._opened(partial(self._state_machine.database.scan_derived, derive), math.inf, serializable=True)
 
     async def page(self, read: Callable[[View, Revisions, Callable[[], None]], _T]) -> _T:
         """Return the result of a short part of long work, from the thread of scans; it may run beside a scan.

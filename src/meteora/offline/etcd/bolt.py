@@ -25,12 +25,12 @@ MAX_ITEM_BYTES: Final = HIGHEST_MAX_REQUEST_BYTES + MAX_KEY_BYTES
 MAX_DEPTH: Final = 32
 """Levels of a tree. Each branch has two pages below it at least, so no disk holds a deeper one."""
 
-_MAGIC: Final = 0xED0CDAED
-_VERSION: Final = 2
-_BRANCH: Final = 1
-_LEAF: Final = 2
+MAGIC: Final = 0xED0CDAED
+VERSION: Final = 2
+BRANCH: Final = 1
+LEAF: Final = 2
 
-_PAGE: Final = struct.Struct("<QHHI")
+PAGE: Final = struct.Struct("<QHHI")
 _META: Final = struct.Struct("<III4xQ16xQQQ")
 _BRANCH_ELEMENT: Final = struct.Struct("<8xQ")
 _LEAF_ELEMENT: Final = struct.Struct("<4xIII")
@@ -65,6 +65,8 @@ class Bolt:
         """Bytes of the pages that all walks have entered."""
         first = self._read_meta(0)
         self._meta = max(first, self._read_meta(first.page_bytes))
+        self.transaction = self._meta.transaction
+        """The number of the last transaction."""
         expected_bytes = self._meta.pages * self._meta.page_bytes
         if self.size_bytes < expected_bytes:
             raise BackupDamaged(f"it ends at byte {self.size_bytes} of {expected_bytes}: copy or save it again")
@@ -92,14 +94,14 @@ class Bolt:
         return data
 
     def _read_meta(self, offset: int) -> _Meta:
-        data = self.read(offset + _PAGE.size, _META.size)
+        data = self.read(offset + PAGE.size, _META.size)
         magic, version, page_bytes, root, pages, transaction, checksum = _META.unpack(data)
-        if data.startswith(_MAGIC.to_bytes(4, "big")):
+        if data.startswith(MAGIC.to_bytes(4, "big")):
             raise BackupDamaged("a big-endian machine wrote it: copy that etcd with meteora import --from-etcd")
-        if magic != _MAGIC and not offset:
+        if magic != MAGIC and not offset:
             raise BackupDamaged("it begins neither as a backup of Meteora does, nor as a snapshot of etcd")
         # bbolt would go on with the other page, and silently lose the last transaction.
-        if (magic, version, checksum) != (_MAGIC, _VERSION, fnv(data[:-8])) or page_bytes < _PAGE.size + _META.size:
+        if (magic, version, checksum) != (MAGIC, VERSION, fnv(data[:-8])) or page_bytes < PAGE.size + _META.size:
             raise damaged(offset, "the header of its database is wrong")
         return _Meta(transaction, page_bytes, pages, root)
 
@@ -108,7 +110,7 @@ class Bolt:
         _, page_bytes, pages, _ = self._meta
         if not 2 <= page < pages:
             raise BackupDamaged(f"it is damaged: it refers to page {page} of {pages}")
-        number, _, _, further = _PAGE.unpack(self.read(page * page_bytes, _PAGE.size))
+        number, _, _, further = PAGE.unpack(self.read(page * page_bytes, PAGE.size))
         if number != page or page + further >= pages:
             raise damaged(page * page_bytes, f"page {page} has a wrong header")
         return page * page_bytes, (page + 1 + further) * page_bytes
@@ -128,7 +130,7 @@ class Bolt:
             if left_bytes < 0 or len(path) > MAX_DEPTH:
                 raise damaged(begin, "its pages form no tree")
             kind, elements = self._elements(begin, end)
-            if kind == _BRANCH:
+            if kind == BRANCH:
                 path.append(self._extent(page) for (page,) in _BRANCH_ELEMENT.iter_unpack(elements))
                 continue
             for item in self._items(begin, end, elements):
@@ -139,14 +141,14 @@ class Bolt:
 
     def _elements(self, begin: int, end: int) -> tuple[int, bytes]:
         """Return the kind of a page, and its elements."""
-        _, kind, count, _ = _PAGE.unpack(self.read(begin, _PAGE.size))
+        _, kind, count, _ = PAGE.unpack(self.read(begin, PAGE.size))
         size_bytes = count * _LEAF_ELEMENT.size
-        if not (kind == _LEAF or (kind == _BRANCH and count)) or begin + _PAGE.size + size_bytes > end:
+        if not (kind == LEAF or (kind == BRANCH and count)) or begin + PAGE.size + size_bytes > end:
             raise damaged(begin, "a page is neither a branch nor a leaf")
-        return kind, self.read(begin + _PAGE.size, size_bytes)
+        return kind, self.read(begin + PAGE.size, size_bytes)
 
     def _items(self, begin: int, end: int, elements: bytes) -> Iterator[Item]:
-        element = begin + _PAGE.size
+        element = begin + PAGE.size
         # The items follow the elements without a gap, so a wrong count or length shows.
         offset = element + len(elements)
         for distance, key_bytes, value_bytes in _LEAF_ELEMENT.iter_unpack(elements):

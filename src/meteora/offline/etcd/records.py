@@ -19,7 +19,9 @@ from meteora.config import MAX_KEY_BYTES
 from meteora.errors import BackupDamaged
 from meteora.features import LEVEL_OF_BCRYPT
 from meteora.offline.etcd.bolt import Bolt
+from meteora.offline.etcd.origin import Origin
 from meteora.offline.etcd.snapshot import Snapshot, check_hash
+from meteora.state.backup import Header
 from meteora.state.checksum import Checkpoint, RollingHash
 from meteora.state.keyspace.records import (
     LARGE,
@@ -37,22 +39,13 @@ from meteora.state.keyspace.records import (
 from meteora.state.keyspace.store import Revisions
 from meteora.state.records import APPLIED_KEY, END, LEVEL_KEY, ROLLING_HASH_KEY, encode_level, encode_position
 from meteora.state.users import FROM_KEY, ROOT, Change, Users
-from meteora.storage.bulk_writes import Write, write_all
-from meteora.storage.rocks import MEBIBYTE, Profile, Rocks
+from meteora.storage.bulk_writes import SCRATCH, Write, write_all
+from meteora.storage.rocks import Rocks
 from meteora.storage.snapshot_files import remove
 
 INDEX: Final = 1
 TERM: Final = 1
-"""The position of the state: its log begins after this entry."""
-
-_SCRATCH: Final = Profile(
-    write_ahead_log=False,
-    memtable_bytes=32 * MEBIBYTE,
-    memtable_count=2,
-    block_cache_bytes=8 * MEBIBYTE,
-    bloom_bits_per_key=0,
-    compressed=True,
-)
+"""The position of a state from etcd: its log begins after this entry."""
 
 _HASHING: Final = (0.0, 0.1)
 _READING: Final = (0.1, 0.55)
@@ -79,6 +72,8 @@ class Contents:
     has_root_password: bool = False
     orphans: int = 0
     """Keys whose lease the snapshot lacks. etcd would keep them forever, so they lose the lease."""
+    header: Header | None = None
+    """Where and when Meteora took the snapshot; None if etcd has written to it."""
 
 
 class Conversion:
@@ -91,15 +86,18 @@ class Conversion:
         if checks_hash:
             check_hash(bolt, lambda offset: self._report(_HASHING, offset, bolt.size_bytes))
         self._snapshot = Snapshot(bolt)
+        self._origin = Origin.of(bolt)
+        self.position = (INDEX, TERM) if self._origin is None else self._origin.position
+        """The index and the term of the state."""
         self._leases = dict(self._snapshot.leases())
         self._changes = 0
         self._written = 0
-        self.contents = Contents(leases=len(self._leases))
+        self.contents = Contents(leases=len(self._leases), header=self._origin.header if self._origin else None)
         """Complete once `records` has ended."""
 
     def records(self, scratch: Path) -> Generator[tuple[bytes, bytes], None, None]:
         """Yield all records, ascending. `scratch` is a new directory. Raises `BackupDamaged` or `StorageError`."""
-        with closing(Rocks(scratch, _SCRATCH)) as database:
+        with closing(Rocks(scratch, SCRATCH)) as database:
             write_all(database, self._versions())
             write_all(database, self._links(database))
             write_all(database, self._others())
@@ -158,9 +156,12 @@ class Conversion:
         contents.users, contents.roles, contents.is_auth_enabled = len(users.users), len(users.roles), users.is_enabled
         contents.has_root_password = ROOT in users.users and bool(users.users[ROOT].password_hash)
         revision = contents.revision = snapshot.revision
-        yield APPLIED_KEY, encode_position(INDEX, TERM, LEVEL_OF_BCRYPT, Revisions(revision, revision))
+        index, term = self.position
+        yield APPLIED_KEY, encode_position(index, term, LEVEL_OF_BCRYPT, Revisions(revision, revision))
         yield LEVEL_KEY, encode_level(LEVEL_OF_BCRYPT)
-        yield ROLLING_HASH_KEY, RollingHash(Checkpoint(INDEX, INDEX, 0)).record()
+        yield ROLLING_HASH_KEY, RollingHash(Checkpoint(index, index, 0)).record()
+        if self._origin is not None:
+            yield from self._origin.records()
 
     def _report(self, step: tuple[float, float], done: int, whole: int) -> None:
         begin, end = step

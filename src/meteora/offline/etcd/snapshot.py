@@ -8,7 +8,8 @@
 
 These buckets are the same from 3.4 to 3.7. The others describe the members and their alarms.
 
-Rule: a user gets no right that etcd would deny. A permission or a password that etcd can't use is left out.
+Rule: a user gets no right that etcd would deny. A permission or a password that etcd can't use is left out. Only
+an argon2 hash stays: Meteora has put it there, and etcd replaces it when the password changes.
 """
 
 import hashlib
@@ -36,8 +37,8 @@ _HASHED_BYTES: Final = 1 << 20
 _CHANGE_KEY: Final = re.compile(rb"[\x00-\x7f].{7}_.{8}t?", re.DOTALL)
 _REVISION: Final = struct.Struct(">Q")
 _PUT_KEY_BYTES: Final = 17
-_BCRYPT: Final = re.compile(rb"\$2[abxy]\$\d\d\$[./A-Za-z0-9]{53}")
-_ACCESSES: Final = {
+_PASSWORD_HASH: Final = re.compile(rb"\$2[abxy]\$\d\d\$[./A-Za-z0-9]{53}|\$argon2id\$[$=,+/A-Za-z0-9]{1,200}")
+ACCESSES: Final = {
     auth_pb2.Permission.READ: Access.READ,
     auth_pb2.Permission.WRITE: Access.WRITE,
     auth_pb2.Permission.READWRITE: Access.READWRITE,
@@ -77,12 +78,14 @@ class Snapshot:
         self._bolt = bolt
         self.revision = 1
         """The latest revision, once `changes` has ended."""
+        self.compacted_revision = 0
         for key, value, offset in self._bucket(b"meta"):
             if key == b"storageVersion":
                 _check_version(value)
             elif key in (b"finishedCompactRev", b"scheduledCompactRev"):
-                # A compaction may have removed the last change, if that was a deletion.
-                self.revision = max(self.revision, _revision(value, offset))
+                self.compacted_revision = max(self.compacted_revision, _revision(value, offset))
+        # A compaction may have removed the last change, if that was a deletion.
+        self.revision = max(self.revision, self.compacted_revision)
 
     def changes(self) -> Iterator[KeyChange]:
         """Yield the changes that no compaction has removed, oldest first. The last one of a key is its state."""
@@ -125,7 +128,7 @@ class Snapshot:
         """Yield each user, with its name."""
         for item in self._bucket(b"authUsers"):
             user = _decoded(auth_pb2.User, item)
-            has_password = not user.options.no_password and _BCRYPT.fullmatch(user.password)
+            has_password = not user.options.no_password and _PASSWORD_HASH.fullmatch(user.password)
             yield _name(item, user.name), User(user.password.decode() if has_password else "", tuple(user.roles))
 
     def roles(self) -> Iterator[tuple[str, Role]]:
@@ -133,7 +136,7 @@ class Snapshot:
         for item in self._bucket(b"authRoles"):
             role = _decoded(auth_pb2.Role, item)
             granted = filter(_grants_access, role.keyPermission)
-            permissions = (Permission(_ACCESSES[each.permType], each.key, each.range_end) for each in granted)
+            permissions = (Permission(ACCESSES[each.permType], each.key, each.range_end) for each in granted)
             yield _name(item, role.name), Role(tuple(permissions))
 
     def _bucket(self, name: bytes) -> Iterator[Item]:
@@ -181,4 +184,4 @@ def _name(item: Item, name: bytes) -> str:
 def _grants_access(permission: auth_pb2.Permission) -> bool:
     """Return whether a permission covers any key in etcd, which sorts the empty key last."""
     key, end = permission.key, permission.range_end
-    return permission.permType in _ACCESSES and bool(key) and (end in (b"", FROM_KEY) or key < end)
+    return permission.permType in ACCESSES and bool(key) and (end in (b"", FROM_KEY) or key < end)

@@ -20,6 +20,7 @@ from typing import Final
 
 from meteora.config import MAX_KEY_BYTES
 from meteora.errors import InvalidRequest, NotApplied, OutcomeUnknown, Unauthenticated
+from meteora.features import LEVEL_OF_BCRYPT
 from meteora.node.node import Node
 from meteora.observability.logs import get_logger
 from meteora.server.access.passwords import Logins, Passwords
@@ -137,7 +138,7 @@ class Administration:
         _check_name(name)
         if ":" in name:
             raise InvalidRequest("a user's name has no colon: commands would take what follows for a password")
-        password_hash = await self._passwords.hash(password) if password else ""
+        password_hash = await self._hash(password) if password else ""
 
         def change(users: Users) -> Change:
             if name in users.users:
@@ -161,13 +162,17 @@ class Administration:
         """Give a user another password: its tokens end. Raises as `_change`."""
         if not password:
             raise InvalidRequest("a password can't be empty")
-        password_hash = await self._passwords.hash(password)
+        password_hash = await self._hash(password)
 
         def change(users: Users) -> Change:
             user = _user(users, name)
             return Change(users.revision, users={name: user._replace(password_hash=password_hash)})
 
         await self._change(change, call)
+
+    async def _hash(self, password: str) -> str:
+        """Return a hash that every member can check."""
+        return await self._passwords.hash(password, may_be_bcrypt=self._node.feature_level.current >= LEVEL_OF_BCRYPT)
 
     async def grant_role(self, name: str, role: str, call: Asked) -> None:
         """Give a user a role. Raises as `_change`."""

@@ -1,6 +1,7 @@
-"""Hashes of passwords, made and checked by argon2 on a thread of their own.
+"""Hashes of passwords, made and checked on a thread of their own.
 
-A user from a snapshot of etcd has a bcrypt hash, with the cost that etcd chose, until its password changes.
+A hash is argon2id, or bcrypt where the data may go back to etcd, which checks nothing else. A node checks both kinds. A
+user from etcd has a bcrypt hash, with the cost that etcd chose, until its password changes.
 
 Rules:
 
@@ -27,6 +28,7 @@ from argon2 import PasswordHasher
 from argon2.exceptions import VerificationError
 
 from meteora.errors import InvalidRequest, Overloaded
+from meteora.state.users import BCRYPT_PREFIX
 
 MAX_WAITING: Final = 32
 """Hashes that are made or wait for it: a second's work, or so."""
@@ -55,7 +57,9 @@ T = TypeVar("T")
 class Passwords:
     """Makes and checks hashes. Made and used on one event loop; to be closed."""
 
-    def __init__(self) -> None:
+    def __init__(self, bcrypt_cost: int | None = None) -> None:
+        """With `bcrypt_cost`, new hashes are those of etcd."""
+        self._bcrypt_cost = bcrypt_cost
         # 19 MiB and two passes: what OWASP recommends as the least. One lane, so that a check takes one core.
         self._hasher = PasswordHasher(time_cost=2, memory_cost=19 * 1024, parallelism=1)
         self._thread = ThreadPoolExecutor(1, "passwords")
@@ -68,10 +72,16 @@ class Passwords:
         """Wait for what is under way, and end the thread."""
         await asyncio.to_thread(self._thread.shutdown, cancel_futures=True)
 
-    async def hash(self, password: str) -> str:
+    async def hash(self, password: str, *, may_be_bcrypt: bool = True) -> str:
         """Return the hash of a password. Raise `InvalidRequest` if it is too long, or `Overloaded`."""
         _check_length(password)
-        return await self._run(self._hasher.hash, password)
+        return await self._run(self._hash if may_be_bcrypt else self._hasher.hash, password)
+
+    def _hash(self, password: str) -> str:
+        # With bcrypt, any password that begins like a longer one would log in.
+        if self._bcrypt_cost is None or len(password.encode()) > BCRYPT_PASSWORD_BYTES:
+            return self._hasher.hash(password)
+        return bcrypt.hashpw(password.encode(), bcrypt.gensalt(self._bcrypt_cost, prefix=b"2a")).decode()
 
     async def is_right(
         self, password_hash: str | None, password: str, begin: Callable[[], None] = lambda: None
@@ -85,11 +95,12 @@ class Passwords:
         return is_right and bool(password_hash)
 
     def _verify(self, password_hash: str, password: str) -> bool:
-        self._nobodys = self._nobodys or self._hasher.hash("")
+        self._nobodys = self._nobodys or self._hash("")
+        password_hash = password_hash or self._nobodys
         try:
-            if password_hash.startswith("$2"):
+            if password_hash.startswith(BCRYPT_PREFIX):
                 return bcrypt.checkpw(password.encode()[:BCRYPT_PASSWORD_BYTES], password_hash.encode())
-            return self._hasher.verify(password_hash or self._nobodys, password)
+            return self._hasher.verify(password_hash, password)
         except (VerificationError, ValueError):  # Both libraries raise `ValueError` for a malformed hash.
             return False
 

@@ -29,6 +29,8 @@ class Service(NamedTuple):
     """Whether the node catches up before it takes auth for disabled: it may have yet to hear that it was enabled."""
     while_closed: frozenset[str] = frozenset()
     """Methods that a new member serves before it has caught up. They show clients no keys, members or users."""
+    without_leader: frozenset[str] = frozenset()
+    """Methods for root that are admitted with a login alone. The handler catches up if it can, and checks the role."""
     with_context: frozenset[str] = frozenset()
     """Methods whose handlers take the `ServerCall` and no `Request`: those of other projects, and streams of peers."""
     fast: frozenset[str] = frozenset()
@@ -150,7 +152,7 @@ SERVICES: Final[Mapping[str, Service]] = {
             "MoveLeader": Needs.ROOT,
             "Downgrade": Needs.ROOT,
         },
-    ),
+    )._replace(without_leader=frozenset({"Snapshot"})),
     "etcdserverpb.Watch": _of_etcd({"Watch": Needs.KEYS}),
     "v3lockpb.Lock": _of_etcd({"Lock": Needs.KEYS, "Unlock": Needs.KEYS}),
     "v3electionpb.Election": _of_etcd(

@@ -260,7 +260,7 @@ class Request(Record):
             # Auth may be enabled without this node knowing it. Requests that change data catch up, and are checked
             # again.
             return
-        is_root_needed = needs is Needs.ROOT
+        is_root_needed = needs is Needs.ROOT and self.rpc.method not in service.without_leader
         caller = await policy.gate.admit(
             self._credential, self.deadline, is_root_needed=is_root_needed, takes_members=self.is_of_peer
         )

@@ -13,6 +13,9 @@ from meteora.pb.etcd.kv_pb2 import KeyValue
 SAMPLE = lzma.decompress((Path(__file__).parents[3] / "data" / "etcd-3.5.30.db.xz").read_bytes())
 """Revision 6, with auth enabled: `app/a`, `app/long` and, on lease 7, `other`. Each password is the user's name."""
 
+OWN_SAMPLE = lzma.decompress((Path(__file__).parents[3] / "data" / "etcd-snapshot-1.db.xz").read_bytes())
+"""The same keys as Meteora writes them for etcd, with a history, 2 sessions, and root's password `root` in argon2."""
+
 PAGE_BYTES = 512
 BRANCH, LEAF = 1, 2
 

@@ -19,9 +19,9 @@ from meteora.server.access.passwords import (
 pytestmark = pytest.mark.usefixtures("no_leaks")
 
 
-def with_passwords(story: Callable[[Passwords], Coroutine[Any, Any, None]]) -> None:
+def with_passwords(story: Callable[[Passwords], Coroutine[Any, Any, None]], bcrypt_cost: int | None = None) -> None:
     async def run() -> None:
-        passwords = Passwords()
+        passwords = Passwords(bcrypt_cost)
         try:
             await story(passwords)
         finally:
@@ -52,6 +52,26 @@ def test_bcrypt_hash_from_etcd_is_checked(password: str) -> None:
         assert not await passwords.is_right(known.replace("$04$", "$99$"), password)
 
     with_passwords(story)
+
+
+@pytest.mark.parametrize(
+    ("password", "may_be_bcrypt", "prefix"),
+    [
+        ("ä" * 36, True, "$2a$04$"),
+        ("a\x00b", True, "$2a$04$"),
+        ("ä" * 36 + "x", True, "$argon"),
+        ("a", False, "$argon"),
+    ],
+)
+def test_bcrypt_is_used_where_it_covers_the_password(password: str, may_be_bcrypt: bool, prefix: str) -> None:
+    async def story(passwords: Passwords) -> None:
+        known = await passwords.hash(password, may_be_bcrypt=may_be_bcrypt)
+        assert known.startswith(prefix)
+        assert await passwords.is_right(known, password)
+        assert not await passwords.is_right(known, f"{password[:-1]}y")
+        assert not await passwords.is_right(None, "")
+
+    with_passwords(story, bcrypt_cost=4)
 
 
 @pytest.mark.parametrize("password_hash", [None, ""])

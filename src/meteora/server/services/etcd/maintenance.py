@@ -5,7 +5,7 @@ Nothing here has to be called for the node's sake: it compacts and reclaims spac
 
 import re
 import time
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from contextlib import aclosing
 from typing import Final
 
@@ -18,6 +18,7 @@ from meteora.server.requests.etcd_errors import EtcdError, Reason
 from meteora.server.requests.request import Request
 from meteora.server.services.etcd.answers import ensure_kept
 from meteora.server.services.etcd.headers import Headers
+from meteora.server.services.etcd.snapshots import EtcdSnapshots
 from meteora.server.services.etcd.version import MINOR_VERSION, VERSION
 from meteora.state.alarms import AlarmChange
 from meteora.state.keyspace.checksum import checksum_at
@@ -42,7 +43,9 @@ _VERSION: Final = re.compile(r"\d+\.\d+(\.\d+)?", re.ASCII)
 class MaintenanceService:
     """Serves one node."""
 
-    def __init__(self, node: Node, cluster: Cluster) -> None:
+    def __init__(self, node: Node, cluster: Cluster, snapshots: EtcdSnapshots | None) -> None:
+        """Without `snapshots`, a snapshot is a backup in Meteora's format."""
+        self._snapshots = snapshots
         self._node = node
         self._cluster = cluster
         self._headed = Headers(node, cluster.cluster_id).headed
@@ -142,24 +145,32 @@ class MaintenanceService:
         message: rpc_pb2.SnapshotRequest,  # noqa: ARG002  it is empty
         request: Request,
     ) -> AsyncIterator[rpc_pb2.SnapshotResponse]:
-        """Send a backup for `meteora restore`, sealed as etcd's clients expect it: padded, and with its SHA-256."""
-        scans = self._node.scans
-        async with scans.everything(request.deadline, serializable=False) as scan:
-            request.ensure_allowed()
-            remaining_bytes = self._node.disk_space.usage.stored_bytes
-            async with aclosing(sealed_pieces(scan, self._cluster.cluster_id, self._node.node_id)) as pieces:
-                async for data in pieces:
-                    for offset in range(0, len(data), BLOB_BYTES):
-                        blob = data[offset : offset + BLOB_BYTES]
-                        # An estimate: tables on disk are compressed. Only the digest at the end leaves nothing.
-                        is_last = len(data) == DIGEST_BYTES
-                        remaining_bytes = 0 if is_last else max(remaining_bytes - len(blob), DIGEST_BYTES)
-                        response = rpc_pb2.SnapshotResponse(
-                            blob=blob, remaining_bytes=remaining_bytes, version=MINOR_VERSION
-                        )
-                        with request.part_timeout():
-                            yield self._headed(response, self._node.revision)
+        """Send a file in etcd's format or in Meteora's, which ends with its SHA-256 in a message of its own."""
+        parts = self._backup_parts(request) if self._snapshots is None else self._snapshots.parts(request)
+        async with aclosing(parts):
+            async for data, following_bytes in parts:
+                for offset in range(0, len(data), BLOB_BYTES):
+                    response = rpc_pb2.SnapshotResponse(
+                        blob=data[offset : offset + BLOB_BYTES],
+                        remaining_bytes=following_bytes + max(len(data) - offset - BLOB_BYTES, 0),
+                        version=MINOR_VERSION,
+                    )
+                    with request.part_timeout():
+                        yield self._headed(response, self._node.revision)
         self._node.counts.backup_sent_at = time.time()
+
+    async def _backup_parts(self, request: Request) -> AsyncGenerator[tuple[bytes, int], None]:
+        """Yield a backup for `meteora restore`, sealed as etcd's clients expect it, as `EtcdSnapshots.parts` does."""
+        node = self._node
+        await node.catch_up(request.deadline)
+        request.ensure_allowed()
+        async with node.scans.everything(request.deadline, serializable=True) as scan:
+            following_bytes = node.disk_space.usage.stored_bytes
+            async with aclosing(sealed_pieces(scan, self._cluster.cluster_id, node.node_id)) as pieces:
+                async for data in pieces:
+                    # An estimate: tables on disk are compressed. Only the digest at the end leaves nothing.
+                    following_bytes = 0 if len(data) == DIGEST_BYTES else max(following_bytes - len(data), DIGEST_BYTES)
+                    yield data, following_bytes
 
     async def MoveLeader(  # noqa: N802
         self, message: rpc_pb2.MoveLeaderRequest, request: Request

@@ -1,0 +1,134 @@
+"""The command that takes the data back to etcd."""
+
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from meteora.cli.backup import is_of_etcd, opened_backup, warn_of_passwords
+from meteora.cli.exit_status import SUCCESS
+from meteora.cli.files import replaced
+from meteora.cli.help_text import examples
+from meteora.cli.output import progress, warn, write_line, write_output
+from meteora.errors import printable
+from meteora.observability.sizes import size_text
+
+if TYPE_CHECKING:
+    from meteora.offline.stopped_member import StoppedMember
+    from meteora.offline.to_etcd import Target, Written
+
+ETCD_QUOTA_BYTES: Final = 2 << 30
+"""The default of etcd's --quota-backend-bytes."""
+
+_RULE: Final = (
+    "Compare a majority of the voters, all stopped, and take the member with the highest term; of those, the one "
+    "with the highest entry."
+)
+
+
+@click.command(
+    "etcd-snapshot",
+    epilog=examples(
+        "meteora etcd-snapshot -d /var/lib/etcd",
+        "meteora etcd-snapshot -d /var/lib/etcd etcd.db",
+        "meteora etcd-snapshot --from-backup monday.backup etcd.db",
+    ),
+)
+@click.argument("file", required=False, type=click.Path(path_type=Path, dir_okay=False, allow_dash=True))
+@click.option(
+    "-d",
+    "--data-directory",
+    "directories",
+    metavar="DIRECTORY",
+    multiple=True,
+    type=click.Path(path_type=Path, file_okay=False),
+    help="Read the directory of a stopped member. Of several, the command takes the right one.",
+)
+@click.option(
+    "--from-backup",
+    "backup",
+    metavar="BACKUP",
+    type=click.Path(path_type=Path, dir_okay=False, allow_dash=True),
+    help="Read a backup; - is stdin.",
+)
+@click.option("--quiet", "is_quiet", is_flag=True, help="No progress bar.")
+def etcd_snapshot(file: Path | None, directories: tuple[Path, ...], backup: Path | None, is_quiet: bool) -> int:
+    """Write a snapshot for `etcdutl snapshot restore` into FILE, from a stopped member or from a backup.
+
+    The snapshot has keys with their revisions and history, leases, users and roles. Without FILE, the command only
+    tells which member to take. It changes nothing in a member's directory, and writes FILE as `meteora backup` does.
+    """
+    if bool(directories) == (backup is not None):
+        raise click.UsageError("name the data either by -d or by --from-backup")
+    from meteora.server.process.file_handles import raise_limit  # noqa: PLC0415  takes long to load
+
+    raise_limit()
+    if backup is None:
+        written = _from_members(directories, file, is_quiet)
+    else:
+        written = _from_backup(backup, file, is_quiet)
+    if written is not None:
+        _say(f"written: revision {written.revision}, {size_text(written.size_bytes)}", file)
+        _say("Restore this one file on every member with etcdutl snapshot restore.", file)
+        warn_of_passwords(written.unknown_to_etcd)
+        if written.size_bytes > ETCD_QUOTA_BYTES:
+            warn("the file exceeds etcd's default quota: start etcd with a higher --quota-backend-bytes")
+    return SUCCESS
+
+
+def _from_backup(backup: Path, file: Path | None, is_quiet: bool) -> "Written":
+    from meteora.offline.to_etcd import convert_backup, copy_snapshot  # noqa: PLC0415  takes long to load
+
+    if file is None:
+        raise click.UsageError("name the FILE to write")
+    if str(file) != "-" and file.exists() and backup.exists() and file.samefile(backup):
+        raise click.UsageError("FILE would replace the backup: choose another one")
+    with opened_backup(backup) as (source, _), _target(file, is_quiet) as target:
+        return copy_snapshot(source, target) if is_of_etcd(source) else convert_backup(source, target)
+
+
+def _from_members(directories: Sequence[Path], file: Path | None, is_quiet: bool) -> "Written | None":
+    from meteora.offline.stopped_member import stopped_member  # noqa: PLC0415  takes long to load
+    from meteora.offline.to_etcd import convert_member  # noqa: PLC0415  likewise
+
+    with ExitStack() as parts:
+        members = [parts.enter_context(stopped_member(root)) for root in dict.fromkeys(directories)]
+        if len({member.identity.cluster_id for member in members}) > 1:
+            raise click.ClickException("these directories are of different clusters")
+        best = max(members, key=lambda member: member.rank)
+        for member in members:
+            term, index = member.rank
+            _say(f"term {term}, entry {index}: {_name(member)}", file)
+        is_majority = best.is_majority({member.identity.node_id for member in members})
+        _say(f"Take {_name(best)}: it has every acknowledged write." if is_majority else _RULE, file)
+        if file is None:
+            return None
+        with _target(file, is_quiet) as target:
+            return convert_member(best, target)
+
+
+def _name(member: "StoppedMember") -> str:
+    node_id = member.identity.node_id
+    known = member.members.by_id.get(node_id)
+    return f"member {(known and known.name) or node_id} in {member.root}"
+
+
+@contextmanager
+def _target(file: Path, is_quiet: bool) -> Iterator["Target"]:
+    from meteora.offline.to_etcd import Target  # noqa: PLC0415  takes long to load
+
+    if str(file) == "-":
+        yield Target(write_output, lambda _done, _all: None, None)
+        return
+    with replaced(file) as output, progress("writing", is_quiet=is_quiet) as show:
+        yield Target(output.write, show, file.parent)
+
+
+def _say(line: str, file: Path | None) -> None:
+    """Write a line to stdout, or to stderr if the snapshot goes to stdout."""
+    if str(file) == "-":
+        click.echo(printable(line), err=True)
+    else:
+        write_line(line)

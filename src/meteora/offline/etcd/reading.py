@@ -1,0 +1,98 @@
+"""Checks a snapshot of etcd, and reads keys from one, without a restore."""
+
+import shutil
+import struct
+from collections.abc import Callable, Generator, Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from tempfile import TemporaryFile
+from typing import BinaryIO, Final, NamedTuple
+
+from meteora.offline.etcd.bolt import Bolt
+from meteora.offline.etcd.origin import Origin
+from meteora.offline.etcd.snapshot import Snapshot, check_hash
+from meteora.state.backup import Header
+from meteora.state.keyspace.past import ensure_readable
+from meteora.state.keyspace.store import Revisions
+from meteora.state.keyspace.transaction import prefix_range
+from meteora.state.users import unknown_to_etcd
+from meteora.storage.bulk_writes import SCRATCH, Write, write_all
+from meteora.storage.rocks import Rocks
+
+_KIND: Final = b"k"
+_PLACE: Final = struct.Struct(">QI?")
+"""The place and the length of a version in the file, and whether it has a lease."""
+
+
+class Checked(NamedTuple):
+    """The facts about a complete and undamaged snapshot."""
+
+    revision: int
+    changes: int
+    """Versions and deletions of keys."""
+    leases: int
+    users: int
+    roles: int
+    is_auth_enabled: bool
+    unknown_to_etcd: list[str]
+    """The users whose passwords etcd can't check."""
+    header: Header | None
+    """Where and when Meteora took the snapshot; None if etcd has written to it."""
+
+
+def verify_snapshot(file: BinaryIO, tell: Callable[[int], object]) -> Checked:
+    """Read all of a seekable snapshot; blocks. `tell` gets the progress in bytes. Raises `BackupDamaged`."""
+    bolt = Bolt(file)
+    check_hash(bolt, lambda offset: tell(offset // 2))
+    snapshot, changes = Snapshot(bolt), 0
+    for changes, _ in enumerate(snapshot.changes(), start=1):
+        if not changes % 1_000:
+            tell((bolt.size_bytes + bolt.walked_bytes) // 2)
+    users, origin = dict(snapshot.users()), Origin.of(bolt)
+    return Checked(
+        revision=snapshot.revision,
+        changes=changes,
+        leases=len(dict(snapshot.leases())),
+        users=len(users),
+        roles=len(dict(snapshot.roles())),
+        is_auth_enabled=snapshot.is_auth_enabled(),
+        unknown_to_etcd=unknown_to_etcd(users),
+        header=origin.header if origin else None,
+    )
+
+
+def values_in_snapshot(
+    file: BinaryIO, scratch: Path, prefix: bytes, revision: int, on_leased: Callable[[], object]
+) -> Generator[tuple[bytes, bytes], None, None]:
+    """Yield the keys and values of a snapshot as `meteora.state.scan.Values` does. `scratch` is a new directory."""
+    with seekable(file, scratch) as source, closing(Rocks(scratch, SCRATCH)) as database:
+        bolt = Bolt(source)
+        check_hash(bolt, lambda _: None)
+        snapshot = Snapshot(bolt)
+        write_all(database, _places(snapshot, prefix, revision))
+        if revision:
+            ensure_readable(revision, Revisions(snapshot.revision, snapshot.compacted_revision))
+        for key, record in database.scan(*prefix_range(_KIND)):
+            offset, size_bytes, has_lease = _PLACE.unpack(record)
+            if has_lease:
+                on_leased()
+            else:
+                yield key[1:], snapshot.value_at(offset, size_bytes)
+
+
+def _places(snapshot: Snapshot, prefix: bytes, revision: int) -> Iterator[Write]:
+    for pair, is_deletion, item in snapshot.changes():
+        if pair.key.startswith(prefix) and not 0 < revision < int.from_bytes(item.key[:8]):
+            yield _KIND + pair.key, None if is_deletion else _PLACE.pack(item.offset, len(item.value), pair.lease)
+
+
+@contextmanager
+def seekable(file: BinaryIO, directory: Path | None) -> Iterator[BinaryIO]:
+    """Yield the file, or a copy if it is a pipe: in `directory`, or the system's temporary one. Raises `OSError`."""
+    if file.seekable():
+        yield file
+        return
+    with TemporaryFile(dir=directory) as copy:
+        shutil.copyfileobj(file, copy)
+        copy.flush()
+        yield copy

@@ -1,0 +1,89 @@
+"""Reads the state of a stopped member with all of its log applied, and changes nothing in its directory.
+
+An acknowledged write is in the logs of a majority of the voters. So in any such majority, the log that ends in the
+highest term, and then last, has all of them: Raft could elect that member, and it would commit its whole log. The
+entries that nobody acknowledged had an unknown outcome, so they may be applied.
+"""
+
+import shutil
+from collections.abc import Iterator, Set
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import NamedTuple
+
+from meteora.errors import DataDirectoryError
+from meteora.node.cluster.members import Members
+from meteora.node.disk.recovery import apply_entries, members_after
+from meteora.state.installation import current_state_path
+from meteora.state.machine import StateMachine
+from meteora.state.records import APPLIED_KEY, MEMBERSHIP_KEY, decode_position
+from meteora.storage.data_directory import Identity, held_still, read_identity
+from meteora.storage.rocks import KEY_VALUE, Rocks
+from meteora.storage.segment_files import has_segments
+from meteora.storage.stopped_log import StoppedLog
+
+
+class StoppedMember(NamedTuple):
+    """A member whose directory this process holds."""
+
+    root: Path
+    identity: Identity
+    log: StoppedLog
+    state_path: Path
+    stored_members: Members
+    """The members in the state on disk."""
+    members: Members
+    """The members after the log's last entry."""
+
+    @property
+    def rank(self) -> tuple[int, int]:
+        """The term and the index of the log's last entry."""
+        return self.log.last_term, self.log.last_index
+
+    def is_majority(self, node_ids: Set[int]) -> bool:
+        """Return whether some members are a majority of the voters, before and after the changes in the log."""
+        return all(each.configuration.has_majority(node_ids) for each in (self.stored_members, self.members))
+
+    @contextmanager
+    def whole_state(self, scratch: Path) -> Iterator[Rocks]:
+        """Yield the state after the log's last entry, in the empty directory `scratch`.
+
+        Raises `StorageError` or `OSError`.
+        """
+        for path in self.state_path.iterdir():
+            # RocksDB never changes a table.
+            if path.suffix == ".sst":
+                (scratch / path.name).symlink_to(path.absolute())
+            elif not path.name.startswith("LOG"):
+                shutil.copyfile(path, scratch / path.name)
+        with closing(StateMachine.open(scratch)) as state_machine:
+            apply_entries(self.log.entries_after(state_machine.applied_index), state_machine)
+            yield state_machine.database.rocks
+
+
+@contextmanager
+def stopped_member(root: Path) -> Iterator[StoppedMember]:
+    """Yield the member in `root`, and keep every node out of it. Raises `DataDirectoryError` or `StorageError`."""
+    with held_still(root):
+        identity = _usable(root, read_identity(root))
+        state_path = current_state_path(root)
+        with closing(Rocks(state_path, KEY_VALUE, read_only=True)) as database:
+            stored = Members.decode(database.get(MEMBERSHIP_KEY) or b"")
+            applied_index, _ = decode_position(state_path, database.get(APPLIED_KEY))
+        with closing(StoppedLog(root / "raft")) as log:
+            if not log.last_index:
+                raise DataDirectoryError(f"{root} is of a node that has received no data: take another member")
+            members = members_after(log.entries_after(applied_index), stored)
+            yield StoppedMember(root, identity, log, state_path, stored, members)
+
+
+def _usable(root: Path, identity: Identity | None) -> Identity:
+    if identity is None or not identity.cluster_id:
+        raise DataDirectoryError(f"{root} is not the data directory of a member of a cluster")
+    if identity.recovering:
+        raise DataDirectoryError(f"the recovery of {root} was interrupted: run meteora recover again")
+    if obstacle := identity.diverged or identity.claimed or ("it was removed from its cluster" * identity.removed):
+        raise DataDirectoryError(f"{root} can't stand for its cluster, so take another member: {obstacle}")
+    if not has_segments(root / "raft"):
+        raise DataDirectoryError(f"{root} has no log of this release: start the node once, or take a backup")
+    return identity

@@ -1,0 +1,138 @@
+"""Sorts more strings of bytes than fit into memory: sorted runs in a scratch file, which a merge reads.
+
+The file has no name, so the system frees it however the process ends. A small input needs none.
+
+Rule: no step holds the GIL for more than about a millisecond, so a node can sort beside its event loop.
+"""
+
+import os
+import struct
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from heapq import merge
+from itertools import accumulate, pairwise
+from pathlib import Path
+from tempfile import TemporaryFile
+from typing import BinaryIO, Final, NamedTuple
+
+from meteora.errors import DiskFull
+from meteora.storage.disk_errors import failure, is_full
+from meteora.storage.disk_space import disk_space
+
+RUN_BYTES: Final = 32 << 20
+"""Memory for entries that are not in the file."""
+
+BATCH_ENTRIES: Final = 4_096
+"""Entries that are sorted in one step."""
+
+BLOCK_BYTES: Final = 32 << 10
+"""Bytes of a run that are written or read at a time. A merge holds one block of each run."""
+
+SYNC_BYTES: Final = 1 << 20
+"""Bytes between two fsyncs beside a Raft log, whose own fsync must not wait behind one large write."""
+
+_ENTRY_BYTES: Final = 48
+"""Memory that an entry takes beside its own bytes."""
+
+_COUNT: Final = struct.Struct("=I")
+
+
+class Scratch(NamedTuple):
+    """The place for the file of a sort."""
+
+    directory: Path
+    min_free_bytes: int = 0
+    """Bytes that must stay free on its disk."""
+    has_log: bool = False
+    """Whether a running node has its log on that disk."""
+
+
+class ExternalSort:
+    """Takes entries in any order, and then returns them in ascending order, any number of times."""
+
+    def __init__(self, scratch: Scratch) -> None:
+        self._scratch = scratch
+        self._unsorted: list[bytes] = []
+        self._batches: list[list[bytes]] = []
+        self._held_bytes = 0
+        self._file: BinaryIO | None = None
+        self._runs: list[tuple[int, int]] = []
+        """Where each run begins and ends in the file."""
+
+    def add(self, entries: list[bytes]) -> Iterator[None]:
+        """Take some entries, and yield after each step of the work. Raises `DiskFull` or `DiskFailure`."""
+        self._unsorted += entries
+        self._held_bytes += sum(map(len, entries)) + len(entries) * _ENTRY_BYTES
+        if len(self._unsorted) >= BATCH_ENTRIES:
+            self._batches.append(sorted(self._unsorted))
+            self._unsorted = []
+        yield
+        if self._held_bytes >= RUN_BYTES:
+            try:
+                yield from self._write_run()
+            except OSError as error:
+                raise (self._no_space() if is_full(error) else failure(error, self._scratch.directory)) from error
+
+    def __iter__(self) -> Iterator[bytes]:
+        return merge(self._held(), *(self._read_run(*run) for run in self._runs))
+
+    def close(self) -> None:
+        """Free the file."""
+        if self._file is not None:
+            with suppress(OSError):  # After a failed write, the buffer fails again.
+                self._file.close()
+
+    def _held(self) -> Iterable[bytes]:
+        return merge(sorted(self._unsorted), *self._batches)
+
+    def _write_run(self) -> Iterator[None]:
+        directory, min_free_bytes, has_log = self._scratch
+        if disk_space(directory).free_bytes - self._held_bytes < min_free_bytes:
+            raise self._no_space()
+        # Where the system has no files without a name, a hidden one disturbs no start.
+        file = self._file = self._file or TemporaryFile(prefix=".sort-", dir=directory)  # noqa: SIM115  see `close`
+        begin = synced = file.tell()
+        for block in _blocks(self._held()):
+            file.write(block)
+            file.flush()
+            if has_log and file.tell() >= synced + SYNC_BYTES:
+                os.fsync(file.fileno())
+                synced = file.tell()
+            yield
+        self._runs.append((begin, file.tell()))
+        self._unsorted, self._held_bytes = [], 0
+        while self._batches:
+            self._batches.pop()
+            yield
+
+    def _no_space(self) -> DiskFull:
+        return DiskFull(f"{self._scratch.directory} has too little free space to sort the keys")
+
+    def _read_run(self, offset: int, end: int) -> Iterator[bytes]:
+        assert self._file is not None
+        descriptor = self._file.fileno()
+        while offset < end:
+            (count,) = _COUNT.unpack(os.pread(descriptor, _COUNT.size, offset))
+            lengths = struct.unpack(f"={count}I", os.pread(descriptor, count * _COUNT.size, offset + _COUNT.size))
+            offset += (1 + count) * _COUNT.size
+            data = os.pread(descriptor, sum(lengths), offset)
+            offset += len(data)
+            for first, last in pairwise(accumulate(lengths, initial=0)):
+                yield data[first:last]
+
+
+def _blocks(entries: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield the blocks of a run: the number of entries, their lengths, and the entries."""
+    block: list[bytes] = []
+    size_bytes = 0
+    for entry in entries:
+        block.append(entry)
+        size_bytes += len(entry)
+        if size_bytes >= BLOCK_BYTES:
+            yield _encoded(block)
+            block, size_bytes = [], 0
+    yield _encoded(block)
+
+
+def _encoded(block: list[bytes]) -> bytes:
+    return struct.pack(f"={1 + len(block)}I", len(block), *map(len, block)) + b"".join(block)

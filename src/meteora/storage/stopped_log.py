@@ -1,0 +1,41 @@
+"""Reads the raft log of a stopped node, and changes nothing in it."""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+from meteora.errors import Corruption
+from meteora.raft.entry import Entry, decode_entry
+from meteora.storage.segment_files import SegmentFolder
+from meteora.storage.segments import Segments
+from meteora.storage.watermark import read_watermark
+
+
+class StoppedLog:
+    """The log in one directory. The caller closes it."""
+
+    def __init__(self, path: Path) -> None:
+        """Read and check all frames; blocks. Raises `Corruption` or `DiskFailure`."""
+        self._path = path
+        self._segments = Segments(SegmentFolder(path, read_only=True), opening=0)
+        try:
+            self._segments.load(read_watermark(path / "watermark"))
+        except BaseException:
+            self.close()
+            raise
+        state, runs = self._segments.state, self._segments.term_runs
+        self.last_index = state.last_index
+        self.last_term = runs[-1][0] if state.last_index > state.base.index else state.base.term
+
+    def entries_after(self, index: int) -> Iterator[Entry]:
+        """Yield all entries after `index`, committed or not. Raises `Corruption` unless the log goes on from there."""
+        for found, encoded in self._segments.read(index + 1, self.last_index + 1):
+            if found != index + 1:
+                break
+            yield decode_entry(encoded)
+            index = found
+        if index != self.last_index:
+            raise Corruption(f"{self._path}: the log ends at entry {self.last_index}, and does not go on from {index}")
+
+    def close(self) -> None:
+        """Close the files."""
+        self._segments.close()
