@@ -7,6 +7,7 @@ The threads read, flush, copy, scan and merge while the state machine writes. Lo
 (`meteora.storage.throttle`), and `abandon` ends it. A snapshot can take the place of the database: see `replace`.
 """
 
+import math
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -31,7 +32,7 @@ from meteora.state.records import (
 from meteora.state.scan import Derive, Derived, Everything, OnLeased, Source, StateScan, Values
 from meteora.state.snapshots import build_state, write_snapshot
 from meteora.storage.disk_thread import DiskThread
-from meteora.storage.rocks import Rocks, TableWriter, WriteBatch
+from meteora.storage.rocks import KEY_VALUE, MAX_UNMERGED_TABLES, Rocks, TableWriter, WriteBatch
 from meteora.storage.snapshot_files import Manifest, remove
 from meteora.storage.throttle import Abandoned, Throttle
 
@@ -39,6 +40,13 @@ REPLAY_BOUND_BYTES: Final = 64 * 1024 * 1024
 """Bytes of entries that may have to be applied again after a crash: one or two seconds' work.
 
 A flush is due at half of it, because writes go on while it is under way."""
+
+UNMERGED_AFTER_BYTES: Final = 4 * 1024 * 1024
+"""Bytes of a long write after which merges wait for its end. Its flushes would start them, and they would take the CPU
+while all other writes wait."""
+
+UNMERGED_SPARE_BYTES: Final = MAX_UNMERGED_TABLES * KEY_VALUE.memtable_bytes
+"""Disk space that has to be spare for that: the merge that follows rewrites all tables that have waited."""
 
 Arguments = TypeVarTuple("Arguments")
 T = TypeVar("T")
@@ -88,6 +96,8 @@ class StateDatabase:
         self.commit_seconds = Histogram(DISK_SECONDS)
         """Seconds of each `write`."""
         self.failure = FirstFailure()
+        self.spare_bytes: Callable[[], float] = lambda: math.inf
+        """Returns the disk space beyond that which has to stay free. Any thread calls it."""
         self.begin_at(0)
         self._new_thread = new_thread
         self._threads: list[DiskThread] = []
@@ -146,7 +156,7 @@ class StateDatabase:
         self._long_write = self._new_throttle()
 
     async def run_long_write(self, work: Callable[[Throttle], T]) -> T | None:
-        """Return the result of `work`, which calls `stage`, on a thread. Nothing else may write meanwhile.
+        """Return the result of `work`, which uses `staging`, on a thread. Nothing else may write meanwhile.
 
         None if `abandon_long_write` was called since `begin_long_write`.
         """
@@ -174,14 +184,31 @@ class StateDatabase:
             self._long_write.abandon()
             self._long_write = None
 
-    def stage(self, throttle: Throttle, batch: WriteBatch) -> None:
-        """Write a part of what an entry changes, ahead of the write that leads to its index. Blocks; for a thread.
+    @contextmanager
+    def staging(self, throttle: Throttle) -> Iterator[Callable[[WriteBatch], None]]:
+        """Yield a function that writes a part of an entry's changes, ahead of the write that leads to its index.
 
-        It counts as work that a crash would have the node do again.
+        The function blocks. Its writes count as work that a crash would have the node do again.
         """
-        throttle.pause_while(self.is_write_stalled)
-        self._write(batch, batch.size_bytes())
-        throttle.step()
+        rocks, began_bytes = self.rocks, self._written_bytes
+
+        def must_wait() -> bool:
+            is_large = self._written_bytes - began_bytes >= UNMERGED_AFTER_BYTES
+            if is_large and self.spare_bytes() >= UNMERGED_SPARE_BYTES:
+                rocks.suspend_merges()
+            else:
+                rocks.resume_merges()
+            return self.is_write_stalled()
+
+        def stage(batch: WriteBatch) -> None:
+            throttle.pause_while(must_wait)
+            self._write(batch, batch.size_bytes())
+            throttle.step()
+
+        try:
+            yield stage
+        finally:
+            rocks.resume_merges()
 
     def is_write_stalled(self) -> bool:
         """Return whether RocksDB holds writers back: a write would hold up the event loop until it lets them."""

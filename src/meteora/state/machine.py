@@ -298,8 +298,9 @@ class StateMachine:
     def _build_long_batch(self, keyspace: KeyspaceStore, entries: Sequence[Entry], throttle: Throttle) -> _BuiltBatch:
         """Write a long entry's history ahead, and return the batch with its other changes. Blocks, for long."""
         last = self.database.new_batch()
-        ahead = StagedBatch(last, self.database.new_batch, partial(self.database.stage, throttle))
-        return self._build_batch(keyspace, last, ahead, entries, throttle.step)
+        with self.database.staging(throttle) as stage:
+            ahead = StagedBatch(last, self.database.new_batch, stage)
+            return self._build_batch(keyspace, last, ahead, entries, throttle.step)
 
     def _build_batch(
         self,

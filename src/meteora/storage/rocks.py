@@ -42,6 +42,7 @@ from rocksdict import (
     CompactOptions,
     DBCompressionType,
     DBRecoveryMode,
+    Env,
     IngestExternalFileOptions,
     Options,
     Rdict,
@@ -75,6 +76,9 @@ TABLE_BYTES: Final = 64 * MEBIBYTE
 MERGE_BYTES: Final = 3 * TABLE_BYTES
 """Bytes that one merge below level 0 writes before it frees any. RocksDB's default of 1.6 GiB is too much for a nearly
 full disk."""
+
+MAX_UNMERGED_TABLES: Final = 12
+"""Tables of level 0 at which merges must go on. RocksDB delays writes at 20, and stops them at 36."""
 
 MAX_SKIPPED: Final = 100
 """Deleted pairs in a row that `Rocks.count` passes."""
@@ -470,6 +474,7 @@ class Rocks:
         self._database.set_write_options(write_options)
         self._open = True
         self._was_scanned = False
+        self._are_merges_suspended = False
 
     def get(self, key: bytes) -> bytes | None:
         """The value of `key`, None if there is none."""
@@ -580,6 +585,25 @@ class Rocks:
             batch.delete_range(lower, lower)
             self.write(batch)
         self.view().close()
+
+    def suspend_merges(self) -> None:
+        """Begin no merge until `resume_merges`, unless writes would soon stall. Call this again before each write.
+
+        It takes the thread for merges away, from all databases of the process. RocksDB's option for this would be
+        stored, with fsyncs under the GIL, and would also lift the limit on unmerged tables.
+        """
+        unmerged = self.property_value("num-files-at-level0") or 0
+        if unmerged >= MAX_UNMERGED_TABLES or self.write_delay_seconds(1):
+            self.resume_merges()
+        elif not self._are_merges_suspended:
+            self._are_merges_suspended = True
+            Env().set_low_priority_background_threads(0)
+
+    def resume_merges(self) -> None:
+        """Let merges go on. This needs no disk, and can't fail."""
+        if self._are_merges_suspended:
+            self._are_merges_suspended = False
+            Env().set_low_priority_background_threads(1)
 
     def stored_bytes(self) -> int:
         """Return the bytes of the tables on disk, and of unflushed data in memory. Quick."""

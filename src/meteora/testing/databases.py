@@ -260,6 +260,12 @@ class SimulatedDatabase(Rocks):
         self._disk.step(of_snapshot=False)
         self._files.dead_bytes = 0
 
+    def suspend_merges(self) -> None:
+        """Do nothing, because the model never merges by itself."""
+
+    def resume_merges(self) -> None:
+        """Do nothing."""
+
     def write_delay_seconds(self, size_bytes: int) -> float:  # noqa: ARG002  the model doesn't care
         """As `Rocks`."""
         return self._delay_seconds()

@@ -137,6 +137,10 @@ class SpaceMonitor:
         """Free bytes on this node's disk; infinity if the disk is not measured."""
         return self.own.free_bytes if self.own.free_bytes or self.own.is_disk_low else math.inf
 
+    def spare_bytes(self) -> float:
+        """Return the free bytes beyond those that have to stay free; none while this node is short of space."""
+        return 0 if self.is_short else self.free_bytes - self.own.min_free_bytes
+
     def fullest_disk(self) -> tuple[int, int] | None:
         """Return the least free bytes of a member that could not store its state twice more, and that member."""
         usages = {member: usage for member, (_, usage) in self._others.items()} | {self._node_id: self.own}
@@ -205,6 +209,7 @@ class SpaceUpkeep:
         """`measure_disk` runs on a thread; None: the disk is not measured."""
         self._monitor = monitor
         self._database = database
+        database.spare_bytes = monitor.spare_bytes
         self._lifecycle = lifecycle
         self._measure_disk = measure_disk
         self._is_measuring = False
