@@ -17,7 +17,7 @@ from meteora.state.keyspace import history
 from meteora.state.keyspace.transaction import FROM_KEY, Delete, Transaction
 from meteora.storage import rocks
 from meteora.storage.disk_space import DiskSpace
-from meteora.storage.rocks import KEY_VALUE, MAX_UNMERGED_TABLES, Rocks, WriteBatch
+from meteora.storage.rocks import KEY_VALUE, MAX_UNMERGED_TABLES, Rocks
 from meteora.storage.throttle import Abandoned
 from tests.unit.state.keyspace.test_store import Replica, transact
 from tests.unit.state.state_machines import put

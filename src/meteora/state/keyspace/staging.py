@@ -48,13 +48,19 @@ class StagedBatch:
     def _begin_part(self) -> None:
         self._part = self._new_batch()
         self._put = self._part.put
+        self._garbage: list[tuple[bytes, bytes]] = []
+        """Added after the marks of deletions: RocksDB takes ascending keys at a third of the cost of mixed ones."""
 
     def put(self, record_key: bytes, record: bytes, /) -> None:
         """Add a record."""
         kind = record_key[0]
-        if kind in (DELETED[0], GARBAGE[0]):
+        if kind == DELETED[0]:
             self._put(record_key, record)
+        elif kind == GARBAGE[0]:
+            self._garbage.append((record_key, record))
         elif kind == CHANGES[0]:
+            for garbage in self._garbage:
+                self._put(*garbage)
             self._put(record_key, record)
             self._write(self._part)
             self._begin_part()
