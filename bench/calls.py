@@ -4,9 +4,8 @@ Every call is encoded before the load, and every answer is decoded after it. So 
 """
 
 import socket
-import struct
 from collections import Counter, deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from functools import lru_cache
@@ -25,7 +24,7 @@ from meteora.http2.header_decoder import HeaderDecoder
 Header = tuple[bytes, bytes]
 
 SILENCE_SECONDS: Final = 30.0
-RECEIVE_BYTES: Final = 1 << 20
+RECEIVE_BYTES: Final = 1 << 16
 WINDOW_BYTES: Final = 1 << 30
 FRAME_BYTES: Final = 16_384
 PREFIX_BYTES: Final = 5
@@ -63,6 +62,11 @@ class Call(NamedTuple):
 def numbered_key(number: int) -> bytes:
     """Return the key with this number: 16 digits."""
     return b"%016d" % number
+
+
+def prefixed_message(message: bytes) -> bytes:
+    """Return a message as gRPC sends it."""
+    return len(message).to_bytes(PREFIX_BYTES, "big") + message
 
 
 def timeout_header(microseconds: int) -> Header:
@@ -131,40 +135,91 @@ class _Answer:
     headers: dict[bytes, bytes] = field(default_factory=dict)
 
 
-class _Connection:
-    def __init__(self, connected: socket.socket, address: str, streams: int) -> None:
-        self.socket = connected
+class Connection:
+    """A client's side of HTTP/2 below the calls: headers, frames and windows."""
+
+    def __init__(self, address: str, tls: SSLContext | None) -> None:
+        """Connect. The caller closes `socket`."""
+        host, _, port = address.rpartition(":")
+        self.socket = socket.create_connection((host, int(port)), SILENCE_SECONDS)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if tls is not None:
+            self.socket = tls.wrap_socket(self.socket, server_hostname=host)
         settings = frames.settings_frame({frames.Setting.INITIAL_WINDOW_SIZE: WINDOW_BYTES})
         self.socket.sendall(frames.PREFACE + settings + frames.window_update_frame(0, WINDOW_BYTES))
+        self.max_streams = frames.MAX_STREAM_ID
+        """Calls that the server takes at a time, as far as it has said."""
         self._authority = address.encode()
         self._encoder = IndexingEncoder()
-        self._free_streams = streams
         self._window_bytes = self._stream_window_bytes = frames.DEFAULT_WINDOW_BYTES
         self._granted_bytes: Counter[int] = Counter()
         """By stream id: the bytes that the server has added to the stream's window."""
         self._next_stream_id = 1
-        self._unsent: deque[tuple[bytes, int, int, int]] = deque()
-        """Each DATA frame, the first one behind its HEADERS; its stream id; and its begin and end in the body."""
-        self._sent_at: dict[int, float] = {}
         self._received = b""
-        self._answer_frames: list[tuple[int, int, bytes]] = []
 
-    def queue(self, call: Call) -> int:
-        """Encode a call, and return its stream id."""
-        stream_id, body = self._next_stream_id, len(call.message).to_bytes(PREFIX_BYTES, "big") + call.message
+    def _begin(self, path: str, metadata: Iterable[Header]) -> tuple[int, bytes]:
+        """Return the id of a new stream, and its HEADERS frame."""
+        stream_id = self._next_stream_id
         self._next_stream_id += 2
         headers = (
             (b":method", b"POST"),
             (b":scheme", b"http"),
-            (b":path", call.path.encode()),
+            (b":path", path.encode()),
             (b":authority", self._authority),
             (b"content-type", b"application/grpc"),
             (b"user-agent", b"grpc-go/1.71.1"),
             (b"te", b"trailers"),
-            *call.metadata,
+            *metadata,
         )
-        head = frames.frame(frames.HEADERS, frames.END_HEADERS, stream_id, self._encoder.encode(headers))
+        return stream_id, frames.frame(frames.HEADERS, frames.END_HEADERS, stream_id, self._encoder.encode(headers))
+
+    def _read(self, reply: Callable[[bytes], object]) -> list[tuple[int, int, int, bytes]]:
+        """Read from the socket, and `reply` to control frames. Return kind, flags, stream id and payload of others."""
+        received = self.socket.recv(RECEIVE_BYTES)
+        if not received:
+            raise LoadFailed("the server closed the connection")
+        data, at, found = self._received + received, 0, []
+        while at + frames.HEAD_BYTES <= len(data):
+            high, low, kind, flags, stream_id = frames.HEAD.unpack_from(data, at)
+            end = at + frames.HEAD_BYTES + (high << 16 | low)
+            if end > len(data):
+                break
+            payload, at = data[at + frames.HEAD_BYTES : end], end
+            if kind == frames.WINDOW_UPDATE and stream_id:
+                self._granted_bytes[stream_id] += frames.word_of(payload)
+            elif kind == frames.WINDOW_UPDATE:
+                self._window_bytes += frames.word_of(payload)
+            elif kind == frames.GOAWAY:
+                raise LoadFailed(f"the server ended the connection: {payload!r}")
+            elif kind in (frames.PING, frames.SETTINGS) and not flags & frames.ACK:
+                reply(self._acknowledge(kind, payload))
+            else:
+                found.append((kind, flags, stream_id, payload))
+        self._received = data[at:]
+        return found
+
+    def _acknowledge(self, kind: int, payload: bytes) -> bytes:
+        if kind == frames.SETTINGS:
+            settings = dict(frames.settings_of(payload))
+            self._stream_window_bytes = settings.get(frames.Setting.INITIAL_WINDOW_SIZE, self._stream_window_bytes)
+            self.max_streams = settings.get(frames.Setting.MAX_CONCURRENT_STREAMS, self.max_streams)
+        return frames.frame(kind, frames.ACK, 0, payload if kind == frames.PING else b"")
+
+
+class _PreparedConnection(Connection):
+    """A connection whose calls are encoded before the load."""
+
+    def __init__(self, address: str, tls: SSLContext | None, streams: int) -> None:
+        super().__init__(address, tls)
+        self._free_streams = streams
+        self._unsent: deque[tuple[bytes, int, int, int]] = deque()
+        """Each DATA frame, the first one behind its HEADERS; its stream id; and its begin and end in the body."""
+        self._sent_at: dict[int, float] = {}
+        self._answer_frames: list[tuple[int, int, bytes]] = []
+
+    def queue(self, call: Call) -> int:
+        """Encode a call, and return its stream id."""
+        (stream_id, head), body = self._begin(call.path, call.metadata), prefixed_message(call.message)
         for begin in range(0, len(body), FRAME_BYTES):
             end = min(begin + FRAME_BYTES, len(body))
             data = frames.frame(frames.DATA, frames.END_STREAM * (end == len(body)), stream_id, body[begin:end])
@@ -194,38 +249,16 @@ class _Connection:
 
     def receive(self) -> list[float]:
         """Read from the socket, and return the seconds of each call that has ended."""
-        received = self.socket.recv(RECEIVE_BYTES)
-        if not received:
-            raise LoadFailed("the server closed the connection")
-        data, at, now, ended = self._received + received, 0, monotonic(), []
-        while at + frames.HEAD_BYTES <= len(data):
-            high, low, kind, flags, stream_id = frames.HEAD.unpack_from(data, at)
-            end = at + frames.HEAD_BYTES + (high << 16 | low)
-            if end > len(data):
-                break
-            payload, at = data[at + frames.HEAD_BYTES : end], end
+        found, now, ended = self._read(self.socket.sendall), monotonic(), []
+        for kind, flags, stream_id, payload in found:
             if kind in (frames.DATA, frames.HEADERS):
                 self._answer_frames.append((kind, stream_id, payload))
                 if flags & frames.END_STREAM:
                     ended.append(now - self._sent_at.pop(stream_id))
-            else:
-                self._control(kind, flags, stream_id, payload)
-        self._received = data[at:]
+            elif kind == frames.RST_STREAM and frames.code_of(payload):
+                raise LoadFailed(f"the server ended a call without an answer: {payload!r}")
         self._free_streams += len(ended)
         return ended
-
-    def _control(self, kind: int, flags: int, stream_id: int, payload: bytes) -> None:
-        if kind == frames.SETTINGS:
-            settings = dict(struct.iter_unpack(">HI", payload))
-            self._stream_window_bytes = settings.get(frames.Setting.INITIAL_WINDOW_SIZE, self._stream_window_bytes)
-        if kind == frames.WINDOW_UPDATE and stream_id:
-            self._granted_bytes[stream_id] += frames.word_of(payload)
-        elif kind == frames.WINDOW_UPDATE:
-            self._window_bytes += frames.word_of(payload)
-        elif kind in (frames.PING, frames.SETTINGS) and not flags & frames.ACK:
-            self.socket.sendall(frames.frame(kind, frames.ACK, 0, payload if kind == frames.PING else b""))
-        elif kind == frames.GOAWAY or (kind == frames.RST_STREAM and frames.code_of(payload)):
-            raise LoadFailed(f"the server ended a call without an answer: frame {kind}, {payload!r}")
 
     def answers(self) -> dict[int, _Answer]:
         """Return the answers by stream id."""
@@ -244,17 +277,14 @@ class Caller:
 
     def __init__(self, address: str, shape: Shape, calls: Sequence[Call], tls: SSLContext | None = None) -> None:
         """Connect, and encode the calls."""
-        host, _, port = address.rpartition(":")
         self._calls = calls
-        self._connections: list[_Connection] = []
+        self._connections: list[_PreparedConnection] = []
         with ExitStack() as opened:
             self._selector = opened.enter_context(DefaultSelector())
             for _ in range(shape.connections):
-                connected = opened.enter_context(socket.create_connection((host, int(port)), SILENCE_SECONDS))
-                if tls is not None:
-                    connected = opened.enter_context(tls.wrap_socket(connected, server_hostname=host))
-                self._connections.append(_Connection(connected, address, shape.streams))
-                self._selector.register(connected, EVENT_READ, self._connections[-1])
+                connection = _PreparedConnection(address, tls, shape.streams)
+                self._selector.register(opened.enter_context(connection.socket), EVENT_READ, connection)
+                self._connections.append(connection)
             self._stream_ids = [self._connections[n % shape.connections].queue(call) for n, call in enumerate(calls)]
             self._opened = opened.pop_all()
         self._made = 0

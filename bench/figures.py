@@ -6,7 +6,15 @@ Pure. Percentiles are of the nearest rank: each is a value that was measured.
 import math
 from collections.abc import Sequence
 from statistics import median
-from typing import NamedTuple
+from typing import Final, NamedTuple
+
+from bench.results import Measure
+
+NOISE: Final = 1.1
+"""Figures within this factor of each other are a tie."""
+
+AGREEING_SHARE: Final = 0.8
+"""Share of the rounds that a system must win to be ahead."""
 
 
 class Summary(NamedTuple):
@@ -36,3 +44,17 @@ def ratio(ours: Sequence[float], theirs: Sequence[float]) -> Summary:
     of_medians = median(ours) / median(theirs)
     of_rounds = [our / their for our, their in zip(ours, theirs, strict=False)]
     return Summary(of_medians, min(of_rounds), max(of_rounds))
+
+
+def advantage(what: Measure, ours: Sequence[float], theirs: Sequence[float]) -> float:
+    """Return how many times as good our figure is as theirs. Above 1 is better for every measure."""
+    more, less = map(what.figure, (ours, theirs) if what.higher_is_better else (theirs, ours))
+    return more / less if less else math.inf if more else 1.0
+
+
+def is_tie(what: Measure, ours: Sequence[float], theirs: Sequence[float]) -> bool:
+    """Return whether the figures differ by no more than noise, or the rounds disagree about the winner."""
+    overall = advantage(what, ours, theirs)
+    rounds = [advantage(what, [our], [their]) for our, their in zip(ours, theirs, strict=False)]
+    agreeing = sum(each >= 1 if overall > 1 else each <= 1 for each in rounds)
+    return 1 / NOISE <= overall <= NOISE or agreeing < AGREEING_SHARE * len(rounds)

@@ -20,9 +20,32 @@ PACKAGES: Final = ("aetcd", "grpcio", "hpack", "protobuf", "pysyncobj", "rocksdi
 
 MEMORY_FILE_SYSTEMS: Final = ("tmpfs", "ramfs")
 
+IDLE_CORES: Final = 0.1
+IDLE_SECONDS: Final = 2.0
+"""A machine is idle if its programs take fewer cores than that for so long."""
 
-def machine(folder: Path) -> dict[str, str]:
-    """Return the facts about this machine, and about the disk under this folder."""
+BEGAN: Final = "at the start"
+IDLE: Final = "idle"
+
+
+def busy_cores(wait_seconds: float) -> float:
+    """Return how many cores work, as soon as the machine is idle or the time is over. The load average would lag."""
+    ends_at = time.monotonic() + wait_seconds
+    while True:
+        before = _busy_seconds()
+        time.sleep(IDLE_SECONDS)
+        cores = (_busy_seconds() - before) / IDLE_SECONDS
+        if cores < IDLE_CORES or time.monotonic() >= ends_at:
+            return cores
+
+
+def _busy_seconds() -> float:
+    user, nice, system, _, _, interrupts, soft, stolen = map(int, Path("/proc/stat").read_text().split()[1:9])
+    return (user + nice + system + interrupts + soft + stolen) / os.sysconf("SC_CLK_TCK")
+
+
+def machine(folder: Path, cores: float) -> dict[str, str]:
+    """Return the facts about this machine, and about the disk under this folder. `cores` is from `busy_cores`."""
     return {
         "date": datetime.now(UTC).strftime("%Y-%m-%d %H:%M UTC"),
         "processor": f"{_processor()}, {os.cpu_count()} cores",
@@ -31,7 +54,7 @@ def machine(folder: Path) -> dict[str, str]:
         "file system": file_system(folder),
         "fdatasync of 4 KiB appended": f"{fsync_ms(folder, preallocated=False):.2f} ms (median of {FSYNCS})",
         "fdatasync of 4 KiB overwritten": f"{fsync_ms(folder, preallocated=True):.2f} ms (median of {FSYNCS})",
-        "load before the run": f"{os.getloadavg()[0]:.2f}",
+        BEGAN: f"{IDLE if cores < IDLE_CORES else 'busy'}, with {cores:.2f} cores at work",
         "niceness": str(os.nice(0)),
     }
 

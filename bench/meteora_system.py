@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -32,9 +33,19 @@ class MeteoraCluster:
     get_path = "/meteora.kv.KvService/Get"
 
     def __init__(
-        self, nodes: int, folder: Path, package_folder: Path | None = None, *, certificates: Certificates | None = None
+        self,
+        nodes: int,
+        folder: Path,
+        package_folder: Path | None = None,
+        *,
+        certificates: Certificates | None = None,
+        outer_port: Callable[[int], int] = int,
     ) -> None:
-        """Start nothing. `package_folder` holds another `meteora` package, which the nodes then run."""
+        """Start nothing. `package_folder` holds another `meteora` package, which the nodes then run.
+
+        `outer_port` returns the port at which others reach a port of a node.
+        """
+        self._outer_port = outer_port
         self._command = _command(package_folder)
         self._folder = folder
         self._flags = certificates.flags() if certificates else []
@@ -99,11 +110,14 @@ class MeteoraCluster:
         place = len(self.nodes)
         raft_port, kv_port = free_port(), free_port()
         self._raft_ports.append(raft_port)
-        options = local_options(place + 1, raft_port, kv_port, self._folder, self._raft_ports[0])
+        first_port = self._outer_port(self._raft_ports[0]) if place else raft_port
+        options = local_options(place + 1, raft_port, kv_port, self._folder, first_port)
+        for option, port in (("--advertise-client-urls", kv_port), ("--advertise-peer-url", raft_port)):
+            options += [option, f"{'https' if self._tls else 'http'}://127.0.0.1:{self._outer_port(port)}"]
         self.nodes.append(
             ServerProcess([*self._command, "start", *options, *self._flags], self._folder / f"{place + 1}.log")
         )
-        self.addresses.append(f"127.0.0.1:{kv_port}")
+        self.addresses.append(f"127.0.0.1:{self._outer_port(kv_port)}")
         return place
 
     def _status(self) -> ClusterStatus | None:

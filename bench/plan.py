@@ -35,7 +35,7 @@ class Plan:
     """Objects of the Kubernetes workload."""
     leases: int = 10_000
     systems: tuple[str, ...] = ("meteora", "etcd")
-    """The systems that run the workloads."""
+    """The systems that run the workloads, the floods and the calls one after another."""
     restart_keys: int = 1_000_000
     catch_up_bytes: int = 1 << 30
     steady_seconds: float = 1_800.0
@@ -44,7 +44,7 @@ class Plan:
     shapes: tuple[str, ...] = ()
     """The names of the shapes to measure; empty for all."""
     baseline: Path | None = None
-    """A folder with another `meteora` package, which the part `shapes` measures too."""
+    """A folder with another `meteora` package, which runs beside `systems`, and in the part `shapes`."""
 
     def described(self) -> dict[str, str]:
         """As it stands in the results."""

@@ -1,5 +1,6 @@
 """The results as a picture that fits a screen: each target with its peer, and the timeline of the steady load."""
 
+import math
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
@@ -9,10 +10,11 @@ import matplotlib as mpl
 mpl.use("Agg")
 from matplotlib import pyplot as plt
 
+from bench.figures import advantage
 from bench.results import Results, Timeline
 from bench.targets import TARGETS, Target
 
-COLOURS: Final = {"meteora": "#0b7285", "etcd": "#adb5bd", "behind": "#e8590c"}
+COLOURS: Final = {"meteora": "#0b7285", "etcd": "#adb5bd", "baseline": "#495057", "behind": "#e8590c"}
 BAR_INCHES: Final = 0.28
 BASE_INCHES: Final = 1.2
 TIMELINE_INCHES: Final = 2.6
@@ -21,7 +23,8 @@ WIDTH_INCHES: Final = 9.0
 
 def save(results: Results, path: Path) -> None:
     """Writes a PNG. Nothing if there is nothing to show."""
-    reached = [(each, ratio) for each in TARGETS if (ratio := each.reached(results)) is not None]
+    ratios = [(each, advantage(each.measure, *values)) for each in TARGETS if (values := each.values(results))]
+    reached = [(target, ratio) for target, ratio in ratios if 0 < ratio < math.inf]
     heights = [BASE_INCHES + BAR_INCHES * len(reached)] if reached else []
     heights += [TIMELINE_INCHES] if results.timelines else []
     if not heights:
@@ -38,11 +41,9 @@ def save(results: Results, path: Path) -> None:
 
 
 def _draw_targets(panel: Any, reached: Sequence[tuple[Target, float]]) -> None:
-    for place, (target, ratio) in enumerate(reached):
-        # Less is better for a latency: so a longer bar is always better.
-        advantage = ratio if target.measure.higher_is_better else 1 / ratio
-        panel.barh(place, advantage - 1, left=1, height=0.7, color=COLOURS["meteora" if advantage >= 1 else "behind"])
-        panel.text(max(advantage, 1), place, f"  {advantage:.2f}", va="center", fontsize=8)
+    for place, (_, ratio) in enumerate(reached):
+        panel.barh(place, ratio - 1, left=1, height=0.7, color=COLOURS["meteora" if ratio >= 1 else "behind"])
+        panel.text(max(ratio, 1), place, f"  {ratio:.2f}", va="center", fontsize=8)
     panel.set_xscale("log")
     panel.set_xticks([0.25, 0.5, 1, 2, 4, 8, 16], ["1/4", "1/2", "1", "2", "4", "8", "16"])
     panel.minorticks_off()

@@ -5,8 +5,11 @@ Linux only: memory is read from /proc.
 
 import os
 import socket
+import subprocess
+import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -73,3 +76,23 @@ def free_port() -> int:
                 continue
             return port
     raise NotReady(f"no free port from {FIRST_PORT} to {LAST_PORT}")
+
+
+@contextmanager
+def emulating(module: str, seconds: float, descriptors: Sequence[int], *arguments: int) -> Iterator[None]:
+    """Run a module that emulates hardware, ahead of other work. It takes over the descriptors, and ends with its stdin.
+
+    Its arguments are `seconds`, the descriptors, and `arguments`.
+    """
+    command = [sys.executable, "-m", module, *map(str, (seconds, *descriptors, *arguments))]
+    root = Path(__file__).parent.parent
+    # A session of its own keeps Ctrl-C away: the nodes need their hardware to stop.
+    with subprocess.Popen(
+        command, stdin=subprocess.PIPE, pass_fds=descriptors, cwd=root, start_new_session=True
+    ) as process:
+        for descriptor in descriptors:
+            os.close(descriptor)
+        with suppress(PermissionError):
+            # Such a process also has timers without slack.
+            os.sched_setscheduler(process.pid, os.SCHED_FIFO, os.sched_param(1))
+        yield

@@ -4,14 +4,13 @@ Pure. A cell is the median of the rounds, with the lowest and the highest in bra
 those of the rounds in brackets. Nothing is left out, whoever is ahead.
 """
 
+import math
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from bench import request_shapes, shapes
-from bench.figures import Summary, ratio, summary
-from bench.results import CPU, OF_BASELINE, OF_PLAIN, Measure, Results, Series
+from bench.figures import Summary, advantage, is_tie, ratio, summary
+from bench.results import CPU, OF_BASELINE, OF_PLAIN, OURS, PEER, Measure, Results, Series
 from bench.targets import TARGETS
-
-OURS, PEER = "meteora", "etcd"
 
 
 def markdown(results: Results) -> str:
@@ -22,13 +21,19 @@ def markdown(results: Results) -> str:
 
 
 def _targets_section(results: Results) -> str:
-    reached = [(target, target.reached(results)) for target in TARGETS]
     rows = [
-        (target.name, target.limit_text, f"{value:.2f}", "met" if target.is_met(value) else "**missed**")
-        for target, value in reached
-        if value is not None
+        (
+            target.name,
+            *(number(target.measure.figure(each)) for each in values),
+            times(advantage(target.measure, *values)),
+            target.limit_text,
+            "met" if target.is_met(*values) else "**missed**",
+        )
+        for target in TARGETS
+        if (values := target.values(results))
     ]
-    return f"### Targets\n\n{table(('', 'target', 'reached', ''), rows)}" if rows else ""
+    titles = ("", OURS, "the other", "times as good", "target", "")
+    return f"### Targets\n\n{table(titles, rows)}" if rows else ""
 
 
 def _section(results: Results, part: str) -> str:
@@ -83,10 +88,17 @@ def _compared(what: Measure, by_system: Mapping[str, Sequence[float]]) -> tuple[
     ours, theirs = by_system.get(OURS, ()), by_system.get(PEER, ())
     if not ours or not theirs or 0 in theirs:
         return "", ""
-    compared = ratio(ours, theirs)
-    if compared.median == 1:
-        return _cell(compared), "neither"
-    return _cell(compared), OURS if (compared.median > 1) == what.higher_is_better else PEER
+    return _cell(ratio(ours, theirs)), winner(what, ours, theirs)
+
+
+def winner(what: Measure, ours: Sequence[float], theirs: Sequence[float]) -> str:
+    """Return the system that is ahead, or "tie"."""
+    return "tie" if is_tie(what, ours, theirs) else "Meteora" if advantage(what, ours, theirs) > 1 else PEER
+
+
+def times(factor: float) -> str:
+    """Return a ratio as text; a dash if one of its figures is zero."""
+    return f"{factor:.2f}" if 0 < factor < math.inf else "-"
 
 
 def _cell(values: Summary) -> str:

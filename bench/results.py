@@ -5,9 +5,10 @@ of two systems at one place were measured one right after the other.
 """
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
+from statistics import median
 from typing import Any, Final
 
 FORMAT: Final = 1
@@ -21,6 +22,8 @@ class Measure:
     name: str
     unit: str
     higher_is_better: bool = False
+    figure: Callable[[Sequence[float]], float] = median
+    """Makes one figure of the values of all rounds."""
 
 
 THROUGHPUT: Final = Measure("throughput", "requests/s", higher_is_better=True)
@@ -32,14 +35,20 @@ MEMORY: Final = Measure("memory of the largest node", "MiB")
 DISK: Final = Measure("disk of a node", "MiB")
 DURATION: Final = Measure("time", "s")
 ELECTIONS: Final = Measure("elections", "")
+FAILURES: Final = Measure("failed calls", "", figure=sum)
 CPU: Final = Measure("server CPU", "µs/request")
 OF_PLAIN: Final = Measure("server CPU, relative to the plain form", "")
 OF_BASELINE: Final = Measure("server CPU, relative to another Meteora", "")
 
+_TIMES: Final = (P50, P99, P999, LONGEST, DURATION)
 MEASURES: Final = {
-    each.name: each
-    for each in (THROUGHPUT, P50, P99, P999, LONGEST, MEMORY, DISK, DURATION, ELECTIONS, CPU, OF_PLAIN, OF_BASELINE)
+    each.name: each for each in (THROUGHPUT, *_TIMES, MEMORY, DISK, ELECTIONS, FAILURES, CPU, OF_PLAIN, OF_BASELINE)
 }
+
+OURS: Final = "meteora"
+PEER: Final = "etcd"
+BASELINE: Final = "baseline"
+"""The names of the systems. The baseline is another release of Meteora."""
 
 Sample = Mapping[tuple[str, Measure], float]
 """The results of one turn of one system: by workload and measure."""
@@ -69,7 +78,7 @@ class Timeline:
 class Results:
     """All that a run found, and where and with what it was run."""
 
-    machine: Mapping[str, str]
+    machine: dict[str, str]
     versions: Mapping[str, str]
     settings: Mapping[str, str]
     series: list[Series] = field(default_factory=list)

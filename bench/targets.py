@@ -3,55 +3,91 @@
 Pure.
 """
 
-from collections.abc import Iterator
+import math
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
-from statistics import median
 from typing import Final
 
-from bench import shared_state
+from bench import flood, latency, shared_state
+from bench.figures import advantage
 from bench.pysyncobj_system import TUNINGS
-from bench.results import DISK, DURATION, LONGEST, MEMORY, P50, P99, THROUGHPUT, Measure, Results
+from bench.results import (
+    BASELINE,
+    DISK,
+    DURATION,
+    FAILURES,
+    LONGEST,
+    MEMORY,
+    OURS,
+    P50,
+    P99,
+    PEER,
+    THROUGHPUT,
+    Measure,
+    Results,
+)
 from bench.workloads import coordination, kubernetes
+
+QUIET_MS: Final = 20
+"""A quiet client's latency that is good enough beside a flood, whatever etcd's is."""
+
+OF_BASELINE: Final = 0.9
+"""The target against another release of Meteora."""
 
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """A limit of our median over another system's: at least if more is better, at most otherwise."""
+    """How many times as good as another system Meteora has to be."""
 
     part: str
     load: str
     measure: Measure
     limit: float
-    other: str = "etcd"
+    other: str = PEER
+    enough: float = -math.inf
+    """A figure up to this one meets the target, too."""
 
     @property
     def name(self) -> str:
-        """The load and the measure, in words."""
-        name = self.load if self.measure is THROUGHPUT else f"{self.load}: {self.measure.name}"
-        return name if self.other == "etcd" else f"{self.part}: {name}, against {self.other}"
+        """The part, the load and the measure, in words."""
+        measure = "" if self.measure is THROUGHPUT else f", {self.measure.name}"
+        return f"{self.part}: {self.load}{measure}" + ("" if self.other == PEER else f", against {self.other}")
 
-    def reached(self, results: Results) -> float | None:
-        """Return the ratio; None if either was not measured."""
-        ours, theirs = (
-            results.values(self.part, self.load, system, self.measure) for system in ("meteora", self.other)
-        )
-        return median(ours) / median(theirs) if ours and theirs else None
+    def values(self, results: Results) -> tuple[Sequence[float], Sequence[float]] | None:
+        """Return our values and the other system's; None if either was not measured."""
+        ours, theirs = (results.values(self.part, self.load, system, self.measure) for system in (OURS, self.other))
+        return (ours, theirs) if ours and theirs else None
 
-    def is_met(self, reached: float) -> bool:
-        """Return whether this will do."""
-        return reached >= self.limit if self.measure.higher_is_better else reached <= self.limit
+    def is_met(self, ours: Sequence[float], theirs: Sequence[float]) -> bool:
+        """Return whether these values will do."""
+        if self.measure.figure(ours) <= self.enough:
+            return True
+        return self.limit < math.inf and advantage(self.measure, ours, theirs) >= self.limit
 
     @property
     def limit_text(self) -> str:
         """The limit, in words."""
-        return f"{'at least' if self.measure.higher_is_better else 'at most'} {self.limit:g} x"
+        relative = [f"at least {self.limit:g} x"] * (self.limit < math.inf)
+        absolute = [f"at most {self.enough:g} {self.measure.unit}".strip()] * (self.enough >= 0)
+        return ", or ".join(relative + absolute)
 
 
-def _targets() -> Iterator[Target]:
-    yield from (Target(coordination.PART, load, THROUGHPUT, 2) for load in coordination.SMALL)
-    yield Target(coordination.PART, coordination.HAND_OVERS, THROUGHPUT, 1.5)
-    yield Target(coordination.PART, coordination.LONE_PUT, P50, 1.2)
+def _of_calls() -> Iterator[Target]:
+    limits = {latency.LEADER_PUT: 1.3, latency.FOLLOWER_PUT: 1.3, latency.EVENT: 1.2}
+    limits |= {latency.MUTEX: 1.5, latency.LOCK_SERVICE: 2, latency.QUEUES: 1.5}
+    yield from (Target(latency.PART, load, latency.LOADS[load].measure, limit) for load, limit in limits.items())
+    yield from (Target(latency.DELAYED_PART, load, latency.LOADS[load].measure, 1) for load in limits)
+    for name in flood.FLOODS:
+        yield from (Target(flood.PART, flood.beside(call, name), P50, 1, enough=QUIET_MS) for call in flood.CALLS)
+        yield Target(flood.PART, flood.beside(flood.ALL_CALLS, name), FAILURES, math.inf, enough=0)
+        yield Target(flood.PART, name, THROUGHPUT, OF_BASELINE, BASELINE)
+    for load in coordination.SMALL:
+        yield Target(coordination.PART, load, THROUGHPUT, 2)
+        yield Target(coordination.PART, load, THROUGHPUT, OF_BASELINE, BASELINE)
+
+
+def _of_kubernetes() -> Iterator[Target]:
     target = partial(Target, kubernetes.PART)
     yield target(kubernetes.UPDATES[64], THROUGHPUT, 1.5)
     yield from (target(kubernetes.delay_of(load), P99, 1) for load in kubernetes.UPDATES.values())
@@ -61,12 +97,17 @@ def _targets() -> Iterator[Target]:
     yield from (target(load, P50, 1) for load in (kubernetes.BESIDE_DELETED, kubernetes.OVER_DELETED))
     yield from (target(kubernetes.get_beside(load), P50, 1) for load in kubernetes.HEAVY)
     yield target(kubernetes.LARGE_DELETE, LONGEST, 1)
-    yield target(kubernetes.SIZE, MEMORY, 0.4)
-    yield target(kubernetes.SIZE, DISK, 0.7)
+    yield target(kubernetes.SIZE, MEMORY, 2.5)
+    yield target(kubernetes.SIZE, DISK, 1.4)
+    writes = kubernetes.FILL, *kubernetes.UPDATES.values(), kubernetes.LEASED
+    yield from (target(load, THROUGHPUT, OF_BASELINE, BASELINE) for load in (*writes, *reads))
+
+
+def _of_shared_state() -> Iterator[Target]:
     shared = partial(Target, shared_state.PART)
     yield shared(shared_state.BUSY.name, THROUGHPUT, 20, "update")
     yield from (shared(shared_state.BUSY.name, THROUGHPUT, 1, other) for other in TUNINGS)
     yield shared(shared_state.SINGLE.name, THROUGHPUT, 1, "update")
 
 
-TARGETS: Final = tuple(_targets())
+TARGETS: Final = (*_of_calls(), *_of_kubernetes(), *_of_shared_state())

@@ -1,7 +1,6 @@
 """Runs taken in turns: A B A B, so that what changes on the machine over the minutes changes for all.
 
-Only one system is up at a time: an idle one still needs some of the processor. So a turn begins with a fresh cluster
-and ends with its end, and the next system's turn follows at once.
+Most parts begin each turn with a fresh cluster. Those on `bench.race` keep the clusters of all systems up.
 """
 
 from collections.abc import Callable, Mapping
@@ -18,11 +17,12 @@ def take_turns(turns: Mapping[str, Turn], rounds: int, say: Callable[[str], None
         for system, turn in turns.items():
             sample = turn()
             samples[system].append(sample)
-            say(f"round {number} of {rounds}, {system}: {_told(sample)}")
+            say(f"round {number} of {rounds}, {system}: {told(sample)}")
     return samples
 
 
-def _told(sample: Sample) -> str:
+def told(sample: Sample) -> str:
+    """Return the headline figures of a turn."""
     return "; ".join(f"{load}: {value:,.2f} {what.unit}" for (load, what), value in sample.items() if is_headline(what))
 
 

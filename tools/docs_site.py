@@ -2,14 +2,13 @@
 
 - `reference/wire.md` is made of the proto files, and `reference/commands.md` of the help of the commands.
 - The README, the changelog and the contributors' page are pages, too. They stand at the root, so their links differ.
-- The plots of the benchmark stay beside the figures that they were made of.
 
 MkDocs calls the functions by their names (see `hooks` in mkdocs.yml).
 """
 
 import re
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.structure.files import File, Files
@@ -21,7 +20,6 @@ PAGES: Final = {"index.md": "README.md", "CONTRIBUTING.md": "CONTRIBUTING.md", "
 """Pages of the site, and the files at the root that they are made of."""
 
 _LINK_TO_DOCS: Final = re.compile(r'(?<=\]\()docs/|(?<=src=")docs/')
-_PLOT: Final = re.compile(r"\.\./bench/results/(?P<name>[\w-]+\.png)")
 
 
 def on_files(files: Files, config: MkDocsConfig) -> Files:
@@ -30,12 +28,4 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
     files.append(File.generated(config, "reference/commands.md", content=command_reference.reference()))
     for page, source in PAGES.items():
         files.append(File.generated(config, page, content=_LINK_TO_DOCS.sub("", (ROOT / source).read_text())))
-    pages = "\n".join(path.read_text() for path in (ROOT / "docs").glob("*.md"))
-    for name in sorted(set(_PLOT.findall(pages))):
-        files.append(File.generated(config, f"plots/{name}", abs_src_path=str(ROOT / "bench" / "results" / name)))
     return files
-
-
-def on_page_markdown(markdown: str, **_: Any) -> str:
-    """The text of a page, with its plots where they are on the site."""
-    return _PLOT.sub(r"plots/\g<name>", markdown)

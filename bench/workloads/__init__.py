@@ -1,39 +1,53 @@
 """The loads that real programs make: on three nodes, through grpcio, with mutual TLS and a deadline on each call."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from functools import partial
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import AsyncExitStack, suppress
+from dataclasses import replace
+from itertools import count
 
 import grpc
 
 from bench.calls import LoadFailed
-from bench.certificates import Certificates
 from bench.plan import Bench
+from bench.race import Racer, racers, settle
 from bench.results import Sample
-from bench.systems import SYSTEMS, new_folder, started
-from bench.turns import take_turns
+from bench.turns import told
 from bench.workloads.turn import Turn
 
-Workload = Callable[[Turn], Awaitable[None]]
+Workload = Callable[[Turn], AsyncIterator[None]]
+"""Yields at the end of each turn. The other systems then take theirs."""
 
 
-def run(part: str, workload: Workload, bench: Bench, *, is_once: bool = False) -> None:
+def run(part: str, workload: Workload, bench: Bench) -> None:
     """Run a workload on each system, in turns."""
     bench.say(part)
-    turns = {system: partial(_turn, bench, workload, system) for system in bench.plan.systems}
-    bench.results.add(part, take_turns(turns, 1 if is_once else bench.plan.rounds, bench.say))
+    with racers(bench) as systems:
+        try:
+            bench.results.add(part, asyncio.run(_take_turns(bench, workload, systems)))
+        except grpc.RpcError as error:
+            raise LoadFailed(f"a call failed: {error}") from error
 
 
-def _turn(bench: Bench, workload: Workload, system: str) -> Sample:
-    async def measured() -> Sample:
-        async with Turn(bench, system, cluster, certificates, folder) as turn:
-            await workload(turn)
-        return turn.sample
+def run_alone(part: str, workload: Workload, bench: Bench) -> None:
+    """Run a long workload on one system after another, without a baseline."""
+    for system in bench.plan.systems:
+        run(part, workload, replace(bench, plan=replace(bench.plan, systems=(system,), baseline=None)))
 
-    with new_folder(bench.folder) as folder:
-        certificates = Certificates.made_in(folder)
-        with started(partial(SYSTEMS[system], certificates=certificates), max(bench.plan.nodes), folder) as cluster:
-            try:
-                return asyncio.run(measured())
-            except grpc.RpcError as error:
-                raise LoadFailed(f"a call of {system} failed: {error}") from error
+
+async def _take_turns(bench: Bench, workload: Workload, systems: Mapping[str, Racer]) -> dict[str, list[Sample]]:
+    samples: dict[str, list[Sample]] = {system: [] for system in systems}
+    async with AsyncExitStack() as stores:
+        turns = [Turn(bench, system, racer) for system, racer in systems.items()]
+        for turn in turns:
+            stores.push_async_callback(turn.store.aclose)
+        steps = [workload(turn) for turn in turns]
+        with suppress(StopAsyncIteration):
+            for number in count(1):
+                for turn, step in zip(turns, steps, strict=True):
+                    settle(systems.values())
+                    turn.sample = {}
+                    await anext(step)
+                    samples[turn.system].append(turn.sample)
+                    bench.say(f"turn {number}, {turn.system}: {told(turn.sample)}")
+    return samples

@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from collections.abc import AsyncIterator
 from functools import partial
 from itertools import count
 from typing import Final
@@ -19,14 +20,15 @@ OBJECT_BYTES: Final = (2_000, 10_000)
 EVENT_BYTES: Final = (500, 1_000)
 PAGE_KEYS: Final = 500
 KEYS_AT_ONCE: Final = 100
-CAUGHT_UP_EVENTS: Final = 5_000
+PAST_UPDATES: Final = 2_000
+"""Updates that a watch catches up with, and that lists of the past go back."""
 WRITES_BESIDE: Final = 300
 """Updates a second beside lists, counts and compactions."""
 
 PART: Final = "Kubernetes"
 FILL: Final = "100 new objects"
 UPDATES: Final = {64: "updates, 64 writers", 300: "updates, 300 writers"}
-CATCH_UP: Final = "a watch catches up beside updates"
+CATCH_UP: Final = "a watch catches up 2,000 events beside updates"
 LISTS: Final = "pages of 500"
 PAST_LISTS: Final = "pages of 500 of the past, beside updates"
 COUNTS: Final = "counts of all objects"
@@ -51,19 +53,23 @@ def get_beside(load: str) -> str:
     return f"small get beside {load}"
 
 
-async def run(turn: Turn) -> None:
-    """Run all loads, one after another, on the same objects."""
+async def run(turn: Turn) -> AsyncIterator[None]:
+    """Run all loads, one after another, on the same objects. The fill and the deletes have one turn each."""
     objects = _Objects(turn)
     await objects.fill()
-    async with observing(prober, turn.store.access) as gets:
-        await objects.update_under_a_watch()
-        await objects.read()
-        await objects.compact()
-    for load in HEAVY:
-        turn.note_latency(get_beside(load), P50, 0.5, gets, load)
-        turn.note_latency(get_beside(load), P99, 0.99, gets, load)
-    turn.note_size(SIZE)
+    yield
+    for _ in range(turn.plan.rounds):
+        async with observing(prober, turn.store.access) as gets:
+            await objects.update_under_a_watch()
+            await objects.read()
+            await objects.compact()
+        for load in HEAVY:
+            turn.note_latency(get_beside(load), P50, 0.5, gets, load)
+            turn.note_latency(get_beside(load), P99, 0.99, gets, load)
+        turn.note_size(SIZE)
+        yield
     await objects.delete()
+    yield
 
 
 class _Objects:
@@ -74,6 +80,7 @@ class _Objects:
         self._count = turn.plan.objects
         self._revisions = [0] * self._count
         self._busy: set[int] = set()
+        self._events = count()
         # It compresses to about a half.
         self._material = b"".join(
             turn.random.randbytes(32) + b'"metadata":{"labels":{"app":""}}' for _ in range(50_000)
@@ -109,15 +116,13 @@ class _Objects:
         self._busy.remove(number)
 
     async def update_under_a_watch(self) -> None:
-        turn, store, first = self._turn, self._store, self._store.revision + 1
+        turn, store = self._turn, self._store
         for writers, load in UPDATES.items():
             async with observing(partial(watcher, PODS, 1), store.access) as delays:
                 await turn.load(load, self._update, writers, seconds=2 * turn.plan.seconds)
                 await store.put(key=PODS)
             turn.note_latency(delay_of(load), P99, 0.99, delays, load)
         await store.delete(key=PODS)
-        async with meanwhile(self._update, 8, per_second=WRITES_BESIDE):
-            await self._catch_up(max(first, store.revision - CAUGHT_UP_EVENTS))
 
     async def _catch_up(self, revision: int) -> None:
         """Watch from a revision until the watch has all updates that were answered."""
@@ -133,17 +138,18 @@ class _Objects:
     async def read(self) -> None:
         turn, store = self._turn, self._store
         await turn.load(LISTS, _Pager(turn, 0).next_page, 1)
-        past = store.revision
-        await for_each(range(2_000), lambda _: self._update(), 64)
+        past = (await store.range(key=PODS)).header.revision
+        await for_each(range(PAST_UPDATES), lambda _: self._update(), 64)
         async with meanwhile(self._update, 8, per_second=WRITES_BESIDE):
+            await self._catch_up(past + 1)
             await turn.load(PAST_LISTS, _Pager(turn, past).next_page, 1)
             await turn.load(COUNTS, partial(self._count_of, PODS, self._count, count_only=True), 1)
             await turn.load(FIRST_COUNTS, self._first_count, 1)
         await turn.load(COLD_GETS, self._get, 64)
-        lease, numbers = await store.grant(3_600), count()
+        lease = await store.grant(3_600)
 
         async def event() -> None:
-            key = EVENTS + b"%08x" % (next(numbers) * 2654435761 % 2**32)
+            key = EVENTS + b"%08x" % (next(self._events) * 2654435761 % 2**32)
             put = put_op(key, self._value(EVENT_BYTES), lease)
             expect((await store.txn(compare=[unchanged(key, 0)], success=[put])).succeeded, True, "an event is new")
 

@@ -1,5 +1,6 @@
 """Settings that many programs read and watch, and that rarely change."""
 
+from collections.abc import AsyncIterator
 from functools import partial
 from typing import Final
 
@@ -19,7 +20,7 @@ RANGES: Final = "ranges of 20 settings"
 CHANGES: Final = "changes to 200 watches, beside gets"
 
 
-async def run(turn: Turn) -> None:
+async def run(turn: Turn) -> AsyncIterator[None]:
     """Read single settings, and those of one service, while all watches follow the changes."""
     store, random = turn.store, turn.random
     folders = [PREFIX + b"%02d/" % service for service in range(SERVICES)]
@@ -37,14 +38,16 @@ async def run(turn: Turn) -> None:
     async def read_service() -> None:
         expect(len((await store.range(**prefixed(random.choice(folders)))).kvs), KEYS_OF_A_SERVICE, "settings")
 
-    await for_each(keys, write, 32)
-    # An event that a compaction overtakes has no `prev_kv`.
-    unwatched = max(written.values())
-    async with observing(partial(watcher, PREFIX, WATCHES), store.access) as delays:
-        async with meanwhile(lambda: write(random.choice(keys)), 1, per_second=WRITES_A_SECOND):
-            await turn.load(GETS, get, 64)
-            await store.compact(unwatched)
-            await turn.load(RANGES, read_service, 64)
-        await store.put(key=PREFIX)
-    turn.note_latency(CHANGES, P50, 0.5, delays, GETS)
-    turn.note_latency(CHANGES, P99, 0.99, delays, GETS)
+    for _ in range(turn.plan.rounds):
+        await for_each(keys, write, 32)
+        # An event that a compaction overtakes has no `prev_kv`.
+        unwatched = max(written.values())
+        async with observing(partial(watcher, PREFIX, WATCHES), store.access) as delays:
+            async with meanwhile(lambda: write(random.choice(keys)), 1, per_second=WRITES_A_SECOND):
+                await turn.load(GETS, get, 64)
+                await store.compact(unwatched)
+                await turn.load(RANGES, read_service, 64)
+            await store.put(key=PREFIX)
+        turn.note_latency(CHANGES, P50, 0.5, delays, GETS)
+        turn.note_latency(CHANGES, P99, 0.99, delays, GETS)
+        yield

@@ -46,7 +46,7 @@ class Store:
         self._channels = cycle(self.channels)
         self._random = Random(0)
 
-    async def close(self) -> None:
+    async def aclose(self) -> None:
         """End all calls."""
         for channel in self.channels:
             await channel.close()

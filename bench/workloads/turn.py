@@ -1,18 +1,16 @@
-"""One turn of a workload on one cluster: it runs loads, and notes their figures."""
+"""The turns of a workload on one cluster: they run loads, and note their figures."""
 
 import asyncio
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from itertools import count
-from pathlib import Path
 from random import Random
-from typing import Self
 
-from bench.certificates import Certificates
 from bench.plan import Bench
+from bench.race import Racer
 from bench.results import CPU, DISK, MEMORY, P50, THROUGHPUT, Measure
-from bench.systems import Cluster, memory_mib
+from bench.systems import memory_mib
 from bench.workloads.observers import Latencies
 from bench.workloads.store import Access, Store
 
@@ -20,39 +18,27 @@ Work = Callable[[], Awaitable[object]]
 
 
 class Turn:
-    """A cluster, a client of it, and the figures so far."""
+    """A cluster, a client of it, and the figures of the turn under way."""
 
-    def __init__(self, bench: Bench, system: str, cluster: Cluster, certificates: Certificates, folder: Path) -> None:
-        """`folder` has the data of all nodes."""
-        self.bench, self.plan, self.system, self.cluster = bench, bench.plan, system, cluster
-        leader = cluster.addresses[cluster.leader()]
-        self.store = Store(Access(sorted(cluster.addresses, key=lambda each: each != leader), certificates))
+    def __init__(self, bench: Bench, system: str, racer: Racer) -> None:
+        """Call this on the event loop, and close `store` in the end."""
+        self.bench, self.plan, self.system, self.racer, self.cluster = bench, bench.plan, system, racer, racer.cluster
+        self.store = Store(Access(racer.addresses(), racer.certificates))
         """Its first address is the leader's."""
         self.random = Random(0)
         self.sample: dict[tuple[str, Measure], float] = {}
         self.spans: dict[str, tuple[float, float]] = {}
         """When each load began and ended."""
-        self._folder = folder
-
-    async def __aenter__(self) -> Self:
-        return self
-
-    async def __aexit__(self, *error: object) -> None:
-        await self.store.close()
-
-    def cpu_seconds(self) -> float:
-        """Return the CPU time of all nodes together."""
-        return sum(node.cpu_seconds for node in self.cluster.nodes)
 
     @asynccontextmanager
     async def measured(self, name: str) -> AsyncIterator[list[float]]:
         """Note the rate and the CPU time of a block, which appends the seconds of each request to the list."""
         latencies: list[float] = []
-        began, cpu_before = time.monotonic(), self.cpu_seconds()
+        began, cpu_before = time.monotonic(), self.racer.cpu_seconds()
         yield latencies
         self.spans[name] = began, time.monotonic()
         self.sample[name, THROUGHPUT] = len(latencies) / (time.monotonic() - began)
-        self.sample[name, CPU] = (self.cpu_seconds() - cpu_before) / len(latencies) * 1e6
+        self.sample[name, CPU] = (self.racer.cpu_seconds() - cpu_before) / len(latencies) * 1e6
 
     async def load(self, name: str, work: Work, tasks: int, *, seconds: float = 0) -> None:
         """Repeat some work for the plan's seconds, and note its figures. A lone task has its latency among them."""
@@ -71,7 +57,7 @@ class Turn:
     def note_size(self, name: str) -> None:
         """Note the memory and the disk space of a node."""
         sizes = []
-        for path in self._folder.rglob("*"):
+        for path in self.racer.folder.rglob("*"):
             try:
                 sizes.append(path.stat().st_blocks * 512)
             except FileNotFoundError:

@@ -1,4 +1,4 @@
-"""The benchmark's own gRPC caller: its headers against `hpack`, its calls against a real gRPC server."""
+"""The benchmark's own gRPC clients: their headers against `hpack`, their calls against a real gRPC server."""
 
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -6,8 +6,10 @@ from concurrent.futures import ThreadPoolExecutor
 import grpc
 import hpack
 import pytest
+from google.protobuf.wrappers_pb2 import BytesValue
 
 from bench.calls import Call, Caller, Header, IndexingEncoder, LoadFailed, Shape, call_all, timeout_header
+from bench.lean import CallFailed, Client
 
 PATH = "/test.Echo/Echo"
 SHAPE = Shape(connections=2, streams=8)
@@ -19,7 +21,7 @@ def headers(number: int) -> list[Header]:
 
 
 def echo(message: bytes, context: grpc.ServicerContext) -> bytes:
-    if message == b"fail":
+    if message.endswith(b"fail"):
         context.abort(grpc.StatusCode.PERMISSION_DENIED, "not for you")
     return message
 
@@ -74,3 +76,22 @@ def test_each_call_has_one_latency(address: str) -> None:
 def test_one_failed_call_fails_the_load(address: str) -> None:
     with pytest.raises(LoadFailed, match="status 7: not for you"):
         call_all(address, SHAPE, [Call(PATH, message) for message in (b"a", b"fail", b"b")])
+
+
+def test_lean_tasks_get_their_own_replies_beyond_the_windows(address: str) -> None:
+    requests = [BytesValue(value=bytes([n]) * size) for n, size in enumerate([0, 16_380, 65_536, 3_000_000] * 3)]
+    replies = {}
+
+    async def ask(number: int) -> None:
+        replies[number] = BytesValue.FromString(await client.next_channel().call(PATH, requests[number]))
+
+    with Client([address] * 2, None) as client:
+        client.run([ask(number) for number in range(len(requests))])
+    assert replies == dict(enumerate(requests))
+
+
+def test_lean_client_goes_on_after_a_failed_call(address: str) -> None:
+    with Client([address], None) as client:
+        with pytest.raises(CallFailed, match="not for you"):
+            client.ask(PATH, BytesValue(value=b"fail"))
+        assert BytesValue.FromString(client.ask(PATH, BytesValue(value=b"a"))).value == b"a"

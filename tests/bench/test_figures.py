@@ -1,6 +1,7 @@
 import pytest
 
-from bench.figures import percentile, ratio, summary
+from bench.figures import advantage, is_tie, percentile, ratio, summary
+from bench.results import FAILURES, P50, THROUGHPUT
 
 
 def test_a_summary_is_the_median_between_the_lowest_and_the_highest() -> None:
@@ -25,3 +26,16 @@ def test_nothing_has_neither_a_summary_nor_a_percentile(call: object) -> None:
 
 def test_a_ratio_is_of_the_medians_and_its_spread_of_the_rounds() -> None:
     assert ratio([10.0, 40.0, 30.0], [10.0, 20.0, 60.0]) == (30 / 20, 0.5, 2.0)
+
+
+def test_advantage_is_above_one_for_the_better_system() -> None:
+    assert advantage(THROUGHPUT, [4.0], [2.0]) == advantage(P50, [2.0], [4.0]) == 2
+
+
+def test_no_failures_on_either_side_are_a_tie() -> None:
+    assert is_tie(FAILURES, [0, 0], [0, 0])
+
+
+@pytest.mark.parametrize(("ours", "expected"), [([2, 2, 2, 2, 0.5], False), ([2, 2, 2, 0.5, 0.5], True)])
+def test_rounds_that_disagree_make_a_tie(ours: list[float], expected: bool) -> None:
+    assert is_tie(THROUGHPUT, ours, [1.0] * 5) == expected

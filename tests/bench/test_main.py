@@ -1,6 +1,9 @@
+from pathlib import Path
+
 import pytest
 
-from bench.__main__ import DEFAULT_PARTS, PARTS, chosen_parts, chosen_plan, parser
+from bench import machine
+from bench.__main__ import DEFAULT_PARTS, PARTS, chosen_parts, chosen_plan, main, parser
 from bench.plan import DEFAULT, FULL, QUICK, Plan
 
 
@@ -21,7 +24,7 @@ def test_all_parts_can_be_asked_for() -> None:
 
 
 def test_an_unknown_part_is_refused_with_those_that_there_are() -> None:
-    with pytest.raises(ValueError, match="no part nonsense: choose from kubernetes"):
+    with pytest.raises(ValueError, match="no part nonsense: choose from latency"):
         chosen_parts(["nonsense"])
 
 
@@ -32,3 +35,12 @@ def test_the_plan_is_chosen_by_name() -> None:
 def test_a_size_that_is_given_changes_the_plan() -> None:
     changed = plan("--values", "64,1024", "--rounds", "7")
     assert (changed.value_sizes_bytes, changed.rounds, changed.keys) == ((64, 1024), 7, DEFAULT.keys)
+
+
+def test_run_does_not_begin_on_a_busy_machine(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(machine, "file_system", lambda _: "ext4")
+    monkeypatch.setattr(machine, "busy_cores", lambda _: 1.5)
+    assert main(["latency", "--data", str(tmp_path), "--output", str(tmp_path / "results")]) == 1
+    assert "not idle: 1.50 cores" in capsys.readouterr().out

@@ -24,18 +24,19 @@ def test_a_row_has_each_median_with_its_spread_and_the_ratio() -> None:
         "200 (100 to 300)",
         "100",
         "2 (1 to 3)",
-        "meteora",
+        "Meteora",
     ]
 
 
 @pytest.mark.parametrize(
     ("what", "ours", "theirs", "ahead"),
     [
-        (THROUGHPUT, 2.0, 1.0, "meteora"),
+        (THROUGHPUT, 2.0, 1.0, "Meteora"),
         (THROUGHPUT, 1.0, 2.0, "etcd"),
         (DURATION, 2.0, 1.0, "etcd"),
-        (DURATION, 1.0, 2.0, "meteora"),
-        (DURATION, 1.0, 1.0, "neither"),
+        (DURATION, 1.0, 2.0, "Meteora"),
+        (DURATION, 1.0, 1.0, "tie"),
+        (DURATION, 1.0, 1.09, "tie"),
     ],
 )
 def test_who_is_ahead_is_said_whoever_it_is(what: Measure, ours: float, theirs: float, ahead: str) -> None:

@@ -18,12 +18,8 @@ def results(ours: float, theirs: float) -> Results:
     return found
 
 
-def test_a_target_is_reached_as_a_ratio_of_medians() -> None:
-    assert named(PUT).reached(results(26.0, 20.0)) == pytest.approx(1.3)
-
-
-def test_a_target_that_was_not_measured_is_not_reached() -> None:
-    assert named(PUT).reached(Results({}, {}, {})) is None
+def test_target_that_was_not_measured_has_no_values() -> None:
+    assert named(f"coordination: {PUT}").values(Results({}, {}, {})) is None
 
 
 @pytest.mark.parametrize(("ours", "verdict"), [(60.0, "met"), (20.0, "**missed**")])
@@ -31,14 +27,24 @@ def test_a_report_says_which_targets_were_met_and_which_missed(ours: float, verd
     (line,) = [
         line
         for line in report.markdown(results(ours, 20.0)).splitlines()
-        if line.startswith(f"| {PUT}") and "at least" in line
+        if line.startswith(f"| coordination: {PUT}") and "at least" in line
     ]
     assert line.rstrip("| ").endswith(verdict)
 
 
-def test_of_what_should_be_little_the_limit_is_the_most() -> None:
-    target = named("a lone put: p50")
-    assert [target.is_met(1.19), target.is_met(1.21)] == [True, False]
+def test_latency_meets_its_target_by_being_lower() -> None:
+    target = named("one call after another: lone put at the leader, p50")
+    assert [target.is_met([1.0], [1.31]), target.is_met([1.0], [1.29])] == [True, False]
+
+
+def test_quiet_call_within_20_ms_may_be_slower_than_etcd() -> None:
+    target = named("floods: quiet get beside 16,384 small puts, p50")
+    assert [target.is_met([ms], [1.0]) for ms in (20.0, 21.0)] == [True, False]
+
+
+def test_one_failed_call_in_any_turn_misses_the_target() -> None:
+    target = named("floods: quiet calls beside 16,384 small puts, failed calls")
+    assert [target.is_met(ours, [9, 9, 9]) for ours in ([0, 0, 0], [0, 1, 0])] == [True, False]
 
 
 def test_no_two_targets_have_one_name() -> None:

@@ -1,0 +1,83 @@
+"""A cluster of each system, all up at once, for turns that are too short to start one each time."""
+
+import time
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from bench.certificates import Certificates
+from bench.meteora_system import MeteoraCluster
+from bench.plan import Bench
+from bench.results import BASELINE
+from bench.slow_disks import slow_disks
+from bench.slow_links import SlowLinks
+from bench.systems import SYSTEMS, Cluster, new_folder
+
+SETTLED_CORES: Final = 0.25
+"""Cores that all nodes together take at most when they have only their timers to serve."""
+
+SAMPLE_SECONDS: Final = 0.2
+MAX_SETTLE_SECONDS: Final = 30.0
+
+
+class Delays(NamedTuple):
+    """The seconds that a network and disks add."""
+
+    round_trip_seconds: float
+    write_seconds: float
+
+
+class Racer(NamedTuple):
+    """A cluster that serves with mutual TLS."""
+
+    cluster: Cluster
+    certificates: Certificates
+    folder: Path
+    """Has the data of all nodes."""
+
+    def addresses(self) -> list[str]:
+        """Return the addresses of the nodes, the leader's first."""
+        leader = self.cluster.addresses[self.cluster.leader()]
+        return sorted(self.cluster.addresses, key=lambda each: each != leader)
+
+    def cpu_seconds(self) -> float:
+        """Return the CPU time of all nodes together."""
+        return sum(node.cpu_seconds for node in self.cluster.nodes)
+
+
+@contextmanager
+def racers(bench: Bench, delays: Delays | None = None) -> Iterator[dict[str, Racer]]:
+    """Yield the plan's systems by name. In the end they are stopped, and their data are gone."""
+    makers: dict[str, Callable[..., Cluster]] = {system: SYSTEMS[system] for system in bench.plan.systems}
+    if bench.plan.baseline is not None:
+        makers[BASELINE] = partial(MeteoraCluster, package_folder=bench.plan.baseline)
+    nodes = max(bench.plan.nodes)
+    with ExitStack() as running:
+        folder = running.enter_context(new_folder(bench.folder))
+        certificates, links = Certificates.made_in(folder), SlowLinks()
+        systems = {}
+        for system, make in makers.items():
+            (folder / system).mkdir()
+            outer_port = links.outer_port if delays else int
+            cluster = make(nodes, folder / system, certificates=certificates, outer_port=outer_port)
+            systems[system] = Racer(cluster, certificates, folder / system)
+        if delays:
+            running.enter_context(links.relaying(delays.round_trip_seconds / 2))
+            disks = [folder / system / str(place + 1) for system in systems for place in range(nodes)]
+            running.enter_context(slow_disks(disks, delays.write_seconds))
+        for racer in systems.values():
+            running.callback(racer.cluster.stop)
+            racer.cluster.start()
+        yield systems
+
+
+def settle(systems: Iterable[Racer]) -> None:
+    """Wait until the work that a turn has left is done, such as merges: it would slow the next system down."""
+    systems, ends_at = list(systems), time.monotonic() + MAX_SETTLE_SECONDS
+    while time.monotonic() < ends_at:
+        before = sum(each.cpu_seconds() for each in systems)
+        time.sleep(SAMPLE_SECONDS)
+        if sum(each.cpu_seconds() for each in systems) - before < SETTLED_CORES * SAMPLE_SECONDS:
+            return

@@ -1,0 +1,28 @@
+"""The tables of the manual and the README are those of the results that they name."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+from bench.results import P50, THROUGHPUT, Results
+from bench.tables import PAGES, ROOT, Row, rewritten, table
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda path: path.name)
+def test_page_has_the_tables_of_its_results(page: Path) -> None:
+    text = page.read_text()
+    paths = [ROOT / name for name in re.findall(r"`(bench/results/[\w-]+\.json)`", text)]
+    assert rewritten(text, paths) == text
+
+
+def test_higher_ratio_is_better_in_every_row() -> None:
+    results, loads = Results({}, {}, {}), [("put", P50), ("lock", THROUGHPUT), ("get", P50)]
+    figures = {"meteora": (1.0, 100.0, 1.0), "etcd": (2.0, 200.0, 1.05)}
+    results.add("part", {system: [dict(zip(loads, each, strict=True))] for system, each in figures.items()})
+    rows = [Row("part", *load) for load in [*loads, ("not measured", P50)]]
+    assert table(rows, results).splitlines()[2:] == [
+        "| put | 1 ms | 2 ms | 2.00 | Meteora |",
+        "| lock | 100/s | 200/s | 0.50 | etcd |",
+        "| get | 1 ms | 1.05 ms | 1.05 | tie |",
+    ]
