@@ -88,7 +88,7 @@ class WatchStream:
         """Whether the stream ends when there is no leader."""
         self.watches: dict[Watch, None] = {}
         self.behind: dict[Watch, None] = {}
-        """The watches that get their events from the disk."""
+        """The watches that have yet to catch up."""
         self.size_bytes = 0
         """Bytes of the events that wait."""
         self.last_page: LastPage | None = None
@@ -146,7 +146,7 @@ class WatchStream:
                 continue
             self._reader = asyncio.get_running_loop().create_future()
             if self.behind:
-                self._watches.serve_behind(self)
+                self._watches.catch_up(self)
             await self._reader
 
     def answer(self, response: bytes) -> None:

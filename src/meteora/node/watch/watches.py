@@ -5,7 +5,8 @@ A watch is in one of three states:
 - **Live**: in the step of the event loop that applies a change, and before its writer is answered, the watch gets it.
   Live watches with equal selections are a group, and share the encoded events; those of one stream get them at once.
 - **Behind**: it begins in the past, its reader is slow, or a change is too long for the event loop. Then the watch
-  knows its next revision, and a thread reads the history for all such watches whose readers wait for more.
+  knows its next revision. Once its reader waits for more, it catches up from the recent changes in memory, or a thread
+  reads the history for all such watches.
 - **Waiting** for a revision that is yet to come.
 
 Rule: a watch goes from one state to another by its next revision alone, within one step of the loop. So no event falls
@@ -49,6 +50,7 @@ from meteora.state.keyspace.events import (
 from meteora.state.keyspace.history import Span
 from meteora.state.keyspace.range_index import RangeIndex
 from meteora.state.keyspace.records import Change, revision_of
+from meteora.state.keyspace.transaction import is_in_range
 from meteora.state.machine import StateMachine
 from meteora.state.records import viewed
 
@@ -74,6 +76,9 @@ PART_REVISIONS: Final = 1_000
 
 WATCHES_AT_ONCE: Final = 1_000
 """Watches for which one page of history is read."""
+
+RECENT_WATCHES: Final = 16
+"""Watches of a stream that catch up from memory in one step of the event loop."""
 
 PROGRESS_TIMEOUT_SECONDS: Final = 5.0
 """Seconds after which the leader's answer to a question about progress has failed to come: clients ask again."""
@@ -211,7 +216,12 @@ class Watches:
         self._watches_bytes += size_bytes
         watch = Watch(stream, selection, start_revision or self.revision + 1)
         stream.watches[watch] = None
-        self._assign(watch)
+        if watch.next_revision <= self.revision:
+            # Its events must follow the service's answer, so it catches up when the reader comes back.
+            stream.behind[watch] = None
+            stream.wake()
+        else:
+            self._assign(watch)
         if notifies:
             self._notify_later(watch)
         return watch
@@ -276,7 +286,7 @@ class Watches:
         stream.behind.pop(watch, None)
         stream.behind[watch] = None
         if stream.is_read:
-            self.serve_behind(stream)
+            self._serve_behind(stream)
 
     # Live
 
@@ -369,7 +379,33 @@ class Watches:
 
     # Behind
 
-    def serve_behind(self, stream: WatchStream) -> None:
+    def catch_up(self, stream: WatchStream) -> None:
+        """Send the next events of the watches of a stream that are behind, now or soon: its reader waits for more."""
+        for watch in list(islice(stream.behind, RECENT_WATCHES)):
+            self._send_recent(watch)
+        if not stream.behind:
+            stream.last_page = None
+            self._answer_progress(stream)
+        elif stream.is_read:
+            self._serve_behind(stream)
+
+    def _send_recent(self, watch: Watch) -> None:
+        """Make a watch live, if the changes that it lacks are in memory."""
+        start, selection, revisions = watch.next_revision, watch.selection, self._state_machine.revisions()
+        changes = self._state_machine.reader.recent_changes(start)
+        if changes is None or revisions is None or start <= revisions.compacted:
+            return
+        wanted = [each for each in changes if is_in_range(each.key, selection.key, selection.end)]
+        wanted = [each for each in wanted if selection.wants(each)]
+        if wanted:
+            encoded, _ = self._encoded(selection, wanted, PART_BYTES)
+            if encoded is None:
+                return
+            self._push(watch.stream, (watch,), self._joined(encoded))
+        watch.next_revision = max(start, self.revision + 1)
+        self._assign(watch)
+
+    def _serve_behind(self, stream: WatchStream) -> None:
         """Read the history for the watches of a stream that are behind: the stream waits for more."""
         self._served[stream] = None
         if not self._is_reading and not self._lifecycle.is_over:
@@ -416,7 +452,7 @@ class Watches:
         for stream in streams:
             self._answer_progress(stream)
             if stream.behind and stream.is_read:
-                self.serve_behind(stream)
+                self._serve_behind(stream)
 
     def _is_behind(self, watch: Watch) -> bool:
         return watch in watch.stream.behind
@@ -448,15 +484,17 @@ class Watches:
             if stream.size_bytes > MAX_STREAM_BYTES:
                 continue
             if (selection, start) not in shared:
-                shared[selection, start] = self._events_of(page, selection, start)
+                shared[selection, start] = self._joined(
+                    [each for each in page.encoded[selection] if each.revision >= start]
+                )
             for watch in watches:
                 watch.next_revision = max(start, page.next_revisions[selection])
             self._push(stream, watches, shared[selection, start])
 
-    def _events_of(self, page: Page, selection: Selection, start: int) -> list[Events]:
+    def _joined(self, encoded: list[EncodedEvents]) -> list[Events]:
         """Return events as one response for each part, which has the current revision in its header."""
         joined = []
-        for part in _parts([each for each in page.encoded[selection] if each.revision >= start]):
+        for part in _parts(encoded):
             events = [event for each in part.responses for event in each.events]
             revision = max(self.revision, part.responses[-1].revision)
             joined.append(part._replace(responses=[EncodedEvents(revision, events)]))

@@ -9,13 +9,14 @@ from typing import Final, NamedTuple
 
 from meteora.state.keyspace.budget import Budget
 from meteora.state.keyspace.cache.ranges import Run
+from meteora.state.keyspace.cache.recent import RECENT_CHANGES
 from meteora.state.keyspace.counts import RangeAt
 from meteora.state.keyspace.pairs import encode_inline, encode_pair, varint, without_value
 from meteora.state.keyspace.query import Order, Query
 from meteora.state.keyspace.reads import Found, Reading, value_of, values_of_page, version_at
 from meteora.state.keyspace.records import apart_bytes_in, latest_key, latest_range
 from meteora.state.keyspace.store import Revisions
-from meteora.state.keyspace.views import BRIEF_PAIRS, BYTES_IN_STEP, SMALL_KEYS, NotCached, QueryView
+from meteora.state.keyspace.views import BRIEF_PAIRS, BYTES_IN_STEP, SMALL_KEYS, CachedView, NotCached, QueryView
 
 VALUES_BYTES: Final = 256 << 10
 """Bytes of long values that are looked up together, and the value that exceeds them."""
@@ -56,22 +57,29 @@ def range_answer(
     query: Query, budget: Budget, view: QueryView, revisions: Revisions, changed_later: Container[bytes] | None = None
 ) -> Answer:
     """Return the answer to a range request. `changed_later`: see `Reading`. Raises `TooCostly`."""
+    if changed_later is None:
+        if query.revision == revisions.latest:
+            query = query._replace(revision=0)
+        if not query.end and not query.has_filters:
+            return _single(query, view, budget, revisions.latest)
+    pairs = cache_if_small(query, view, revisions)
+    if query.revision and isinstance(view, CachedView):
+        past = view.at(query.revision, frozenset() if changed_later is None else changed_later)
+        return _answer(query, Reading(past, query._replace(revision=0)), view, budget, revisions)
     if changed_later is not None:
-        reading = Reading(view, query, changed_later)
-        parts = list(_read(query, reading, view, budget))
-        return Answer(parts, _rest(reading.has_more, reading.count), revisions.latest)
-    if query.revision == revisions.latest:
-        query = query._replace(revision=0)
-    if not query.end and not query.has_filters:
-        return _single(query, view, budget, revisions.latest)
-    pairs = _cache_if_small(query, view)
+        return _answer(query, Reading(view, query, changed_later), view, budget, revisions)
     if _is_present(query):
         pairs = view.pairs(*latest_range(query.key, query.end)) if pairs is None else pairs
         if pairs is not None:
             return _selected(query, pairs, budget, revisions.latest)
     reading = _reading(query, view, revisions)
-    parts = list(_read(query, reading, view, budget))
+    answer = _answer(query, reading, view, budget, revisions)
     _count_next_page(query, reading, view, revisions)
+    return answer
+
+
+def _answer(query: Query, reading: Reading, view: QueryView, budget: Budget, revisions: Revisions) -> Answer:
+    parts = list(_read(query, reading, view, budget))
     return Answer(parts, _rest(reading.has_more, reading.count), revisions.latest)
 
 
@@ -142,9 +150,9 @@ def _is_present(query: Query) -> bool:
     return bool(query.end) and not (query.revision or query.order is not Order.KEY or query.has_filters)
 
 
-def _cache_if_small(query: Query, view: QueryView) -> list[bytes] | None:
-    """Cache a small range that the query alone would not cache, and return all its pairs."""
-    if view.runs is None or query.revision or not query.end:
+def cache_if_small(query: Query, view: QueryView, revisions: Revisions) -> list[bytes] | None:
+    """Cache a small range that the query alone would not cache, and return all its present pairs."""
+    if view.runs is None or not query.end or 0 < query.revision <= revisions.latest - RECENT_CHANGES:
         return None
     is_partial = query.limit or query.keys_only or query.count_only or query.is_descending or not _is_present(query)
     if not is_partial or query.limit > SMALL_KEYS:

@@ -19,6 +19,7 @@ from meteora.state.database import StateDatabase
 from meteora.state.keyspace.cache.ranges import RangeCache, Run
 from meteora.state.keyspace.counts import Counts
 from meteora.state.keyspace.lookup import values_of
+from meteora.state.keyspace.records import Change
 from meteora.state.keyspace.store import KeyspaceStore, Revisions
 from meteora.state.keyspace.views import CachedView, DiskView, NotCached, QueryView
 from meteora.state.records import APPLIED_KEY, USER_PREFIX, decode_revisions, viewed
@@ -87,7 +88,11 @@ class Reader:
     def follow(self, store: KeyspaceStore) -> None:
         """Read from this store from now on, and begin with an empty cache of ranges."""
         self._store, self.ranges = store, RangeCache()
-        self._cached = CachedView(store.keyspace.versions, self.ranges, self._counts, store.leases)
+        self._cached = CachedView(store.keyspace.versions, self.ranges, store.recent, self._counts, store.leases)
+
+    def recent_changes(self, revision: int) -> list[Change] | None:
+        """Return the changes from a revision on, if they are few and in memory; else None."""
+        return None if self._store is None else self._store.recent.since(revision)
 
     def answer(self, reads: list[PendingRead], at_once: int, spawn: Spawn) -> list[PendingRead]:
         """Answer reads, now or from tasks that `spawn` starts. Return those for which this step has no time left.

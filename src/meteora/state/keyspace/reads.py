@@ -11,8 +11,7 @@ first mark of a deletion after that revision.
 
 import sys
 from bisect import bisect_left
-from collections.abc import Callable, Container, Iterator
-from itertools import islice
+from collections.abc import Callable, Container, Iterable, Iterator
 from operator import itemgetter
 from typing import Final, NamedTuple, Protocol
 
@@ -20,7 +19,12 @@ from meteora.errors import Corruption, TooCostly
 from meteora.state.keyspace.query import Order, Query
 from meteora.state.keyspace.records import (
     CHANGES,
+    CREATE_REVISION_AT,
     DELETED,
+    MOD_REVISION_AT,
+    NUMBER_BYTES,
+    VERSION_AT,
+    Change,
     Version,
     changes_key,
     decode_changes,
@@ -30,6 +34,7 @@ from meteora.state.keyspace.records import (
     decode_version,
     deleted_key,
     deleted_prefix,
+    encode_revision,
     escaped,
     inline_value,
     is_inline,
@@ -108,8 +113,15 @@ class Range(NamedTuple):
 Found = tuple[bytes, bytes]
 """A key and the record of its version."""
 
-_Ranked = tuple[int | bytes, Found, int]
-"""The attribute that a key is sorted by, the key, and its bytes in memory."""
+_Ranked = tuple[bytes, bytes, bytes]
+"""The attribute that a key is sorted by, the key, and its record."""
+
+_RANK: Final = itemgetter(0)
+_RANKS_AT: Final = {
+    Order.MOD_REVISION: MOD_REVISION_AT,
+    Order.CREATE_REVISION: CREATE_REVISION_AT,
+    Order.VERSION: VERSION_AT,
+}
 
 
 class Reading:
@@ -150,7 +162,8 @@ class Reading:
             return iter(())
         if query.order is Order.KEY and not query.is_descending and not query.has_filters:
             return self._first()
-        return _pages(self._selected())
+        found = self._selected()
+        return iter([found[first : first + PAGE_KEYS] for first in range(0, len(found), PAGE_KEYS)])
 
     def _first(self) -> Iterator[list[Found]]:
         """The first keys. The others are only counted."""
@@ -165,34 +178,42 @@ class Reading:
             self.count = limit + self._count_from(self.next_key) if self._count_all is None else self._count_all()
             self.has_more = self.count > limit
 
-    def _selected(self) -> Iterator[Found]:
+    def _selected(self) -> list[Found]:
         """Return the keys that pass the filters, sorted; equal ones in the order of their keys. Raises `TooCostly`."""
-        query = self._query
+        query, view = self._query, self._view
+        order, limit = query.order, query.limit
         kept: list[_Ranked] = []
         size_bytes = 0
-        for found in versions(self._view, query.key, query.end, query.revision, self._changed_later):
-            self.count += 1
-            if not _passes(found[1], query):
-                continue
-            rank = _rank(self._view, found, query.order)
-            own_bytes = KEY_BYTES + len(found[0]) + len(found[1]) + (len(rank) if isinstance(rank, bytes) else 0)
-            kept.append((rank, found, own_bytes))
-            size_bytes += own_bytes
-            if len(kept) == 2 * query.limit:
-                size_bytes -= self._cut(kept)
-            if size_bytes > MAX_SORTED_BYTES:
-                raise TooCostly(f"a range sorts or filters at most {MAX_SORTED_BYTES} bytes: set a lower limit")
+        for page in pages_of(view, query.key, query.end, query.revision, self._changed_later):
+            self.count += len(page)
+            passing = _within(page, MOD_REVISION_AT, query.min_mod_revision, query.max_mod_revision)
+            for key, record in _within(
+                passing, CREATE_REVISION_AT, query.min_create_revision, query.max_create_revision
+            ):
+                rank = _rank(view, key, record, order)
+                kept.append((rank, key, record))
+                size_bytes += KEY_BYTES + len(rank) + len(key) + len(record)
+                if size_bytes > MAX_SORTED_BYTES or len(kept) == 2 * limit + PAGE_KEYS:
+                    size_bytes = self._cut_to_fit(kept, size_bytes)
         self._cut(kept)
-        return iter([found for _, found, _ in kept])
+        return [(key, record) for _, key, record in kept]
 
-    def _cut(self, kept: list[_Ranked]) -> int:
-        """Sort keys, drop those beyond the limit, and return the bytes that this frees."""
-        kept.sort(key=itemgetter(0), reverse=self._query.is_descending)
-        freed_bytes = 0
-        while 0 < self._query.limit < len(kept):
-            freed_bytes += kept.pop()[2]
-            self.has_more = True
-        return freed_bytes
+    def _cut_to_fit(self, kept: list[_Ranked], size_bytes: int) -> int:
+        """Drop the keys beyond the limit, and return the bytes that are left. Raises `TooCostly`."""
+        for rank, key, record in self._cut(kept):
+            size_bytes -= KEY_BYTES + len(rank) + len(key) + len(record)
+        if size_bytes > MAX_SORTED_BYTES // (2 if self.has_more else 1):
+            raise TooCostly(f"a range sorts or filters at most {MAX_SORTED_BYTES} bytes: set a lower limit")
+        return size_bytes
+
+    def _cut(self, kept: list[_Ranked]) -> list[_Ranked]:
+        """Sort keys. Remove and return those beyond the limit."""
+        kept.sort(key=_RANK, reverse=self._query.is_descending)
+        limit = self._query.limit or len(kept)
+        dropped = kept[limit:]
+        del kept[limit:]
+        self.has_more = self.has_more or bool(dropped)
+        return dropped
 
     def _count_from(self, key: bytes) -> int:
         """The number of keys of the range from this one on."""
@@ -200,11 +221,6 @@ class Reading:
         if not query.end and key != query.key:
             return 0
         return count_keys(self._view, key, query.end, query.revision, self._changed_later)
-
-
-def _pages(found: Iterator[Found]) -> Iterator[list[Found]]:
-    while page := list(islice(found, PAGE_KEYS)):
-        yield page
 
 
 def read_range(view: View, query: Query, changed_later: Container[bytes] = frozenset()) -> Range:
@@ -331,14 +347,21 @@ def _versions_before_changes(view: View, revision: int, changed_later: Container
     found: dict[bytes, bytes] = {}
     count = 0
     for _, record in view.scan(first[0], _CHANGES_END):
-        for key, new, old in decode_changes(record):
-            changed_at = revision_of(new)
-            if changed_at > revision or (changed_at == revision and key in changed_later):
-                found.setdefault(key, old)
-                count += 1
+        count += undo(decode_changes(record), revision, changed_later, found)
         if count > UNDONE_CHANGES:
             return None
     return found
+
+
+def undo(changes: Iterable[Change], revision: int, changed_later: Container[bytes], found: dict[bytes, bytes]) -> int:
+    """Add the versions at a revision that later changes replaced to `found`. Return the number of those changes."""
+    count = 0
+    for key, new, old in changes:
+        changed_at = revision_of(new)
+        if changed_at > revision or (changed_at == revision and key in changed_later):
+            found.setdefault(key, old)
+            count += 1
+    return count
 
 
 class _Deletions:
@@ -442,14 +465,12 @@ def _missing(revision: int) -> Corruption:
     return Corruption(f"revision {revision} has no change of a key that names it")
 
 
-def _passes(record: bytes, query: Query) -> bool:
-    mod_revision, create_revision, *_ = decode_version(record)
-    return (
-        mod_revision >= query.min_mod_revision
-        and (not query.max_mod_revision or mod_revision <= query.max_mod_revision)
-        and create_revision >= query.min_create_revision
-        and (not query.max_create_revision or create_revision <= query.max_create_revision)
-    )
+def _within(page: list[Found], at: int, lowest: int, highest: int) -> list[Found]:
+    """Return the keys whose records have a revision within bounds at this offset. A bound of 0 is none."""
+    if lowest <= 0 and not highest:
+        return page
+    first, last = encode_revision(max(lowest, 0)), encode_revision(max(highest, 0) if highest else sys.maxsize)
+    return [found for found in page if first <= found[1][at : at + NUMBER_BYTES] <= last]
 
 
 def pair_of(view: View, found: Found, keys_only: bool = False) -> KeyValue:
@@ -476,16 +497,8 @@ def _long_value(value: bytes | None, record: bytes) -> bytes:
     return value
 
 
-def _rank(view: View, found: Found, order: Order) -> int | bytes:
-    key, record = found
-    version = decode_version(record)
-    match order:
-        case Order.KEY:
-            return key
-        case Order.VERSION:
-            return version.version
-        case Order.CREATE_REVISION:
-            return version.create_revision
-        case Order.MOD_REVISION:
-            return version.mod_revision
-    return value_of(view, key, record)
+def _rank(view: View, key: bytes, record: bytes, order: Order) -> bytes:
+    if order in _RANKS_AT:
+        at = _RANKS_AT[order]
+        return record[at : at + NUMBER_BYTES]
+    return key if order is Order.KEY else value_of(view, key, record)

@@ -75,6 +75,12 @@ _CHANGES: Final = struct.Struct(">BQI")
 _FORM: Final = 1
 _APART_BYTES: Final = 5
 
+MOD_REVISION_AT: Final = 1
+CREATE_REVISION_AT: Final = 9
+VERSION_AT: Final = 17
+NUMBER_BYTES: Final = 8
+"""Offsets and length of the numbers in a version's header. Their bytes compare as the numbers do."""
+
 HEADER_BYTES: Final = _HEADER.size
 LEASED_HEADER_BYTES: Final = HEADER_BYTES + _LEASE.size
 _DELETION_BYTES: Final = _DELETION.size

@@ -16,6 +16,7 @@ from meteora.features import LEVEL_OF_FULL_COMPACTION
 from meteora.raft.entry import Entry
 from meteora.state.command import Command, CommandKind, transaction_in
 from meteora.state.keyspace.cache.ranges import RangeCache
+from meteora.state.keyspace.cache.recent import RecentChanges
 from meteora.state.keyspace.changes import LONG_KEYS, Keyspace
 from meteora.state.keyspace.compaction import (
     PAGE_RECORDS,
@@ -111,6 +112,7 @@ class KeyspaceStore:
         leases = {decode_lease_key(key): decode_lease(record) for key, record in _all(records, LEASES)}
         self.keyspace = Keyspace(self._unconverted or records, *revisions, leases, attached_keys(records))
         self.leases = self.keyspace.leases
+        self.recent = RecentChanges()
         self._has_copied = False
         """Whether this write has keys of a copy, which the history does not record."""
         self.keyspace.history.size_bytes = history_bytes_before(records, revisions.latest + 1)
@@ -343,8 +345,10 @@ class KeyspaceStore:
         found = self.keyspace.history.take_changes()
         if isinstance(found, Span) or self._has_copied:
             ranges.forget()
+            self.recent.forget()
         else:
             ranges.note(changes)
+            self.recent.note(changes)
         self._has_copied = False
         on_changes(found, self.keyspace.revision)
 

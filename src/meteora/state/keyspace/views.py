@@ -1,13 +1,14 @@
 """The two views that the reader gives a query: of the caches, and of the disk. A query runs the same on both."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from typing import Any, Final
 
 from meteora.state.keyspace.cache.ranges import RangeCache, Run
+from meteora.state.keyspace.cache.recent import RecentChanges
 from meteora.state.keyspace.cache.versions import LatestVersions
 from meteora.state.keyspace.counts import Counts
 from meteora.state.keyspace.leases import Leases
-from meteora.state.keyspace.reads import View
+from meteora.state.keyspace.reads import View, undo
 from meteora.state.keyspace.records import LATEST, inline_value, is_inline
 
 SMALL_KEYS: Final = 256
@@ -36,11 +37,14 @@ class NotCached(Exception):
 class CachedView:
     """The caches as a `View`. A read of any other record raises `NotCached`."""
 
-    def __init__(self, versions: LatestVersions, ranges: RangeCache, counts: Counts, leases: Leases) -> None:
+    def __init__(
+        self, versions: LatestVersions, ranges: RangeCache, recent: RecentChanges, counts: Counts, leases: Leases
+    ) -> None:
         self.counts = counts
         self.runs: list[Run] | None = None
         self._versions = versions
         self._ranges = ranges
+        self._recent = recent
         self._leases = leases
         self.begin(is_brief=False)
 
@@ -48,6 +52,15 @@ class CachedView:
         """Begin a query. For a brief one, a range of more than `BRIEF_PAIRS` keys counts as not cached."""
         self._is_brief = is_brief
         self._ranges_left = MAX_CACHED_RANGES
+
+    def at(self, revision: int, changed_later: Container[bytes]) -> "RecentView":
+        """Return the keys as they were at a recent revision. `changed_later`: see `Reading`."""
+        changes = self._recent.since(revision)
+        if changes is None:
+            raise NotCached
+        undone: dict[bytes, bytes] = {}
+        undo(changes, revision, changed_later, undone)
+        return RecentView(self, {LATEST + key: old for key, old in undone.items()})
 
     def take_steps(self, count: int) -> None:
         """Count nothing: the work on the caches has bounds of its own."""
@@ -104,6 +117,39 @@ class CachedView:
     def count(self, *_: Any, **__: Any) -> int:
         """As `View`."""
         raise NotCached
+
+
+class RecentView:
+    """The caches as they were some changes ago, for single keys and small ranges. Other reads raise `NotCached`."""
+
+    def __init__(self, present: CachedView, undone: dict[bytes, bytes]) -> None:
+        """`undone` has the earlier records of all keys that have changed since; empty ones for new keys."""
+        self._present = present
+        self._undone = undone
+
+    def get(self, key: bytes) -> bytes | None:
+        """As `View`."""
+        return (self._undone[key] or None) if key in self._undone else self._present.get(key)
+
+    def get_fixed(self, keys: list[bytes]) -> list[bytes | None]:  # noqa: ARG002
+        """As `View`."""
+        raise NotCached
+
+    def scan(self, *_: Any, **__: Any) -> Iterator[tuple[bytes, bytes]]:
+        """As `View`."""
+        raise NotCached
+
+    def page(self, lower: bytes, upper: bytes, count: int) -> list[tuple[bytes, bytes]]:
+        """As `View`."""
+        undone = self._undone
+        records = [each for each in self._present.page(lower, upper, SMALL_KEYS) if each[0] not in undone]
+        records += [(key, old) for key, old in undone.items() if old and lower <= key < upper]
+        records.sort()
+        return records[:count]
+
+    def count(self, lower: bytes, upper: bytes, _: Callable[[], None] = lambda: None) -> int:
+        """As `View`."""
+        return len(self.page(lower, upper, SMALL_KEYS + len(self._undone)))
 
 
 class DiskView:

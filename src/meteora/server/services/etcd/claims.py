@@ -4,13 +4,16 @@ The keys are those that etcd's Go client makes by itself: `NAME/LEASE`, with the
 use it and programs that call the Lock and Election services keep one another out.
 
 A claim waits for the one before it alone. So the end of a claim wakes one waiter, however many there are.
+
+Rule: older claims only vanish. So once a node has applied a claim, its own state shows when the claim has the name,
+without a round of reads. The waiter gets the name in the revision that ends the last older claim.
 """
 
 import asyncio
 import secrets
 from collections.abc import AsyncIterator, Coroutine
-from contextlib import asynccontextmanager, suppress
-from typing import Any, Final, NamedTuple
+from contextlib import asynccontextmanager, closing, suppress
+from typing import Any, Final, NamedTuple, TypeVar
 
 from meteora.errors import NotApplied, OutcomeUnknown, Overloaded, RequestError
 from meteora.node.node import Node
@@ -19,13 +22,16 @@ from meteora.server.requests.etcd_errors import REASONS, EtcdError, Reason
 from meteora.server.requests.request import Request
 from meteora.server.requests.stream_permissions import StreamPermissions
 from meteora.server.services.etcd.answers import effect_of
-from meteora.server.services.etcd.lease_access import ensure_may_write_keys_of
+from meteora.server.services.etcd.lease_access import ensure_may_write_keys_of, leader_allows
 from meteora.state.keyspace.effects import Effect, Refusal
 from meteora.state.keyspace.events import Event, Selection
 from meteora.state.keyspace.query import Order, Query
+from meteora.state.keyspace.ranges import cache_if_small
+from meteora.state.keyspace.reader import KeyspaceQuery
 from meteora.state.keyspace.reads import KeyValue, View, read_range
 from meteora.state.keyspace.store import Revisions
 from meteora.state.keyspace.transaction import Compare, Operation, Put, Relation, Target, Transaction
+from meteora.state.keyspace.views import QueryView
 from meteora.state.users import Access
 
 LEASE_SECONDS: Final = 60
@@ -33,6 +39,8 @@ LEASE_SECONDS: Final = 60
 
 
 _REASONS: Final = {**REASONS, Refusal.NO_LEASE: Reason.LEASE_NOT_FOUND_BY_CLAIM}
+
+_T = TypeVar("_T")
 
 
 class Name(NamedTuple):
@@ -104,7 +112,8 @@ class Claims:
         request.ensure_may(Access.READ, *name)
         request.ensure_may(Access.READWRITE, key)
         permissions = request.permissions()
-        await ensure_may_write_keys_of(self._node, request, (lease,))
+        if not (request.caller().may_everything or leader_allows(self._node, request, [lease])):
+            await ensure_may_write_keys_of(self._node, request, (lease,))
         claim = Claim(key, 0)
         try:
             effect = await self.change(if_made_in(claim, Put(key, value, lease)), request)
@@ -144,31 +153,36 @@ class Claims:
             max_create_revision=claim.revision - 1,
         )
 
-        def read(view: View, revisions: Revisions) -> tuple[bool, list[KeyValue], int]:
+        def read(view: QueryView, revisions: Revisions) -> tuple[bool, list[KeyValue], int]:
+            cache_if_small(before, view, revisions)
             own = read_range(view, Query(claim.key, keys_only=True)).pairs
             is_there = bool(own) and own[0].version.create_revision == claim.revision
             return is_there, read_range(view, before).pairs, revisions.latest
 
         while True:
-            is_there, older, revision = await self._node.read_keyspace(read, request.next_deadline())
+            is_there, older, revision = await self._read_own_state(read, request)
             permissions.ensure_may(Access.READ, *name)
             if not is_there:
                 raise EtcdError(Reason.SESSION_EXPIRED)
             if not older:
                 return revision
-            async with self.watching() as stream:
+            with self.watching() as stream:
                 for key in (older[0].key, claim.key):
                     stream.watch(Selection(_nothing, key, has_puts=False), revision + 1)
                 await next_item(stream)
 
-    @asynccontextmanager
-    async def watching(self, *, needs_leader: bool = False) -> AsyncIterator[WatchStream]:
-        """Open a stream of watches."""
-        stream = self._node.watches.open(needs_leader=needs_leader)
-        try:
-            yield stream
-        finally:
-            stream.close()
+    async def _read_own_state(self, query: KeyspaceQuery[_T], request: Request) -> _T:
+        """Run a query on this node's state. A node that is far behind catches up: the claim may have ended long ago."""
+        node = self._node
+        is_current = not node.staleness.is_behind
+        found = node.report_now(query) if is_current else None
+        if found is None:
+            return await node.read_keyspace(query, request.next_deadline(), serializable=is_current)
+        return found
+
+    def watching(self, *, needs_leader: bool = False) -> closing[WatchStream]:
+        """Open a stream of watches for a block."""
+        return closing(self._node.watches.open(needs_leader=needs_leader))
 
     def _own(self, work: Coroutine[Any, Any, None]) -> None:
         task = asyncio.get_running_loop().create_task(work)

@@ -89,7 +89,7 @@ class ElectionService:
         while True:
             leader, revision = await self._claims.oldest(name, request)
             permissions.ensure_may(Access.READ, *name)
-            async with self._claims.watching(needs_leader=request.wants_leader) as stream:
+            with self._claims.watching(needs_leader=request.wants_leader) as stream:
                 if leader is None:
                     stream.watch(Selection(encode_event, *name, has_deletes=False), revision + 1)
                     await next_item(stream)

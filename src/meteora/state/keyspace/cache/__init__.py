@@ -1,1 +1,1 @@
-"""The caches of the keyspace: the latest versions, and encoded ranges."""
+"""The caches of the keyspace: the latest versions, encoded ranges, and recent changes."""
