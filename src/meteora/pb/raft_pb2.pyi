@@ -114,7 +114,7 @@ class Member(_message.Message):
     def __init__(self, id: _Optional[int] = ..., address: _Optional[_Union[_common_pb2.NodeAddress, _Mapping]] = ..., learner: _Optional[bool] = ..., instance_id: _Optional[int] = ..., name: _Optional[str] = ...) -> None: ...
 
 class NodeStatusReply(_message.Message):
-    __slots__ = ("cluster_id", "node_id", "role", "leader_id", "term", "commit_index", "applied_index", "last_index", "members", "version", "differing", "level", "supported_level", "older_members", "alarms", "stored_bytes", "quota_bytes", "free_bytes", "min_free_bytes", "is_lone_founder", "is_closed")
+    __slots__ = ("cluster_id", "node_id", "role", "leader_id", "term", "commit_index", "applied_index", "last_index", "members", "version", "differing", "level", "supported_level", "older_members", "alarms", "stored_bytes", "quota_bytes", "free_bytes", "min_free_bytes", "is_lone_founder", "is_closed", "min_lease_seconds")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     ROLE_FIELD_NUMBER: _ClassVar[int]
@@ -136,6 +136,7 @@ class NodeStatusReply(_message.Message):
     MIN_FREE_BYTES_FIELD_NUMBER: _ClassVar[int]
     IS_LONE_FOUNDER_FIELD_NUMBER: _ClassVar[int]
     IS_CLOSED_FIELD_NUMBER: _ClassVar[int]
+    MIN_LEASE_SECONDS_FIELD_NUMBER: _ClassVar[int]
     cluster_id: int
     node_id: int
     role: Role
@@ -157,7 +158,8 @@ class NodeStatusReply(_message.Message):
     min_free_bytes: int
     is_lone_founder: bool
     is_closed: bool
-    def __init__(self, cluster_id: _Optional[int] = ..., node_id: _Optional[int] = ..., role: _Optional[_Union[Role, str]] = ..., leader_id: _Optional[int] = ..., term: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., last_index: _Optional[int] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., version: _Optional[str] = ..., differing: _Optional[_Iterable[int]] = ..., level: _Optional[int] = ..., supported_level: _Optional[int] = ..., older_members: _Optional[str] = ..., alarms: _Optional[_Iterable[_Union[Alarm, _Mapping]]] = ..., stored_bytes: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., free_bytes: _Optional[int] = ..., min_free_bytes: _Optional[int] = ..., is_lone_founder: _Optional[bool] = ..., is_closed: _Optional[bool] = ...) -> None: ...
+    min_lease_seconds: int
+    def __init__(self, cluster_id: _Optional[int] = ..., node_id: _Optional[int] = ..., role: _Optional[_Union[Role, str]] = ..., leader_id: _Optional[int] = ..., term: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., last_index: _Optional[int] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., version: _Optional[str] = ..., differing: _Optional[_Iterable[int]] = ..., level: _Optional[int] = ..., supported_level: _Optional[int] = ..., older_members: _Optional[str] = ..., alarms: _Optional[_Iterable[_Union[Alarm, _Mapping]]] = ..., stored_bytes: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., free_bytes: _Optional[int] = ..., min_free_bytes: _Optional[int] = ..., is_lone_founder: _Optional[bool] = ..., is_closed: _Optional[bool] = ..., min_lease_seconds: _Optional[int] = ...) -> None: ...
 
 class Alarm(_message.Message):
     __slots__ = ("node_id", "kind", "message")

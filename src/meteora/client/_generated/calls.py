@@ -115,6 +115,7 @@ class Calls:
         method: Method[RequestT, AnswerT],
         request: RequestT | Callable[[], RequestT],
         timeout_seconds: float | None = None,
+        metadata: Sequence[Header] = (),
     ) -> AnswerT:
         """Return the reply to a write by etcd's API. It is applied once at most, however often it is sent.
 
@@ -122,7 +123,9 @@ class Calls:
         """
         make = request if callable(request) else lambda: request
         with self.request_ids.issue() as name:
-            return self.call(method, lambda _: make(), timeout_seconds, lambda retry: (request_id_header(name(retry)),))
+            return self.call(
+                method, lambda _: make(), timeout_seconds, lambda retry: (request_id_header(name(retry)), *metadata)
+            )
 
     def call(
         self,

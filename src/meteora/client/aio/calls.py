@@ -104,6 +104,7 @@ class AsyncCalls:
         method: Method[RequestT, AnswerT],
         request: RequestT | Callable[[], RequestT],
         timeout_seconds: float | None = None,
+        metadata: Sequence[Header] = (),
     ) -> AnswerT:
         """Return the reply to a write by etcd's API. It is applied once at most, however often it is sent.
 
@@ -112,7 +113,7 @@ class AsyncCalls:
         make = request if callable(request) else lambda: request
         with self.request_ids.issue() as name:
             return await self.call(
-                method, lambda _: make(), timeout_seconds, lambda retry: (request_id_header(name(retry)),)
+                method, lambda _: make(), timeout_seconds, lambda retry: (request_id_header(name(retry)), *metadata)
             )
 
     async def call(

@@ -236,6 +236,7 @@ class Attempts:
             # A read may be meant for this node.
             self._next_endpoint = "" if self._is_guarded else attempt.endpoint
             self._routes.note_server(etcd_id_of(result), result.level)
+            self._routes.min_lease_seconds = result.min_lease_seconds
             if self._routes.etcd_id and needs_meteora(self._method):
                 reason = f"it needs Meteora, and {attempt.endpoint} is an etcd"
                 raise self._refused(Failure(AttemptOutcome.REFUSED, reason, NotSupported))

@@ -46,6 +46,8 @@ class Routes:
         """The same if that cluster is an etcd, else 0."""
         self.level = 0
         """The feature level of the cluster, as a node last reported it."""
+        self.min_lease_seconds = 0
+        """The shortest lease, as a node last reported it; 0 if that node can't grant a lease with a write."""
         self._term = 0
         self._failed_at_seconds: dict[str, float] = {}
         self._answering: set[str] = set()
@@ -59,7 +61,7 @@ class Routes:
         """Use this cluster from now on, and forget the facts about another one. 0 changes nothing."""
         if cluster_id not in (0, self.cluster_id):
             self._answering.clear()
-            self.etcd_id = self.level = self._term = 0
+            self.etcd_id = self.level = self.min_lease_seconds = self._term = 0
             self.cluster_id = cluster_id
 
     def note_server(self, etcd_id: int, level: int) -> None:

@@ -9,6 +9,7 @@ Rules:
 """
 
 import asyncio
+import secrets
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
@@ -23,6 +24,7 @@ from meteora.client.core.processes import FORKED, Home
 from meteora.client.errors import LeaseLost, LockLost, with_unknown
 from meteora.client.recipes.blocks import async_block
 from meteora.errors import NotApplied, OutcomeUnknown, PermissionDenied, RequestError, Unauthenticated
+from meteora.http2 import Header
 from meteora.pb.etcd import rpc_pb2
 
 MARGIN: Final = 0.1
@@ -211,6 +213,21 @@ async def grant(calls: AsyncCalls, ttl_seconds: float) -> HeldLease:
         if lease.seconds_left:
             return lease
     raise NotApplied(f"the cluster answers too slowly for a lease of {ttl_seconds:g} s: choose a longer time to live")
+
+
+def ungranted(calls: AsyncCalls, ttl_seconds: float) -> HeldLease | None:
+    """Return a lease that the next write grants by its `grant_metadata`; None unless a leader is known to do that."""
+    checked_seconds("ttl_seconds", ttl_seconds)
+    routes = calls.routes
+    if not routes.min_lease_seconds or routes.answering_leader is None:
+        return None
+    lease_id = secrets.randbelow(2**63 - 1) + 1
+    return HeldLease(calls, lease_id, max(ceil(ttl_seconds), routes.min_lease_seconds), calls.lease_clock())
+
+
+def grant_metadata(lease: AsyncLease) -> tuple[Header]:
+    """Return the metadata by which a write has the node grant the lease that it names."""
+    return ((b"meteora-grant", b"%d" % lease.ttl_seconds),)
 
 
 @async_block("client.lease(...) as lease")

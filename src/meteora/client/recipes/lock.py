@@ -8,6 +8,9 @@ The key that was created first has the lock. Read locks and semaphores differ on
 - A client that does not wait puts its key only if it then holds. Otherwise its key would make others wait.
 - A holder watches its own key: an operator can take the lock from it.
 - A key that no client has queued would block the lock forever. So a client that finds one raises.
+
+A lock takes two writes: one grants the lease and puts the key, and one revokes the lease. If the first one fails, or
+the cluster can't do both at once, the grant is a write of its own.
 """
 
 import asyncio
@@ -35,10 +38,10 @@ from meteora.client.entries import (
 )
 from meteora.client.errors import Conflict, HistoryGone, LeaseLost, LockBusy, LockLost
 from meteora.client.recipes.blocks import async_block
-from meteora.client.recipes.lease import AsyncLease, HeldLease, grant, note_cancelled_write
+from meteora.client.recipes.lease import AsyncLease, HeldLease, grant, grant_metadata, note_cancelled_write, ungranted
 from meteora.client.recipes.lock_kinds import EXCLUSIVE, Hold, LockKind, describe
 from meteora.client.recipes.watch import watching
-from meteora.errors import RequestError
+from meteora.errors import NotApplied, OutcomeUnknown, RequestError
 from meteora.pb.etcd import rpc_pb2
 
 GUARD_SECONDS: Final = 1.0
@@ -106,21 +109,39 @@ class _Applicant:
         self._is_try = wait_seconds is not None and wait_seconds <= 0
         self.is_known = False
         """Whether the cluster has answered before. Then the client waits for a cluster that does not answer."""
+        self._has_asked = False
+        self._lacks_grant = False
+        """Whether the cluster has yet to grant the lease, with the write that puts the key."""
 
     async def lease(self, ttl_seconds: float) -> HeldLease:
         """Return a new lease."""
+        lease = None if self._has_asked else ungranted(self._calls, ttl_seconds)
+        self._has_asked, self._lacks_grant = True, lease is not None
+        if lease is not None:
+            return lease
         while True:
             try:
                 lease = await grant(self._calls, ttl_seconds)
             except TRANSIENT as error:
                 if not self.is_known:
                     raise
-                await self.back_off(error)
+                await self._back_off(error)
             else:
                 self.is_known = True
                 return lease
 
-    async def back_off(self, error: RequestError) -> None:
+    async def recover(self, error: RequestError) -> None:
+        """Prepare for another lease after `lock` has failed. Raise as `_back_off`, or if the cluster never answered."""
+        if self._lacks_grant and isinstance(error, LeaseLost):
+            return
+        if self._lacks_grant and not self.is_known:
+            # The lease is being revoked, with any key that it has.
+            raise (
+                NotApplied(f"lock {self._name} was not taken: {error}") if isinstance(error, OutcomeUnknown) else error
+            )
+        await self._back_off(error)
+
+    async def _back_off(self, error: RequestError) -> None:
         """Pause before another attempt. Raise `LockBusy` if the time is over."""
         if self._calls.pool.is_closed:
             raise error
@@ -131,6 +152,7 @@ class _Applicant:
     async def lock(self, lease: AsyncLease) -> AsyncLock:
         """Return the lock once it is free. Raises `LockBusy`, or `LeaseLost` if the place in the queue is lost."""
         lock: AsyncLock | None = None
+        revision = 0
         while True:
             try:
                 if self._is_try:
@@ -140,7 +162,7 @@ class _Applicant:
                 if lock is None:
                     lock, blockers, revision = await self._queue(lease)
                 else:
-                    blockers, revision = await self._blockers(lock)
+                    blockers, revision = await self._blockers(lock, after=revision)
                 if not blockers:
                     # The process may have stood still since the cluster answered.
                     lease.check()
@@ -149,7 +171,17 @@ class _Applicant:
                     raise LockBusy(await self._describe_holder())
                 await self._until_deleted(blockers, revision)
             except TRANSIENT as error:
-                await self.back_off(error)
+                if self._lacks_grant:
+                    raise
+                await self._back_off(error)
+
+    async def _put(self, request: rpc_pb2.TxnRequest, lease: AsyncLease) -> rpc_pb2.TxnResponse:
+        """Send a transaction that may put this client's key."""
+        metadata = grant_metadata(lease) if self._lacks_grant else ()
+        response = await self._calls.write(TRANSACTION, request, metadata=metadata)
+        # Only a put proves that the lease is there.
+        self._lacks_grant, self.is_known = self._lacks_grant and not response.succeeded, True
+        return response
 
     async def _queue(self, lease: AsyncLease) -> tuple[AsyncLock, list[str], int]:
         """Put this client's key at the end of the queue. Return the lock to come, and what `_blockers` does."""
@@ -157,7 +189,7 @@ class _Applicant:
         when = [absent(key)]
         request = transaction_of([Put(key, self._value, lease)], when)
         request.success.insert(0, self._read_last())
-        response = await self._calls.write(TRANSACTION, request)
+        response = await self._put(request, lease)
         try:
             fence = revision_of(response, when)
         except Conflict as conflict:
@@ -187,7 +219,7 @@ class _Applicant:
         request = transaction_of([Put(key, self._value, lease)], [absent(key)])
         request.compare.append(none_created_after(*self._kind.rivals(self._name), revision))
         request.failure.insert(0, self._read_last())
-        response = await self._calls.write(TRANSACTION, request)
+        response = await self._put(request, lease)
         if response.succeeded:
             return AsyncLock(self._calls, self._name, lease, response.header.revision, key)
         if own := response.responses[1].response_range.kvs:
@@ -197,13 +229,17 @@ class _Applicant:
             raise LockBusy(await self._describe_holder())
         return response.header.revision
 
-    async def _blockers(self, lock: AsyncLock) -> tuple[list[str], int]:
+    async def _blockers(self, lock: AsyncLock, after: int = 0) -> tuple[list[str], int]:
         """Return the keys of which one must go before this client holds, and the revision that this was true at.
 
-        Raises `LeaseLost` if this client is not in the queue.
+        Raises `LeaseLost` if this client is not in the queue. Earlier keys only vanish, so any state will do that is
+        later than the revision `after`, at which this client was in the queue. That saves a round of reads.
         """
         request = rpc_pb2.TxnRequest(compare=[lock.held.to_message()], success=[self._read_last(lock.fence - 1)])
+        request.success[0].request_range.serializable = after > 0
         response = await self._calls.ask(READ_TRANSACTION, request)
+        if after and response.header.revision <= after:
+            return await self._blockers(lock)
         if not response.succeeded:
             raise LeaseLost(f"the place in the queue of lock {self._name} is lost")
         return self._blockers_in(response), response.header.revision
@@ -275,10 +311,10 @@ async def locking(
                     async with guarded(calls, lock, lease):
                         yield lock
                 return
-            except LeaseLost as lost:
+            except (LeaseLost, *TRANSIENT) as error:
                 if lock is not None:
                     raise
-                await applicant.back_off(lost)
+                await applicant.recover(error)
             finally:
                 hold.lock = None
 

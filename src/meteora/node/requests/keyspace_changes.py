@@ -141,6 +141,11 @@ class KeyspaceChanges:
         value = Grant(lease, ttl_seconds).encode()
         return await self.write(CommandKind.GRANT_LEASE, value, deadline, request_id, needs_room=True)
 
+    def begin_grant(self, lease: int, ttl_seconds: int, deadline: float) -> None:
+        """Begin a lease, unless it exists, ahead of the caller's next write. That write fails if there is no lease."""
+        self._ensure_taken(None, needs_room=True)
+        self._begin(CommandKind.GRANT_LEASE, Grant(lease, ttl_seconds).encode(), deadline, None)
+
     async def revoke_lease(self, lease: int, deadline: float, request_id: RequestId | None = None) -> WriteResult:
         """End a lease and delete its keys."""
         return await self.write(CommandKind.REVOKE_LEASE, encode_revocation(lease), deadline, request_id)

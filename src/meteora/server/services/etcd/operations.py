@@ -7,6 +7,7 @@ from functools import partial
 from typing import Final
 
 from meteora.config import HIGHEST_MAX_REQUEST_BYTES, MAX_KEY_BYTES
+from meteora.errors import InvalidRequest
 from meteora.features import LEVEL_OF_REVISIONS
 from meteora.node.node import Node
 from meteora.node.requests.keyspace_changes import seen
@@ -18,10 +19,14 @@ from meteora.server.services.etcd.headers import Headers
 from meteora.server.services.etcd.lease_access import ensure_may_write_keys_of, leader_allows, leases_of
 from meteora.server.services.etcd.requests import delete_of, put_of, query_of, transaction_of
 from meteora.state.keyspace.effects import Effect
+from meteora.state.keyspace.lease_commands import MAX_TTL_SECONDS
 from meteora.state.keyspace.transaction import Delete, Put, Read, Transaction, alone, parts_of
 
 CONDITION_BYTES: Final = 6 * MAX_KEY_BYTES
 """Bytes beside the value of a put with conditions. An update under a lock names five keys."""
+
+GRANT_KEY: Final = b"meteora-grant"
+"""Metadata of a write: the time to live in seconds of a lease that the write names, and that the node grants first."""
 
 
 class KvOperations:
@@ -96,6 +101,8 @@ class KvOperations:
                 return self.headers.alone(result.revision)
             effect = Effect(result.revision, (True,), 1, (0,))
         else:
+            if GRANT_KEY in request.metadata:
+                self._grant(transaction, request)
             applied = await node.keyspace.transact(transaction, deadline, request_id)
             if applied is None and request_id is not None:
                 applied = await node.keyspace.kept(transaction, deadline, request_id)
@@ -116,6 +123,18 @@ class KvOperations:
         if answer is None:
             answer = await node.report(query, deadline)
         return self.headers.encoded(answer)
+
+    def _grant(self, transaction: Transaction, request: Request) -> None:
+        """Queue the grant of the first lease that a write names. The write follows in the same entry of the log."""
+        text, leases = request.metadata[GRANT_KEY], leases_of(transaction)
+        if not (leases and text.isdigit()):
+            raise InvalidRequest("meteora-grant needs a time to live in seconds, and a put that names the lease")
+        if len(text) > len(str(MAX_TTL_SECONDS)) or int(text) > MAX_TTL_SECONDS:
+            raise EtcdError(Reason.TTL_TOO_LARGE)
+        request_id = request.request_id()
+        # A retry must not bring back a lease that has ended since the first attempt.
+        if request_id is None or not request_id.retry:
+            self.node.keyspace.begin_grant(leases[0], max(int(text), self.node.min_lease_seconds), request.deadline)
 
     def _ensure_conditional_put(self, transaction: Transaction, size_bytes: int) -> None:
         """Reject a long transaction, but let a put with conditions take every value that a plain put does."""

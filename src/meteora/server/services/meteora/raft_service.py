@@ -84,6 +84,7 @@ class RaftService:
             level=self._node.feature_level.current,
             supported_level=self._node.feature_level.supported,
             older_members=self._node.feature_level.older_members,
+            min_lease_seconds=self._node.min_lease_seconds,
             alarms=[
                 raft_pb2.Alarm(node_id=alarm.node_id, kind=_ALARMS[alarm.shortage], message=alarm.message)
                 for alarm in self._node.disk_space.alarms
