@@ -20,3 +20,7 @@ def test_shared_locks_keep_their_limits_under_faults(kind: Kind) -> None:
     report = Simulation(1, story=lock_story(10.0, kind)).run()
     assert report.summary == ""
     assert report.faults["holders together"]
+
+
+def test_lock_service_and_clients_exclude_each_other() -> None:
+    assert Simulation(1, story=lock_story(VIRTUAL_SECONDS, "lock service")).run().summary == ""

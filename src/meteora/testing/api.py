@@ -14,6 +14,7 @@ from meteora.errors import NotApplied
 from meteora.node import Node
 from meteora.pb import peer_pb2
 from meteora.pb.auth_pb2_grpc import add_AuthServiceServicer_to_server
+from meteora.pb.etcd.lock_pb2_grpc import add_LockServicer_to_server
 from meteora.pb.etcd.round_pb2_grpc import add_RoundServiceServicer_to_server
 from meteora.pb.etcd.rpc_pb2_grpc import (
     add_AuthServicer_to_server,
@@ -33,8 +34,10 @@ from meteora.server.requests.limits import Limits
 from meteora.server.requests.policy import Policy
 from meteora.server.requests.server import PolicyServer
 from meteora.server.services.etcd.auth import AuthService as EtcdAuthService
+from meteora.server.services.etcd.claims import Claims
 from meteora.server.services.etcd.kv import KvService as EtcdKvService
 from meteora.server.services.etcd.lease import LeaseService
+from meteora.server.services.etcd.lock import LockService
 from meteora.server.services.etcd.watch import WatchService
 from meteora.server.services.meteora.auth_service import AuthService
 from meteora.server.services.meteora.history_service import HistoryService
@@ -125,6 +128,7 @@ class Api:
         port.serve(add_HistoryServiceServicer_to_server, HistoryService(node))
         port.serve(add_LeaseServicer_to_server, LeaseService(node, cluster.cluster_id, self.leases))
         port.serve(add_WatchServicer_to_server, WatchService(node, cluster.cluster_id))
+        port.serve(add_LockServicer_to_server, LockService(node, cluster.cluster_id, Claims(node)))
         administration = _administration(node, cluster)
         port.serve(add_AuthServiceServicer_to_server, AuthService(node, administration, replies))
         port.serve(add_AuthServicer_to_server, EtcdAuthService(node, cluster.cluster_id, administration))

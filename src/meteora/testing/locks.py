@@ -5,16 +5,19 @@ by the lock's own writes. An observer watches the number, and must see each valu
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from contextlib import AbstractAsyncContextManager
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Final, Literal
 
 from meteora.client import AsyncLock, LockLost
-from meteora.errors import RequestError
+from meteora.client.core.methods import Method
+from meteora.client.core.outcome import Failure
+from meteora.errors import NotApplied, RequestError
+from meteora.pb.etcd import lock_pb2
 from meteora.testing.api import Apis
 from meteora.testing.api_clients import SimulatedClient, run_client
 from meteora.testing.client_faults import POLL_SECONDS, break_clients, new_client_process
-from meteora.testing.cluster import Cluster
+from meteora.testing.cluster import Cluster, Machine
 from meteora.testing.faults import Nemesis
 from meteora.testing.invariants import Violation
 from meteora.testing.leases import FAULTS, all_vote
@@ -37,14 +40,20 @@ END: Final = b"end"
 TIMEOUT_SECONDS: Final = 60.0
 """For a cluster without faults."""
 
+WAIT_SECONDS: Final = 20.0
+"""For the answer of the Lock service."""
 
 PLACES: Final = 2
 """The limit of the semaphore."""
 
-Kind = Literal["lock", "semaphore", "read-write lock"]
+Kind = Literal["lock", "lock service", "semaphore", "read-write lock"]
+"""In a story of the lock service, the clients take turns with that service and with their own locks."""
+
+LOCK: Final = Method("/v3lockpb.Lock/Lock", "lock", lock_pb2.LockRequest, lock_pb2.LockResponse)
 
 RULES: Final = {
     "lock": "one holder at a time",
+    "lock service": "one holder at a time",
     "semaphore": "a semaphore keeps its limit",
     "read-write lock": "a writer is alone",
 }
@@ -64,6 +73,20 @@ def lock_story(seconds: float, kind: Kind = "lock") -> Story:
         await holders.finish()
 
     return Story(tell, machines=3)
+
+
+@asynccontextmanager
+async def by_lock_service(client: SimulatedClient, machine: Machine, ttl_seconds: float) -> AsyncIterator[AsyncLock]:
+    """Hold the lock by one call of a machine's Lock service. Raises `RequestError`."""
+    calls = client._calls  # noqa: SLF001  the client has no method for this service
+    async with client.lease(ttl_seconds=ttl_seconds) as lease:
+        request = lock_pb2.LockRequest(name=b"lock", lease=lease.lease_id)
+        response = await calls.pool.send(machine.kv_address, LOCK, lambda: request, WAIT_SECONDS)
+        claim = None if isinstance(response, Failure) else await client.entry(response.key)
+        if claim is None:
+            raise NotApplied("the service has not given the lock")
+        lease.check()
+        yield AsyncLock(calls, "lock", lease, claim.created, claim.key)
 
 
 class Holders:
@@ -144,6 +167,8 @@ class Holders:
         ttl_seconds = self._random.choice(TTLS)
         if self._kind == "semaphore":
             return client.semaphore("lock", PLACES, ttl_seconds=ttl_seconds)
+        if self._kind == "lock service" and self._random.randrange(3):
+            return by_lock_service(client, self._random.choice(list(self._cluster.machines.values())), ttl_seconds)
         if self._kind == "read-write lock" and self._random.randrange(3):
             self._readers.add(process)
             return client.read_lock("lock", ttl_seconds=ttl_seconds)

@@ -103,8 +103,9 @@ class _Applicant:
         self._name = name
         self._kind = kind
         self._value = value
+        self._began_at = calls.clock()
         self._waits_until = (
-            inf if wait_seconds is None else calls.clock() + checked_number("wait_seconds", wait_seconds)
+            inf if wait_seconds is None else self._began_at + checked_number("wait_seconds", wait_seconds)
         )
         self._is_try = wait_seconds is not None and wait_seconds <= 0
         self.is_known = False
@@ -131,15 +132,17 @@ class _Applicant:
                 return lease
 
     async def recover(self, error: RequestError) -> None:
-        """Prepare for another lease after `lock` has failed. Raise as `_back_off`, or if the cluster never answered."""
-        if self._lacks_grant and isinstance(error, LeaseLost):
-            return
-        if self._lacks_grant and not self.is_known:
-            # The lease is being revoked, with any key that it has.
-            raise (
-                NotApplied(f"lock {self._name} was not taken: {error}") if isinstance(error, OutcomeUnknown) else error
-            )
-        await self._back_off(error)
+        """Prepare for another lease after `lock` has failed. Raise as `_back_off`, or if no node has ever answered."""
+        seconds = self._calls.clock() - self._began_at
+        if self._lacks_grant and (isinstance(error, LeaseLost) or seconds < self._calls.timeout_seconds / 2):
+            return  # The node may be of an earlier release.
+        if self.is_known:
+            await self._back_off(error)
+        elif isinstance(error, OutcomeUnknown):
+            # The lease ends, with any key that it has.
+            raise NotApplied(f"lock {self._name} was not taken: no answer within {seconds:.1f} s") from error
+        else:
+            raise error
 
     async def _back_off(self, error: RequestError) -> None:
         """Pause before another attempt. Raise `LockBusy` if the time is over."""

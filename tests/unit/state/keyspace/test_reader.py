@@ -15,7 +15,7 @@ from meteora.state.keyspace import store
 from meteora.state.keyspace.budget import DEFAULT_BUFFERED_BYTES, Budget
 from meteora.state.keyspace.copying import CopiedKeys, CopiedPair
 from meteora.state.keyspace.counts import Counts
-from meteora.state.keyspace.query import Query
+from meteora.state.keyspace.query import Order, Query
 from meteora.state.keyspace.ranges import range_answer
 from meteora.state.keyspace.reader import BRIEF_STEPS, PendingRead
 from meteora.state.keyspace.transaction import FROM_KEY
@@ -169,6 +169,33 @@ def test_ranges_in_memory_are_those_of_the_database(replica, monkeypatch, seed):
                 found += 1
             assert asyncio.run(replica.machine.reader.read_brief([answer])) == [expected], query
     assert found > 30
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_recent_past_in_memory_is_that_of_the_database(replica, monkeypatch, seed):
+    monkeypatch.setattr(store, "LONG_KEYS", 4)
+    random, model, index, found = Random(seed), Model(), 1, 0
+    replica.apply(entry_of(1, raise_level(LEVEL)))
+
+    def answer(query, changed_later, view, revisions):
+        answer = range_answer(query, Budget(DEFAULT_BUFFERED_BYTES), view, revisions, changed_later)
+        return b"".join([*answer.parts, answer.rest])
+
+    for _ in range(30):
+        entries = some_entries(random, index, model)
+        index += len(entries)
+        replica.apply(*entries)
+        latest, compacted = replica.machine.revisions()
+        for revision in range(max(latest - 4, compacted + 1, 2), latest + 1):
+            highest = random.choice([0, revision - 1])
+            query = some_query(random)._replace(revision=revision, max_create_revision=highest)
+            changed_later = random.choice([None, frozenset(random.sample(KEYS, 3))])
+            read = partial(answer, query._replace(order=random.choice(list(Order))), changed_later)
+            (expected,) = asyncio.run(replica.machine.reader.read_brief([read]))
+            with suppress(NotCached):
+                assert replica.machine.reader.read_cached(read) == expected, query
+                found += revision < latest
+    assert found > 5
 
 
 def test_ranges_in_memory_end_with_a_copy(replica):

@@ -131,10 +131,7 @@ class KvOperations:
             raise InvalidRequest("meteora-grant needs a time to live in seconds, and a put that names the lease")
         if len(text) > len(str(MAX_TTL_SECONDS)) or int(text) > MAX_TTL_SECONDS:
             raise EtcdError(Reason.TTL_TOO_LARGE)
-        request_id = request.request_id()
-        # A retry must not bring back a lease that has ended since the first attempt.
-        if request_id is None or not request_id.retry:
-            self.node.keyspace.begin_grant(leases[0], max(int(text), self.node.min_lease_seconds), request.deadline)
+        self.node.keyspace.begin_grant(leases[0], max(int(text), self.node.min_lease_seconds), request.deadline)
 
     def _ensure_conditional_put(self, transaction: Transaction, size_bytes: int) -> None:
         """Reject a long transaction, but let a put with conditions take every value that a plain put does."""
