@@ -1,8 +1,9 @@
 """etcd's Lock and Election services by what their clients rely on. K: locks and elections."""
 
+import grpc
 import pytest
 
-from meteora.pb.etcd import election_pb2, lock_pb2
+from meteora.pb.etcd import election_pb2, lock_pb2, rpc_pb2
 from meteora.pb.etcd.election_pb2_grpc import ElectionStub
 from meteora.pb.etcd.lock_pb2_grpc import LockStub
 from tests.etcd.test_kv import compare, keys, op_put, refusal
@@ -177,3 +178,27 @@ def test_k6_keys_of_a_go_client_keep_the_service_out(recipes, store, leases):
     assert not waiting.done()
     store.delete(key)
     assert waiting.result().key
+
+
+def put_with_grant(store, seconds, lease):
+    request = rpc_pb2.PutRequest(key=b"granted", lease=lease)
+    return store.kv.Put(request, timeout=CALL_SECONDS, metadata=[("meteora-grant", seconds)])
+
+
+def test_write_grants_its_lease_unless_it_exists(store):
+    for seconds in ("60", "90"):
+        put_with_grant(store, seconds, 77)
+        found = store.leases.LeaseTimeToLive(rpc_pb2.LeaseTimeToLiveRequest(ID=77, keys=True), timeout=CALL_SECONDS)
+        assert (found.grantedTTL, found.keys) == (60, [b"granted"])
+    store.revoke(77)
+
+
+@pytest.mark.parametrize(
+    ("seconds", "lease", "words"),
+    [("60", 0, "needs a"), ("-1", 78, "needs a"), ("", 78, "needs a"), ("9" * 5_000, 78, "too large lease TTL")],
+    ids=["no lease", "negative", "empty", "too long"],
+)
+def test_malformed_grant_is_refused(store, seconds, lease, words):
+    with pytest.raises(grpc.RpcError, match=words):
+        put_with_grant(store, seconds, lease)
+    assert lease not in store.all_leases()

@@ -18,6 +18,9 @@ from tests.simulation.test_clients import TTL, world
 
 __all__ = ["world"]
 
+UNRENEWED_TTL = 600
+"""Seconds to live of a lease that needs no renewal in a test: a renewal takes a round of reads."""
+
 
 @pytest.fixture
 def counts(monkeypatch):
@@ -67,7 +70,7 @@ def test_lock_service_passes_a_lock_in_the_releasing_revision(world, counts, lea
             request = lock_pb2.LockRequest(name=name, lease=lease.lease_id)
             return asyncio.ensure_future(client._calls.pool.send(address, LOCK, lambda: request, TTL))
 
-        async with client.lease(ttl_seconds=TTL) as first, client.lease(ttl_seconds=TTL) as second:
+        async with client.lease(ttl_seconds=UNRENEWED_TTL) as first, client.lease(ttl_seconds=UNRENEWED_TTL) as second:
             held = await lock(first)
             counts.clear()
             waiting = lock(second)
@@ -94,7 +97,7 @@ def test_watch_from_a_recent_revision_takes_no_thread(world, counts):
 def test_lock_of_a_client_passes_without_a_round_or_a_thread(world, counts):
     async def use(client):
         async def hold():
-            async with client.lock("contended"):
+            async with client.lock("contended", ttl_seconds=UNRENEWED_TTL):
                 await asyncio.sleep(1)
 
         await hold()

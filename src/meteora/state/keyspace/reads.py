@@ -202,6 +202,7 @@ class Reading:
         """Drop the keys beyond the limit, and return the bytes that are left. Raises `TooCostly`."""
         for rank, key, record in self._cut(kept):
             size_bytes -= KEY_BYTES + len(rank) + len(key) + len(record)
+        # With less than half left, the next cut would come too soon.
         if size_bytes > MAX_SORTED_BYTES // (2 if self.has_more else 1):
             raise TooCostly(f"a range sorts or filters at most {MAX_SORTED_BYTES} bytes: set a lower limit")
         return size_bytes
