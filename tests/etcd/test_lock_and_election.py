@@ -194,11 +194,11 @@ def test_write_grants_its_lease_unless_it_exists(store):
 
 
 @pytest.mark.parametrize(
-    ("seconds", "lease", "words"),
-    [("60", 0, "needs a"), ("-1", 78, "needs a"), ("", 78, "needs a"), ("9" * 5_000, 78, "too large lease TTL")],
-    ids=["no lease", "negative", "empty", "too long"],
+    ("seconds", "code"),
+    [("-1", "INVALID_ARGUMENT"), ("", "INVALID_ARGUMENT"), ("9" * 5_000, "OUT_OF_RANGE")],
+    ids=["negative", "empty", "too long"],
 )
-def test_malformed_grant_is_refused(store, seconds, lease, words):
-    with pytest.raises(grpc.RpcError, match=words):
-        put_with_grant(store, seconds, lease)
-    assert lease not in store.all_leases()
+def test_malformed_grant_is_refused(store, seconds, code):
+    with pytest.raises(grpc.RpcError, match=code):
+        put_with_grant(store, seconds, 78)
+    assert 78 not in store.all_leases()

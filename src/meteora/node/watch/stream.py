@@ -11,7 +11,6 @@ import asyncio
 from collections import deque
 from collections.abc import Sequence
 from enum import Enum
-from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from meteora.node.watch.precedence import LastPage
@@ -172,9 +171,12 @@ class WatchStream:
 
     def first_unsent(self) -> tuple[int, Watch] | None:
         """Return the oldest revision that a watch has yet to get, with that watch; None if none has."""
-        queued = (item for item in self._queue if isinstance(item, Events) and not _is_void(item))
-        firsts = [(item.first_revision, item.watches[0]) for item in islice(queued, 1)]
-        firsts += ((watch.next_revision, watch) for watch in self.behind)
+        firsts: list[tuple[int, Watch]] = []
+        for item in self._queue:
+            if isinstance(item, Events) and not _is_void(item):
+                firsts.append((item.first_revision, item.watches[0]))
+                break
+        firsts += [(watch.next_revision, watch) for watch in self.behind]
         return min(firsts, key=lambda first: first[0], default=None)
 
     # For the watches

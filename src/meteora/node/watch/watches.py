@@ -313,7 +313,7 @@ class Watches:
     def _begin_waiting(self, changes: list[Change], revision: int) -> Iterator[Change]:
         """Let the watches begin whose revision comes with these changes. Return the changes that are left to send."""
         while (start := self._waiting.next) <= revision:
-            self._send(each for each in changes if revision_of(each.new) < start)
+            self._send([each for each in changes if revision_of(each.new) < start])
             changes = [each for each in changes if revision_of(each.new) >= start]
             for watch in self._waiting.take(start):
                 self._join_group(watch)
@@ -428,7 +428,7 @@ class Watches:
             del self._served[stream]
             if stream.is_read:
                 chosen = islice(stream.behind, WATCHES_AT_ONCE - len(starts))
-                starts.update((watch, watch.next_revision) for watch in chosen)
+                starts.update({watch: watch.next_revision for watch in chosen})
             if len(starts) >= WATCHES_AT_ONCE:
                 break
         return starts

@@ -154,7 +154,7 @@ SERVICES: Final[Mapping[str, Service]] = {
         },
     )._replace(without_leader=frozenset({"Snapshot"})),
     "etcdserverpb.Watch": _of_etcd({"Watch": Needs.KEYS}),
-    "v3lockpb.Lock": _of_etcd({"Lock": Needs.KEYS, "Unlock": Needs.KEYS}),
+    "v3lockpb.Lock": _of_etcd({"Lock": Needs.KEYS, "Unlock": Needs.KEYS})._replace(fast=frozenset({"Unlock"})),
     "v3electionpb.Election": _of_etcd(
         dict.fromkeys(("Campaign", "Proclaim", "Leader", "Observe", "Resign"), Needs.KEYS)
     ),

@@ -240,6 +240,11 @@ class Request(Record):
         """Whether this node believes that it leads."""
         return self._policy.node.leads
 
+    @property
+    def is_at_current_node(self) -> bool:
+        """Whether this node has lately shown that its state is up to date."""
+        return not self._policy.node.staleness.is_behind
+
     async def admit(self) -> None:
         """Let only a caller pass that is what the method needs. Raises as `Gate.admit`."""
         self.awaits_admission = True

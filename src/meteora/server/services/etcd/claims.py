@@ -173,8 +173,7 @@ class Claims:
 
     async def _read_own_state(self, query: KeyspaceQuery[_T], request: Request) -> _T:
         """Run a query on this node's state. A node that is far behind catches up: the claim may have ended long ago."""
-        node = self._node
-        is_current = not node.staleness.is_behind
+        node, is_current = self._node, request.is_at_current_node
         found = node.report_now(query) if is_current else None
         if found is None:
             return await node.read_keyspace(query, request.next_deadline(), serializable=is_current)

@@ -1,6 +1,7 @@
 """Ranges, puts, deletes and transactions of etcd's API. Their handlers run without a task.
 
-A put and a delete are transactions of one operation. So `KvOperations._write` checks, applies and answers every write.
+A put and a delete are transactions of one operation. So `KvOperations._write` checks, applies and answers every write,
+except the plain delete of one key: `delete_key` has a shorter command for it, which also releases a lock.
 """
 
 from functools import partial
@@ -27,6 +28,9 @@ CONDITION_BYTES: Final = 6 * MAX_KEY_BYTES
 
 GRANT_KEY: Final = b"meteora-grant"
 """Metadata of a write: the time to live in seconds of a lease that the write names, and that the node grants first."""
+
+_ONE_DELETED: Final = b"\x10\x01"
+"""The field `deleted` of a `DeleteRangeResponse` with the value 1."""
 
 
 class KvOperations:
@@ -63,7 +67,10 @@ class KvOperations:
         """Delete keys."""
         delete = delete_of(message)
         transaction = request.subject = alone(delete)
-        return await self._write(request, transaction, delete)
+        if delete.end or delete.shows_previous or request.request_id() is not None:
+            return await self._write(request, transaction, delete)
+        effect = await delete_key(self.node, delete.key, request)
+        return self.headers.alone(effect.revision) + (_ONE_DELETED if effect.changes else b"")
 
     async def transact(self, message: bytes, request: Request) -> bytes | Parts:
         """Compare keys, and change or read others at the same instant."""
@@ -127,8 +134,10 @@ class KvOperations:
     def _grant(self, transaction: Transaction, request: Request) -> None:
         """Queue the grant of the first lease that a write names. The write follows in the same entry of the log."""
         text, leases = request.metadata[GRANT_KEY], leases_of(transaction)
-        if not (leases and text.isdigit()):
-            raise InvalidRequest("meteora-grant needs a time to live in seconds, and a put that names the lease")
+        if not leases:
+            return
+        if not text.isdigit():
+            raise InvalidRequest("meteora-grant must be a time to live in whole seconds")
         if len(text) > len(str(MAX_TTL_SECONDS)) or int(text) > MAX_TTL_SECONDS:
             raise EtcdError(Reason.TTL_TOO_LARGE)
         self.node.keyspace.begin_grant(leases[0], max(int(text), self.node.min_lease_seconds), request.deadline)
@@ -140,6 +149,17 @@ class KvOperations:
         max_bytes = min(self._max_request_bytes + CONDITION_BYTES, HIGHEST_MAX_REQUEST_BYTES + MAX_KEY_BYTES // 2)
         if not (isinstance(put, Put) and 0 < len(put.value) <= self._max_request_bytes and size_bytes <= max_bytes):
             raise EtcdError(Reason.REQUEST_TOO_LARGE)
+
+
+async def delete_key(node: Node, key: bytes, request: Request) -> Effect:
+    """Check and apply the delete of one key, which is the request's subject."""
+    await request.admit_write()
+    request.authorize()
+    node.feature_level.ensure(LEVEL_OF_REVISIONS)
+    result = seen(await node.delete(key, request.deadline))
+    effect = Effect(result.revision, (True,), 1 if result.replaced is None else 0, (0,))
+    request.note_effect(effect)
+    return effect
 
 
 def _is_plain(put: Put) -> bool:

@@ -23,6 +23,7 @@ from meteora.server.services.etcd.answers import encode_event
 from meteora.server.services.etcd.headers import Headers
 from meteora.server.services.etcd.long_events import LongEvents
 from meteora.state.keyspace.events import Selection
+from meteora.state.keyspace.pairs import varint
 from meteora.state.keyspace.transaction import FROM_KEY
 from meteora.state.users import Access
 
@@ -37,6 +38,10 @@ AT_ONCE_BYTES: Final = 256 << 10
 
 NO_WATCH: Final = -1
 """The id in a response that is of no watch, or of all."""
+
+# Fields of a response. `_CREATED` includes its value.
+_WATCH_ID: Final = b"\x10"
+_CREATED: Final = b"\x18\x01"
 
 _DUPLICATE_ID: Final = "mvcc: duplicate watch ID provided on the WatchStream"
 _EMPTY_RANGE: Final = "mvcc: watcher range is empty"
@@ -144,9 +149,10 @@ class _Client:
             self._refuse(str(refusal))
         else:
             watch_id = request.watch_id or self._free_id()
-            known = _Known(watch, watch_id, _fields(watch_id=watch_id), request.fragment)
+            encoded_id = _WATCH_ID + varint(watch_id % 2**64) if watch_id else b""
+            known = _Known(watch, watch_id, encoded_id, request.fragment)
             self._known[watch_id] = self._known_by_watch[watch] = known
-            self.stream.answer(self._response(revision, watch_id=watch_id, created=True))
+            self.stream.answer(self._headers.cached(revision) + encoded_id + _CREATED)
 
     def _refuse(self, reason: str) -> None:
         fields = {"watch_id": NO_WATCH, "created": True, "canceled": True, "cancel_reason": reason}
