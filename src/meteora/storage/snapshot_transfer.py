@@ -106,6 +106,9 @@ class SnapshotReceiver:
         self._disk = disk
         self._manifest: Manifest | None = None
         self._position = Position(0, 0)
+        self._verified: Manifest | None = None
+        """The snapshot whose tables before `_position` are verified. They are not read again after a break: that can
+        take longer than a sender waits, so a large snapshot would never go on."""
         self._digest: hashlib.blake2b = new_digest()
         """Of what is here of the table that `_position` is in."""
 
@@ -156,7 +159,7 @@ class SnapshotReceiver:
     def take(self) -> Manifest:
         """Hand over the snapshot, which is complete: what becomes of its files is the caller's from now on."""
         ensure(self.is_complete, "a snapshot that is not complete was taken")
-        manifest, self._manifest = self._manifest, None
+        manifest, self._manifest, self._verified = self._manifest, None, None
         assert manifest is not None
         return manifest
 
@@ -168,14 +171,17 @@ class SnapshotReceiver:
         with disk_errors(self._directory):
             here_bytes = sum(file.stat().st_size for file in self._directory.glob("*"))
         refuse_without_room(self._directory.parent, manifest.size_bytes - here_bytes)
+        first = self._position.table_number if is_known and self._verified == manifest else 0
+        self._verified = None
         if not is_known:
             make_empty(self._directory)
             write_manifest(manifest, self._directory)
-        self._position, self._digest = self._verified_position(manifest)
+        self._position, self._digest = self._verified_position(manifest, first)
+        self._verified = manifest
 
-    def _verified_position(self, manifest: Manifest) -> "tuple[Position, hashlib.blake2b]":
-        """How far what is here can be believed, and the digest of the table that is not whole."""
-        for number, table in enumerate(manifest.tables):
+    def _verified_position(self, manifest: Manifest, first: int) -> "tuple[Position, hashlib.blake2b]":
+        """How far what is here can be believed from table `first` on, and the digest of the incomplete table."""
+        for number, table in enumerate(manifest.tables[first:], first):
             path = table_path(self._directory, number)
             digest, size_bytes = _digest_of_file(path)
             if size_bytes < table.size_bytes:

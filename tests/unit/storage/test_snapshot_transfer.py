@@ -10,6 +10,7 @@ import pytest
 
 from meteora.errors import DiskFailure, DiskFull, SnapshotDamaged
 from meteora.raft.errors import InvariantViolation
+from meteora.storage import snapshot_transfer
 from meteora.storage.disk_thread import DiskThread
 from meteora.storage.snapshot_files import Manifest, Table, table_path
 from meteora.storage.snapshot_transfer import CHUNK_BYTES, Chunk, Position, SnapshotReceiver, SnapshotSource
@@ -89,6 +90,28 @@ def test_a_transfer_goes_on_after_a_restart_of_the_receiver(
     assert asyncio.run(restarted.begin(source.manifest)) == position
     receive(source, restarted)
     assert contents(tmp_path / "in") == contents(tmp_path / "out")
+
+
+def test_sender_that_timed_out_causes_no_second_check(
+    tmp_path: Path,
+    source: SnapshotSource,
+    receiver: SnapshotReceiver,
+    disk: DiskThread,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    position, restarted = receive(source, receiver, max_chunks=7), SnapshotReceiver(tmp_path / "in", disk)
+    checked: list[Path] = []
+    digest_of_file = snapshot_transfer._digest_of_file
+    monkeypatch.setattr(snapshot_transfer, "_digest_of_file", lambda path: checked.append(path) or digest_of_file(path))
+
+    async def begin_twice() -> Position:
+        first = asyncio.create_task(restarted.begin(source.manifest))
+        await asyncio.sleep(0)
+        first.cancel()
+        return await restarted.begin(source.manifest)
+
+    assert asyncio.run(begin_twice()) == position
+    assert checked.count(table_path(tmp_path / "in", 0)) == 1
 
 
 def test_a_complete_snapshot_is_complete_after_a_restart(
