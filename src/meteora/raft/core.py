@@ -13,6 +13,7 @@ Invariants:
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import Final
 
 from meteora.raft.candidate import Candidate
 from meteora.raft.entry import Entry, EntryKind
@@ -26,20 +27,24 @@ from meteora.raft.reads import ReadState
 from meteora.raft.ready import Fetch
 from meteora.raft.snapshot import Snapshot
 
-NOBODY = 0
+NOBODY: Final = 0
 """The id of no node."""
 
-SPEAK_FOR_THE_DISK = frozenset(
+SPEAK_FOR_THE_DISK: Final = frozenset(
     {MessageKind.APPEND_RESPONSE, MessageKind.VOTE, MessageKind.VOTE_RESPONSE, MessageKind.PRE_VOTE_RESPONSE}
 )
 """Kinds of messages that wait for the disk. A vote request is one of them: it may win by the votes of the others alone.
 If that leader then crashed before its disk had the term, it could win the same term again, with another log."""
 
-OF_A_LEADER = frozenset({MessageKind.APPEND, MessageKind.HEARTBEAT, MessageKind.SNAPSHOT})
+OF_A_LEADER: Final = frozenset({MessageKind.APPEND, MessageKind.HEARTBEAT, MessageKind.SNAPSHOT})
 
-ABOUT_VOTES = frozenset(
+ABOUT_VOTES: Final = frozenset(
     {MessageKind.VOTE, MessageKind.VOTE_RESPONSE, MessageKind.PRE_VOTE, MessageKind.PRE_VOTE_RESPONSE}
 )
+
+
+_new: Final = tuple.__new__
+"""Makes a named tuple of all its fields, in a quarter of the time that its class takes."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -118,7 +123,7 @@ class Raft:
     @property
     def hard_state(self) -> HardState:
         """Return the state that must survive a crash."""
-        return HardState(self.term, self.vote, self.log.committed)
+        return _new(HardState, (self.term, self.vote, self.log.committed))
 
     @property
     def is_promotable(self) -> bool:
@@ -161,7 +166,8 @@ class Raft:
         """
         term = self.term if term is None else term
         box = self.after_persist if kind in SPEAK_FOR_THE_DISK else self.messages
-        box.append(Message(kind, self.node_id, receiver, term, index, log_term, commit, entries, reject, hint, context))
+        fields = kind, self.node_id, receiver, term, index, log_term, commit, entries, reject, hint, context, None
+        box.append(_new(Message, fields))
 
     def step(self, message: Message) -> None:
         """Process a message: first by its term (paper 5.1), then by this node's role."""

@@ -7,16 +7,25 @@ Layout, big-endian: version (u8), kind (u8), term (u64), index (u64), CRC-32 (u3
 
 import struct
 import zlib
+from collections.abc import Sequence
 from enum import IntEnum
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from meteora.raft.errors import CorruptEntry
 
-ENTRY_VERSION = 1
+ENTRY_VERSION: Final = 1
 
-_HEADER = struct.Struct(">BBQQ")
-_CHECKSUM = struct.Struct(">I")
-_DATA_OFFSET = _HEADER.size + _CHECKSUM.size
+_HEADER: Final = struct.Struct(">BBQQ")
+_CHECKSUM: Final = struct.Struct(">I")
+_CHECKED_HEADER: Final = struct.Struct(">BBQQI")
+_CHECKSUM_OFFSET: Final = 18
+_DATA_OFFSET: Final = 22
+
+_crc32: Final = zlib.crc32
+
+
+_new: Final = tuple.__new__
+"""Makes a named tuple of all its fields, in a quarter of the time that its class takes."""
 
 
 class EntryKind(IntEnum):
@@ -28,11 +37,11 @@ class EntryKind(IntEnum):
     """An encoded `meteora.raft.membership.ConfChange`."""
 
 
-_KINDS = {kind.value: kind for kind in EntryKind}
+_KINDS: Final = {kind.value: kind for kind in EntryKind}
 
 
 class Entry(NamedTuple):
-    """One entry of the log."""
+    """One entry of the log. Compiled code calls the functions below: a method of a named tuple is slow there."""
 
     term: int
     index: int  # type: ignore[assignment]  # hides tuple.index, which nobody asks of an entry
@@ -41,16 +50,37 @@ class Entry(NamedTuple):
 
     def encode(self) -> bytes:
         """Return the bytes for disk and messages."""
-        return b"".join((self.encode_header(), self.data))
-
-    def encode_header(self) -> bytes:
-        """Return the part of `encode()` before the data."""
-        header = _HEADER.pack(ENTRY_VERSION, self.kind, self.term, self.index)
-        return header + _CHECKSUM.pack(zlib.crc32(self.data, zlib.crc32(header)))
+        return encode_entry(self)
 
     def size_bytes(self) -> int:
         """Return the length of `encode()`, without encoding."""
-        return _DATA_OFFSET + len(self.data)
+        return entry_bytes(self)
+
+
+def new_entry(term: int, index: int, data: bytes, kind: EntryKind) -> Entry:
+    """Return an entry, faster than its class does."""
+    return _new(Entry, (term, index, data, kind))
+
+
+def encode_entry(entry: Entry) -> bytes:
+    """Return the bytes for disk and messages."""
+    return encode_header(entry) + entry.data
+
+
+def encode_header(entry: Entry) -> bytes:
+    """Return the part of `encode_entry` before the data."""
+    header = _HEADER.pack(ENTRY_VERSION, entry.kind, entry.term, entry.index)
+    return header + _CHECKSUM.pack(_crc32(entry.data, _crc32(header)))
+
+
+def entry_bytes(entry: Entry) -> int:
+    """Return the length of an encoded entry, without encoding it."""
+    return _DATA_OFFSET + len(entry.data)
+
+
+def entries_bytes(entries: Sequence[Entry]) -> int:
+    """Return the length of all these entries, encoded."""
+    return sum(entry_bytes(entry) for entry in entries)
 
 
 def decode_entry(encoded: bytes) -> Entry:
@@ -61,7 +91,7 @@ def decode_entry(encoded: bytes) -> Entry:
     if len(encoded) < _DATA_OFFSET:
         raise _too_short(encoded)
     data = encoded[_DATA_OFFSET:]
-    return _checked(encoded, data, zlib.crc32(data, zlib.crc32(encoded[: _HEADER.size])))
+    return _checked(encoded, data, _crc32(data, _crc32(encoded[:_CHECKSUM_OFFSET])))
 
 
 class EntryDecoder:
@@ -86,8 +116,8 @@ class EntryDecoder:
             if len(part) < _DATA_OFFSET:
                 raise _too_short(part)
             self._header, part = part[:_DATA_OFFSET], part[_DATA_OFFSET:]
-            self._checksum = zlib.crc32(self._header[: _HEADER.size])
-        self._checksum = zlib.crc32(part, self._checksum)
+            self._checksum = _crc32(self._header[:_CHECKSUM_OFFSET])
+        self._checksum = _crc32(part, self._checksum)
         self._parts.append(part)
 
     def end(self) -> Entry:
@@ -101,10 +131,10 @@ def _too_short(encoded: bytes) -> CorruptEntry:
 
 def _checked(header: bytes, data: bytes, actual: int) -> Entry:
     """Return the entry with this header and data. Raise `CorruptEntry`, also if `actual` is not their checksum."""
-    version, kind, term, index = _HEADER.unpack_from(header)
-    (expected,) = _CHECKSUM.unpack_from(header, _HEADER.size)
+    fields: tuple[int, int, int, int, int] = _CHECKED_HEADER.unpack_from(header)
+    version, kind, term, index, expected = fields
     if actual != expected:
         raise CorruptEntry(f"entry {index}@{term}: checksum {actual:08x}, expected {expected:08x}")
     if version != ENTRY_VERSION or kind not in _KINDS:
         raise CorruptEntry(f"entry {index}@{term}: version {version}, kind {kind} was written by another release")
-    return Entry(term, index, data, _KINDS[kind])
+    return new_entry(term, index, data, _KINDS[kind])

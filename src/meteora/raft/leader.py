@@ -12,7 +12,7 @@ from collections.abc import Collection, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from meteora.raft.entry import Entry, EntryKind
+from meteora.raft.entry import Entry, EntryKind, new_entry
 from meteora.raft.errors import ChangePending, InvalidConfChange, ProposalDropped, ensure
 from meteora.raft.membership import ConfChange, decode_conf_change
 from meteora.raft.message import Message, MessageKind
@@ -173,7 +173,7 @@ class Leader:
     def _append(self, entries: Sequence[Entry]) -> None:
         raft = self._raft
         first = raft.log.last_index + 1
-        raft.log.append([Entry(raft.term, index, entry.data, entry.kind) for index, entry in enumerate(entries, first)])
+        raft.log.append([new_entry(raft.term, at, entry.data, entry.kind) for at, entry in enumerate(entries, first)])
         self._uncommitted_bytes += sum(len(entry.data) for entry in entries)
         raft.send(MessageKind.APPEND_RESPONSE, raft.node_id, index=raft.log.last_index)
 

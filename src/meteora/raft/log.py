@@ -19,7 +19,7 @@ Invariants:
 from bisect import bisect_right
 from collections.abc import Sequence
 
-from meteora.raft.entry import Entry, EntryKind
+from meteora.raft.entry import Entry, EntryKind, entry_bytes
 from meteora.raft.errors import Compacted, InvariantViolation, ensure
 from meteora.raft.log_reader import LogReader
 from meteora.raft.snapshot import Snapshot
@@ -282,7 +282,7 @@ def _changes_in(entries: Sequence[Entry]) -> list[int]:
 def _limited(entries: Sequence[Entry], max_bytes: int) -> Sequence[Entry]:
     total = 0
     for count, entry in enumerate(entries):
-        total += entry.size_bytes()
+        total += entry_bytes(entry)
         if total > max_bytes and count:
             return entries[:count]
     return entries

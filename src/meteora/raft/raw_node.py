@@ -13,11 +13,11 @@ Ticks, messages and proposals may come at any time, also during a write; only th
 
 from collections.abc import Callable, Iterable, Sequence
 from enum import Enum
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from meteora.raft.candidate import Candidate
 from meteora.raft.core import Raft, Settings
-from meteora.raft.entry import Entry, EntryKind
+from meteora.raft.entry import Entry, EntryKind, new_entry
 from meteora.raft.errors import InvariantViolation, ProposalDropped, ensure
 from meteora.raft.follower import Follower
 from meteora.raft.leader import Leader
@@ -30,6 +30,10 @@ from meteora.raft.snapshot import Snapshot
 from meteora.raft.text import message_text
 
 _WITHOUT_TERM = frozenset({MessageKind.PROPOSE, MessageKind.READ_INDEX, MessageKind.TRANSFER_LEADER})
+
+
+_new: Final = tuple.__new__
+"""Makes a named tuple of all its fields, in a quarter of the time that its class takes."""
 
 
 class RoleName(Enum):
@@ -122,7 +126,7 @@ class RawNode:
         Raise `ProposalDropped` if they will certainly not be appended. Otherwise, the outcome is unknown: a forwarded
         proposal can be lost.
         """
-        self._propose(tuple(Entry(0, 0, payload) for payload in payloads))
+        self._propose(tuple([new_entry(0, 0, payload, EntryKind.COMMAND) for payload in payloads]))
 
     def propose_conf_change(self, change: ConfChange) -> None:
         """Propose a change of membership; only at the leader.
@@ -138,7 +142,7 @@ class RawNode:
 
     def _propose(self, entries: tuple[Entry, ...]) -> None:
         me = self._raft.node_id
-        self._raft.step(Message(MessageKind.PROPOSE, me, me, entries=entries))
+        self._raft.step(_new(Message, (MessageKind.PROPOSE, me, me, 0, 0, 0, 0, entries, False, 0, b"", None)))
 
     def read_index(self, context: bytes) -> None:
         """Request the index from which a read may be served. The answer is a `ReadState` with this context.
@@ -205,9 +209,8 @@ class RawNode:
         committed = raft.log.next_committed(raft.settings.max_apply_bytes)
         if isinstance(raft.role, Leader):
             raft.role.reduce_uncommitted(committed)
-        ready = Ready(
-            raft.messages, self._next_persist(), committed, raft.read_states, raft.fetches, raft.snapshots_wanted
-        )
+        persist = self._next_persist()
+        ready = _new(Ready, (raft.messages, persist, committed, raft.read_states, raft.fetches, raft.snapshots_wanted))
         raft.messages, raft.read_states, raft.fetches, raft.snapshots_wanted = [], [], [], []
         return ready
 
@@ -227,7 +230,7 @@ class RawNode:
         self._own_messages = tuple(message for message in raft.after_persist if message.receiver == raft.node_id)
         others = tuple(message for message in raft.after_persist if message.receiver != raft.node_id)
         raft.after_persist = []
-        self._persisting = Persist(raft.hard_state if changed else None, entries, others, snapshot)
+        self._persisting = _new(Persist, (raft.hard_state if changed else None, entries, others, snapshot))
         return self._persisting
 
     def persisted(self, persist: Persist) -> None:

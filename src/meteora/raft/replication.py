@@ -6,7 +6,7 @@ Invariant: no peer gets more than its `Progress` allows.
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from meteora.raft.entry import Entry
+from meteora.raft.entry import Entry, entries_bytes
 from meteora.raft.errors import ensure
 from meteora.raft.message import Message, MessageKind
 from meteora.raft.progress import Inflights, Progress, ProgressState
@@ -79,7 +79,7 @@ class Replication:
             entries=tuple(entries),
             commit=raft.log.settled,
         )
-        progress.sent(len(entries), sum(entry.size_bytes() for entry in entries))
+        progress.sent(len(entries), entries_bytes(entries))
 
     def fetched(self, fetch: Fetch, entries: Sequence[Entry]) -> None:
         """Send entries that were read from disk, unless the peer no longer needs them."""

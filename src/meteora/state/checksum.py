@@ -80,7 +80,9 @@ class RollingHash:
 
     def record(self) -> bytes | None:
         """For disk; None if there is no chain."""
-        return None if self._begun_at < 0 else _RECORD.pack(ROLLING_HASH_VERSION, *self._newest())
+        if self._begun_at < 0:
+            return None
+        return _RECORD.pack(ROLLING_HASH_VERSION, self._index, self._begun_at, self._checksum)
 
     def checkpoints(self) -> list[Checkpoint]:
         """Those that are remembered, and the newest: replicas that nobody writes to are at the same index."""

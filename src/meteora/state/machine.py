@@ -22,7 +22,7 @@ from typing import Final, NamedTuple, Self
 
 from meteora.errors import Corruption
 from meteora.features import LEVEL_OF_BOUNDED_TRANSACTIONS, LEVEL_OF_RENEWALS, LEVEL_OF_TIMELINE, ensure_supported
-from meteora.raft.entry import Entry, EntryKind
+from meteora.raft.entry import Entry, EntryKind, entries_bytes
 from meteora.raft.errors import InvariantViolation, ensure
 from meteora.state.alarms import ALARMS_KEY, decode_alarm_change, encode_alarms
 from meteora.state.batches import Batches
@@ -340,7 +340,7 @@ class StateMachine:
             keyspace.keyspace.history.end_record()
             effects_of_entries.append(b"".join((*effects, encode_revision(keyspace.revisions.latest))))
         keyspace.end(last)
-        return _BuiltBatch(last, effects_of_entries, results)
+        return _new(_BuiltBatch, (last, effects_of_entries, results))
 
     def _apply_to_keys(self, keyspace: KeyspaceStore, command: Command, entry: Entry) -> WriteResult:
         before = keyspace.keyspace.revision
@@ -427,7 +427,7 @@ class StateMachine:
             batch.put(ROLLING_HASH_KEY, rolling_hash)
         self._revisions = self.reader.revisions = self._store.revisions
         batch.put(APPLIED_KEY, encode_position(last.index, last.term, self.level, self._revisions))
-        self.database.write(batch, last.index, sum(entry.size_bytes() for entry in entries))
+        self.database.write(batch, last.index, entries_bytes(entries))
         self.applied_index, self.applied_term = last.index, last.term
         if isinstance(self._store, KeyspaceStore):
             self._store.report_changes(self.reader.ranges, self.on_changes)

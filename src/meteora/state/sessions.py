@@ -114,6 +114,10 @@ def decode_session(record: bytes) -> Session:
     return Session(known_from, done_through, born_at, last_use, int.from_bytes(record[_SESSION.size :], "big"))
 
 
+_new: Final = tuple.__new__
+"""Makes a named tuple of all its fields, in a quarter of the time that its class takes."""
+
+
 class Changes(NamedTuple):
     """The records that make the sessions on disk equal to those in memory."""
 
@@ -184,11 +188,8 @@ class Sessions:
     def take_changes(self) -> Changes:
         """Return the sessions that have changed since the last call, each once. Then `results` has their changes."""
         self._forget_finished()
-        changes = Changes(
-            list(self._dropped),
-            [(client_id, session.encode()) for client_id, session in self._touched.items()],
-            self._ever_dropped,
-        )
+        records = [(client_id, session.encode()) for client_id, session in self._touched.items()]
+        changes = _new(Changes, (list(self._dropped), records, self._ever_dropped))
         self._touched.clear()
         self._touched_last_id = 0
         self._dropped.clear()

@@ -5,7 +5,7 @@ Rule: what is not yet applied is always here; of what is, as much as the limit a
 
 from collections.abc import Sequence
 
-from meteora.raft.entry import Entry
+from meteora.raft.entry import Entry, entry_bytes
 from meteora.raft.errors import ensure
 
 
@@ -30,14 +30,14 @@ class EntryCache:
         is_next = entry.index == self.first_index + len(self._entries)
         ensure(is_next, "{} is not next in the entry cache", entry.index)
         self._entries[entry.index] = entry
-        self.size_bytes += entry.size_bytes()
+        self.size_bytes += entry_bytes(entry)
         self._evict()
 
     def truncate(self, index: int) -> None:
         """Drop the entries from `index` on, none of which is applied."""
         ensure(index > self.released_index, "entry {} is applied, up to {}", index, self.released_index)
         for dropped in range(index, self.first_index + len(self._entries)):
-            self.size_bytes -= self._entries.pop(dropped).size_bytes()
+            self.size_bytes -= entry_bytes(self._entries.pop(dropped))
 
     def release(self, index: int) -> None:
         """Allow the entries up to `index` to be dropped."""
@@ -56,7 +56,7 @@ class EntryCache:
         size_bytes = 0
         for index in range(low, high):
             entry = self._entries[index]
-            size_bytes += entry.size_bytes()
+            size_bytes += entry_bytes(entry)
             if size_bytes > max_bytes and taken:
                 break
             taken.append(entry)
@@ -67,5 +67,5 @@ class EntryCache:
             self._drop_oldest()
 
     def _drop_oldest(self) -> None:
-        self.size_bytes -= self._entries.pop(self.first_index).size_bytes()
+        self.size_bytes -= entry_bytes(self._entries.pop(self.first_index))
         self.first_index += 1

@@ -3,11 +3,11 @@
 from array import array
 from bisect import bisect_right
 from collections.abc import Iterator
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from meteora.raft.errors import ensure
 
-_OFFSET_BITS = 32
+_OFFSET_BITS: Final = 32
 
 
 class Place(NamedTuple):
@@ -37,10 +37,8 @@ class EntryPlaces:
         Raises `InvariantViolation` if there would be a gap.
         """
         self.truncate(first_index - 1)
-        ensure(
-            not self._places or first_index == self.last_index + 1,
-            f"entry {first_index} is written after entry {self.last_index}",
-        )
+        is_next = not self._places or first_index == self.last_index + 1
+        ensure(is_next, "entry {} is written after entry {}", first_index, self.last_index)
         self._first_indexes.append(first_index)
         self._places.append(place.segment << _OFFSET_BITS | place.offset)
         self.last_index = last_index

@@ -47,6 +47,12 @@ HEADER_BYTES: Final = _CHECKSUM.size + _FRAME.size
 """Length of a frame's fields before its content."""
 
 
+_ZEROS: Final = memoryview(bytes(BLOCK_BYTES))
+
+_new: Final = tuple.__new__
+"""Makes a named tuple of all its fields, in a quarter of the time that its class takes."""
+
+
 class Malformed(Exception):
     """Bytes that are no frame, or no segment."""
 
@@ -113,15 +119,18 @@ def encode_frame(before: Link, opening: int, state: LogState, entries: Sequence[
     """Return a frame, in whole blocks, and what the next one continues from. The frame gets the next number."""
     number = before.number + 1
     name = state.state_directory.encode("ascii")
-    parts = [_STATE.pack(opening, state.last_index, *state.hard_state, *state.base, len(name)), name]
+    hard, base = state.hard_state, state.base
+    fields = _STATE.pack(opening, state.last_index, hard.term, hard.vote, hard.commit, base.index, base.term, len(name))
+    parts = [fields, name]
     for entry in entries:
-        parts += (_LENGTH.pack(len(entry)), entry)
+        parts.append(_LENGTH.pack(len(entry)))
+        parts.append(entry)
     content = b"".join(parts)
     header = _FRAME.pack(len(content), number)
     checksum = zlib.crc32(content, zlib.crc32(header, before.checksum))
     size_bytes = HEADER_BYTES + len(content)
-    padding = bytes(whole_blocks(size_bytes) - size_bytes)
-    return Link(number, checksum), b"".join((_CHECKSUM.pack(checksum), header, content, padding))
+    padding = _ZEROS[: whole_blocks(size_bytes) - size_bytes]
+    return _new(Link, (number, checksum)), b"".join((_CHECKSUM.pack(checksum), header, content, padding))
 
 
 def frame_bytes(header: bytes, limit_bytes: int) -> int:

@@ -23,6 +23,10 @@ BATCH_BYTES: Final = 1024 * 1024
 """One write ends with the entry that reaches this. The event loop writes less than that itself."""
 
 
+_new: Final = tuple.__new__
+"""Makes a named tuple of all its fields, in a quarter of the time that its class takes."""
+
+
 class LogWriter:
     """Writes one raft log, and makes it durable."""
 
@@ -153,4 +157,4 @@ class LogWriter:
 def _state_after(before: LogState, last_index: int, state: HardState) -> LogState:
     if state.commit > last_index:
         state = HardState(state.term, state.vote, last_index)
-    return LogState(last_index, state, before.base, before.state_directory)
+    return _new(LogState, (last_index, state, before.base, before.state_directory))

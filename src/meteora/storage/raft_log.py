@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Final
 
 from meteora.errors import Corruption, DiskFailure, StorageError
-from meteora.raft.entry import Entry, decode_entry
+from meteora.raft.entry import Entry, decode_entry, entries_bytes, entry_bytes
 from meteora.raft.errors import Compacted, CorruptEntry, InvariantViolation, ensure
 from meteora.raft.message import HardState
 from meteora.storage.disk_thread import DiskThread
@@ -175,7 +175,7 @@ class RaftLog:
         Return False, and do nothing, if nothing is new, or if the write has to wait for more than the fsync: then call
         `append`. Else the system has the entries when this returns.
         """
-        size_bytes = sum([entry.size_bytes() for entry in entries])
+        size_bytes = entries_bytes(entries)
         if self._failure is not None or size_bytes >= BATCH_BYTES or not self._mutex.try_take():
             return False
         has_begun = False
@@ -334,7 +334,7 @@ class RaftLog:
         size_bytes = 0
         try:
             for entry in self._scan(low, high):
-                size_bytes += entry.size_bytes()
+                size_bytes += entry_bytes(entry)
                 if size_bytes > max_bytes and taken:
                     break
                 taken.append(entry)

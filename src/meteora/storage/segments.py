@@ -17,7 +17,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from meteora.errors import Corruption
-from meteora.raft.entry import Entry, decode_entry
+from meteora.raft.entry import Entry, decode_entry, encode_entry
 from meteora.raft.errors import CorruptEntry, InvariantViolation, ensure
 from meteora.storage.entry_places import EntryPlaces, Place
 from meteora.storage.log_frames import (
@@ -47,6 +47,10 @@ MAX_AHEAD: Final = 4
 """Segments that wait to be used. More are removed."""
 
 _NO_STATE: Final = "no write is readable, and there were some"
+
+
+_new: Final = tuple.__new__
+"""Makes a named tuple of all its fields, in a quarter of the time that its class takes."""
 
 
 class Segments:
@@ -227,14 +231,14 @@ class Segments:
         Return 0, or the bytes that it needs if no segment has them: then nothing was written, and the caller has to
         sync, and to call `make_space`. Raises `DiskFull` or `DiskFailure`.
         """
-        link, data = encode_frame(self._link, self._opening, state, [entry.encode() for entry in entries])
+        link, data = encode_frame(self._link, self._opening, state, [encode_entry(entry) for entry in entries])
         if not self._newest or self._end + len(data) > self.newest.size_bytes:
             needed_bytes = BLOCK_BYTES + len(data)
             if self._synced_number < self._link.number or not self._ahead or self._ahead[0].size_bytes < needed_bytes:
                 return needed_bytes
             self._begin_next()
         self.newest.write(self._end, data)
-        self._note(state, entries, Place(self._newest, self._end))
+        self._note(state, entries, _new(Place, (self._newest, self._end)))
         self._link = link
         self._end += len(data)
         self.written_bytes += len(data)

@@ -19,10 +19,10 @@ from meteora.tls.counters import Refusal
 from meteora.tls.failure import TlsFailure, failure_of
 from meteora.tls.peer_certificate import PeerCertificate, peer_certificate
 
-HANDSHAKE_SECONDS: Final = 5.0
+HANDSHAKE_SECONDS = 5.0
 """Seconds for a whole handshake: some round trips over a slow link."""
 
-LAST_WORDS_SECONDS: Final = 1.0
+LAST_WORDS_SECONDS = 1.0
 """Seconds for a rejected client to read the reason. If this end closed at once, data that the client has sent in
 between would make the client's system drop the message unread."""
 
@@ -222,6 +222,9 @@ class TlsLayer(asyncio.Protocol):
         try:
             while part := self._tls.read(_PIECE_BYTES):
                 opened.append(part)
+                # A read takes one whole record, and no byte beyond. One more would only raise an error, which is slow.
+                if not self._incoming.pending:
+                    return False
         except ssl.SSLWantReadError:
             return False
         except ssl.SSLError as error:
@@ -244,11 +247,14 @@ class TlsLayer(asyncio.Protocol):
             if self._unread_bytes > MAX_UNREAD_BYTES:
                 self.abort()
 
-    def _send(self, data: bytes) -> None:
+    def _send(self, data: bytes | bytearray | memoryview) -> None:
         """Encrypt and send data. Raise `ssl.SSLError`."""
-        left = memoryview(data)
-        while left:
-            left = left[self._tls.write(left[:_PIECE_BYTES]) :]
+        while len(data) > _PIECE_BYTES:
+            view = memoryview(data)
+            data = view[self._tls.write(view[:_PIECE_BYTES]) :]
+            self._reply()
+        if data:
+            self._tls.write(data)
             self._reply()
 
     def _reply(self) -> None:
@@ -259,7 +265,7 @@ class TlsLayer(asyncio.Protocol):
 
     # asyncio.Transport, for the protocol inside
 
-    def write(self, data: bytes) -> None:
+    def write(self, data: bytes | bytearray | memoryview) -> None:
         """Encrypt and send data, as `asyncio.Transport.write`."""
         if self._is_closing:
             return

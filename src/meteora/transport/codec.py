@@ -6,7 +6,7 @@ from typing import Final
 
 from meteora.errors import MeteoraError
 from meteora.pb import peer_pb2
-from meteora.raft.entry import Entry, EntryDecoder
+from meteora.raft.entry import Entry, EntryDecoder, encode_header, entry_bytes
 from meteora.raft.errors import CorruptEntry
 from meteora.transport.interface import DiskUsage, Identity, Promises
 
@@ -54,7 +54,7 @@ class LongEntry:
         """`encoded` has only the headers of long entries."""
         header = encoded.get(id(entry))
         if header is None:
-            header = encoded[id(entry)] = entry.encode_header()
+            header = encoded[id(entry)] = encode_header(entry)
         self._header = header
         self._data = memoryview(entry.data)
         self._offset = 0
@@ -88,7 +88,7 @@ class IncomingEntries:
             if part.is_last:
                 entry, self._decoder = self._decoder.end(), EntryDecoder()
                 self._whole.append(entry)
-                self._whole_bytes += entry.size_bytes()
+                self._whole_bytes += entry_bytes(entry)
         except CorruptEntry as error:
             raise MalformedBatch(f"an entry in parts: {error}") from error
 
@@ -97,13 +97,13 @@ class IncomingEntries:
         if not self._whole:
             raise MalformedBatch("a message without one of its entries")
         entry = self._whole.popleft()
-        self._whole_bytes -= entry.size_bytes()
+        self._whole_bytes -= entry_bytes(entry)
         return entry
 
 
 def is_long(entry: Entry) -> bool:
     """Return whether an entry is sent in parts."""
-    return entry.size_bytes() > LONG_ENTRY_BYTES
+    return entry_bytes(entry) > LONG_ENTRY_BYTES
 
 
 def encode_batch(

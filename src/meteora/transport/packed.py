@@ -10,7 +10,7 @@ bits. The core would take them for a broken invariant, and stop its node.
 import struct
 from typing import Final
 
-from meteora.raft.entry import Entry, decode_entry
+from meteora.raft.entry import Entry, decode_entry, encode_entry
 from meteora.raft.errors import CorruptEntry
 from meteora.raft.message import Message, MessageKind
 from meteora.transport.codec import PROTOCOL_VERSION, EncodedEntries, IncomingEntries, MalformedBatch, is_long
@@ -42,6 +42,7 @@ _KINDS: Final = {kind.value: kind for kind in MessageKind if kind is not Message
 """All kinds but SNAPSHOT: no batch carries that message. The node passes it to the core after it has received a
 snapshot."""
 
+_new: Final = tuple.__new__
 _pack_head: Final = HEAD.pack
 _unpack_head: Final = HEAD.unpack_from
 _pack_length: Final = LENGTH.pack
@@ -76,7 +77,7 @@ def _encode_once(entry: Entry, encoded: EncodedEntries) -> bytes:
     key = id(entry)
     known = encoded.get(key)
     if known is None:
-        known = encoded[key] = entry.encode()
+        known = encoded[key] = encode_entry(entry)
     return known
 
 
@@ -112,7 +113,8 @@ def unpack_batch(batch: bytes, sender: int, receiver: int, long_entries: Incomin
             at = _end_within(batch, entry_at, _unpack_length(batch, at)[0])
             entries.append(long_entries.take() if at == entry_at else _decode_entry(kind, batch[entry_at:at]))
         reject = flags & REJECT != 0
-        message = Message(kind, sender, receiver, term, index, log_term, commit, tuple(entries), reject, hint, context)
+        fields = kind, sender, receiver, term, index, log_term, commit, tuple(entries), reject, hint, context, None
+        message = _new(Message, fields)
         _ensure_possible(message)
         messages.append(message)
     return messages

@@ -13,6 +13,7 @@ from collections import deque
 from typing import Final
 
 from meteora.pb import peer_pb2
+from meteora.raft.entry import entries_bytes
 from meteora.raft.message import Message, MessageKind
 from meteora.transport.codec import LONG_ENTRY_BYTES, EncodedEntries, LongEntry, is_long
 from meteora.transport.packed import pack_message
@@ -107,7 +108,7 @@ class OutgoingQueue:
         self._bulk_bytes = 0
 
     def _offer_bulk(self, message: Message, encoded: EncodedEntries) -> bool:
-        size_bytes = sum([entry.size_bytes() for entry in message.entries])
+        size_bytes = entries_bytes(message.entries)
         # The last message may exceed the limit, as it may exceed the core's window, so that no message within that
         # window is lost here. Messages without entries are not counted: losing one would make the core send a long
         # entry again.

@@ -75,6 +75,10 @@ LONG_VALUES_BYTES: Final = 1 << 20
 """Bytes of stored values that a transaction reads on the event loop at most, and of one that is alone in its entry."""
 
 
+_new: Final = tuple.__new__
+"""Makes a named tuple of all its fields, in a quarter of the time that its class takes."""
+
+
 class Revisions(NamedTuple):
     """The keyspace's part of the record with the applied index."""
 
@@ -146,7 +150,7 @@ class KeyspaceStore:
     @property
     def revisions(self) -> Revisions:
         """The latest and the oldest revision that can be read."""
-        return Revisions(self.keyspace.revision, self.keyspace.compacted_revision)
+        return _new(Revisions, (self.keyspace.revision, self.keyspace.compacted_revision))
 
     @property
     def history_size(self) -> HistorySize:
