@@ -5,6 +5,7 @@ import socket
 import ssl
 import sys
 import time
+from collections import Counter
 from collections.abc import Callable
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
@@ -58,6 +59,30 @@ def test_more_than_fits_the_sockets_gets_through_both_ways(authority: Authority)
             connected(server.port, outgoing(authority.files("client"))) as client,
         ):
             assert await asyncio.gather(*(echo(client, body) for body in bodies)) == bodies
+
+    run(story())
+
+
+def test_whole_records_are_read_without_an_error(authority: Authority, monkeypatch: pytest.MonkeyPatch) -> None:
+    reads = Counter[str]()
+    read = ssl.SSLObject.read
+
+    def counted(self: ssl.SSLObject, size: int) -> bytes:
+        reads["begun"] += 1
+        data = read(self, size)
+        reads["ended"] += 1
+        return data
+
+    async def story() -> None:
+        async with (
+            serving(authority.files("server")) as server,
+            connected(server.port, outgoing(authority.files("client"))) as client,
+        ):
+            await echo(client, b"after the handshake's last records")
+            monkeypatch.setattr(ssl.SSLObject, "read", counted)
+            for _ in range(10):
+                await echo(client, b"short")
+            assert reads["begun"] == reads["ended"] >= 20
 
     run(story())
 

@@ -1,15 +1,16 @@
 import asyncio
 import gc
 import threading
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack
+from typing import Any, cast
 
 import pytest
 
 from meteora.http2.stream import STREAM_WINDOW_BYTES
 from meteora.pb import peer_pb2
 from meteora.pb.peer_pb2_grpc import PeerServiceServicer
-from meteora.raft.message import MessageKind
+from meteora.raft.message import Message, MessageKind
 from meteora.transport.dialler import Dialler
 from meteora.transport.interface import DiskUsage
 from meteora.transport.outgoing import GrpcTransport
@@ -131,6 +132,49 @@ def test_messages_of_one_call_share_a_batch() -> None:
             assert [len(messages) for _, messages in inbox.batches] == [100]
 
     asyncio.run(story())
+
+
+class CountingLoop(asyncio.SelectorEventLoop):
+    """Counts scheduled callbacks, among them the steps of tasks."""
+
+    callbacks = 0
+
+    def call_soon(self, *arguments: Any, **keywords: Any) -> asyncio.Handle:  # type: ignore[override]
+        self.callbacks += 1
+        return super().call_soon(*arguments, **keywords)
+
+
+class Relay(RecordingInbox):
+    """Has the next append sent whenever one arrives, up to the index `last`."""
+
+    def __init__(self, last: int) -> None:
+        super().__init__()
+        self.last = last
+        self.transport: GrpcTransport
+        self.callbacks: list[int] = []
+        """The loop's count at each arrival."""
+        self.is_done = asyncio.Event()
+
+    def receive(self, sender: int, messages: Sequence[Message]) -> None:
+        self.callbacks.append(cast(CountingLoop, asyncio.get_running_loop()).callbacks)
+        index = messages[-1].entries[-1].index
+        if index < self.last:
+            self.transport.send([append(index + 1)])
+        else:
+            self.is_done.set()
+
+
+def test_lone_message_wakes_no_task_and_schedules_nothing() -> None:
+    async def story() -> None:
+        relay = Relay(last=200)
+        async with listening(relay) as address, sending(RecordingInbox(), {2: address}) as relay.transport:
+            relay.transport.send([append(1)])
+            await relay.is_done.wait()
+        # The stream's beginning, and a ping on a slow machine, have some.
+        assert relay.callbacks[-1] - relay.callbacks[0] < 20
+
+    with asyncio.Runner(loop_factory=CountingLoop) as runner:
+        runner.run(story())
 
 
 def test_peer_of_this_release_gets_packed_bytes() -> None:
