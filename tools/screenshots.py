@@ -62,12 +62,9 @@ def fill(endpoints: list[str]) -> None:
             for number in range(count):
                 client.put(f"shop/{folder}/{number}", "")
         client.put("shop/banner", "Sale")
-        for workers in (4, None, 16):
+        for workers in (4, 16):
             time.sleep(2)  # The times in the history differ.
-            if workers is None:
-                client.delete("shop/settings")
-            else:
-                client.put("shop/settings", json.dumps({"currency": "EUR", "workers": workers}))
+            client.put("shop/settings", json.dumps({"currency": "EUR", "workers": workers}))
 
 
 def take(browser: Chromium, address: str, folder: Path) -> None:
@@ -76,7 +73,9 @@ def take(browser: Chromium, address: str, folder: Path) -> None:
         browser.resize(width, 400)
         browser.prefer(scheme)
         browser.open(f"http://{address}{path}")
-        browser.wait_until("document.querySelectorAll('#members tr, #detail time:not(:empty)').length === 3")
+        browser.wait_until("!!document.querySelector('#members tr + tr + tr, #detail h3 + .version time:not(:empty)')")
+        browser.evaluate("document.querySelector('details + details')?.setAttribute('open', '')")
+        browser.wait_until("!!document.querySelector('#members tr, .command')")
         browser.wait_until("!document.querySelector('[aria-busy=true]')")
         browser.resize(width, browser.evaluate("document.documentElement.scrollHeight"))
         picture = folder / name

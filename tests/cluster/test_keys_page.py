@@ -1,14 +1,18 @@
 """The views of keys and locks, as a real Chromium shows them. The node has auth enabled."""
 
 import json
+import os
 import random
+import subprocess
+import sys
 from collections import Counter
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
 
-from meteora.client import Client, Permission
+from meteora.client import Client, Permission, Put
 from meteora.client.users import end_of_prefix
 from meteora.pb import kv_pb2
 from tests.server.served import ServedNode, served_cluster
@@ -57,8 +61,24 @@ class Page:
         self.browser.evaluate(f"document.querySelector('{selector}').click()")
         self.browser.wait_until(IDLE)
 
+    def unfold(self, title: str, version: int = 0) -> None:
+        """Open a part of the chosen key's latest version, or of an earlier one."""
+        summaries = f"[...document.querySelectorAll('.version')[{version}].querySelectorAll('summary')]"
+        part = f"{summaries}.find(each => each.textContent.startsWith('{title}')).parentElement"
+        self.browser.evaluate(f"{part}.open = true")
+        self.browser.wait_until(f"{part}.childElementCount > 1 && {IDLE}")
+
     def texts(self, selector: str) -> Any:
         return self.browser.evaluate(f"[...document.querySelectorAll('{selector}')].map(each => each.textContent)")
+
+
+def run_in_bash(command: str) -> None:
+    """Run a command of the page as a user would, and agree to its changes."""
+    path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+    environment = os.environ | {"PATH": path, "METEORA_PASSWORD": "secret"}
+    subprocess.run(
+        ["bash", "-c", f"{command} --timeout 30"], input=b"y\n", env=environment, check=True, capture_output=True
+    )
 
 
 @pytest.fixture(scope="module")
@@ -157,6 +177,139 @@ def test_a_long_value_is_shown_on_request_and_fits(page: Page, root: Client) -> 
     page.click("#detail .value button")
     assert page.texts("#detail pre") == ["x" * 100_000]
     assert page.browser.evaluate("document.documentElement.scrollWidth") == 375
+
+
+def test_json_is_formatted_without_another_change(page: Page, root: Client) -> None:
+    stored = r'{"z":12345678901234567890.10,"1":[1E400,{},[]],"z":"a, \"b\": [\u00e9\\"}'
+    root.put("json", stored)
+    page.go("#key=json")
+    assert page.texts("#detail pre")[0].split("\n") == [
+        "{",
+        '  "z": 12345678901234567890.10,',
+        '  "1": [',
+        *("    1E400,", "    {},", "    []"),
+        "  ],",
+        r'  "z": "a, \"b\": [\u00e9\\"',
+        "}",
+    ]
+    page.click("#detail .value button:not([hidden])")
+    assert page.texts("#detail pre") == [stored]
+
+
+@pytest.mark.parametrize("stored", ['{"a": 1,}', "[" * 500 + "]" * 500, "1.0"], ids=["broken", "deep", "number"])
+def test_other_text_stays_as_it_is(page: Page, root: Client, stored: str) -> None:
+    root.put("no-json", stored)
+    page.go("#key=no-json")
+    assert page.texts("#detail pre")[0] == stored
+
+
+def test_differences_lead_from_one_list_to_the_other(page: Page) -> None:
+    chance = random.Random(1)
+    pairs = [[chance.choices("abc", k=chance.randrange(8)) for _ in range(2)] for _ in range(500)]
+    results = page.browser.evaluate(f"{json.dumps(pairs)}.map(pair => differences(...pair))")
+    for pair, parts in zip(pairs, results, strict=True):
+        sides = [[line for part in parts for line in part["same"] + part[side]] for side in ("removed", "added")]
+        assert sides == pair
+
+
+@pytest.mark.parametrize(("every", "changed"), [(999, 202), (9, None)])
+def test_long_lists_differ_only_where_they_do(page: Page, every: int, changed: int | None) -> None:
+    lists = f"[0, 1].map(sign => Array.from({{length: 100000}}, (_, at) => at % {every} || !sign ? at : null))"
+    lines = f"differences(...{lists})?.flatMap(part => [...part.removed, ...part.added]).length"
+    assert page.browser.evaluate(lines) == changed
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "marked"),
+    [
+        ('{"a":9007199254740992,"b":0,"c":"x"}', '{"a":9007199254740993,"b":0,"c":"y"}', ["2", "3", "x", "y"]),
+        ('{"a":1}', '{"a": 1}', ["", " "]),
+        ("x" * 100_000 + "\U0001f600", "x" * 100_000 + "\U0001f601", ["\U0001f600", "\U0001f601"]),
+        (bytes(999) + b"\x01", bytes(999) + b"\x02", ["1", "2"]),
+    ],
+    ids=["json", "spaces", "long", "binary"],
+)
+def test_the_last_change_is_marked(page: Page, root: Client, before: Any, after: Any, marked: list[str]) -> None:
+    root.put("changing", before)
+    root.put("changing", after)
+    page.go("#key=changing")
+    page.unfold("Changes")
+    assert page.texts(".difference mark") == marked
+
+
+def test_deleted_keys_are_listed_until_they_return(page: Page, root: Client) -> None:
+    for key in ("bin/a", "bin/deep/b", "bin/back", "bin/a", "bio"):
+        root.put(key, f"last of {key}")
+        root.delete(key)
+    root.put("bin/back", "")
+    page.go("#prefix=bin/&deleted")
+    assert page.texts("#list .row code") == ["a", "deep/b"]
+    page.go(page.browser.evaluate("document.querySelector('#list .row').hash"))
+    assert (page.texts("#list .row code"), page.texts("#detail pre")[0]) == (["a", "deep/b"], "last of bin/a")
+
+
+def test_a_long_search_for_deleted_keys_waits_for_the_viewer(page: Page, root: Client) -> None:
+    root.put("busy/gone", "")
+    root.delete("busy/gone")
+    for _ in range(8):
+        root.put("busy/large", bytes(1 << 20))
+    page.go("#prefix=busy/&deleted")
+    assert (page.texts("#list .row"), page.texts("#list button")) == ([], ["Search further back"])
+    page.click("#list button")
+    assert page.texts("#list .row code") == ["gone"]
+
+
+def test_a_user_sees_only_deleted_keys_that_it_may_read(page: Page, root: Client) -> None:
+    for key in ("shop/old", "staff/alice", "staff/bob", "shop/new"):
+        root.put(key, "")
+        root.delete(key)
+    page.log_in("alice")
+    page.go("#deleted")
+    assert page.texts("#list .row code")[:3] == ["shop/new", "staff/alice", "shop/old"]
+
+
+def test_the_undo_command_brings_a_deleted_key_back(page: Page, root: Client) -> None:
+    root.put("lost", "found")
+    root.delete("lost")
+    page.go("#key=lost")
+    page.unfold("Undo")
+    (command,) = page.texts(".command")
+    assert root.get("lost") is None
+    run_in_bash(command)
+    assert root.get("lost") == b"found"
+
+
+@pytest.mark.parametrize(
+    "key", [b'-it\'s $HOME; `id` "*" \\ !!', b"line\n'\xff\\ \xc3\xa9$(id)"], ids=["ascii", "bytes"]
+)
+def test_the_undo_of_an_earlier_change_quotes_its_key(page: Page, root: Client, key: bytes) -> None:
+    for value in ("right", "wrong", "worse"):
+        root.put(key, value)
+    page.go(f"#key={''.join(f'%{byte:02x}' for byte in key)}")
+    page.unfold("Undo", version=1)
+    (command,) = page.texts(".command")
+    run_in_bash(command)
+    assert root.get(key) == b"right"
+
+
+def test_an_undo_names_the_other_keys_of_its_revision(page: Page, root: Client) -> None:
+    root.transaction(*(Put(f"together/{name}", "") for name in "abc"))
+    page.go("#key=together/a")
+    page.unfold("Undo")
+    assert page.texts("details .hint")[0] == "To take back this revision, also for 2 other keys:"
+    run_in_bash(page.texts(".command")[1])
+    assert root.keys("together/") == ["together/b", "together/c"]
+
+
+def test_no_undo_is_offered_beyond_the_history_or_for_a_lease(page: Page, root: Client) -> None:
+    root.put("brief", "", ttl_seconds=60)
+    page.go("#key=brief")
+    page.unfold("Undo")
+    assert page.texts("details > :not(summary)") == ["This key has a lease, or had one, so an undo skips it."]
+    root.compact(root.put("ancient", ""))
+    page.go("#key=ancient")
+    page.unfold("Undo")
+    assert ("is compacted" in page.texts("details .error")[0], page.texts(".command")) == (True, [])
 
 
 @pytest.mark.parametrize("place", ["#locks", "#prefix=locks/printer/"])

@@ -186,6 +186,21 @@ def test_the_page_says_that_its_own_node_is_gone_and_goes_on_when_it_is_back(
     assert browser.evaluate("document.querySelector('#main').className") == ""
 
 
+@pytest.mark.parametrize("stays", ["leader", "follower"])
+def test_the_page_is_not_live_without_a_majority(
+    three: ClusterProcesses, browser: chromium.Chromium, stays: str
+) -> None:
+    leader = three.leader()
+    last = leader if stays == "leader" else leader % 3 + 1
+    browser.open(page_of(three, last))
+    browser.wait_until(at_once("document.querySelector('#live').textContent === 'Live'"))
+    for each in {1, 2, 3} - {last}:
+        three.node(each).kill()
+    browser.wait_until(at_once("document.querySelector('#live.lost')?.textContent === 'No leader with a majority'"))
+    three.start_again()
+    browser.wait_until(at_once("document.querySelector('#live').textContent === 'Live'"))
+
+
 def test_without_javascript_the_page_names_the_command(three: ClusterProcesses, browser: chromium.Chromium) -> None:
     browser.tell("Emulation.setScriptExecutionDisabled", value=True)
     browser.tell("Page.navigate", url=page_of(three, 1))

@@ -3,7 +3,9 @@
 import pytest
 
 from meteora.node.requests import keyspace_changes
-from meteora.state.machine import StateMachine
+from meteora.state.keyspace.changes import LONG_KEYS
+from meteora.state.keyspace.store import ALONE
+from meteora.state.keyspace.transaction import Put, Reach, Transaction
 from tests.etcd.test_bounds import refused
 from tests.etcd.test_kv import ALL, compare, op_delete, op_put, op_range, op_txn
 from tests.server.served import served_cluster
@@ -37,11 +39,10 @@ def test_wide_transaction_has_its_responses_and_leases(store):
     assert store.range(*ALL, count_only=True).count == 0
 
 
-def test_wide_transaction_is_applied_off_the_loop(store, monkeypatch):
-    applied, apply_long = [], StateMachine.apply_long
-    monkeypatch.setattr(StateMachine, "apply_long", lambda *given: applied.append(True) or apply_long(*given))
-    store.txn(success=[op_put(key) for key in KEYS[:1_001]])
-    assert applied
+@pytest.mark.parametrize(("keys", "is_alone"), [(LONG_KEYS, False), (LONG_KEYS + 1, True)])
+def test_wide_transaction_has_an_entry_that_a_thread_can_apply(keys, is_alone):
+    reach = Reach(Transaction((), tuple(map(Put, KEYS[:keys])), ()))
+    assert (keyspace_changes._kind_of(reach) in ALONE) == is_alone
 
 
 def test_one_more_operation_is_refused(store):

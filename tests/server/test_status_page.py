@@ -212,7 +212,7 @@ def test_no_key_and_no_value_is_told(nodes: ServedCluster) -> None:
 
 def test_a_node_that_is_cut_off_says_so(cut_off: ServedNode) -> None:
     status = status_of(cut_off)
-    assert status["leader_id"] == "0"
+    assert (status["leader_id"], status["has_majority"]) == ("0", False)
     assert status["alarms"][0].startswith("No leader is known")
     assert status["alarms"][1:] == ["Node 2 can't be reached.", "Node 3 can't be reached."]
 

@@ -32,7 +32,7 @@ _FILES: Final = {
     **{f"/{name}.css": (f"{name}.css", b"text/css; charset=utf-8") for name in ("status", "keys")},
     **{
         f"/{name}.js": (f"{name}.js", b"text/javascript; charset=utf-8")
-        for name in ("common", "status", "bytes", "store", "keys")
+        for name in ("common", "status", "bytes", "texts", "store", "changes", "keys")
     },
     "/favicon.svg": ("favicon.svg", b"image/svg+xml"),
 }
@@ -119,6 +119,7 @@ class StatusPage:
             "cluster_id": f"{self._cluster_id:016x}",
             "node_id": str(node.node_id),
             "leader_id": str(status.leader_id),
+            "has_majority": self._has_majority(answers, unreachable),
             "term": status.term,
             "alarms": alarms(View(node=node, unreachable=unreachable, samples=samples)),
             "store": self._store(),
@@ -129,6 +130,18 @@ class StatusPage:
             "samples": [_sample_row(each) for each in samples],
             "events": [{"at": each.at, "text": each.text} for each in node.events.newest_first()],
         }
+
+    def _has_majority(self, answers: dict[int, NodeStatusReply | None], unreachable: dict[int, str]) -> bool:
+        """Return whether this node leads a majority that it reaches, or its leader says that it leads.
+
+        To know a leader is not enough: a learner keeps the last one, because it starts no election.
+        """
+        node = self._node
+        if node.leads:
+            reached = (each for each in answers if each not in unreachable)
+            return node.members.configuration.has_majority((node.node_id, *reached))
+        answer = answers.get(node.leader_id)
+        return answer is not None and answer.role == Role.LEADER
 
     def _store(self) -> dict[str, Any]:
         node, usage = self._node, self._node.disk_space.usage

@@ -1,4 +1,4 @@
-// The views of keys and locks. The address has their state: #prefix=P&key=K, or #locks.
+// The views of keys and locks. The address has their state: #prefix=P&key=K, that with &deleted, or #locks.
 "use strict";
 
 const PAGE_ROWS = 100, PAGE_VERSIONS = 10, PAGE_LOCKS = 20;
@@ -6,7 +6,9 @@ const NAME_CHARACTERS = 120, VALUE_CHARACTERS = 2048, HEX_BYTES = 256;
 
 // The `Store` that fills each part of the page.
 const readers = new Map();
-let shownPrefix = null;
+// The address of the list that is shown.
+let shownList = null;
+let listsDeleted = false;
 // The promise of the first row in the list.
 let firstChild = null;
 
@@ -19,7 +21,7 @@ const parentOf = (key) => key.slice(0, key.lastIndexOf("/") > 0 ? key.lastIndexO
 
 function link(prefix, key, ...children) {
   const made = box("a", "", ...children);
-  made.href = `#prefix=${toUrl(prefix)}${key ? `&key=${toUrl(key)}` : ""}`;
+  made.href = `#prefix=${toUrl(prefix)}${key ? `&key=${toUrl(key)}` : ""}${listsDeleted ? "&deleted" : ""}`;
   return made;
 }
 
@@ -40,16 +42,24 @@ async function leaseFacts(store, id) {
 
 function valueElement(value) {
   if (!value) return note("Empty value");
-  const text = valueText(value), isBinary = text === null;
-  const isLong = isBinary ? value.length > HEX_BYTES : text.length > VALUE_CHARACTERS;
-  const start = isBinary ? hexDump(value.slice(0, HEX_BYTES)) : clipped(text, VALUE_CHARACTERS);
-  const block = element("pre", start, isBinary ? "binary" : "");
-  const all = button(`Show all ${size(value.length)}`, () => {
-    block.textContent = text ?? hexDump(value);
-    all.remove();
-  });
+  const stored = valueText(value), isBinary = stored === null, formatted = isBinary ? null : formattedJson(stored);
+  const block = element("pre", "", isBinary ? "binary" : "");
+  let isWhole = false, isFormatted = formatted !== null;
+  const all = button(`Show all ${size(value.length)}`, () => { isWhole = true; draw(); });
+  const layout = button("", () => { isFormatted = !isFormatted; draw(); });
+  const made = box("div", "value");
+  function draw() {
+    const text = isFormatted ? formatted : stored;
+    const isCut = !isWhole && (isBinary ? value.length > HEX_BYTES : text.length > VALUE_CHARACTERS);
+    if (isBinary) block.textContent = hexDump(isCut ? value.slice(0, HEX_BYTES) : value);
+    else block.textContent = isCut ? clipped(text, VALUE_CHARACTERS) : text;
+    layout.textContent = isFormatted ? "Show as stored" : "Format JSON";
+    all.hidden = !isCut;
+  }
   block.tabIndex = 0;
-  return box("div", "value", block, ...(isLong ? [all] : []));
+  made.append(block, all, ...(isFormatted && formatted !== stored ? [layout] : []));
+  draw();
+  return made;
 }
 
 // Loading
@@ -81,20 +91,22 @@ function errorText(error) {
   return `${error.message[0].toUpperCase()}${error.message.slice(1)}.`;
 }
 
-// Append `length` items of a generator to `part`, and then a button for the next ones. Return how many there were.
+// Append `length` items of a generator to `part`, or those before a `PAUSE`, and then a button for the next ones.
+// Return whether there were none at all.
 async function appendPage(store, part, items, length, draw, next = null) {
   for (let shown = 0; ; shown += 1, next = null) {
     next ??= await items.next();
-    if (next.done) return shown;
-    if (shown === length) break;
+    if (next.done) return shown === 0;
+    if (next.value === PAUSE) next = null;
+    if (next === null || shown === length) break;
     part.append(await draw(next.value));
   }
-  const more = button("Show more", () => {
+  const more = button(next ? "Show more" : "Search further back", () => {
     more.remove();
     busy(store, part, () => appendPage(store, part, items, length, draw, next));
   });
   part.append(more);
-  return length;
+  return false;
 }
 
 // Keys
@@ -123,41 +135,65 @@ async function drawList(prefix, store, part) {
   const total = element("small");
   part.append(box("div", "head", crumbs(prefix), total));
   const children = store.children(prefix), first = await (firstChild = children.next());
-  const shown = await appendPage(store, part, children, PAGE_ROWS, (child) => childRow(prefix, child), first);
+  const isEmpty = await appendPage(store, part, children, PAGE_ROWS, (child) => childRow(prefix, child), first);
   const { isWhole } = await store.readable(prefix);
-  if (!shown) part.append(note(isWhole ? "No key has this prefix." : "No key that you may read has this prefix."));
+  if (isEmpty) part.append(note(isWhole ? "No key has this prefix." : "No key that you may read has this prefix."));
   else total.textContent = `${plural(await store.count(prefix), "key")}${isWhole ? "" : " that you may read"}`;
 }
 
-function versionRow(store, version) {
+function deletionRow(prefix, { key, revision, seconds }) {
+  const name = element("code", keyName(key.slice(parentOf(prefix).length) || key));
+  const row = link(prefix, key, name, element("small", seconds ? moment(seconds) : `revision ${revision}`));
+  row.className = "row";
+  row.ariaCurrent = row.hash === location.hash ? "true" : null;
+  return row;
+}
+
+async function drawDeletions(prefix, store, part) {
+  part.append(box("div", "head", crumbs(prefix), element("small", "deleted, newest first")));
+  const isEmpty = await appendPage(store, part, store.deletions(prefix), PAGE_ROWS, (each) => deletionRow(prefix, each));
+  const { isWhole } = await store.readable(prefix);
+  if (isEmpty) part.append(note(`The history has no deleted key here${isWhole ? "" : " that you may read"}.`));
+}
+
+// Yield each item of a generator with the one after it; the last one with undefined.
+async function* withNext(items) {
+  for (let item = await items.next(); !item.done;) {
+    const next = await items.next();
+    yield [item.value, next.value];
+    item = next;
+  }
+}
+
+function versionRow(store, key, version, previous) {
   const what = version.isDeletion ? "deleted" : version.version === 1 ? "created" : "changed";
   const title = [element("b", what, what), element("span", `revision ${version.revision}`)];
   const head = box("div", "facts", ...title, timeElement(store, version.revision));
-  return box("div", "version", head, ...(version.isDeletion ? [] : [valueElement(version.value)]));
+  const value = version.isDeletion ? [] : [valueElement(version.value)];
+  return box("div", "version", head, ...value, ...changeElements(store, key, version, previous));
 }
 
 async function drawKey(key, store, part) {
   part.append(box("div", "head", element("code", clipped(keyText(key), VALUE_CHARACTERS), "name")));
-  const versions = store.versions(key), { value: entry } = await versions.next();
+  const versions = withNext(store.versions(key)), { value: [entry, previous] } = await versions.next();
   if (entry) {
     const facts = [size(entry.value.length), `version ${count(entry.version)}`, `revision ${entry.revision}`];
     facts.push(...(await leaseFacts(store, entry.lease)));
     const head = box("div", "facts", ...facts.map((each) => element("span", each)), timeElement(store, entry.revision));
-    part.append(box("div", "version", head, valueElement(entry.value)));
+    const change = changeElements(store, key, entry, previous, { isOpen: true });
+    part.append(box("div", "version", head, valueElement(entry.value), ...change));
   } else part.append(note("This key does not exist."));
   part.append(element("h3", "History"));
-  const shown = await appendPage(store, part, versions, PAGE_VERSIONS, (each) => versionRow(store, each));
-  if (!shown) part.append(note("The history has no earlier version."));
+  const isEmpty = await appendPage(store, part, versions, PAGE_VERSIONS, (pair) => versionRow(store, key, ...pair));
+  if (isEmpty) part.append(note("The history has no earlier version."));
 }
 
 // Without a chosen key: the lock that the prefix is the queue of, or a hint.
 async function drawOverview(prefix, store, part) {
+  if (listsDeleted) return part.append(note("Choose a key to see its last value, and how to bring it back."));
   const first = await firstChild.then(({ value }) => value, () => null);
   if (first?.key && `${lockOf(first)}/` === prefix) return part.append(await lockElement(store, lockOf(first)));
   part.append(note("Choose a key to see its value and its history."));
-  if (prefix && !prefix.endsWith("/")) {
-    part.append(box("p", "hint", "Deleted keys have one, too: ", link(prefix, prefix, element("code", keyName(prefix)))));
-  }
 }
 
 // Locks
@@ -181,8 +217,8 @@ async function lockElement(store, name) {
 }
 
 async function drawLocks(store, part) {
-  const shown = await appendPage(store, part, store.locks(), PAGE_LOCKS, (name) => lockElement(store, name));
-  if (!shown) part.append(note(login.user === null ? "No lock is held." : "No lock that you may read is held."));
+  const isEmpty = await appendPage(store, part, store.locks(), PAGE_LOCKS, (name) => lockElement(store, name));
+  if (isEmpty) part.append(note(login.user === null ? "No lock is held." : "No lock that you may read is held."));
 }
 
 // The page
@@ -197,7 +233,7 @@ function showView(view) {
     store.close();
     byId(id).replaceChildren();
   }
-  if (view !== "browser") shownPrefix = null;
+  if (view !== "browser") shownList = null;
 }
 
 function askForLogin(reason) {
@@ -210,13 +246,17 @@ function askForLogin(reason) {
 function route() {
   const place = new Map(location.hash.slice(1).split("&").map((each) => each.split(/=(.*)/, 2)));
   const [prefix, key] = ["prefix", "key"].map((name) => fromUrl(place.get(name) ?? "")), isLocks = place.has("locks");
-  byId("to-keys").ariaCurrent = isLocks ? null : "page";
-  byId("to-locks").ariaCurrent = isLocks ? "page" : null;
-  document.title = `Meteora ${isLocks ? "locks" : "keys"}`;
+  const view = isLocks ? "locks" : place.has("deleted") ? "deleted" : "keys";
+  for (const each of ["keys", "deleted", "locks"]) byId(`to-${each}`).ariaCurrent = each === view ? "page" : null;
+  byId("to-keys").hash = `prefix=${toUrl(prefix)}`;
+  byId("to-deleted").hash = `prefix=${toUrl(prefix)}&deleted`;
+  listsDeleted = view === "deleted";
+  document.title = `Meteora ${listsDeleted ? "deleted keys" : view}`;
   showView(isLocks ? "locks" : "browser");
   if (isLocks) return fill("locks", drawLocks);
-  if (prefix !== shownPrefix) fill("list", (...to) => drawList(prefix, ...to));
-  shownPrefix = prefix;
+  const list = link(prefix, "").hash;
+  if (list !== shownList) fill("list", (...to) => (listsDeleted ? drawDeletions : drawList)(prefix, ...to));
+  shownList = list;
   byId("prefix").value = keyText(prefix);
   for (const row of byId("list").querySelectorAll(".row")) row.ariaCurrent = row.hash === location.hash ? "true" : null;
   fill("detail", (...to) => (key ? drawKey(key, ...to) : drawOverview(prefix, ...to)));
@@ -226,7 +266,7 @@ function route() {
 }
 
 function reload() {
-  shownPrefix = null;
+  shownList = null;
   route();
 }
 

@@ -230,11 +230,12 @@ function showTitle(isWrong) {
 }
 
 // What was heard last stays, and is seen to be old.
-function showLive(isHeard) {
+function showLive(status) {
+  const isHeard = status !== null, isLive = isHeard && status.has_majority;
   const lost = heardAt === null ? "does not answer" : `has not answered since ${moment(heardAt / 1000).slice(11)}`;
-  byId("live").className = isHeard ? "" : "lost";
+  byId("live").className = isLive ? "" : "lost";
   byId("main").classList.toggle("old", !isHeard);
-  setText(byId("live"), isHeard ? "Live" : `This node ${lost}; asking again`);
+  setText(byId("live"), isLive ? "Live" : isHeard ? "No leader with a majority" : `This node ${lost}; asking again`);
   if (!isHeard) showTitle(true);
 }
 
@@ -250,7 +251,7 @@ async function heard() {
 async function ask() {
   const status = await heard();
   if (status !== null) heardAt = Date.now();
-  showLive(status !== null);
+  showLive(status);
   if (status !== null) show(status);
 }
 

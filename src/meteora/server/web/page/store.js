@@ -10,6 +10,11 @@ const WINDOW_FACTOR = 4n;
 const PLACE_BYTES = 32;
 const QUEUE_KEYS = 100;
 const LEASES_AT_ONCE = 20;
+// Pages of the history after which a search waits for the viewer.
+const SEARCHED_PAGES = 5;
+// The item of a generator that has more, but must not go on by itself.
+const PAUSE = Symbol("pause");
+const HISTORY = "/meteora.history.HistoryService/History";
 
 // The token lasts as long as the tab. The password is never kept.
 const login = {
@@ -49,6 +54,8 @@ function extrapolated(prefix, previous, key, factor) {
   const digits = (place(key) + factor * (place(key) - place(previous) + 1n)).toString(16).padStart(2 * PLACE_BYTES, "0");
   return digits.length > 2 * PLACE_BYTES ? NO_END : prefix + digits.replace(/../g, byteOf);
 }
+
+const boundsOf = ([lower, upper]) => ({ key: btoa(lower || "\0"), range_end: btoa(upper === NO_END ? "\0" : upper) });
 
 function entryOf(pair) {
   return {
@@ -93,9 +100,8 @@ class Store {
     throw new Refusal(message, response.status);
   }
 
-  async #range([lower, upper], options) {
-    const bounds = { key: btoa(lower || "\0"), range_end: btoa(upper === NO_END ? "\0" : upper) };
-    const reply = await this.call("/v3/kv/range", { ...bounds, ...options });
+  async #range(range, options) {
+    const reply = await this.call("/v3/kv/range", { ...boundsOf(range), ...options });
     const entries = (reply.kvs ?? []).map(entryOf);
     return { entries, count: Number(reply.count ?? 0), hasMore: !!reply.more, revision: BigInt(reply.header.revision) };
   }
@@ -187,11 +193,40 @@ class Store {
   // Return the revision of a key's last change up to `revision`; null if the history has none.
   async #lastChange(key, revision) {
     for (let before = { revision: revision + 1n }; before;) {
-      const { changes, next } = await this.call("/meteora.history.HistoryService/History", { key: btoa(key), limit: 1, before });
+      const { changes, next } = await this.call(HISTORY, { key: btoa(key), limit: 1, before });
       if (changes) return BigInt(changes[0].revision);
       before = next;
     }
     return null;
+  }
+
+  // Yield {key, revision, seconds} for each key with a prefix whose last change in the history deletes it, newest first.
+  async *deletions(prefix) {
+    let searches = (await this.readable(prefix)).ranges.map((range) => ({ range, changes: [], before: null }));
+    // Return the highest revision that a search may still yield.
+    const newest = ({ changes: [change], before }) => (change || before ? BigInt((change ?? before).revision) : Infinity);
+    const seen = new Set();
+    for (let pages = 0; searches.length;) {
+      const search = searches.reduce((one, other) => (newest(other) > newest(one) ? other : one));
+      const change = search.changes.shift();
+      if (!change) {
+        if (search.before && ++pages % SEARCHED_PAGES === 0) yield PAUSE;
+        const { changes = [], next } = await this.call(HISTORY, { ...boundsOf(search.range), before: search.before });
+        Object.assign(search, { changes, before: next });
+      } else if (!seen.has(change.key)) {
+        seen.add(change.key);
+        if (change.deleted) yield { key: atob(change.key), revision: BigInt(change.revision), seconds: Number(change.unixMs ?? 0) / 1000 };
+      }
+      searches = searches.filter((each) => each !== search || each.changes.length || each.before);
+    }
+  }
+
+  // Return {key, action} for each key that the undo of a revision is about; null if the viewer may not undo it.
+  async undoPlan(revision) {
+    const reply = await this.call("/meteora.history.HistoryService/PlanUndo", { revision }).catch((error) => {
+      if (!error.isDenied) throw error;
+    });
+    return reply ? (reply.steps ?? []).map(({ key, action }) => ({ key: atob(key), action })) : null;
   }
 
   // Return the approximate time of a revision in seconds; 0 if the cluster does not know it.
