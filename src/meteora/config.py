@@ -328,6 +328,8 @@ class NodeConfig:
     its record after the first start."""
     bound_client_port: int = 0
     """The port that replaces 0 in the advertised URLs, once the system has chosen it."""
+    etcd_log_directory: Path | None = None
+    """etcd's --wal-dir. A swap reads etcd's log there."""
     cert_file: Path | None = setting(
         None,
         "--cert-file",

@@ -1,17 +1,21 @@
-"""Snapshots of etcd: any content in a right database, and then any bytes changed. No hash protects the reader."""
+"""Files of etcd: any content in a right database or log, and then any bytes changed. No hash protects the reader."""
 
 import shutil
 from contextlib import suppress
+from functools import cache
 from io import BytesIO
 
 from meteora.errors import BackupDamaged, ConfigurationError
 from meteora.offline.etcd.bolt import Bolt
+from meteora.offline.etcd.log import read_log
 from meteora.offline.etcd.snapshot import Snapshot
 from meteora.offline.restore import restore_etcd_snapshot
 from meteora.offline.verify import verify
 from meteora.pb.etcd import auth_pb2, lease_pb2
+from meteora.pb.etcd.log_pb2 import Record
 from tests.fuzz.choices import Choices
-from tests.fuzz.storage_targets import scratch
+from tests.fuzz.storage_targets import damage, scratch
+from tests.unit.offline.etcd import logs
 from tests.unit.offline.etcd.files import EMPTY, SAMPLE, database_of, delete, put, revision_key
 
 
@@ -38,6 +42,61 @@ def etcd_restore(data: bytes) -> None:
     read = verify(root, print)
     shutil.rmtree(root)
     assert (read.damages, read.keys) == (0, contents.keys)
+
+
+def etcd_log(data: bytes) -> None:
+    """Any records with right checksums, or any bytes."""
+    choices, root = Choices(data), scratch() / "etcd-log"
+    applied = choices.byte() % 4
+    content = choices.rest() if choices.byte() > 230 else logs.file_of([logs.METADATA, *_records(choices)])
+    shutil.rmtree(root, ignore_errors=True)
+    logs.write_files(root, {logs.FIRST: content, "member/snap/db": logs.database_at(applied)})
+    with suppress(BackupDamaged):
+        log = read_log(root / "member/wal", 0, applied)
+        indexes = [change.index for change in log.changes]
+        assert indexes == sorted(set(indexes))
+        assert max(applied, *indexes, 0) <= log.last_index
+    with suppress(BackupDamaged):
+        logs.report_of(root)
+
+
+def etcd_directory(data: bytes) -> None:
+    """The files of a real member, damaged."""
+    choices, root = Choices(data), scratch() / "etcd-directory"
+    files = _sample(choices.one_of(logs.RELEASES))
+    shutil.rmtree(root, ignore_errors=True)
+    logs.write_files(root, {"member/snap/db": b""} | damage(files, [], choices))
+    with suppress(BackupDamaged):
+        report = logs.report_of(root)
+        assert report.last_effective.index <= report.last_change.index
+
+
+_sample = cache(logs.sample)
+
+
+def _records(choices: Choices) -> list[logs.Item]:
+    records, index = [], 0
+    while choices:
+        index = max(index + choices.one_of((1, 1, 1, 1, 1, 0, -1, 2)), 0)
+        member_id, term = choices.byte() % 4, choices.byte() % 3
+        match choices.byte() % 8:
+            case 0:
+                records.append(logs.entry(index, choices.chunk(), term, kind=choices.byte() % 3))
+            case 1 | 2:
+                requests = (b"", logs.PUT, logs.LOGIN, logs.grant(member_id), logs.revocation(member_id))
+                records.append(logs.entry(index, choices.one_of(requests), term))
+            case 3 | 4:
+                fields = {"isPromote": choices.flag(), "isLearner": choices.flag()}
+                if choices.byte() > 200:
+                    fields[choices.one_of(("name", "peerURLs"))] = choices.one_of((None, 1, "\n", [], [1], ["a"]))
+                records.append(logs.member_change(index, choices.byte() % 5, member_id, **fields))
+            case 5:
+                records += [logs.entry(index), logs.state(index, term, member_id)]
+            case 6:
+                records.append(logs.snapshot(index, term))
+            case _:
+                records.append((choices.one_of([*Record.Type.values(), 9]), choices.chunk()))
+    return records
 
 
 def _file(choices: Choices) -> bytes:

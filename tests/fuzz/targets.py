@@ -42,6 +42,8 @@ TARGETS: Final[dict[str, str]] = {
     "backup-file": "storage_targets.backup_file",
     "etcd-snapshot": "etcd_targets.etcd_snapshot",
     "etcd-restore": "etcd_targets.etcd_restore",
+    "etcd-log": "etcd_targets.etcd_log",
+    "etcd-directory": "etcd_targets.etcd_directory",
     "command-batch": "storage_targets.command_batch",
     "addresses": "text_targets.addresses",
     "config-file": "text_targets.config_file",

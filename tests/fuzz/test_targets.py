@@ -14,6 +14,8 @@ from tests.fuzz.targets import TARGETS, target_of
 CASES = {
     "command-line": 200,
     "connect": 40,
+    "etcd-directory": 100,
+    "etcd-log": 300,
     "etcd-restore": 15,
     "etcd-snapshot": 300,
     "gate": 40,

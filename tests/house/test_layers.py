@@ -82,6 +82,9 @@ WIRING: dict[str, set[str]] = {
     "meteora.server.directory_notes": {"storage"},
     "meteora.server.services.etcd.snapshots": {"offline.etcd.writing", "state.backup", "storage.external_sort"},
     "meteora.server.startup": {"storage"},
+    "meteora.server.swap.moving": {"offline", "storage"},
+    "meteora.server.swap.note": {"storage"},
+    "meteora.server.swap.start": {"storage"},
 }
 """Further imports of single modules, to connect parts or to keep the data directory."""
 

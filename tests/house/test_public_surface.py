@@ -115,12 +115,12 @@ def how_called(function: object) -> str:
 
 
 def proto_facts() -> Iterator[str]:
-    """The modules of `meteora.pb`, and the messages and methods of all protos but that between nodes."""
+    """The modules of `meteora.pb`, and the messages and methods of all protos but the internal ones."""
     names = [each.name for each in pkgutil.iter_modules(meteora.pb.__path__) if not each.ispkg]
     names += [each.name for each in pkgutil.iter_modules(meteora.pb.etcd.__path__, "etcd.")]
     for name in names:
         module = importlib.import_module(f"meteora.pb.{name}")
-        if name in {"peer_pb2", "peer_pb2_grpc"}:
+        if name in {"peer_pb2", "peer_pb2_grpc", "swap_pb2", "etcd.log_pb2"}:
             continue
         if name.endswith("_grpc"):
             yield from (f"{name}.{each}" for each in vars(module) if each.endswith(("Stub", "Servicer", "_to_server")))

@@ -15,7 +15,7 @@ The cluster gets a new id. Members of the one that was backed up can't be mixed 
 import asyncio
 import secrets
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager, suppress
 from datetime import datetime
 from pathlib import Path
@@ -23,10 +23,10 @@ from typing import BinaryIO, Final, NamedTuple
 
 from meteora.errors import BackupDamaged, Corruption, DataDirectoryError, ReleaseTooOld, SnapshotDamaged
 from meteora.node.cluster.members import Member, Members
-from meteora.node.disk.new_history import begin_history
+from meteora.node.disk.new_history import begin_history, continue_history
 from meteora.offline.etcd.bolt import Bolt
 from meteora.offline.etcd.reading import seekable
-from meteora.offline.etcd.records import Contents, Conversion
+from meteora.offline.etcd.records import INDEX, TERM, Contents, Conversion
 from meteora.raft import HardState
 from meteora.state.backup import BackupReader, Header, Summary
 from meteora.state.machine import StateMachine
@@ -136,6 +136,27 @@ def restore_etcd_snapshot(
     return conversion.contents, revision
 
 
+def convert_etcd(file: BinaryIO, root: Path, node_id: int, members: Mapping[int, Member], tell: Tell) -> Contents:
+    """Make a state and a log of etcd's database, in a data directory that has none; durably, and blocks.
+
+    The revision goes on without a jump. Raises `BackupDamaged`, `DiskFull` or `DiskFailure`.
+    """
+    work = root / UNFINISHED_RESTORE
+    make_empty(work)
+    with disk_errors(root):
+        conversion = Conversion(Bolt(file), tell, checks_hash=False)
+        if conversion.contents.header is not None:
+            raise BackupDamaged("it is a plain copy of a snapshot: restore that by etcdutl snapshot restore")
+        with closing(conversion.records(work / "scratch")) as records:
+            _make_state(work, _write_tables(work, records), INDEX, TERM)
+        with _new_log(work, INDEX, TERM) as (log, state_machine):
+            asyncio.run(continue_history(log, state_machine, node_id, members))
+        for name in ("raft", _state_name(INDEX)):
+            move(work / name, root / name)
+    remove(work)
+    return conversion.contents
+
+
 @contextmanager
 def _workshop(root: Path) -> Iterator[Path]:
     """Yield a directory to work in, and move its node up to `root`. That must be empty, and is again after an error."""
@@ -210,11 +231,19 @@ def _make_state(work: Path, writer: TablesWriter, index: int, term: int) -> None
 
 def _make_member(work: Path, position: tuple[int, int], node_id: int, member: Member, bump: Bump) -> int:
     """Add an identity and a log to the state at an index and term. Return the first revision."""
-    index, term = position
-    with ExitStack() as parts:
-        directory = DataDirectory.open(work, node_id)
-        parts.callback(directory.close)
+    with closing(DataDirectory.open(work, node_id)) as directory:
         member = member._replace(instance_id=directory.create_identity(node_id, secrets.randbits(63) + 1).instance_id)
+        with _new_log(work, *position) as (log, state_machine):
+            revision = asyncio.run(begin_history(log, state_machine, node_id, member, bump))
+            directory.note_level(state_machine.level)
+        directory.set_cluster(secrets.randbits(63) + 1)
+    return revision
+
+
+@contextmanager
+def _new_log(work: Path, index: int, term: int) -> Iterator[tuple[RaftLog, StateMachine]]:
+    """Yield an empty log that continues the state at an index and term, and that state."""
+    with ExitStack() as parts:
         disk = DiskThread("raft log")
         parts.callback(disk.close)
         log = RaftLog.open(work / "raft", disk)
@@ -222,10 +251,7 @@ def _make_member(work: Path, position: tuple[int, int], node_id: int, member: Me
         asyncio.run(log.reset(index, term, HardState(term=term, vote=0, commit=index), _state_name(index)))
         state_machine = StateMachine.open(work / _state_name(index))
         parts.callback(state_machine.close)
-        revision = asyncio.run(begin_history(log, state_machine, node_id, member, bump))
-        directory.note_level(state_machine.level)
-        directory.set_cluster(secrets.randbits(63) + 1)
-    return revision
+        yield log, state_machine
 
 
 def _followed(reader: BackupReader, tell: Tell) -> Iterator[tuple[bytes, bytes]]:

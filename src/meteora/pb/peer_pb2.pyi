@@ -1,4 +1,5 @@
 from meteora.pb import common_pb2 as _common_pb2
+from meteora.pb import swap_pb2 as _swap_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
@@ -198,25 +199,31 @@ class LeasesReply(_message.Message):
     def __init__(self, ttl_seconds: _Optional[_Iterable[int]] = ..., remaining_seconds: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class MeetReq(_message.Message):
-    __slots__ = ("initial_cluster", "cluster_id", "instance_id")
+    __slots__ = ("initial_cluster", "cluster_id", "instance_id", "is_swapping")
     INITIAL_CLUSTER_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     INSTANCE_ID_FIELD_NUMBER: _ClassVar[int]
+    IS_SWAPPING_FIELD_NUMBER: _ClassVar[int]
     initial_cluster: _containers.RepeatedScalarFieldContainer[str]
     cluster_id: int
     instance_id: int
-    def __init__(self, initial_cluster: _Optional[_Iterable[str]] = ..., cluster_id: _Optional[int] = ..., instance_id: _Optional[int] = ...) -> None: ...
+    is_swapping: bool
+    def __init__(self, initial_cluster: _Optional[_Iterable[str]] = ..., cluster_id: _Optional[int] = ..., instance_id: _Optional[int] = ..., is_swapping: _Optional[bool] = ...) -> None: ...
 
 class MeetReply(_message.Message):
-    __slots__ = ("cluster_id", "instance_id", "node_id", "raft_addresses", "promises")
+    __slots__ = ("cluster_id", "instance_id", "node_id", "raft_addresses", "promises", "standing", "origin")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     INSTANCE_ID_FIELD_NUMBER: _ClassVar[int]
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     RAFT_ADDRESSES_FIELD_NUMBER: _ClassVar[int]
     PROMISES_FIELD_NUMBER: _ClassVar[int]
+    STANDING_FIELD_NUMBER: _ClassVar[int]
+    ORIGIN_FIELD_NUMBER: _ClassVar[int]
     cluster_id: int
     instance_id: int
     node_id: int
     raft_addresses: _containers.RepeatedScalarFieldContainer[str]
     promises: Promises
-    def __init__(self, cluster_id: _Optional[int] = ..., instance_id: _Optional[int] = ..., node_id: _Optional[int] = ..., raft_addresses: _Optional[_Iterable[str]] = ..., promises: _Optional[_Union[Promises, _Mapping]] = ...) -> None: ...
+    standing: _swap_pb2.Standing
+    origin: _swap_pb2.Report
+    def __init__(self, cluster_id: _Optional[int] = ..., instance_id: _Optional[int] = ..., node_id: _Optional[int] = ..., raft_addresses: _Optional[_Iterable[str]] = ..., promises: _Optional[_Union[Promises, _Mapping]] = ..., standing: _Optional[_Union[_swap_pb2.Standing, _Mapping]] = ..., origin: _Optional[_Union[_swap_pb2.Report, _Mapping]] = ...) -> None: ...

@@ -107,15 +107,16 @@ from meteora.server.services.meteora.replies import Replies
 from meteora.server.services.meteora.round_service import RoundService
 from meteora.server.startup import (
     confirm_membership,
-    ensure_may_found,
     ensure_member,
     ensure_no_copy,
     ensure_only_cluster,
     ensure_usable,
     needs_peers,
+    prepare_directory,
     removed_error,
     set_damaged_aside,
 )
+from meteora.server.swap.start import Swap
 from meteora.server.tls import NodeTls, open_tls
 from meteora.server.web.etcd_metrics import EtcdMetrics
 from meteora.server.web.metrics import NodeMetrics
@@ -224,6 +225,7 @@ class Server:
         self._parts = AsyncExitStack()
         self._health: HealthReporter
         self._directory: DataDirectory
+        self._swap: Swap
         self._promise_notes: PromiseNotes
         self.tls: NodeTls
         """Of its two ports, with what was counted there."""
@@ -253,7 +255,7 @@ class Server:
 
     async def _start(self) -> None:
         config = self._config
-        ensure_may_found(config)
+        prepare_directory(config)
         self._open_directory()
         if config.audit_log is not None:
             self._audit_log = AuditLog(config.audit_log, config.node_id, lambda: self.node.users)
@@ -261,24 +263,22 @@ class Server:
         self.tls = await self._open_tls()
         self._dialler = Dialler(self.tls.outgoing, config.peer_routes)
         raft_server, kv_server = self._bind()
-        config = self._config = replace(config, bound_client_port=_client_port(config, kv_server))
-        if self._damage is not None or needs_peers(config, self._directory):
-            self._parts.callback(asyncio.get_running_loop().call_later(ADMISSION_SECONDS, self._on_started).cancel)
-        if self._damage is not None:
-            await set_damaged_aside(config, self._directory, self._dialler, self._damage)
-        reception = partial(self._reception, raft_server)
-        self._has_just_joined = await ensure_member(config, self._directory, self._dialler, reception)
+        self._config = replace(config, bound_client_port=_client_port(config, kv_server))
+        await self._become_member(raft_server)
+        config = self._swap.amended(self._config)
         self._config = replace(config, node_id=self._stored_identity.node_id)
         if self._audit_log is not None:
             self._audit_log.node_id = self._config.node_id
         search = self._build_node(*await self._open_disk())
         if not self._has_just_joined:
             await ensure_no_copy(config, self._directory, self.node, search)
+        self.node.leases.are_paused = self._swap.is_under_way
         self._start_node(search)
         self._register(raft_server, kv_server)
         self._run_beside(self._health.run())
         await raft_server.start()
         self._parts.push_async_callback(raft_server.stop, STREAM_GRACE_SECONDS)
+        await self._swap.wait_for_majority(self.node)
         await ensure_only_cluster(config, self._stored_identity, self.node, self._dialler)
         await wait_for_own_record(self.node, member_of(join_request(self._config, self._identity.instance_id)))
         await kv_server.start()
@@ -293,13 +293,31 @@ class Server:
         self._on_started()
 
     def _open_directory(self) -> None:
-        path, is_damaged = self._config.data_directory, self._damage is not None
+        config, is_damaged = self._config, self._damage is not None
         self._directory = (
-            DataDirectory.open_damaged(path) if is_damaged else DataDirectory.open(path, self._config.node_id)
+            DataDirectory.open_damaged(config.data_directory)
+            if is_damaged
+            else DataDirectory.open(config.data_directory, config.node_id, is_etcds=config.has_etcd_flags)
         )
         self._parts.callback(self._directory.close)
         if not is_damaged:
-            ensure_usable(self._config, self._directory)
+            ensure_usable(config, self._directory)
+        self._swap = Swap(self._directory)
+        self._parts.callback(self._swap.close)
+
+    async def _become_member(self, raft_server: RpcServer) -> None:
+        config, directory, swap = self._config, self._directory, self._swap
+        if self._damage is not None or swap.is_due or swap.is_under_way or needs_peers(config, directory):
+            self._parts.callback(asyncio.get_running_loop().call_later(ADMISSION_SECONDS, self._on_started).cancel)
+        if self._damage is not None:
+            await set_damaged_aside(config, directory, self._dialler, self._damage)
+        reception = partial(self._reception, raft_server)
+        if swap.is_due:
+            await swap.run(config, self._dialler, reception)
+            self._has_just_joined = True
+        else:
+            self._has_just_joined = await ensure_member(config, directory, self._dialler, reception)
+        await asyncio.to_thread(swap.keep_etcd_out, config)
 
     def _tell_where(self) -> None:
         config = self._config
@@ -391,6 +409,7 @@ class Server:
             lambda: self._gate.member_authorization,
             has_proven_peers=config.peer_trusted_ca_file is not None
             and all(url.is_tls for url in config.peer_listeners),
+            origin=self._swap.origin,
         )
         self.node.failed.add_done_callback(partial(note_failure, self._directory))
         self.node.start(transport)

@@ -2,9 +2,10 @@
 
 The steps, in the order of this file:
 
-1. `ensure_usable` refuses a data directory whose state must not take part, before anything else is touched.
+1. `prepare_directory` carries out a reset, and `ensure_usable` refuses a state that must not take part.
    With `--auto-replace` the next start runs `set_damaged_aside`, and the node then joins with an empty directory.
-2. `ensure_member`: a member goes on. Any other node joins the cluster that it is told of, or founds one.
+2. `ensure_member`: a member goes on. Any other node joins the cluster that it is told of, or founds one. A node on
+   etcd's data takes the steps of `meteora.server.swap` instead.
    `ensure_no_copy` and `ensure_only_cluster` then stop a node that was copied or restored to several hosts.
 3. `confirm_membership`, once the node runs: the other members learn its address, and it learns that they know it.
 
@@ -39,8 +40,9 @@ from meteora.server.membership.joining import (
     keep_address_recorded,
     statement,
 )
-from meteora.storage.data_directory import DataDirectory, Identity, has_hidden_etcd, read_identity
+from meteora.storage.data_directory import DataDirectory, Identity, finish_reset, has_hidden_etcd, read_identity
 from meteora.storage.disk_thread import DiskThread
+from meteora.storage.etcd_files import has_etcd_data
 from meteora.storage.legacy.log_migration import has_log, migrate_log
 from meteora.storage.raft_log import RaftLog
 from meteora.transport.dialler import Dialler
@@ -57,13 +59,15 @@ _log = get_logger("server")
 # 1. May this state take part?
 
 
-def ensure_may_found(config: NodeConfig) -> None:
-    """Raise `DataDirectoryError` if a node without peers would found an empty cluster beside etcd's data.
+def prepare_directory(config: NodeConfig) -> None:
+    """Carry out a reset. Raise `DataDirectoryError` if a node without peers would found a cluster beside `.member`.
 
     Call this before the directory is opened: a restore needs it empty.
     """
     path = config.data_directory
-    if not config.peers_to_ask and has_hidden_etcd(path) and read_identity(path) is None:
+    if aside := finish_reset(path, datetime.now(UTC)):
+        _log.warning("member/ was deleted: old state set aside", moved_to=aside)
+    if not config.peers_to_ask and has_hidden_etcd(path) and not has_etcd_data(path) and read_identity(path) is None:
         raise _beside_etcd(path)
 
 
@@ -115,9 +119,8 @@ async def set_damaged_aside(
         names = ", ".join(each.name for each in earlier)
         raise DataDirectoryError(f"{refusal}, because the data is damaged again: check the disk, and remove {names}")
     _log.error("the data is damaged: asking to replace this member", cause=damage)
-    former_instance_id = directory.identity.instance_id if directory.identity else 0
     try:
-        await join(dialler, config.peers_to_ask, _trial(config, former_instance_id))
+        await join(dialler, config.peers_to_ask, _trial(config, directory.instance_id))
     except JoinRefused as error:
         raise DataDirectoryError(f"{refusal}, because {error}") from None
     _log.warning("damaged state set aside", moved_to=directory.set_damaged_aside(datetime.now(UTC)))
@@ -155,13 +158,13 @@ async def ensure_member(config: NodeConfig, directory: DataDirectory, dialler: D
     _log.info("no member's data in the data directory", directory=str(config.data_directory.absolute()))
     if config.node_id not in (ANY_NODE_ID, identity.node_id):
         # No cluster has admitted it under the old id. The node with the new id needs an instance id of its own.
-        _make_log(config, directory, identity.node_id)
+        make_log(config, directory, identity.node_id)
         identity = _create_identity(config, directory)
     members = await _members_to_join(config, directory, identity, dialler, reception)
     if not members:
         await _found(config, directory, identity)
         return False
-    _make_log(config, directory, identity.node_id)
+    make_log(config, directory, identity.node_id)
     request = join_request(config, identity.instance_id, needs_announcement=_needs_announcement(config, directory))
     # The directory of a member that was removed never removes that member's successor.
     former = directory.former
@@ -250,8 +253,8 @@ async def _members_to_join(
         return config.peers_to_ask
     left = None if former is None else Former(former.cluster_id, former.peers)
     # The other nodes of the list ask this one the same question at the same time.
-    has_etcd_data = has_hidden_etcd(directory.path)
-    async with reception(Newcomer(identity.instance_id, config.initial_cluster, left, has_etcd_data=has_etcd_data)):
+    is_moved = has_hidden_etcd(directory.path)
+    async with reception(Newcomer(identity.instance_id, config.initial_cluster, left, has_etcd_data=is_moved)):
         return await meet(dialler, config.initial_cluster, config.raft_address, identity.instance_id, left)
 
 
@@ -271,7 +274,7 @@ async def _found(config: NodeConfig, directory: DataDirectory, identity: Identit
     _log.info("created a cluster", cluster=f"{cluster_id:016x}")
 
 
-def _make_log(config: NodeConfig, directory: DataDirectory, node_id: int) -> None:
+def make_log(config: NodeConfig, directory: DataDirectory, node_id: int) -> None:
     """Make the log before there is a cluster: a member without a log is then known to have lost it."""
     with _opened_log(directory) as log:
         last_index = log.last_index()

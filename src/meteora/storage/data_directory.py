@@ -9,6 +9,9 @@
     unfinished-restore/         a directory like this one, as a backup is restored (see `meteora.offline.restore`)
     removed-YYYYmmdd-HHMMSS/    identity, log and state of a node that was removed and joined anew
     damaged-YYYYmmdd-HHMMSS/    the same, of a node that has replaced its former self
+    reset-YYYYmmdd-HHMMSS/      all of the above, after member/ was deleted
+    member/, has-member, etcd-* etcd's files, and those that keep etcd out (see `meteora.storage.etcd_files`)
+    swap                        the way from etcd's data to a cluster (see `meteora.server.swap.note`)
 
 Every change is one atomic rename, fsynced, and a crash between two of them leaves a directory that opens:
 
@@ -23,6 +26,7 @@ import json
 import os
 import re
 import shlex
+import shutil
 import threading
 import zlib
 from collections.abc import Iterable, Iterator
@@ -35,6 +39,7 @@ from typing import Any, Final
 from meteora.errors import DataDirectoryError, DirectoryDamaged
 from meteora.features import ensure_supported
 from meteora.raft.errors import ensure
+from meteora.storage import etcd_files
 from meteora.storage.disk_errors import is_full
 from meteora.storage.durable_files import OWNER_ONLY, make_directory, move, replace_file, sync_directory
 from meteora.storage.modes import close_to_others
@@ -55,8 +60,14 @@ _CATCHING_UP: Final = "catching-up"
 
 PROMISES: Final = "promises"
 
+SWAP: Final = "swap"
+
+_RESET: Final = "reset-"
 _REMOVED: Final = "removed-"
 _DAMAGED: Final = "damaged-"
+
+_STAMP: Final = "[0-9]" * 8 + "-" + "[0-9]" * 6 + "*"
+"""Matches the time in the name of an aside directory, and no file of an installer."""
 
 UNFINISHED_RESTORE: Final = "unfinished-restore"
 """While it is there, and no identity, no node may start."""
@@ -64,9 +75,16 @@ UNFINISHED_RESTORE: Final = "unfinished-restore"
 _FROM_OTHERS: Final = re.compile(r"\..*|lost\+found")
 """Names that count as nothing in a directory: hidden files, and those of file systems."""
 
+_DATABASES: Final = re.compile(r"raft|kv(-[0-9]+)?")
+
+_OF_MEMBER: Final = re.compile(
+    rf"{_DATABASES.pattern}|(identity|catching-up|swap)(\.new)?|promises|snapshot-(in|out)|{UNFINISHED_RESTORE}"
+    r"|(removed|damaged)-[0-9]{8}-[0-9-]+"
+)
+"""Names of all that a node knows about its cluster."""
+
 _MAY_BE_THERE: Final = re.compile(
-    r"\..*|lost\+found|LOCK|identity.*|catching-up.*|promises|raft|kv(-[0-9]+)?|snapshot-(in|out)|(removed|damaged)-.*"
-    r"|auto-tls"
+    rf"{_FROM_OTHERS.pattern}|{_OF_MEMBER.pattern}|LOCK|auto-tls|identity.*|(removed|damaged|reset)-.*"
 )
 """Names that a directory may have before a node takes it: hidden files, those of file systems, and Meteora's own."""
 
@@ -115,17 +133,20 @@ class DataDirectory:
         self._changing = threading.Lock()
 
     @classmethod
-    def open(cls, path: Path, node_id: int) -> "DataDirectory":
+    def open(cls, path: Path, node_id: int, *, is_etcds: bool = False) -> "DataDirectory":
         """Lock the directory at `path`, made if it isn't there, for the node `node_id`; 0: for any node.
 
-        It may be that of a node with another id if that one never became a member of a cluster. Raises
-        `DataDirectoryError` if it is in use, can't be written, or holds anything but this node's state.
+        It may be that of a node with another id if that one never became a member of a cluster. With `is_etcds` it
+        may have etcd's data in place of a state, and the files of etcd's installer. Raises `DataDirectoryError` if it
+        is in use, can't be written, or holds anything but this node's state.
         """
-        _refuse_strangers(path)
+        if not is_etcds:
+            _refuse_strangers(path)
         lock = _lock(path)
         try:
             refuse_unfinished_restore(path)
             identity = read_identity(path)
+            _refuse_two_stores(path, identity, is_etcds=is_etcds)
             _refuse_foreign(path, identity, node_id)
             close_to_others(path)
         except BaseException:
@@ -147,6 +168,16 @@ class DataDirectory:
     def identity(self) -> Identity | None:
         """Whose state this is; None in a new directory."""
         return self._identity
+
+    @property
+    def cluster_id(self) -> int:
+        """The node's cluster; 0 while it has none."""
+        return self._identity.cluster_id if self._identity else 0
+
+    @property
+    def instance_id(self) -> int:
+        """The instance id of the identity; 0 without one."""
+        return self._identity.instance_id if self._identity else 0
 
     @property
     def path(self) -> Path:
@@ -171,7 +202,8 @@ class DataDirectory:
         return self._asides(_DAMAGED)
 
     def _asides(self, prefix: str, *, are_finished: bool = True) -> list[Path]:
-        return sorted(path for path in self._path.glob(f"{prefix}*") if (path / "identity").exists() == are_finished)
+        paths = self._path.glob(f"{prefix}{_STAMP}")
+        return sorted(path for path in paths if (path / "identity").exists() == are_finished)
 
     @property
     def raft_path(self) -> Path:
@@ -186,6 +218,20 @@ class DataDirectory:
         ensure(self._identity is None or not self._identity.cluster_id, f"{self._path} has an identity already")
         ensure(instance_id != 0, "instance id 0")
         return self._store(Identity(node_id=node_id, instance_id=instance_id))
+
+    def discard_state(self) -> None:
+        """Delete log and state of a node that is in no cluster, durably. Raises `OSError`."""
+        ensure(self._identity is None or not self._identity.cluster_id, f"{self._path} is of a member")
+        for path in (*_databases(self._path), *self._path.glob(UNFINISHED_RESTORE)):
+            shutil.rmtree(path)
+        self.end_catch_up()
+
+    def discard_identity(self) -> None:
+        """Delete the identity, too, durably. Raises `OSError`."""
+        self.discard_state()
+        (self._path / "identity").unlink(missing_ok=True)
+        sync_directory(self._path)
+        self._identity = None
 
     def set_cluster(self, cluster_id: int, *, founder: bool = False, node_id: int = 0) -> Identity:
         """Note, durably, which cluster the node belongs to, now that it does, and the id that it got there, if any."""
@@ -271,7 +317,7 @@ class DataDirectory:
         try:
             if not (self._path / "identity").exists():
                 replace_file(self._path / "identity", b"")  # Its move marks the end.
-            aside = next(iter(self._asides(prefix, are_finished=False)), None) or self._new_aside(prefix, now)
+            aside = next(iter(self._asides(prefix, are_finished=False)), None) or _new_aside(self._path, prefix, now)
             for source in (*_databases(self._path), self._path / "identity"):
                 move(source, aside / source.name)
         except OSError as error:
@@ -280,7 +326,10 @@ class DataDirectory:
         return aside
 
     def close(self) -> None:
-        """Let another process use the directory."""
+        """Let another process use the directory. A directory that is still etcd's keeps no file of this node."""
+        with suppress(OSError):
+            if self._identity is None and etcd_files.has_etcd_data(self._path):
+                (self._path / LOCK).unlink()
         os.close(self._lock)
 
     def _known_identity(self) -> Identity:
@@ -300,12 +349,33 @@ class DataDirectory:
         self._identity = identity
         return identity
 
-    def _new_aside(self, prefix: str, now: datetime) -> Path:
-        name = f"{prefix}{now:%Y%m%d-%H%M%S}"
-        names = itertools.chain((name,), (f"{name}-{number}" for number in itertools.count(1)))
-        aside = next(self._path / each for each in names if not (self._path / each).exists())
-        make_directory(aside)
-        return aside
+
+def _new_aside(root: Path, prefix: str, now: datetime) -> Path:
+    name = f"{prefix}{now:%Y%m%d-%H%M%S}"
+    names = itertools.chain((name,), (f"{name}-{number}" for number in itertools.count(1)))
+    aside = next(root / each for each in names if not (root / each).exists())
+    make_directory(aside)
+    return aside
+
+
+def finish_reset(path: Path, now: datetime) -> Path | None:
+    """If the member/ that a node has made was deleted, set its state aside, and return where. Else return None.
+
+    Scripts reset a member of etcd so. The file `has-member` moves last, so a crash can be resumed. Raises
+    `DataDirectoryError`.
+    """
+    try:
+        if not etcd_files.was_reset(path):
+            return None
+        with held_still(path) if (path / LOCK).exists() else held_anew(path):
+            begun = (each for each in path.glob(f"{_RESET}{_STAMP}") if not (each / etcd_files.HAS_MEMBER).exists())
+            aside = next(begun, None) or _new_aside(path, _RESET, now)
+            own = [each for each in path.iterdir() if _OF_MEMBER.fullmatch(each.name)]
+            for source in (*own, path / etcd_files.HAS_MEMBER):
+                move(source, aside / source.name)
+    except OSError as error:
+        raise unusable(path, error) from error
+    return aside
 
 
 def _lock(path: Path) -> int:
@@ -433,12 +503,14 @@ def _identity_or_unknown(path: Path) -> Identity:
 def _refuse_strangers(path: Path) -> None:
     """Raise `DataDirectoryError` if the directory is somebody else's; before anything is written there."""
     try:
-        refuse_etcd(path)
         names = sorted(each.name for each in path.iterdir()) if path.is_dir() else []
+        if "identity" in names or etcd_files.is_taken_over(path):
+            return
+        refuse_etcd(path)
     except OSError as error:
         raise unusable(path, error) from error
-    strangers = [name for name in names if name != UNFINISHED_RESTORE and not _MAY_BE_THERE.fullmatch(name)]
-    if strangers and "identity" not in names:
+    strangers = [name for name in names if not _MAY_BE_THERE.fullmatch(name)]
+    if strangers:
         more = f" and {len(strangers) - 3} more" if len(strangers) > 3 else ""
         raise DataDirectoryError(
             f"data directory {path} has things in it that are not Meteora's ({', '.join(strangers[:3])}{more}): choose "
@@ -448,16 +520,37 @@ def _refuse_strangers(path: Path) -> None:
 
 def refuse_etcd(path: Path) -> None:
     """Raise `DataDirectoryError`, with the commands that move the data, if etcd has its data here. Raise `OSError`."""
-    member = path / "member"
-    if (member / "snap").exists():
-        # A hidden name counts as nothing here, and keeps etcd's data on their volume for the way back.
-        aside = shlex.join(["mv", str(member), str(path / _HIDDEN_ETCD)])
+    if etcd_files.has_etcd_data(path):
         raise DataDirectoryError(
-            f"data directory {path} has the data of etcd, which Meteora can't run on; nothing was changed. To move "
-            "them, run etcd again, stop its clients, and save a snapshot: `etcdctl snapshot save etcd.db`. Stop etcd, "
-            f"and on every member run `{aside}`. Then, on one member only, run "
-            f"`meteora restore etcd.db -d {shlex.quote(str(path))}`, and start that member first"
+            f"data directory {path} has the data of etcd; nothing was changed. To go on with that data, run meteora "
+            "etcd with etcd's flags on every member. To go on with a snapshot instead, save it while etcd runs: "
+            f"`etcdctl snapshot save etcd.db`. Stop etcd, and on every member run `{_hiding(path)}`. Then, on one "
+            f"member only, run `meteora restore etcd.db -d {shlex.quote(str(path))}`, and start that member first"
         )
+
+
+def _hiding(path: Path) -> str:
+    """Return the command that hides etcd's data. It then counts as nothing here, and stays on its volume."""
+    return shlex.join(["mv", str(path / etcd_files.MEMBER), str(path / _HIDDEN_ETCD)])
+
+
+def _refuse_two_stores(path: Path, identity: Identity | None, *, is_etcds: bool) -> None:
+    """Raise `DataDirectoryError` if etcd's data is beside a member's state, unless a swap has yet to set it aside."""
+    try:
+        is_member = identity is not None and identity.cluster_id != 0
+        is_swapping = (path / SWAP).exists() and etcd_files.is_barred(path) and not etcd_files.is_taken_over(path)
+        if is_member and not is_swapping and etcd_files.has_etcd_data(path):
+            # The operator who now removes member/ wants to keep this node's state.
+            etcd_files.forget_member(path)
+            raise DataDirectoryError(
+                f"data directory {path} has both Meteora's data and etcd's, and this node can't tell which counts. If "
+                "etcd was started here by accident, move member/ out of the directory: Meteora's data is unchanged. "
+                "If member/ was restored to replace that data, move everything else out"
+            )
+        if not is_etcds:
+            refuse_etcd(path)
+    except OSError as error:
+        raise unusable(path, error) from error
 
 
 def has_hidden_etcd(path: Path) -> bool:
@@ -481,7 +574,7 @@ def contents(path: Path) -> list[Path]:
 
 def _databases(path: Path) -> list[Path]:
     """Return the directories of the log and of the states."""
-    return [*path.glob("raft"), *sorted(path.glob("kv*"))]
+    return [*path.glob("raft"), *sorted(each for each in path.glob("kv*") if _DATABASES.fullmatch(each.name))]
 
 
 def _refuse_foreign(path: Path, identity: Identity | None, node_id: int) -> None:

@@ -2,6 +2,8 @@
 
 import os
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
+from pathlib import Path
 
 import click
 from click.core import ParameterSource
@@ -75,12 +77,16 @@ def configured(arguments: Mapping[str, str]) -> tuple[NodeConfig, list[str]]:
         message = in_terms_of_etcd(words_of(error) if isinstance(error, click.UsageError) else str(error))
         raise ConfigurationError(f"{given.file}: {message}" if given.file else message) from None
     others = {name: value for name, value in os.environ.items() if "METEORA_" in name}
+    if "wal-dir" in given.values:
+        config = replace(config, etcd_log_directory=Path(given.values["wal-dir"]))
     return config, [*given.warnings, *translation.warnings, *warnings_of(others)]
 
 
 def _ensure_no_discovery(flags: Mapping[str, str], config: NodeConfig) -> None:
     """Raise `ConfigurationError` if etcd would discover its cluster now, because the member has no data."""
-    has_data = any(os.path.exists(config.data_directory / name) for name in ("identity", "member"))  # noqa: PTH110  never raises
+    has = {name for name in ("identity", "member", "has-member") if os.path.exists(config.data_directory / name)}  # noqa: PTH110  never raises
+    # Without the member/ that it has made, a node sets its state aside.
+    has_data = "member" in has or has == {"identity"}
     for flag in DISCOVERY:
         if flag in flags and not has_data:
             raise ConfigurationError(

@@ -1,11 +1,12 @@
-"""Turns the log and state of a stopped node into those of a new cluster: the common part of restore and recover.
+"""Turns the log and state of a stopped node into those of a new cluster: for a restore, a recovery and a swap.
 
 All changes are log entries, so the state stays a function of the log. After a crash the caller repeats the whole.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from functools import partial
 
-from meteora.features import LEVEL_OF_NEW_HISTORIES
+from meteora.features import LEVEL_OF_NEW_HISTORIES, SUPPORTED_LEVEL
 from meteora.node.cluster.members import Member, Members, encode_context
 from meteora.node.disk.recovery import members_at_end, replay
 from meteora.raft import Change, ChangeKind, ConfChange, Entry, EntryKind, HardState
@@ -29,13 +30,7 @@ async def begin_history(
 
     Blocks its event loop. Raises `StorageError`, or as `Bump.above`.
     """
-    term = log.hard_state.term + 1
-
-    async def commit(kind: EntryKind, contents: Sequence[bytes]) -> None:
-        entries = [Entry(term, index, data, kind) for index, data in enumerate(contents, log.last_index() + 1)]
-        await log.append(entries, HardState(term=term, vote=0, commit=entries[-1].index))
-        replay(log, state_machine)
-
+    commit = partial(_commit, log, state_machine, log.hard_state.term + 1)
     members = members_at_end(log, Members.decode(state_machine.membership), state_machine.applied_index)
     await commit(EntryKind.CONF_CHANGE, [change.encode() for change in _changes_to(node_id, member, members)])
     # Also for data without revisions: their cluster may have been upgraded later.
@@ -45,11 +40,40 @@ async def begin_history(
     revision = jump + sum(map(len, rewrites))
     # One write to the log, so no crash leaves a key deleted. The compaction ends the watches of earlier histories.
     await commit(EntryKind.COMMAND, [*map(encode_batch, [[raise_revision(jump)], *rewrites, [compact(revision)]])])
+    # A new member that replayed the old entries would accept such watches on its way.
+    await _cut_log(log, state_machine)
+    return revision
+
+
+async def continue_history(
+    log: RaftLog, state_machine: StateMachine, node_id: int, members: Mapping[int, Member]
+) -> None:
+    """Give its members to a state that has none, durably: this node votes, and the others are announced.
+
+    The revision stays. Blocks its event loop. Raises `StorageError`.
+    """
+    commit = partial(_commit, log, state_machine, log.hard_state.term + 1)
+    for each in (node_id, *sorted(members.keys() - {node_id})):
+        change = Change(ChangeKind.ADD_VOTER if each == node_id else ChangeKind.ADD_LEARNER, each)
+        context = encode_context({each: members[each]})
+        await commit(EntryKind.CONF_CHANGE, [ConfChange((change,), context=context).encode()])
+    await commit(EntryKind.COMMAND, [encode_batch([raise_level(SUPPORTED_LEVEL)])])
+    await _cut_log(log, state_machine)
+
+
+async def _commit(
+    log: RaftLog, state_machine: StateMachine, term: int, kind: EntryKind, contents: Sequence[bytes]
+) -> None:
+    entries = [Entry(term, index, data, kind) for index, data in enumerate(contents, log.last_index() + 1)]
+    await log.append(entries, HardState(term=term, vote=0, commit=entries[-1].index))
+    replay(log, state_machine)
+
+
+async def _cut_log(log: RaftLog, state_machine: StateMachine) -> None:
+    """Drop all entries, so that new members begin with a snapshot."""
     await state_machine.database.flush()
-    # New members must begin with a snapshot. One that replayed the old entries would accept such watches on its way.
     log.release(state_machine.applied_index)
     await log.compact(state_machine.applied_index)
-    return revision
 
 
 def first_revision(state_machine: StateMachine, bump: Bump) -> int:

@@ -11,7 +11,7 @@ Rules:
   Each lease has its recorded remaining time, or its whole time.
 - Every node counts a recorded time down from when it applies the record, so a change of the leader does not extend it.
   That is safe, because no leader answers a renewal while the record stands.
-- Time stands still while this node does, or knows no leader: owners can't renew then.
+- Time stands still while this node does, knows no leader, or has paused it: owners can't renew then.
 
 All work is done in parts, since there may be many thousands of leases.
 """
@@ -68,6 +68,8 @@ class Leases:
         self._election_seconds = election_seconds
         self._clock = clock
         self._ticked_at = clock()
+        self.are_paused = False
+        """Whether the cluster serves no clients so far, although it has a leader."""
         self._time = 0.0
         """The time of leases at the last tick."""
         self._term = 0
@@ -96,7 +98,7 @@ class Leases:
 
     def check(self) -> None:
         """Find the leases that are due. Called at each tick."""
-        if self._raw.leader_id:
+        if self._raw.leader_id and not self.are_paused:
             self._time = self._now()
         self._ticked_at = self._clock()
         if not self._raw.leads and self._term:

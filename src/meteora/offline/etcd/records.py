@@ -5,7 +5,8 @@ grows only with leases, users and roles, as a node's does:
 
 1. Each change replaces or deletes the version of its key. A long value stays in the file, and its place is noted.
 2. Each version that is left adds the records for its lease and its long value.
-3. A scan yields all records, and reads the long values in the order of the file.
+3. The changes of the last revision become the history, because a watch may begin there.
+4. A scan yields all records, and reads the long values in the order of the file.
 """
 
 import struct
@@ -21,15 +22,20 @@ from meteora.features import LEVEL_OF_BCRYPT
 from meteora.offline.etcd.bolt import Bolt
 from meteora.offline.etcd.origin import Origin
 from meteora.offline.etcd.snapshot import Snapshot, check_hash
+from meteora.pb.etcd.kv_pb2 import KeyValue
 from meteora.state.backup import Header
 from meteora.state.checksum import Checkpoint, RollingHash
 from meteora.state.keyspace.records import (
     LARGE,
+    MAX_CHANGES_BYTES,
     Lease,
     Version,
     apart_bytes_of,
     attached_key,
+    changes_key,
     decode_version,
+    deletion,
+    encode_changes,
     inline_value,
     large_key,
     latest_key,
@@ -91,6 +97,9 @@ class Conversion:
         """The index and the term of the state."""
         self._leases = dict(self._snapshot.leases())
         self._changes = 0
+        self._last_revision = 0
+        self._last_places = bytearray()
+        """The places of that revision's changes in the file."""
         self._written = 0
         self.contents = Contents(leases=len(self._leases), header=self._origin.header if self._origin else None)
         """Complete once `records` has ended."""
@@ -100,6 +109,7 @@ class Conversion:
         with closing(Rocks(scratch, SCRATCH)) as database:
             write_all(database, self._versions())
             write_all(database, self._links(database))
+            write_all(database, self._history(database))
             write_all(database, self._others())
             for count, (key, record) in enumerate(database.scan(b"", END, fills_cache=False)):
                 yield key, self._snapshot.value_at(*_PLACE.unpack(record)) if key[:1] == LARGE else record
@@ -109,6 +119,10 @@ class Conversion:
 
     def _versions(self) -> Iterator[Write]:
         for pair, is_deletion, item in self._snapshot.changes():
+            if (revision := int.from_bytes(item.key[:8])) != self._last_revision:
+                self._last_revision = revision
+                self._last_places.clear()
+            self._last_places += _PLACE.pack(item.offset, len(item.value))
             if is_deletion:
                 yield latest_key(pair.key), None
             else:
@@ -145,6 +159,20 @@ class Conversion:
             contents.keys += 1
             if not contents.keys % _TOLD_RECORDS:
                 self._report(_LINKING, contents.keys, self._changes)
+
+    def _history(self, database: Rocks) -> Iterator[Write]:
+        revision = self._snapshot.revision
+        places = self._last_places if self._last_revision == revision else b""
+        parts: list[bytes] = []
+        first = history_bytes = recorded_bytes = 0
+        for count, place in enumerate(_PLACE.iter_unpack(places), 1):
+            key = KeyValue.FromString(self._bolt.read(*place)).key
+            new = database.get(latest_key(key)) or deletion(revision)
+            parts += (key, new, b"")
+            history_bytes += len(key) + len(new)
+            if history_bytes - recorded_bytes >= MAX_CHANGES_BYTES or count * _PLACE.size == len(places):
+                yield changes_key(revision, first), encode_changes(parts, history_bytes)
+                parts, first, recorded_bytes = [], count, history_bytes
 
     def _others(self) -> Iterator[Write]:
         snapshot, contents = self._snapshot, self.contents

@@ -36,7 +36,7 @@ _HASHED_BYTES: Final = 1 << 20
 
 _CHANGE_KEY: Final = re.compile(rb"[\x00-\x7f].{7}_.{8}t?", re.DOTALL)
 _REVISION: Final = struct.Struct(">Q")
-_PUT_KEY_BYTES: Final = 17
+PUT_KEY_BYTES: Final = 17
 _PASSWORD_HASH: Final = re.compile(rb"\$2[abxy]\$\d\d\$[./A-Za-z0-9]{53}|\$argon2id\$[$=,+/A-Za-z0-9]{1,200}")
 ACCESSES: Final = {
     auth_pb2.Permission.READ: Access.READ,
@@ -95,7 +95,7 @@ class Snapshot:
             # `etcdutl snapshot restore --bump-revision` leaves a revision without a key.
             if not item.value:
                 continue
-            pair, is_deletion = _decoded(KeyValue, item), len(item.key) > _PUT_KEY_BYTES
+            pair, is_deletion = _decoded(KeyValue, item), len(item.key) > PUT_KEY_BYTES
             is_put = pair.version >= 1 and 1 <= pair.create_revision <= pair.mod_revision == revision
             if not pair.key or not (is_deletion or is_put):
                 raise damaged(item.offset, f"no etcd has {pair.key[:50]!r} like that at revision {revision}")

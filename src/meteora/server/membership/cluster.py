@@ -38,7 +38,7 @@ from meteora.features import Release, since
 from meteora.node.cluster.members import Member, encode_context
 from meteora.node.node import Node
 from meteora.observability.logs import get_logger
-from meteora.pb import common_pb2, peer_pb2, raft_pb2
+from meteora.pb import common_pb2, peer_pb2, raft_pb2, swap_pb2
 from meteora.pb.peer_pb2_grpc import PeerServiceStub
 from meteora.pb.raft_pb2_grpc import RaftServiceStub
 from meteora.raft import Change, ChangeKind, ConfChange
@@ -73,8 +73,13 @@ class Cluster:
         authorization: Callable[[], str] = lambda: "",
         *,
         has_proven_peers: bool = False,
+        origin: swap_pb2.Report | None = None,
     ) -> None:
-        """`authorization` proves to other members that this node is one; `has_proven_peers`: who asks to join has."""
+        """`authorization` proves to other members that this node is one; `has_proven_peers`: who asks to join has.
+
+        `origin` describes the data of etcd that the cluster began with.
+        """
+        self._origin = origin
         self._node = node
         self._dialler = dialler
         self._authorization = authorization
@@ -84,6 +89,8 @@ class Cluster:
     def introduction(self, request: peer_pb2.MeetReq, instance_id: int) -> peer_pb2.MeetReply:
         """Say which member this node is; to another member also where it reaches the rest, and that one's promises."""
         reply = peer_pb2.MeetReply(cluster_id=self.cluster_id, instance_id=instance_id, node_id=self._node.node_id)
+        if request.is_swapping and self._origin is not None:
+            reply.origin.CopyFrom(self._origin)
         if request.cluster_id == self.cluster_id:
             reply.raft_addresses.extend(self._node.peer_addresses.values())
             reply.promises.CopyFrom(encode_promises(self._node.promises.of(request.instance_id)))

@@ -31,7 +31,7 @@ def listed(
         urls = member.client_urls or [schemes.clients + member.kv_address]
         yield rpc_pb2.Member(
             ID=node_id,
-            name=(member.name or f"node-{node_id}") if is_started else "",
+            name=member.name or (f"node-{node_id}" if is_started else ""),
             peerURLs=[schemes.peers + request.reachable(member.raft_address)],
             clientURLs=[_reachable(url, request) for url in urls] if is_started else [],
             # An announced member has the role that was asked for. A started one is a learner until it votes: tools wait

@@ -1,0 +1,134 @@
+"""Describes the files of one stopped etcd, so that the members can tell whose database has all acknowledged writes.
+
+etcd 3.4 stores its applied index only with a change of keys or users. So an entry after that index may be in effect:
+the report says up to where the leases, the members and the state of auth show that.
+"""
+
+import zlib
+from collections.abc import Callable, Collection, Iterator, Sequence
+from itertools import takewhile
+from pathlib import Path
+from typing import BinaryIO, Final
+
+from meteora.addresses import parse_url
+from meteora.errors import BackupDamaged, ConfigurationError
+from meteora.observability.logs import get_logger
+from meteora.offline.etcd.bolt import Bolt
+from meteora.offline.etcd.log import Change, Log, read_log
+from meteora.offline.etcd.members import EtcdMembers
+from meteora.offline.etcd.snapshot import PUT_KEY_BYTES, Snapshot
+from meteora.pb import swap_pb2
+from meteora.pb.etcd.log_pb2 import MemberChange
+
+_TOLD_ITEMS: Final = 1000
+"""Items between two reports of the progress."""
+
+_log = get_logger("swap")
+
+
+def read_report(
+    database: BinaryIO, snapshots: Path, log_directory: Path, tell: Callable[[int], object]
+) -> swap_pb2.Report:
+    """Read a member's database, snapshot files and log; blocks. Without a usable log, the report has no ids.
+
+    `tell` gets the bytes of the database that were read. Raises `BackupDamaged` or `OSError`.
+    """
+    bolt = Bolt(database)
+    snapshot = Snapshot(bolt)
+    meta = {key: value for key, value, _ in bolt.bucket(b"meta") or ()}
+    report = swap_pb2.Report(applied_index=int.from_bytes(meta.get(b"consistent_index", b"")[:8]))
+    members = stored = EtcdMembers.of_database(bolt, report.applied_index)
+    is_unused = False
+    try:
+        base = stored if b"storageVersion" in meta else EtcdMembers.of_snapshots(snapshots)
+        log = read_log(log_directory, min(base.index, report.applied_index), report.applied_index)
+        # A restore that no etcd has run on names its members in its log, whichever release made the database.
+        is_unused = 0 < len(log.restored_ids) == log.last_index
+        base = EtcdMembers(0, {}) if is_unused else base
+        _replay(base, stored.by_id.keys(), log, report.applied_index)
+    except BackupDamaged as error:
+        _log.warning("etcd's log can't be used", cause=error)
+    else:
+        members = base
+        _describe_log(report, log, snapshot)
+    report.members.extend(_listed(members, stored))
+    _describe_data(report, bolt, meta, tell, is_unused=is_unused)
+    report.revision = max(report.revision, snapshot.revision)
+    return report
+
+
+def _replay(members: EtcdMembers, stored_ids: Collection[int], log: Log, applied_index: int) -> None:
+    for change in log.changes:
+        of_members = change.of_members
+        if of_members is None or not members.index < change.index <= max(log.commit_index, applied_index):
+            continue
+        # A flag limits the learners, so only the database shows whether etcd has accepted one.
+        is_learner = of_members.type == MemberChange.ADD_LEARNER
+        if not is_learner or of_members.member_id in stored_ids or change.index > applied_index:
+            members.apply(of_members)
+
+
+def _describe_log(report: swap_pb2.Report, log: Log, snapshot: Snapshot) -> None:
+    report.cluster_id, report.member_id, report.first_index = log.cluster_id, log.member_id, log.first_index
+    report.restored_ids.extend(log.restored_ids)
+    changes = [change for change in log.changes if change.index > report.applied_index]
+    effective = _effective(changes, log, snapshot)
+    for position, found in ((report.last_change, changes), (report.last_effective, effective)):
+        if found:
+            position.term, position.index = found[-1][:2]
+
+
+def _effective(changes: Sequence[Change], log: Log, snapshot: Snapshot) -> Sequence[Change]:
+    """Return the first changes, as far as applying them would leave the data as it is."""
+
+    def is_checkable(change: Change) -> bool:
+        if change.of_members is not None:
+            return change.index <= log.commit_index
+        if change.enables_auth:
+            return snapshot.is_auth_enabled()
+        return change.granted is not None or change.revoked is not None
+
+    checkable, leases = list(takewhile(is_checkable, changes)), dict(snapshot.leases())
+    granted: set[int] = set()
+    for change in checkable:
+        if change.granted is not None:
+            granted.add(change.granted)
+        elif change.revoked is not None:
+            if change.revoked in leases:
+                return ()
+            granted.discard(change.revoked)
+    return checkable if all(lease in leases for lease in granted) else ()
+
+
+def _listed(members: EtcdMembers, stored: EtcdMembers) -> Iterator[swap_pb2.Member]:
+    for member_id, member in sorted(members.by_id.items()):
+        try:
+            address = str(parse_url(member.peer_urls[0]).address)
+        except ConfigurationError as error:
+            raise BackupDamaged(f"member {member_id:x}: {error}; change it by etcdctl member update") from error
+        name = stored.by_id.get(member_id, member).name or member.name
+        yield swap_pb2.Member(id=member_id, name=name, address=address, is_learner=member.is_learner)
+
+
+def _describe_data(
+    report: swap_pb2.Report, bolt: Bolt, meta: dict[bytes, bytes], tell: Callable[[int], object], *, is_unused: bool
+) -> None:
+    """Add the checksum, and the last revision with a change.
+
+    Members that have run differ in the salts of their passwords, and in the deletions that a compaction keeps.
+    """
+    checksum, last_key = 0, b""
+    for count, (last_key, value, _) in enumerate(bolt.bucket(b"key") or ()):
+        if len(last_key) == PUT_KEY_BYTES:
+            checksum = zlib.crc32(value, checksum)
+        if not count % _TOLD_ITEMS:
+            tell(bolt.walked_bytes)
+    compacted = meta.get(b"finishedCompactRev", b"")
+    if is_unused:
+        report.checksum_scope = "restored"
+        for name in (b"lease", b"auth", b"authUsers", b"authRoles"):
+            for item in bolt.bucket(name) or ():
+                checksum = zlib.crc32(item.value, checksum)
+    elif compacted == meta.get(b"scheduledCompactRev", b""):
+        report.checksum_scope = f"compacted at {int.from_bytes(compacted[:8])}"
+    report.checksum, report.revision = checksum, int.from_bytes(last_key[:8])

@@ -1,0 +1,198 @@
+"""How the members of an etcd cluster choose the one whose data the new cluster begins with. No I/O.
+
+Each node has barred etcd, shows its `Standing`, and reads those of the others again and again:
+
+1. A node whose data is whole, and the best that it sees, becomes a *candidate*: it draws a ballot, and converts.
+2. A voter that a converted candidate covers *pledges* itself to that ballot, durably. A candidate pledges to no other.
+3. A candidate with the pledges of a majority, its own included, founds the cluster. All others join it.
+
+Rules:
+
+- Only a pledge counts for the majority, because a node without one may lift its bar at any time.
+- A pledge ends only when its candidate answers without that ballot, and in no cluster. No ballot comes twice. So two
+  majorities never exist together, and none loses a member after its candidate has counted it.
+- A pledged node neither refuses nor lifts its bar.
+"""
+
+from collections.abc import Callable, Collection, Mapping
+from enum import Enum, auto
+from itertools import combinations
+from typing import Final, NamedTuple
+
+from meteora.errors import DataDirectoryError
+from meteora.pb.peer_pb2 import MeetReply
+from meteora.pb.swap_pb2 import Report, Standing
+from meteora.server.swap.rule import conflict, covers, has_log, is_whole, name_of, voters_of
+
+CURE: Final = (
+    "start etcd once more, write any key, stop etcd by SIGTERM on one member after the other, and then "
+    "start Meteora again"
+)
+
+
+class Pledge(NamedTuple):
+    """A node's promise to keep etcd barred, and to follow one candidate."""
+
+    ballot: int = 0
+    """0 if there is none."""
+    member_id: int = 0
+
+
+class Act(Enum):
+    """A step of this node as a candidate."""
+
+    CONVERT = auto()
+    FOUND = auto()
+
+
+class Wait(NamedTuple):
+    """The node asks again."""
+
+    cause: str
+
+
+class Join(NamedTuple):
+    """The cluster exists."""
+
+    cluster_id: int
+    origin: Report
+    addresses: tuple[str, ...]
+
+
+class Agreement:
+    """One node's part."""
+
+    def __init__(
+        self, report: Report, instance_id: int, pledge: Pledge, store: Callable[[Pledge], None], draw: Callable[[], int]
+    ) -> None:
+        """`store` makes a pledge durable. `draw` returns a new ballot, which is not 0."""
+        self.standing = Standing(report=report, pledge=pledge.ballot)
+        self._report = report
+        self._instance_id = instance_id
+        self._pledge = pledge
+        self._store = store
+        self._draw = draw
+        self._known = {member.address for member in report.members}
+
+    @property
+    def addresses(self) -> Collection[str]:
+        """The Raft addresses to ask at. This member may lack the last changes of the members."""
+        return self._known
+
+    def decide(self, replies: Mapping[str, MeetReply], *, is_patient: bool) -> Act | Wait | Join:
+        """Take one round of answers, by address. `is_patient`: a silent voter may be just starting.
+
+        Raises `DataDirectoryError` if the node refuses.
+        """
+        others = [reply for reply in replies.values() if reply.standing.HasField("report")]
+        others = [reply for reply in others if reply.instance_id != self._instance_id]
+        standings = [reply.standing for reply in others]
+        for standing in standings:
+            if standing.report.cluster_id == self._report.cluster_id:
+                self._known |= {member.address for member in standing.report.members}
+        if join := self._cluster_in(replies):
+            return join
+        if self._pledge.ballot and not self._is_released(standings):
+            return Wait(f"this node has pledged itself to {self._name(self._pledge.member_id)}, which has yet to serve")
+        if refusal := self._foreign_cluster(replies) or self._conflict(others) or self._loss(standings):
+            self.standing.ballot, self.standing.is_refusing = 0, True
+            raise DataDirectoryError(refusal)
+        return self._choose(standings, is_patient=is_patient)
+
+    # The cluster exists
+
+    def _cluster_in(self, replies: Mapping[str, MeetReply]) -> Join | None:
+        found = {address: reply for address, reply in replies.items() if self._is_successor(reply)}
+        if not found:
+            return None
+        first = next(iter(found.values()))
+        addresses = tuple(address for address, reply in found.items() if reply.cluster_id == first.cluster_id)
+        return Join(first.cluster_id, first.origin, addresses)
+
+    def _is_successor(self, reply: MeetReply) -> bool:
+        """Return whether a node's cluster began with data that has all of this member's."""
+        origin = reply.origin
+        return has_log(origin) and self._report.revision <= origin.revision and not conflict(origin, self._report)
+
+    def _foreign_cluster(self, replies: Mapping[str, MeetReply]) -> str | None:
+        for member in self._report.members:
+            if member.address in replies and (cluster_id := replies[member.address].cluster_id):
+                return (
+                    f"a node of cluster {cluster_id:016x} runs at {member.address}, and did not begin with this data. "
+                    "To keep this data, stop that node. To join that cluster, move member/ to .member, and "
+                    "name that node in --initial-cluster"
+                )
+        return None
+
+    # Refusals
+
+    def _conflict(self, others: Collection[MeetReply]) -> str | None:
+        reports = {self._instance_id: self._report} | {reply.instance_id: reply.standing.report for reply in others}
+        for one, other in combinations(reports.values(), 2):
+            if one.member_id == other.member_id:
+                return f"two nodes have the data of {name_of(one)}: give each member its own"
+            if why := conflict(one, other):
+                return f"{why}. Restore one snapshot on all members, or move the wrong member/ out of its directory"
+        return None
+
+    def _loss(self, standings: Collection[Standing]) -> str | None:
+        """Return why no database is whole, once all voters have answered."""
+        reports = [self._report, *(standing.report for standing in standings)]
+        if self._silent(reports) or not self._known or any(is_whole(report, reports) for report in reports):
+            return None
+        if without_log := [name_of(report) for report in reports if not has_log(report)]:
+            return (
+                f"etcd's log is missing or damaged on {', '.join(without_log)}, so acknowledged writes may be missing. "
+                f"Give each node the --wal-dir that etcd had. Otherwise {CURE}"
+            )
+        ends = ", ".join(
+            f"{name_of(each)} has applied {each.applied_index} of {max(each.last_change.index, each.applied_index)}"
+            for each in sorted(reports, key=name_of)
+        )
+        return f"etcd was not stopped cleanly, and its databases may lack acknowledged writes ({ends}): {CURE}"
+
+    def _silent(self, reports: Collection[Report]) -> set[int]:
+        newest = max(reports, key=lambda report: report.applied_index)
+        return voters_of(newest) - {report.member_id for report in reports}
+
+    # The choice
+
+    def _choose(self, standings: Collection[Standing], *, is_patient: bool) -> Act | Wait:
+        own, reports = self.standing, [self._report, *(standing.report for standing in standings)]
+        rival = max((each for each in standings if each.ballot), key=lambda each: _rank(each.report), default=None)
+        if own.ballot:
+            pledged = [each.report for each in standings if each.pledge == own.ballot]
+            if own.is_converted and is_whole(self._report, [self._report, *pledged]):
+                return Act.FOUND
+            if is_whole(self._report, reports) and (rival is None or _rank(rival.report) < _rank(self._report)):
+                return Wait("a majority has yet to pledge itself to this node") if own.is_converted else Act.CONVERT
+            own.ballot = 0
+        if rival is not None:
+            if rival.is_converted and covers(rival.report, self._report):
+                self._set_pledge(Pledge(rival.ballot, rival.report.member_id))
+            return Wait(f"{name_of(rival.report)} converts its data")
+        best = max((report for report in reports if is_whole(report, reports)), key=_rank, default=None)
+        silent = ", ".join(map(self._name, sorted(self._silent(reports))))
+        if best is None:
+            return Wait(f"start Meteora on {silent or 'the others'}, which may have more writes. If you can't, {CURE}")
+        if best is not self._report or (silent and is_patient):
+            return Wait(f"{name_of(best)} is about to convert its data")
+        own.ballot = self._draw()
+        return self._choose(standings, is_patient=is_patient)
+
+    def _is_released(self, standings: Collection[Standing]) -> bool:
+        ballots = {each.ballot for each in standings if each.report.member_id == self._pledge.member_id}
+        if ballots and self._pledge.ballot not in ballots:
+            self._set_pledge(Pledge())
+        return not self._pledge.ballot
+
+    def _set_pledge(self, pledge: Pledge) -> None:
+        self._store(pledge)
+        self._pledge, self.standing.pledge = pledge, pledge.ballot
+
+    def _name(self, member_id: int) -> str:
+        return name_of(Report(member_id=member_id, members=self._report.members))
+
+
+def _rank(report: Report) -> tuple[int, int]:
+    return report.applied_index, -report.member_id

@@ -1,0 +1,38 @@
+"""The questions between nodes that have etcd's data, and their answers."""
+
+import asyncio
+from collections.abc import Iterable
+
+import grpc
+
+from meteora.pb import peer_pb2
+from meteora.pb.swap_pb2 import Standing
+from meteora.server.membership.finding import asking_by
+from meteora.server.membership.founding import Newcomer
+from meteora.transport.dialler import Dialler
+
+
+class Swapper(Newcomer):
+    """The service of a node with etcd's data on its Raft port."""
+
+    def __init__(self, instance_id: int, standing: Standing) -> None:
+        """Each answer has `standing` as it is then."""
+        super().__init__(instance_id, ())
+        self._standing = standing
+
+    async def Meet(  # noqa: N802  the method's name in the proto
+        self, request: peer_pb2.MeetReq, context: grpc.aio.ServicerContext[peer_pb2.MeetReq, peer_pb2.MeetReply]
+    ) -> peer_pb2.MeetReply:
+        """Show this node's standing. A node without data must found no cluster, and gets an error."""
+        if not request.is_swapping:
+            await context.abort(
+                grpc.StatusCode.FAILED_PRECONDITION, "it has the data of etcd, and waits for the other members with it"
+            )
+        return peer_pb2.MeetReply(instance_id=self._instance_id, standing=self._standing)
+
+
+async def ask_all(dialler: Dialler, addresses: Iterable[str]) -> dict[str, peer_pb2.MeetReply]:
+    """Ask once at each address, and return the answers. An etcd gives none."""
+    ask, request, places = asking_by(dialler), peer_pb2.MeetReq(is_swapping=True), sorted(addresses)
+    replies = await asyncio.gather(*(ask(place, request) for place in places))
+    return {place: reply for place, reply in zip(places, replies, strict=True) if reply is not None}

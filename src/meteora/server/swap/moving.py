@@ -1,0 +1,264 @@
+"""The steps of one node from etcd's data to a place in the new cluster, and what a crash after each leaves.
+
+1. The node bars etcd, and writes an identity without a cluster, and the note. A crash leaves etcd barred, and the
+   next start goes on. An error or a signal undoes all of it, unless the others may count on this node.
+2. It reads its report, and agrees with the others. A candidate converts its data, which a restart deletes again.
+3. The source founds the cluster, and each other node joins it as an announced member: the identity gets the cluster.
+
+None of these steps changes a file of etcd.
+"""
+
+import asyncio
+import secrets
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+from datetime import UTC, datetime
+from functools import partial
+from typing import BinaryIO, Final, TypeVar
+
+from meteora.addresses import Url, parse_address
+from meteora.config import NodeConfig
+from meteora.errors import DataDirectoryError, JoinRefused
+from meteora.node import Member
+from meteora.observability.logs import get_logger
+from meteora.offline.etcd.report import read_report
+from meteora.offline.restore import convert_etcd
+from meteora.pb.swap_pb2 import Note, Report
+from meteora.server.membership.cluster import member_of
+from meteora.server.membership.joining import Troubles, join, join_request
+from meteora.server.startup import Reception, make_log
+from meteora.server.swap.agreement import CURE, Act, Agreement, Join, Pledge, Wait
+from meteora.server.swap.asking import Swapper, ask_all
+from meteora.server.swap.note import read_note, write_note
+from meteora.server.swap.rule import has_log, name_of
+from meteora.storage import etcd_files
+from meteora.storage.data_directory import SWAP, DataDirectory
+from meteora.storage.durable_files import sync_directory
+from meteora.storage.throttle import Abandoned
+from meteora.transport.dialler import Dialler
+
+PAUSE_SECONDS: Final = 0.1
+"""Between two rounds of questions."""
+
+PATIENCE_SECONDS: Final = 2.0
+"""For all voters to answer, before a majority goes on without the rest."""
+
+FAREWELL_SECONDS: Final = 10.0
+"""Longest time that a refusing node still answers, so that the others see the cause, too."""
+
+PROGRESS_SECONDS: Final = 5.0
+"""Between two log lines about long work, and before the first one about a wait."""
+
+_Result = TypeVar("_Result")
+
+_log = get_logger("swap")
+
+
+class Move:
+    """One attempt of one node."""
+
+    def __init__(self, config: NodeConfig, directory: DataDirectory, database: BinaryIO, dialler: Dialler) -> None:
+        """`database` is etcd's, and locked."""
+        self._config = config
+        self._directory = directory
+        self._root = directory.path
+        self._database = database
+        self._dialler = dialler
+        self._note = read_note(self._root)
+
+    async def run(self, reception: Reception) -> Note:
+        """Give the node its place in the new cluster, and return its note. Raises a `MeteoraError` or `OSError`."""
+        try:
+            self._bar()
+            report = await self._read_report()
+            agreement = self._agreement(report)
+            async with reception(Swapper(self._directory.instance_id, agreement.standing)):
+                found = await self._agree(agreement)
+            if found is not None:
+                await self._join(found, report)
+        except BaseException:
+            self._lift_bar()
+            raise
+        return self._note
+
+    def _bar(self) -> None:
+        # Without the bar, etcd may have run since the note was written.
+        is_resumed = etcd_files.is_barred(self._root) and 0 != self._note.instance_id == self._directory.instance_id
+        if not is_resumed:
+            self._note = Note(aside=f"etcd-{datetime.now(UTC):%Y%m%d-%H%M%S}")
+            (self._root / SWAP).unlink(missing_ok=True)
+            sync_directory(self._root)
+        etcd_files.bar(self._root, self._config.etcd_log_directory)
+        self._directory.discard_state()
+        if not is_resumed:
+            self._store(instance_id=self._directory.create_identity(self._config.node_id, _draw()).instance_id)
+
+    def _lift_bar(self) -> None:
+        if self._directory.cluster_id or self._note.pledge or self._note.is_joining:
+            _log.warning("etcd stays barred: the others count on this node", remedy="start this node again")
+            return
+        (self._root / SWAP).unlink(missing_ok=True)
+        self._directory.discard_identity()
+        etcd_files.lift_bar(self._root, self._config.etcd_log_directory)
+        _log.info("etcd's data is unchanged, and etcd can start")
+
+    def _store(self, **changes: object) -> None:
+        for name, value in changes.items():
+            setattr(self._note, name, value)
+        write_note(self._root, self._note)
+
+    async def _read_report(self) -> Report:
+        config, root = self._config, self._root
+        log_directory = config.etcd_log_directory or root / etcd_files.LOG
+        read = partial(read_report, self._database, root / etcd_files.SNAPSHOTS, log_directory)
+        report = await self._work("reading etcd's data", read)
+        if not has_log(report):
+            own = [
+                each.id for each in report.members if each.name == config.name or each.address == config.raft_address
+            ]
+            if not own:
+                raise DataDirectoryError(
+                    f"etcd's log in {log_directory} is missing or damaged. Give this node the --wal-dir that etcd had. "
+                    f"Otherwise {CURE}"
+                )
+            report.member_id = own[0]
+        members = ",".join(f"{member.name}={member.address}" for member in report.members)
+        _log.info("found etcd's data", revision=report.revision, applied=report.applied_index, members=members)
+        return report
+
+    def _agreement(self, report: Report) -> Agreement:
+        def store(pledge: Pledge) -> None:
+            self._store(pledge=pledge.ballot, pledged_to=pledge.member_id)
+
+        return Agreement(
+            report, self._directory.instance_id, Pledge(self._note.pledge, self._note.pledged_to), store, _draw
+        )
+
+    async def _agree(self, agreement: Agreement) -> Join | None:
+        """Return the cluster to join; None if this node has founded it."""
+        report, began_at = agreement.standing.report, time.monotonic()
+        troubles = Troubles(_log, ",".join(member.address for member in report.members))
+        is_listed = [member.id == report.member_id for member in report.members]
+        # A member that was added last may not have applied that. The only member has nobody to ask.
+        hints = () if any(is_listed) else self._config.peers_to_ask
+        while True:
+            replies = {} if is_listed == [True] else await ask_all(self._dialler, {*agreement.addresses, *hints})
+            waited_seconds = time.monotonic() - began_at
+            try:
+                step = agreement.decide(replies, is_patient=waited_seconds < PATIENCE_SECONDS)
+            except DataDirectoryError as refusal:
+                await _let_others_see(agreement, self._dialler)
+                raise DataDirectoryError(
+                    f"this node does not start on etcd's data in {self._root}: {refusal}"
+                ) from None
+            if isinstance(step, Join):
+                return step
+            if isinstance(step, Wait):
+                if waited_seconds > PROGRESS_SECONDS:
+                    troubles.tell(step.cause)
+                await asyncio.sleep(PAUSE_SECONDS)
+            elif step is Act.CONVERT:
+                await self._convert(report)
+                agreement.standing.is_converted = True
+            else:
+                self._found(report)
+                return None
+
+    async def _convert(self, report: Report) -> None:
+        ids, address = _node_ids(report), _address_in(report, report.member_id)
+        members = {
+            ids[each.id]: Member("", each.address, promote=not each.is_learner, name=each.name)
+            for each in report.members
+        }
+        request = join_request(placed(self._config, report, address), self._directory.instance_id)
+        node_id = ids[report.member_id]
+        members[node_id] = member_of(request)._replace(promote=False)
+        convert = partial(convert_etcd, self._database, self._root, node_id, members)
+        contents = await self._work("converting etcd's data", convert)
+        _log.info("converted etcd's data", keys=contents.keys, leases=contents.leases, users=contents.users)
+        if contents.orphans:
+            _log.warning("keys without their leases stay until deleted", keys=contents.orphans)
+
+    def _found(self, report: Report) -> None:
+        self._note.origin.CopyFrom(report)
+        self._store(cluster_id=_draw(), address=_address_in(report, report.member_id))
+        self._directory.set_cluster(self._note.cluster_id, node_id=_node_ids(report)[report.member_id])
+        _log.info(
+            "created a cluster from etcd's data", cluster=f"{self._directory.cluster_id:016x}", revision=report.revision
+        )
+
+    async def _join(self, found: Join, report: Report) -> None:
+        address = _address_in(found.origin, report.member_id)
+        self._directory.discard_state()
+        make_log(self._config, self._directory, self._config.node_id)
+        self._note.origin.CopyFrom(found.origin)
+        self._store(cluster_id=found.cluster_id, address=address, is_joining=True)
+        _log.info("copying the data of another member", source=name_of(found.origin))
+        request = join_request(
+            placed(self._config, found.origin, address), self._directory.instance_id, needs_announcement=True
+        )
+        try:
+            reply = await join(self._dialler, found.addresses, request)
+        except JoinRefused as refusal:
+            self._store(is_joining=False)
+            raise JoinRefused(f"{refusal}. To join as a new member, first move member/ to .member") from None
+        self._directory.begin_catch_up()
+        self._directory.set_cluster(reply.cluster_id, node_id=reply.node_id)
+
+    async def _work(self, what: str, work: Callable[[Callable[[int], None]], _Result]) -> _Result:
+        """Run work on etcd's database on a thread, and log its progress. After a cancellation, wait for its end."""
+        told_at, is_cancelled = time.monotonic(), False
+        size_bytes = (self._root / etcd_files.DATABASE).stat().st_size
+
+        def tell(done_bytes: int) -> None:
+            nonlocal told_at
+            if is_cancelled:
+                raise Abandoned
+            if time.monotonic() - told_at >= PROGRESS_SECONDS:
+                told_at = time.monotonic()
+                _log.info(what, percent=100 * done_bytes // size_bytes)
+
+        _log.info(what, bytes=size_bytes)
+        working = asyncio.ensure_future(asyncio.to_thread(work, tell))
+        try:
+            return await asyncio.shield(working)
+        finally:
+            is_cancelled = True
+            await asyncio.gather(working, return_exceptions=True)
+
+
+async def _let_others_see(agreement: Agreement, dialler: Dialler) -> None:
+    """Wait until each other node refuses, too, or is gone."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(FAREWELL_SECONDS):
+            while True:
+                replies = (await ask_all(dialler, agreement.addresses)).values()
+                if all(reply.standing.is_refusing for reply in replies if reply.HasField("standing")):
+                    return
+                await asyncio.sleep(PAUSE_SECONDS)
+
+
+def _node_ids(report: Report) -> dict[int, int]:
+    """Return the new id of each member of etcd."""
+    return {member.id: node_id for node_id, member in enumerate(report.members, 1)}
+
+
+def _address_in(origin: Report, member_id: int) -> str:
+    for member in origin.members:
+        if member.id == member_id:
+            return member.address
+    raise DataDirectoryError(
+        f"member {member_id:x} was removed from etcd's cluster: to join as a new member, move member/ to .member"
+    )
+
+
+def placed(config: NodeConfig, origin: Report, address: str) -> NodeConfig:
+    """Return the settings with the members of `origin`, and with a Raft address among them."""
+    url = Url(parse_address(address), config.peer_url.is_tls)
+    return replace(config, advertise_peer_url=str(url), initial_cluster=tuple(each.address for each in origin.members))
+
+
+def _draw() -> int:
+    return secrets.randbits(63) + 1

@@ -1,0 +1,39 @@
+"""The file `swap` in a data directory: a `swap_pb2.Note` as JSON, with a version and a checksum.
+
+A node writes it after it has barred etcd. It stays after the swap, so that a member that comes late can tell this
+cluster from any other.
+"""
+
+import json
+from pathlib import Path
+from typing import Final
+
+from google.protobuf import json_format
+
+from meteora.errors import DirectoryDamaged
+from meteora.pb.swap_pb2 import Note
+from meteora.storage.data_directory import SWAP, checksum_of
+from meteora.storage.durable_files import replace_file
+
+_FORMAT_VERSION: Final = 1
+
+
+def read_note(root: Path) -> Note:
+    """Return the note in a data directory; an empty one without it. Raises `DirectoryDamaged` or `OSError`."""
+    try:
+        fields = json.loads((root / SWAP).read_bytes())
+        if fields.pop("checksum") != checksum_of(fields) or fields.pop("format_version") != _FORMAT_VERSION:
+            raise ValueError("its checksum or its version does not match")
+        return json_format.ParseDict(fields, Note())
+    except FileNotFoundError:
+        return Note()
+    except (ValueError, TypeError, KeyError, AttributeError, json_format.ParseError) as error:
+        raise DirectoryDamaged(
+            f"data directory {root}: the file {SWAP} is damaged ({error!r}). If this node has served, delete that file"
+        ) from error
+
+
+def write_note(root: Path, note: Note) -> None:
+    """Replace the note, durably. Raises `OSError`."""
+    fields = {"format_version": _FORMAT_VERSION, **json_format.MessageToDict(note, preserving_proto_field_name=True)}
+    replace_file(root / SWAP, json.dumps({**fields, "checksum": checksum_of(fields)}, indent=2).encode() + b"\n")

@@ -1,0 +1,135 @@
+"""The part of a node's start that concerns etcd's files.
+
+1. A node with etcd's data and no cluster locks etcd's database, and gets its place in the new cluster (`moving`).
+2. etcd's files move aside, and member/ keeps only the bar. After a crash, the next start finishes that.
+3. The node runs, and the others copy the source's state. It serves once a majority of the members votes, so no write
+   depends on one disk. Until then, leases keep their time.
+
+Each other node of `meteora etcd` only gets a member/ with the bar.
+"""
+
+import asyncio
+import fcntl
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import BinaryIO
+
+from meteora.config import NodeConfig
+from meteora.errors import BackupDamaged, DataDirectoryError
+from meteora.node import Node
+from meteora.observability.logs import get_logger
+from meteora.pb.swap_pb2 import Report
+from meteora.server.membership.joining import Troubles
+from meteora.server.startup import Reception
+from meteora.server.swap.moving import PAUSE_SECONDS, PROGRESS_SECONDS, Move, placed
+from meteora.server.swap.note import read_note, write_note
+from meteora.storage import etcd_files
+from meteora.storage.data_directory import DataDirectory, unusable
+from meteora.transport.dialler import Dialler
+
+_log = get_logger("swap")
+
+
+class Swap:
+    """The swap of one data directory: to come, under way, over, or never. Methods raise `DataDirectoryError`."""
+
+    def __init__(self, directory: DataDirectory) -> None:
+        self._directory = directory
+        self._root = directory.path
+        with self._directory_errors():
+            self._note = read_note(self._root)
+            has_only_etcd = not directory.cluster_id and etcd_files.has_etcd_data(self._root)
+            self._database = _locked_database(self._root) if has_only_etcd else None
+
+    def close(self) -> None:
+        """Release etcd's database."""
+        if self._database is not None:
+            self._database.close()
+            self._database = None
+
+    @property
+    def is_due(self) -> bool:
+        """Whether the node must `run` the swap."""
+        return self._database is not None
+
+    @property
+    def origin(self) -> Report | None:
+        """The data that this node's cluster began with; None if the node did not come from etcd."""
+        return self._note.origin if 0 != self._directory.cluster_id == self._note.cluster_id else None
+
+    @property
+    def is_under_way(self) -> bool:
+        """Whether the node has its place in the new cluster, and must not serve so far."""
+        is_own = self._note.instance_id == self._directory.instance_id
+        return self.origin is not None and is_own and not self._note.is_complete
+
+    def amended(self, config: NodeConfig) -> NodeConfig:
+        """Return the settings with the addresses in etcd's data, until the node has its own record of them."""
+        return placed(config, self._note.origin, self._note.address) if self.is_under_way else config
+
+    async def run(self, config: NodeConfig, dialler: Dialler, reception: Reception) -> None:
+        """Give the node its place in the new cluster. Raises any `MeteoraError`."""
+        assert self._database is not None
+        with self._directory_errors():
+            self._note = await Move(config, self._directory, self._database, dialler).run(reception)
+
+    def keep_etcd_out(self, config: NodeConfig) -> None:
+        """Set etcd's files aside, and give a member's directory a member/ in which etcd can't start; blocks."""
+        with self._directory_errors():
+            if self.is_under_way and etcd_files.is_barred(self._root) and not etcd_files.is_taken_over(self._root):
+                etcd_files.set_etcd_aside(self._root, self._note.aside)
+                _log.info("etcd's files set aside", moved_to=self._root / self._note.aside)
+            if config.has_etcd_flags:
+                etcd_files.take_over(self._root, config.etcd_log_directory)
+        self.close()
+
+    async def wait_for_majority(self, node: Node) -> None:
+        """Wait until the swap is over, or the node must stop."""
+        if not self.is_under_way:
+            return
+        troubles, began_at = Troubles(_log, self._note.address), time.monotonic()
+        while not _has_majority(node):
+            if node.failed.done():
+                node.failed.result()
+            if node.removed.done():
+                return
+            if time.monotonic() - began_at > PROGRESS_SECONDS:
+                troubles.tell("a majority of the members has yet to copy the data")
+            await asyncio.sleep(PAUSE_SECONDS)
+        self._note.is_complete = True
+        with self._directory_errors():
+            await asyncio.to_thread(write_note, self._root, self._note)
+        node.leases.are_paused = False
+
+    @contextmanager
+    def _directory_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            raise unusable(self._root, error) from error
+        except BackupDamaged as error:
+            raise DataDirectoryError(f"etcd's database in {self._root} can't be used: {error}") from error
+
+
+def _locked_database(root: Path) -> BinaryIO:
+    """Open etcd's database. A running etcd has locked it, and one that starts waits for this lock."""
+    try:
+        database = (root / etcd_files.DATABASE).open("rb")
+    except FileNotFoundError:
+        raise BackupDamaged(f"{etcd_files.DATABASE} is missing: move member/ to .member") from None
+    try:
+        fcntl.flock(database, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except BlockingIOError:
+        database.close()
+        raise DataDirectoryError(f"etcd still runs on {root}: stop it by SIGTERM") from None
+    return database
+
+
+def _has_majority(node: Node) -> bool:
+    """Return whether the node has its own record, and more members vote than have yet to."""
+    members = node.members
+    own, voters = members.by_id.get(node.node_id), members.configuration.voters
+    to_come = sum(member.promote for node_id, member in members.by_id.items() if node_id not in voters)
+    return own is not None and own.instance_id == node.settings.instance_id and len(voters) > to_come

@@ -1,0 +1,122 @@
+"""etcd's files in a data directory, and the files that keep etcd from starting there.
+
+    member/snap/, member/wal/   etcd's database and log; with --wal-dir the log is elsewhere
+    member/wal/fff...fff.wal    the *bar*: it looks like the newest file of the log, and etcd exits at its content
+    member/METEORA              says that member/ is Meteora's, and has none of etcd's data
+    has-member                  says that member/ had a bar. Without member/, the directory was reset
+    etcd-YYYYmmdd-HHMMSS/       has etcd's member/ after a swap. Nothing reads it again
+
+Rule: from `bar` to `lift_bar`, the bar is in place at every instant. etcd's files move away from around it.
+
+All functions block, and raise `OSError`.
+"""
+
+import re
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from meteora.storage.durable_files import OWNER_ONLY, make_directory, move, replace_file, sync_directory
+
+MEMBER: Final = "member"
+SNAPSHOTS: Final = "member/snap"
+DATABASE: Final = "member/snap/db"
+LOG: Final = "member/wal"
+HAS_MEMBER: Final = "has-member"
+
+BAR: Final = "ffffffffffffffff-ffffffffffffffff.wal"
+
+_MARK: Final = "member/METEORA"
+_MARK_TEXT: Final = (
+    b"Meteora has its data beside this directory, which keeps etcd from starting here.\n"
+    b"If you delete this directory, the node sets its data aside, and starts without any.\n"
+)
+
+_BAR_CONTENT: Final = (8).to_bytes(8, "little") + b"\x08\x02\x10\x01\x1a\x02no\nMeteora keeps etcd from starting.\n"
+"""A record with a wrong checksum. etcd 3.4 takes one that it can't parse for a torn one, and cuts it off."""
+
+_LOG_FILE: Final = re.compile(r"[0-9a-f]{16}-[0-9a-f]{16}\.wal")
+
+
+def log_files(directory: Path) -> list[Path]:
+    """Return the files of etcd's log, oldest first."""
+    return sorted(path for path in directory.glob("*.wal") if _LOG_FILE.fullmatch(path.name) and path.name != BAR)
+
+
+def has_etcd_data(root: Path) -> bool:
+    """Return whether member/ has data of etcd. An etcd that fails at the bar has made an empty database before."""
+    if log_files(root / LOG):
+        return True
+    return any((root / SNAPSHOTS).glob("*.snap")) if is_taken_over(root) else (root / SNAPSHOTS).exists()
+
+
+def is_barred(root: Path) -> bool:
+    """Return whether member/ has the bar."""
+    return (root / LOG / BAR).exists()
+
+
+def is_taken_over(root: Path) -> bool:
+    """Return whether member/ is Meteora's."""
+    return (root / _MARK).exists()
+
+
+def was_reset(root: Path) -> bool:
+    """Return whether the member/ that had the bar was deleted or emptied."""
+    return (root / HAS_MEMBER).exists() and not (is_barred(root) or is_taken_over(root) or has_etcd_data(root))
+
+
+def bar(root: Path, log_directory: Path | None) -> None:
+    """Keep etcd from starting, durably. `log_directory` is its --wal-dir."""
+    for directory in _log_directories(root, log_directory):
+        if not (directory / BAR).exists():
+            make_directory(directory, OWNER_ONLY)
+            replace_file(directory / BAR, _BAR_CONTENT)
+        # A process that was killed may have made the name only.
+        sync_directory(directory)
+    if not (root / HAS_MEMBER).exists():
+        replace_file(root / HAS_MEMBER, b"")
+
+
+def lift_bar(root: Path, log_directory: Path | None) -> None:
+    """Let etcd start again, durably."""
+    forget_member(root)
+    for directory in _log_directories(root, log_directory):
+        if (directory / BAR).exists():
+            (directory / BAR).unlink()
+            sync_directory(directory)
+    with suppress(OSError):
+        (root / LOG).rmdir()  # Only if it was made for the bar.
+
+
+def forget_member(root: Path) -> None:
+    """Note, durably, that a missing member/ means no reset."""
+    (root / HAS_MEMBER).unlink(missing_ok=True)
+    sync_directory(root)
+
+
+def take_over(root: Path, log_directory: Path | None) -> None:
+    """Give a directory without etcd's data a member/ with the bar, durably."""
+    if not is_taken_over(root):
+        make_directory(root / MEMBER, OWNER_ONLY)
+        replace_file(root / _MARK, _MARK_TEXT)
+    bar(root, log_directory)
+
+
+def set_etcd_aside(root: Path, name: str) -> None:
+    """Move the database and the log, but not the bar, to the directory `name`, durably. A crash can be resumed."""
+    for part in (LOG, SNAPSHOTS):
+        directory = root / part
+        if not directory.exists():
+            continue
+        # No rename leaves its file system.
+        aside = root / name / part if directory.stat().st_dev == root.stat().st_dev else directory / name
+        make_directory(aside, OWNER_ONLY)
+        for path in directory.iterdir():
+            if path.name not in (BAR, name) and not (aside / path.name).exists():
+                move(path, aside / path.name)
+    with suppress(OSError):
+        (root / SNAPSHOTS).rmdir()
+
+
+def _log_directories(root: Path, log_directory: Path | None) -> list[Path]:
+    return [root / LOG, *([log_directory] if log_directory else [])]

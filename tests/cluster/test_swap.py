@@ -1,0 +1,302 @@
+"""`meteora etcd` on the directories of a real etcd."""
+
+import shutil
+import signal
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from itertools import count
+from pathlib import Path
+from random import Random
+
+import grpc
+import pytest
+
+from meteora.embedded.process import wait_until
+from meteora.pb.etcd import rpc_pb2 as pb
+from meteora.pb.etcd.rpc_pb2_grpc import KVStub, WatchStub
+from tests.cluster.processes import CHANNEL_OPTIONS
+from tests.cluster.swapping import ALL_KEYS, CALL_SECONDS, WAIT_SECONDS, Member
+
+Make = Callable[[str], list[Member]]
+
+
+@pytest.fixture
+def make(tmp_path: Path, free_port: Callable[[], int]) -> Iterator[Make]:
+    """A function that returns a member for each letter."""
+    made: list[Member] = []
+
+    def members(names: str) -> list[Member]:
+        made.extend(Member(tmp_path, name, free_port) for name in names)
+        return made[-len(names) :]
+
+    yield members
+    for member in made:
+        member.process.kill()
+        assert "Traceback" not in member.process.output
+        shutil.rmtree(member.directory, ignore_errors=True)  # etcd allocates 128 MB.
+
+
+def run_etcd(members: Sequence[Member], *options: str) -> None:
+    for member in members:
+        member.start_etcd(members, *options)
+    members[0].put(b"long", b"x" * 3000)
+    members[0].put(b"a")
+    for member in members:
+        member.data()
+
+
+def stop(members: Sequence[Member]) -> None:
+    for member in members:
+        member.stop()
+
+
+def swap(members: Sequence[Member]) -> None:
+    for member in members:
+        member.start_meteora()
+
+
+def test_three_members_keep_keys_revisions_and_names(make: Make) -> None:
+    members = a, b, _ = make("abc")
+    run_etcd(members)
+    a.call("Lease.LeaseGrant", pb.LeaseGrantRequest(ID=7, TTL=600))
+    a.put(b"leased", lease=7)
+    a.call("KV.DeleteRange", pb.DeleteRangeRequest(key=b"a"))
+    # etcd 3.4 stores no index with this one.
+    a.call("Lease.LeaseGrant", pb.LeaseGrantRequest(ID=8, TTL=600))
+    before = [member.data() for member in members]
+    stop(members)
+    (a.directory / "member_id").write_text("of an installer")
+    files = a.files("member")
+    swap(members)
+    assert [member.data() for member in members] == before
+    assert b.put(b"next") == before[0][0] + 1
+    assert {each.ID for each in b.call("Lease.LeaseLeases", pb.LeaseLeasesRequest()).leases} == {7, 8}
+    wait_until(lambda: a.listed() == dict.fromkeys("abc", False), "all vote", WAIT_SECONDS)
+    assert a.files(f"{next(a.directory.glob('etcd-*')).name}/member") == files
+    assert (a.directory / "member_id").read_text() == "of an installer"
+    stop(members)
+    swap(members)
+    assert a.data()[0] == before[0][0] + 1
+
+
+def test_watch_goes_on_from_the_last_revision(make: Make) -> None:
+    (a,) = make("a")
+    run_etcd([a])
+    operations = [
+        pb.RequestOp(request_put=pb.PutRequest(key=b"long", value=b"y" * 3000)),
+        pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=b"a")),
+    ]
+    last = a.call("KV.Txn", pb.TxnRequest(success=operations)).header.revision
+
+    def watch(start: int) -> pb.WatchResponse:
+        create = pb.WatchCreateRequest(key=b"\x00", range_end=b"\x00", start_revision=start)
+        with grpc.insecure_channel(a.address, CHANNEL_OPTIONS) as channel:
+            responses = WatchStub(channel).Watch(iter([pb.WatchRequest(create_request=create)]), timeout=WAIT_SECONDS)
+            return next(each for each in responses if each.events or each.canceled)
+
+    events = watch(last).events
+    a.stop()
+    a.start_meteora()
+    a.data()
+    assert watch(last).events == events
+    assert watch(last - 1).compact_revision == last
+    a.put(b"next")
+    assert [event.kv.key for event in watch(last + 1).events] == [b"next"]
+
+
+def test_late_member_joins_with_auth_enabled(make: Make) -> None:
+    members = a, b, c = make("abc")
+    run_etcd(members, "--bcrypt-cost=4")
+    a.call("Auth.UserAdd", pb.AuthUserAddRequest(name="root", password="secret"))
+    a.call("Auth.UserGrantRole", pb.AuthUserGrantRoleRequest(user="root", role="root"))
+    c.stop()
+    a.insist("Auth.AuthEnable", pb.AuthEnableRequest())
+
+    def log_in(member: Member) -> None:
+        token = member.insist("Auth.Authenticate", pb.AuthenticateRequest(name="root", password="secret")).token
+        member.metadata = (("token", token),)
+
+    b.insist("Auth.Authenticate", pb.AuthenticateRequest(name="root", password="secret"))
+    stop([a, b])
+    swap([a, b])
+    log_in(a)
+    a.put(b"after")
+    assert a.listed() == dict.fromkeys("abc", False)
+    c.start_meteora((), "--initial-advertise-peer-urls=http://127.0.0.1:1")
+    c.wait_for_line("ready to serve client requests")
+    with pytest.raises(grpc.RpcError):
+        c.call("KV.Range", ALL_KEYS)
+    log_in(c)
+    assert c.data() == a.data()
+
+
+def test_members_swap_in_turn_while_etcd_writes(make: Make) -> None:
+    members = a, b, c = make("abc")
+    run_etcd(members)
+    a.stop()
+    a.start_meteora()
+    a.wait_for_line("found etcd's data")
+    b.put(b"without a")
+    before = b.data()
+    with pytest.raises(grpc.RpcError):
+        a.call("KV.Range", pb.RangeRequest(key=b"a", serializable=True))
+    b.stop()
+    b.start_meteora()
+    assert a.data() == before
+    c.stop()
+    c.start_meteora()
+    assert c.data() == before
+
+
+def test_learners_and_promotions_stay(make: Make) -> None:
+    members = a, b, c = make("abc")
+    run_etcd([a], "--snapshot-count=5")
+    for size, member in enumerate((b, c), 2):
+        added = a.insist("Cluster.MemberAdd", pb.MemberAddRequest(peerURLs=[member.peer_url], isLearner=True))
+        member.start_etcd(members[:size], "--initial-cluster-state=existing")
+        member.insist("KV.Range", pb.RangeRequest(key=b"a", serializable=True))
+        if member is b:
+            a.insist("Cluster.MemberPromote", pb.MemberPromoteRequest(ID=added.member.ID))
+    before = b.data()
+    stop([c, b, a])
+    swap(members)
+    assert c.data() == before
+    wait_until(lambda: a.listed() == {"a": False, "b": False, "c": True}, "only c is a learner", WAIT_SECONDS)
+
+
+def test_killed_etcd_is_refused_until_the_cure(make: Make) -> None:
+    members = a, _, _ = make("abc")
+    run_etcd(members, "--backend-batch-interval=1h")
+    acknowledged: list[bytes] = []
+
+    def write() -> None:
+        with grpc.insecure_channel(a.address, CHANNEL_OPTIONS) as channel, suppress(grpc.RpcError):
+            for key in map(b"k%d".__mod__, count()):
+                KVStub(channel).Put(pb.PutRequest(key=key), timeout=CALL_SECONDS)
+                acknowledged.append(key)
+
+    with ThreadPoolExecutor() as threads:
+        threads.submit(write)
+        try:
+            wait_until(lambda: len(acknowledged) > 20, "writes", WAIT_SECONDS)
+        finally:
+            for member in members:
+                member.process.kill()
+    files = [member.files() for member in members]
+    swap(members)
+    assert all("stop etcd by SIGTERM" in member.failure() for member in members)
+    assert [member.files() for member in members] == files
+    run_etcd(members)
+    stop(members)
+    swap(members)
+    assert {each.key for each in a.data()[1]} >= set(acknowledged)
+
+
+@pytest.mark.parametrize("line", ["found etcd's data", "converting", "converted", "created a cluster", "set aside"])
+def test_kills_lose_nothing(make: Make, line: str) -> None:
+    members = make("abc")
+    run_etcd(members)
+    before = members[0].data()
+    stop(members)
+    swap(members)
+    wait_until(lambda: any(line in member.process.output for member in members), line, WAIT_SECONDS)
+    for member in Random(line).sample(members, 3):
+        member.process.kill()
+    swap(members)
+    assert [member.data() for member in members] == [before] * 3
+
+
+def test_waiting_member_bars_etcd_until_it_is_stopped(make: Make) -> None:
+    members = a, _, _ = make("abc")
+    run_etcd(members)
+    stop(members)
+    files = a.files()
+    a.start_meteora()
+    a.wait_for_line("found etcd's data")
+    a.stop()
+    assert a.files() == files
+    a.start_meteora()
+    a.wait_for_line("found etcd's data")
+    a.process.stop(signal.SIGKILL)
+    a.start_etcd()
+    a.failure()
+
+
+def test_running_etcd_is_left_alone(make: Make) -> None:
+    a, other = make("ab")
+    run_etcd([a])
+    other.directory = a.directory
+    other.start_meteora()
+    assert "etcd still runs" in other.failure()
+    assert [each.name for each in a.directory.iterdir()] == ["member"]
+
+
+def test_snapshot_that_was_restored_on_every_member(make: Make, tmp_path: Path) -> None:
+    old, *members = make("xabc")
+    run_etcd([old])
+    before = old.data()
+    old.save_snapshot(tmp_path / "etcd.db")
+    old.stop()
+    for member in members:
+        member.restore(tmp_path / "etcd.db", members)
+    swap(members)
+    assert [member.data() for member in members] == [before] * 3
+    assert members[0].listed().keys() == set("abc")
+
+
+def test_member_that_missed_the_restore_is_refused(make: Make, tmp_path: Path) -> None:
+    members = a, b = make("ab")
+    run_etcd(members)
+    a.save_snapshot(tmp_path / "etcd.db")
+    stop(members)
+    shutil.rmtree(b.directory)
+    b.restore(tmp_path / "etcd.db", members)
+    swap(members)
+    assert all("member b was restored from a snapshot, and member a was not" in each.failure() for each in members)
+
+
+def test_log_in_another_directory(make: Make, tmp_path: Path) -> None:
+    (a,) = make("a")
+    option = f"--wal-dir={a.directory / 'elsewhere'}"
+    run_etcd([a], option)
+    before = a.data()
+    a.stop()
+    files = a.files()
+    a.start_meteora()
+    assert "--wal-dir" in a.failure()
+    assert a.files() == files
+    a.start_meteora((), option)
+    assert a.data() == before
+    a.stop()
+    a.start_etcd((), option)
+    a.failure()
+
+
+@pytest.mark.parametrize("was_etcd", [False, True])
+def test_returning_etcd_serves_nothing(make: Make, was_etcd: bool) -> None:
+    (a,) = make("a")
+    if was_etcd:
+        run_etcd([a])
+        a.stop()
+    a.start_meteora()
+    a.put(b"precious")
+    before = a.data()
+    a.stop()
+    a.start_etcd()
+    a.failure()
+    a.start_meteora()
+    assert a.data() == before
+
+
+def test_deleting_member_resets_and_converts_nothing_again(make: Make) -> None:
+    (a,) = make("a")
+    run_etcd([a])
+    a.stop()
+    a.start_meteora()
+    a.data()
+    a.stop()
+    shutil.rmtree(a.directory / "member")
+    a.start_meteora()
+    assert a.data() == (1, [])
+    assert len(list(a.directory.glob("reset-*/identity"))) == 1
