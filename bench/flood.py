@@ -3,7 +3,7 @@
 import multiprocessing
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from ctypes import c_long
 from functools import partial
 from random import Random
@@ -109,13 +109,13 @@ class _Quiet:
 
 @contextmanager
 def _flooding(address: str, certificates: Certificates, flood: Flood) -> Iterator[c_long]:
-    """Flood a node from another process. Yield the count of its successful puts, once there is one."""
+    """Flood a node from another process. Yield the count of its successful puts, once one has ended."""
     context = multiprocessing.get_context("spawn")
-    answered = context.RawValue(c_long)
+    answered = context.RawValue(c_long, -1)
     process = context.Process(target=_flood, args=(address, certificates, flood, answered))
     process.start()
     try:
-        wait_until(lambda: answered.value or not process.is_alive(), "the flood begins", SILENCE_SECONDS)
+        wait_until(lambda: answered.value >= 0 or not process.is_alive(), "the flood begins", 2 * SILENCE_SECONDS)
         yield answered
         if not process.is_alive():
             raise LoadFailed("the flood has failed, and has printed why")
@@ -133,9 +133,11 @@ def _flood(address: str, certificates: Certificates, flood: Flood, answered: c_l
 
     async def put(channel: Channel) -> None:
         while True:
-            with suppress(CallFailed):
+            try:
                 await channel.call(PUT, request)
                 answered.value += 1
+            except CallFailed:
+                answered.value = max(answered.value, 0)
 
     with Client([address] * flood.shape.connections, certificates) as client:
         client.run([greet(each) for each in client.channels])

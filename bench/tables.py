@@ -52,6 +52,7 @@ def _calls(part: str) -> list[Row]:
 def _floods() -> Iterable[Row]:
     for name in flood.FLOODS:
         yield from (Row(flood.PART, flood.beside(call, name), P50) for call in flood.CALLS)
+        yield Row(flood.PART, flood.beside(flood.ALL_CALLS, name), LONGEST, f"longest quiet call beside {name}")
         yield Row(flood.PART, flood.beside(flood.ALL_CALLS, name), FAILURES, f"failed quiet calls beside {name}")
         yield Row(flood.PART, name, THROUGHPUT, f"puts of the flood of {name}")
 
