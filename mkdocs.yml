@@ -49,6 +49,7 @@ nav:
       - Monitoring: monitoring.md
       - See and undo: inspect.md
       - Backup and restore: backup.md
+      - Continuous backup: archive.md
       - Security: security.md
       - Users and roles: auth.md
       - Limits: limits.md

@@ -27,6 +27,7 @@ LEAK_GRACE_SECONDS = 5.0
 """How long a thread or task that was told to end may take to."""
 
 QUICK_SAMPLES = {
+    "archive": ("test_moments.py::test_stored", "test_moments.py::test_each", "test_undo.py::test_prefix"),
     "client": ("test_entries.py", "test_lock.py", "test_watch.py"),
     "cluster": ("test_earlier_data.py", "test_http.py", "test_transfer.py"),
     "embedded": ("test_node.py::test_temporary_node", "test_fixtures.py::test_example"),

@@ -7,5 +7,5 @@ lock() {
     ${PYTHON:-.venv/bin/python} -m uv pip compile --quiet --universal --python-version 3.13 --generate-hashes \
         --no-emit-index-url --no-annotate --custom-compile-command "make lock" "$@"
 }
-lock pyproject.toml --output-file deploy/container/requirements.txt "$@"
+lock pyproject.toml --extra s3 --output-file deploy/container/requirements.txt "$@"
 lock deploy/container/build-requirements.in --output-file deploy/container/build-requirements.txt "$@"

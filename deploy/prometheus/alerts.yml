@@ -50,6 +50,28 @@ groups:
           severity: warning
         annotations:
           summary: "no node has sent a whole backup for more than a day"
+      - alert: MeteoraArchiveLags
+        # Kubernetes compacts after five minutes, and the archive then has a gap.
+        expr: max(meteora_archive_lag_seconds) > 60
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "the archive lacks more than a minute of writes, or a base: see the archiver's log"
+      - alert: MeteoraArchiverDown
+        expr: max(up{job="meteora-archive"}) == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "no archiver answers: the archive gets a gap when the cluster compacts its history"
+      - alert: MeteoraArchiveFails
+        expr: increase(meteora_archive_failures_total[10m]) > 0
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "the archiver at {{ $labels.instance }} fails again and again: see its log"
       - alert: MeteoraQuotaNear
         expr: meteora_kv_stored_bytes > 0.8 * meteora_server_quota_backend_bytes and meteora_server_quota_backend_bytes > 0
         for: 10m

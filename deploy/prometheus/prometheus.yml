@@ -11,3 +11,7 @@ scrape_configs:
   - job_name: meteora
     static_configs:
       - targets: ["127.0.0.1:5001", "127.0.0.1:5002", "127.0.0.1:5003"]
+  # With `meteora archive --metrics-address 127.0.0.1:5090`:
+  # - job_name: meteora-archive
+  #   static_configs:
+  #     - targets: ["127.0.0.1:5090"]

@@ -17,6 +17,10 @@
     ├── ClaimedByOtherCluster   a member lost its data and founded a second cluster: the node stops, its data stays
     ├── SnapshotDamaged         a received snapshot can't be used; nothing was changed, request another
     ├── BackupDamaged           a backup file can't be used; nothing was restored
+    ├── ArchiveError            an archive can't be used; nothing was restored
+    │   ├── ArchiveUnavailable  its directory or bucket fails; it may work later
+    │   ├── ArchiveDamaged      a file or a revision is missing or damaged; the message names it
+    │   └── ArchiveRefused      it is another cluster's or a later release's, or lacks the moment
     └── RequestError            one request failed; the message has its outcome
         ├── InvalidRequest      a limit is exceeded: nothing was done
         │   └── TooCostly       the request needs more work or memory than one request may take
@@ -114,6 +118,22 @@ class BackupDamaged(MeteoraError):
     """A file is not a backup, or not a complete one. Nothing was restored."""
 
 
+class ArchiveError(MeteoraError):
+    """An archive can't be used. Nothing was restored."""
+
+
+class ArchiveUnavailable(ArchiveError):
+    """The directory or the bucket of an archive fails. Another attempt may succeed."""
+
+
+class ArchiveDamaged(ArchiveError):
+    """A file of an archive is missing or damaged, or the archive has a gap."""
+
+
+class ArchiveRefused(ArchiveError):
+    """An archive is of another cluster or a later release, or does not cover a moment."""
+
+
 class InternalError(MeteoraError):
     """An invariant is broken. The process must stop, so that replicas don't diverge."""
 
@@ -165,7 +185,7 @@ class NotReported(OutcomeUnknown):
 
 HISTORY_ADVICE = (
     "The nodes' --history, the quota or a client's Compact can end the history."
-    " `meteora export --from-backup` reads older keys from a backup"
+    " `meteora export --from-backup` reads older keys from a backup, and --from-archive from an archive"
 )
 """End of the message of `HistoryGone`."""
 

@@ -53,7 +53,9 @@ ROOMS: dict[str, set[str]] = {
     "offline": {"node", "pb", "raft", "state", "storage"},
     "client": {"clocks", "http2", "pb", "pem", "rpc.client.call", "rpc.wire", "text_files", "tls"},
     "migrate": {"client", "pb", "rpc.client.call", "rpc.wire", "http2"},
-    "cli": {"client", "migrate", "offline", "server", "settings", "text_files"},
+    # A client that also reads and makes the files of a node.
+    "archive": {"client", "migrate", "offline.export", "offline.restore", "pb", "state", "storage"},
+    "cli": {"archive", "client", "migrate", "offline", "server", "settings", "text_files"},
     "embedded": {"client", "clocks", "settings", "storage.durable_files"},
     "pytest_plugin": {"client", "embedded"},
     "__main__": {"cli"},
@@ -97,6 +99,7 @@ CORE_LIBRARIES = {"bisect", "collections", "contextlib", "dataclasses", "enum", 
 LIBRARIES: dict[str, set[str]] = {
     "argon2": {"server", "testing"},
     "asyncio": {
+        "archive",
         "cli",
         "client",
         "embedded",
@@ -124,6 +127,7 @@ LIBRARIES: dict[str, set[str]] = {
     "h11": {"http1"},
     "hpack": {"http2"},
     "logging": {"observability"},
+    "obstore": {"archive"},
     "prometheus_client": {"observability"},
     "pytest": {"pytest_plugin"},
     "rocksdict": {"storage"},

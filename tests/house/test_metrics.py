@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 import yaml
 
+from meteora.observability.archive_metrics import ARCHIVE_METRICS
 from meteora.observability.metrics import METRICS, Kind
 from tests.house.source import ROOT
 
@@ -34,7 +35,7 @@ HISTOGRAM_PARTS = ("", "_bucket", "_count", "_sum")
 def exported() -> set[str]:
     """All names that can be asked for."""
     names = set(OF_THE_PROCESS)
-    for metric in METRICS:
+    for metric in (*METRICS, *ARCHIVE_METRICS):
         parts = HISTOGRAM_PARTS if metric.kind is Kind.HISTOGRAM else ("",)
         names |= {metric.name + part for part in parts}
     return names
@@ -58,12 +59,17 @@ def test_the_page_of_metrics_is_current() -> None:
     assert result.returncode == 0, result.stderr
 
 
-@pytest.mark.parametrize("metric", METRICS, ids=lambda metric: metric.name)
+@pytest.mark.parametrize("metric", [*METRICS, *ARCHIVE_METRICS], ids=lambda metric: metric.name)
 def test_a_name_says_what_kind_and_unit_it_has(metric: Any) -> None:
     assert re.fullmatch(r"meteora_[a-z0-9_]+", metric.name)
     assert metric.name.endswith("_total") is (metric.kind is Kind.COUNTER)
     assert metric.kind is not Kind.HISTOGRAM or metric.name.endswith("_seconds")
     assert metric.help.endswith(".")
+
+
+@pytest.mark.parametrize("metric", ARCHIVE_METRICS, ids=lambda metric: metric.name)
+def test_a_metric_of_the_archiver_is_documented(metric: Any) -> None:
+    assert f"| `{metric.name}` | {metric.help} |" in (ROOT / "docs" / "archive.md").read_text()
 
 
 def test_names_are_unique() -> None:

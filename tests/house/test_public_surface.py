@@ -23,6 +23,7 @@ import meteora.pb.etcd
 from meteora import pytest_plugin
 from meteora.cli import commands, exit_status
 from meteora.embedded.cluster import Cluster, Member
+from meteora.observability.archive_metrics import ARCHIVE_METRICS
 from meteora.observability.etcd_metrics import ETCD_METRICS
 from meteora.observability.metrics import METRICS
 from meteora.server.services.etcd.routes import ROUTES
@@ -170,7 +171,8 @@ def command_facts(path: str, command: click.Command) -> Iterator[str]:
 def facts() -> set[str]:
     """All that programs may rely on, and can be read from the code."""
     statuses = {f"exit status {name} = {value}" for name, value in vars(exit_status).items() if name.isupper()}
-    metrics = {f"metric {each.name}, {each.kind.value}{{{', '.join(each.labels)}}}" for each in METRICS + ETCD_METRICS}
+    exported = METRICS + ETCD_METRICS + ARCHIVE_METRICS
+    metrics = {f"metric {each.name}, {each.kind.value}{{{', '.join(each.labels)}}}" for each in exported}
     wire = {*proto_facts(), *http_facts()}
     return {*python_facts(), *fixture_facts(), *wire, *command_facts("meteora", commands), *statuses, *metrics}
 

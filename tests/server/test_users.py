@@ -121,6 +121,7 @@ LEADER = election_pb2.LeaderKey(name=b"theirs", key=b"theirs", rev=1, lease=LEAS
 REQUESTS: dict[str, Message] = {
     "meteora.history.HistoryService.PlanUndo": history_pb2.UndoReq(prefix=b"theirs", to_revision=1),
     "meteora.history.HistoryService.Undo": history_pb2.UndoReq(prefix=b"theirs", to_revision=1, planned_at=1),
+    "meteora.history.HistoryService.Revert": history_pb2.RevertReq(changes=[{"key": b"theirs"}], planned_at=1),
     "meteora.round.RoundService.Enter": round_pb2.EnterReq(prefix=b"theirs"),
     "meteora.kv.KvService.Get": kv_pb2.GetReq(key=b"theirs"),
     "meteora.kv.KvService.Put": kv_pb2.PutReq(key=b"theirs"),

@@ -10,11 +10,13 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 import click
 
+from meteora.cli.archive import UnlessArchive, target_of, with_archive
 from meteora.cli.connection import with_client, with_options_of_client
 from meteora.cli.disk import with_bump_revision, write_first_revision
 from meteora.cli.exit_status import SUCCESS
 from meteora.cli.files import replaced
 from meteora.cli.help_text import examples
+from meteora.cli.history import with_moment
 from meteora.cli.node_options import with_options_of
 from meteora.cli.node_settings import checked
 from meteora.cli.output import progress, warn, write_line, write_output
@@ -23,6 +25,7 @@ from meteora.config import SETTINGS, NodeConfig
 from meteora.errors import BackupDamaged
 
 if TYPE_CHECKING:
+    from meteora.archive.moment import Target
     from meteora.client import Client
     from meteora.offline.etcd.reading import Checked
     from meteora.offline.etcd.records import Contents
@@ -84,9 +87,15 @@ def backup(file: Path, is_check: bool, is_quiet: bool, **options: Any) -> int:
 
 
 @click.command(
-    epilog=examples("meteora restore monday.backup -d /tmp/meteora/1/data", "meteora restore etcd.db -d /var/lib/etcd")
+    epilog=examples(
+        "meteora restore monday.backup -d /tmp/meteora/1/data",
+        "meteora restore etcd.db -d /var/lib/etcd",
+        'meteora restore --from-archive s3://backups/meteora --at "2h ago" -d /var/lib/meteora',
+    )
 )
-@click.argument("file", type=click.Path(path_type=Path, dir_okay=False, allow_dash=True))
+@click.argument("file", cls=UnlessArchive, type=click.Path(path_type=Path, dir_okay=False, allow_dash=True))
+@with_archive
+@with_moment
 @with_options_of("node_id", "data_directory", *_PLACE)
 @with_bump_revision
 @click.option(
@@ -96,17 +105,34 @@ def backup(file: Path, is_check: bool, is_quiet: bool, **options: Any) -> int:
     help="Accept a database of etcd without the hash of a snapshot, such as member/snap/db.",
 )
 @_quiet
-def restore(*, file: Path, bump_revision: int | None, skips_hash: bool, is_quiet: bool, **settings: Any) -> int:
+def restore(
+    *,
+    file: Path | None,
+    archive: str | None,
+    revision: int | None,
+    at: str | None,
+    bump_revision: int | None,
+    skips_hash: bool,
+    is_quiet: bool,
+    **settings: Any,
+) -> int:
     """Make the data directory of a new cluster's first node from FILE: a backup, or a snapshot of etcd 3.4 to 3.7.
 
     This command starts no node: `meteora start` with the same -i and -d does, and other nodes join it with -p. With -,
-    the backup comes from stdin.
+    the backup comes from stdin. --from-archive restores a moment of an archive instead: the last one, unless --revision
+    or --at names another.
     """
     from meteora.offline.restore import restore_backup, restore_etcd_snapshot  # noqa: PLC0415  likewise
     from meteora.server.process.file_handles import raise_limit  # noqa: PLC0415  takes long to load
 
+    if file is not None and archive is not None:
+        raise click.UsageError("FILE and --from-archive exclude each other")
+    if archive is None and (revision is not None or at is not None):
+        raise click.UsageError("a backup has one moment: --revision and --at need --from-archive")
     raise_limit()
     config = checked(NodeConfig(**settings))
+    if file is None:
+        return _restore_archive(archive or "", target_of(revision, at), config, bump_revision)
     with opened_backup(file) as (source, size_bytes), progress("restoring", is_quiet=is_quiet) as show:
         options: dict[str, Any] = {
             "node_id": config.node_id,
@@ -137,6 +163,27 @@ def restore(*, file: Path, bump_revision: int | None, skips_hash: bool, is_quiet
 def is_of_etcd(source: BufferedReader) -> bool:
     """Return whether a file begins with the number of page 0. A pipe may show only its first byte."""
     return source.peek(1)[:1] == b"\x00"
+
+
+def _restore_archive(archive: str, target: "Target", config: NodeConfig, bump_revision: int | None) -> int:
+    from meteora.archive.layout import moment_text  # noqa: PLC0415  takes long to load
+    from meteora.archive.location import location_of  # noqa: PLC0415  likewise
+    from meteora.archive.restore import restore_archive  # noqa: PLC0415  likewise
+
+    revision, unix_ms, first_revision = restore_archive(
+        location_of(archive),
+        target,
+        config.data_directory,
+        warn,
+        node_id=config.node_id,
+        kv_address=config.kv_address,
+        raft_address=config.raft_address,
+        bump_revision=bump_revision,
+    )
+    write_line(f"restored: {moment_text(revision, unix_ms)}")
+    write_first_revision(first_revision)
+    write_line(f"Start it with: {_start_command(config)}; others join with -p.")
+    return SUCCESS
 
 
 def _refuse_if_in_use(source: BufferedReader) -> None:

@@ -3,13 +3,14 @@
 import asyncio
 import os
 from collections import deque
-from collections.abc import Iterable, Mapping, Sequence, Set
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, Final, NamedTuple
 
 import click
 
+from meteora.cli.archive import archived_pairs, selecting, with_archive
 from meteora.cli.backup import is_of_etcd, opened_backup
 from meteora.cli.connection import with_async_client, with_client, with_options_of_client
 from meteora.cli.copying import Etcd, copy_from, copy_to, with_etcd
@@ -25,6 +26,7 @@ from meteora.errors import RequestError
 from meteora.escapes import readable
 
 if TYPE_CHECKING:
+    from meteora.archive.moment import Pairs
     from meteora.client import AsyncClient, Client
 
 OUTPUT_BYTES: Final = 64 * 1024
@@ -59,14 +61,22 @@ _file = click.argument("file", default="-", type=click.Path(path_type=Path, dir_
     type=click.Path(path_type=Path, dir_okay=False, allow_dash=True),
     help="Read a backup or a snapshot of etcd, and no cluster; - is stdin.",
 )
+@with_archive
 @with_etcd("--to-etcd", "Copy the cluster, with its leases, to an etcd without keys, and follow it until Ctrl-C.")
 @with_options_of_client
-def export(*, file: Path, prefix: str, revision: int | None, backup: Path | None, **options: Any) -> int:
+def export(
+    *, file: Path, prefix: str, revision: int | None, backup: Path | None, archive: str | None, **options: Any
+) -> int:
     """Write keys and values to FILE, or stdout, as lines of JSON: in their order, as they are at one instant.
 
     Each line is an object with key and value, or key_base64 and value_base64 where the bytes are not UTF-8. The command
-    writes FILE as `meteora backup` does. With --revision, --at or --from-backup, it leaves out keys with a lease.
+    writes FILE as `meteora backup` does. An export of the past, a backup or an archive has no keys with a lease.
     """
+    if archive is not None:
+        if backup is not None or options["etcd"] is not None:
+            raise click.UsageError("--from-archive reads only the archive: leave out --from-backup and --to-etcd")
+        with archived_pairs(archive, selecting(os.fsencode(prefix), is_prefix=True), revision, options["at"]) as found:
+            return _write_pairs(file, _without_leased(found), prefix)
     if backup is None:
         return _export_cluster(file=file, prefix=prefix, revision=revision, **options)
     if options["at"] is not None or options["etcd"] is not None:
@@ -104,6 +114,17 @@ def _export_cluster(
     if revision is not None or at is not None:
         raise click.UsageError("--to-etcd copies the present: leave out --revision and --at")
     return asyncio.run(copy_to(etcd, client))
+
+
+def _without_leased(pairs: "Pairs") -> Iterator[tuple[bytes, bytes]]:
+    leased = 0
+    for key, version, value in pairs:
+        if version.lease:
+            leased += 1
+        else:
+            yield key, value
+    if leased:
+        _warn_of_leased(leased)
 
 
 def _warn_of_leased(keys: int) -> None:

@@ -2,16 +2,19 @@
 
 import os
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from functools import partial
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from meteora.cli.archive import or_from_archive, selecting, target_of, with_archive
 from meteora.cli.connection import with_client
 from meteora.cli.exit_status import SUCCESS
 from meteora.cli.help_text import examples
 from meteora.cli.json_lines import json_line
-from meteora.cli.output import write_line, write_lines
+from meteora.cli.output import warn, write_line, write_lines
 from meteora.cli.parameters import TEXT
 from meteora.cli.standard_input import is_terminal, standard_input
 from meteora.cli.watch import as_fields, as_text, with_output_format
@@ -19,7 +22,7 @@ from meteora.errors import HISTORY_ADVICE
 from meteora.escapes import readable_key
 
 if TYPE_CHECKING:
-    from meteora.client import Client, UndoPlan, UndoStep
+    from meteora.client import Client, PastChange, UndoPlan, UndoStep
 
 REVISION: Final = click.IntRange(1, (1 << 63) - 1)
 
@@ -38,34 +41,56 @@ def with_moment(command: Callable[..., Any]) -> Callable[..., Any]:
     return revision(at(command))
 
 
+def _archived_history(
+    archive: str, *, key: str, is_prefix: bool, limit: int | None, output_format: str, **_: Any
+) -> int:
+    from meteora.archive.history import history_of  # noqa: PLC0415  takes long to load
+    from meteora.archive.location import location_of  # noqa: PLC0415  likewise
+
+    name = os.fsencode(key)
+    changes = history_of(location_of(archive), selecting(name, is_prefix=is_prefix), warn)
+    if not _write_changes(islice(changes, limit), output_format):
+        raise click.ClickException(f"the archive has {_no_change(name, is_prefix=is_prefix)}")
+    return SUCCESS
+
+
 @click.command(epilog=examples("meteora history greeting", "meteora history --prefix settings/ --limit 20"))
 @click.argument("key")
 @click.option("--prefix", "is_prefix", is_flag=True, help="List the changes of all keys that begin with KEY.")
 @click.option("--limit", metavar="NUMBER", type=click.IntRange(min=1), help="Only the latest NUMBER changes.")
 @with_output_format
-@with_client
+@or_from_archive(_archived_history)
 def history(client: "Client", key: str, is_prefix: bool, limit: int | None, output_format: str) -> int:
-    """Print the changes of KEY that the cluster keeps, newest first.
+    """Print the changes of KEY that the cluster or an archive keeps, newest first.
 
     A line has the approximate time, the revision, put or delete, the key and its value. The exit status is 1 if the
     history has no change of KEY.
     """
-    from meteora.client.core.moments import time_text  # noqa: PLC0415  loaded for `client` already
+    name = os.fsencode(key)
+    changes = client.history(None if is_prefix else name, prefix=name if is_prefix else None, limit=limit)
+    if not _write_changes(changes, output_format):
+        raise click.ClickException(f"the history has {_no_change(name, is_prefix=is_prefix)}. {HISTORY_ADVICE}")
+    return SUCCESS
 
-    name, is_found = os.fsencode(key), False
-    for change in client.history(None if is_prefix else name, prefix=name if is_prefix else None, limit=limit):
+
+def _write_changes(changes: Iterable["PastChange"], output_format: str) -> bool:
+    """Print changes, and return whether there were any."""
+    from meteora.client.core.moments import time_text  # noqa: PLC0415  loaded for the changes already
+
+    is_found = False
+    for change in changes:
         time, is_found = change.time and time_text(change.time), True
         if output_format == "json":
             write_line(json_line({"time": time, **as_fields(change)}))
         else:
             write_line(f"{time or '-'} {as_text(change)}")
-    if not is_found:
-        what = "keys that begin with" if is_prefix else "the key"
-        hint = "" if is_prefix else ": add --prefix for all keys that begin with it"
-        raise click.ClickException(
-            f"the history has no change of {what} '{readable_key(name)}'{hint}. {HISTORY_ADVICE}"
-        )
-    return SUCCESS
+    return is_found
+
+
+def _no_change(name: bytes, *, is_prefix: bool) -> str:
+    what = "keys that begin with" if is_prefix else "the key"
+    hint = "" if is_prefix else ": add --prefix for all keys that begin with it"
+    return f"no change of {what} '{readable_key(name)}'{hint}"
 
 
 @click.command(
@@ -73,6 +98,7 @@ def history(client: "Client", key: str, is_prefix: bool, limit: int | None, outp
         "meteora undo 1234",
         "meteora undo --prefix settings/ --to 1200",
         'meteora undo --prefix settings/ --to "15m ago" --dry-run',
+        'meteora undo --prefix settings/ --to "3d ago" --from-archive s3://backups/meteora',
     )
 )
 @click.argument("revision", type=REVISION, required=False)
@@ -83,6 +109,7 @@ def history(client: "Client", key: str, is_prefix: bool, limit: int | None, outp
 @click.option("--skip-changed", is_flag=True, help="With REVISION: leave out keys that were changed again since.")
 @click.option("--dry-run", "is_dry", is_flag=True, help="Print the changes, and make none.")
 @click.option("-y", "--yes", "is_agreed", is_flag=True, help="Don't ask.")
+@with_archive
 @with_client
 def undo(
     client: "Client",
@@ -93,6 +120,7 @@ def undo(
     skip_changed: bool,
     is_dry: bool,
     is_agreed: bool,
+    archive: str | None,
 ) -> int:
     """Take back REVISION, or return a prefix to an earlier state. `meteora history` shows the revisions.
 
@@ -101,12 +129,15 @@ def undo(
     """
     if skip_changed and revision is None:
         raise click.UsageError("--skip-changed needs REVISION: --prefix and --to take back all newer changes")
-    if revision is not None and prefix is None and to is None:
-        plan = client.plan_undo(revision)
-    elif revision is None and prefix is not None and to is not None:
-        plan = client.plan_undo(prefix=os.fsencode(prefix), to=int(to) if to.strip().isdecimal() else to)
-    else:
+    if {prefix is None, to is None} != {revision is not None}:
         raise click.UsageError("give either REVISION, or --prefix and --to")
+    name = None if prefix is None else os.fsencode(prefix)
+    moment = int(to) if to is not None and to.strip().isdecimal() else to
+    if archive is None:
+        plan = client.plan_undo(revision, prefix=name, to=moment)
+        apply: Callable[[], int] = partial(client.undo, plan, skip_changed=skip_changed)
+    else:
+        plan, apply = _plan_by_archive(client, archive, name, revision or moment)
     counts = Counter(step.action for step in plan.steps)
     write_lines("\n".join([*map(_line, plan.steps), _summary(plan, counts)]))
     if counts["changed"] and not skip_changed:
@@ -115,9 +146,21 @@ def undo(
         return SUCCESS
     if not (is_agreed or _agrees()):
         raise click.ClickException("nothing was changed" if is_terminal() else "nothing was changed: agree by --yes")
-    made = client.undo(plan, skip_changed=skip_changed)
+    made = apply()
     write_line(f"Done, as revision {made}. `meteora undo {made}` takes it back.")
     return SUCCESS
+
+
+def _plan_by_archive(
+    client: "Client", archive: str, prefix: bytes | None, moment: int | str | None
+) -> tuple["UndoPlan", Callable[[], int]]:
+    """Return the plan for a prefix and a moment, or for a revision alone, and the function that applies it."""
+    from meteora.archive.location import location_of  # noqa: PLC0415  takes long to load
+    from meteora.archive.undo import ArchiveUndo  # noqa: PLC0415  likewise
+
+    undoing = ArchiveUndo(client, location_of(archive), warn)
+    target = target_of(moment, None) if isinstance(moment, int) else target_of(None, moment)
+    return undoing.plan(prefix, target), undoing.apply
 
 
 def _line(step: "UndoStep") -> str:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from meteora.cli.archive import archived_pairs, or_from_archive, selecting
 from meteora.cli.connection import with_client
 from meteora.cli.exit_status import SUCCESS
 from meteora.cli.help_text import examples
@@ -62,6 +63,35 @@ def put(client: "Client", key: str, value: str, ttl_seconds: float | None) -> in
     return SUCCESS
 
 
+def _get_archived(
+    archive: str, *, key: str, is_prefix: bool, revision: int | None, at: str | None, **others: Any
+) -> int:
+    if others["serializable"]:
+        raise click.UsageError("--from-archive reads no node: leave out --serializable")
+    name = os.fsencode(key)
+    with archived_pairs(archive, selecting(name, is_prefix=is_prefix), revision, at) as pairs:
+        if is_prefix:
+            for pair in pairs:
+                _write_entry(pair.version.mod_revision, pair.key, pair.value)
+            return SUCCESS
+        return _write_past(name, next((pair.value for pair in pairs), None))
+
+
+def _write_entry(revision: int, key: bytes | str, value: bytes) -> None:
+    write_line(f"{revision} {readable_key(key)} {readable(value)}")
+
+
+def _write_past(key: bytes, value: bytes | None) -> int:
+    if value is None:
+        raise click.ClickException(f"there was no key '{readable(key)}' then")
+    return _write_value(value)
+
+
+def _write_value(value: bytes) -> int:
+    write_output(value + b"\n" if sys.stdout.isatty() else value)
+    return SUCCESS
+
+
 @click.command(
     epilog=examples(
         "meteora get greeting",
@@ -79,7 +109,7 @@ def put(client: "Client", key: str, value: str, ttl_seconds: float | None) -> in
 )
 @click.option("--prefix", "is_prefix", is_flag=True, help="Print all keys that begin with KEY, one a line.")
 @with_moment
-@with_client
+@or_from_archive(_get_archived)
 def get(
     client: "Client", *, key: str, serializable: bool, is_prefix: bool, revision: int | None, at: str | None
 ) -> int:
@@ -98,7 +128,7 @@ def get(
         if serializable:
             raise click.UsageError("--prefix and --serializable exclude each other")
         for entry in client.entries(os.fsencode(key), revision=revision, at=at):
-            write_line(f"{entry.revision} {readable_key(entry.key)} {readable(entry.value)}")
+            _write_entry(entry.revision, entry.key, entry.value)
         return SUCCESS
     if serializable:
         read = client.get_serializable(os.fsencode(key))
@@ -106,13 +136,12 @@ def get(
         value = read.value
     else:
         value = client.get(os.fsencode(key), revision=revision, at=at)
-    if value is None and is_past:
-        raise click.ClickException(f"there was no key '{readable(os.fsencode(key))}' then")
+    if is_past:
+        return _write_past(os.fsencode(key), value)
     if value is None:
         hint = "" if serializable else _hint(client, os.fsencode(key))
         raise click.ClickException(f"there is no key '{readable(os.fsencode(key))}'{hint}")
-    write_output(value + b"\n" if sys.stdout.isatty() else value)
-    return SUCCESS
+    return _write_value(value)
 
 
 @click.command(

@@ -68,7 +68,8 @@ class EtcdStore:
         self._name = ",".join(target.endpoints)
         self._warn = warn
         self._is_silent = False
-        self._cluster_id = 0
+        self.cluster_id = 0
+        """The cluster that has answered `revision` first."""
 
     async def close(self) -> None:
         """End all connections."""
@@ -96,9 +97,9 @@ class EtcdStore:
     async def revision(self) -> int:
         """Return the latest revision. Raise a `RequestError`, also if another cluster answers than before."""
         header = (await self.ask(RANGE, rpc_pb2.RangeRequest(key=ALL, count_only=True))).header
-        self._cluster_id = self._cluster_id or header.cluster_id
-        if header.cluster_id != self._cluster_id:
-            raise RequestError(f"{self._name} is of cluster {header.cluster_id:x}, not {self._cluster_id:x}")
+        self.cluster_id = self.cluster_id or header.cluster_id
+        if header.cluster_id != self.cluster_id:
+            raise RequestError(f"{self._name} is of cluster {header.cluster_id:x}, not {self.cluster_id:x}")
         return header.revision
 
     async def has_auth(self) -> bool:
@@ -113,20 +114,23 @@ class EtcdStore:
             return isinstance(error, InvalidRequest)
         return True
 
-    async def pages(self, revision: int) -> AsyncGenerator[Sequence[kv_pb2.KeyValue], None]:
-        """Yield all keys as they are at a revision, in their order. Raise a `RequestError`.
+    async def pages(
+        self, revision: int, key: bytes = ALL, end: bytes = ALL
+    ) -> AsyncGenerator[Sequence[kv_pb2.KeyValue], None]:
+        """Yield all keys, or a range, as they are at a revision, in their order. Raise a `RequestError`.
 
         An etcd counts all keys of a range for each page. So a range ends some pages ahead, as the last page suggests:
         without an end, the time would grow with the square of the keys.
         """
-        request = rpc_pb2.RangeRequest(key=ALL, range_end=ALL, limit=FIRST_PAGE_KEYS, revision=revision)
+        request = rpc_pb2.RangeRequest(key=key, limit=FIRST_PAGE_KEYS, revision=revision)
         last, width, pages_ahead = b"", 0, PAGES_AHEAD
         while True:
-            request.range_end = _ahead(request.key, width * pages_ahead)
+            ends = (_ahead(request.key, width * pages_ahead), end)
+            request.range_end = min((each for each in ends if each != ALL), default=ALL)
             page = await self._page(request)
             yield [each for each in page.kvs if each.key > last]
             if not page.more:
-                if request.range_end == ALL:
+                if request.range_end == end:
                     return
                 request.key, pages_ahead = request.range_end, pages_ahead**2
                 continue

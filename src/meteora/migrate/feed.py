@@ -2,6 +2,7 @@
 
 import asyncio
 from bisect import bisect_left
+from math import inf
 from time import monotonic
 from typing import Final
 
@@ -28,8 +29,11 @@ Watch = BidiStream[rpc_pb2.WatchRequest, rpc_pb2.WatchResponse]
 class Feed:
     """The revisions of `source` after `revision`."""
 
-    def __init__(self, source: EtcdStore, revision: int) -> None:
+    def __init__(self, source: EtcdStore, revision: int, check_seconds: float = CHECK_SECONDS) -> None:
         self._source = source
+        self._check_seconds = check_seconds
+        self.quiet_at = -inf
+        """The last time of `monotonic` at which the source was known to have no later revision."""
         self._revision = revision
         """The last revision that is complete."""
         self._incomplete: list[kv_pb2.Event] = []
@@ -102,10 +106,11 @@ class Feed:
     async def _check(self) -> None:
         """Tell a quiet source from a stalled watch, such as that of a member which is cut off."""
         revision, now = await self._source.revision(), monotonic()
-        self._check_at = now + CHECK_SECONDS
+        self._check_at = now + self._check_seconds
         if revision < self._revision:
             raise RequestError(f"the source has gone back from revision {self._revision} to {revision}")
         if revision == self._revision:
+            self.quiet_at = now
             return
         self._behind_since = self._behind_since or now
         if self._has_stalled and now - self._behind_since > REQUEST_TIMEOUT_SECONDS:

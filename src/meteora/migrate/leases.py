@@ -50,7 +50,7 @@ async def for_each(work: Callable[[_Item], Awaitable[None]], items: Iterable[_It
         raise errors.exceptions[0] from None
 
 
-async def _ttl_at(store: EtcdStore, lease: int) -> int:
+async def ttl_at(store: EtcdStore, lease: int) -> int:
     """Return the seconds that a lease was granted for; 0 if it has ended."""
     return (await store.ask(LEASE_TIME_TO_LIVE, rpc_pb2.LeaseTimeToLiveRequest(ID=lease))).grantedTTL
 
@@ -101,7 +101,7 @@ class CopiedLeases:
             await self._target.ask(LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=lease))
         except (LeaseLost, OutcomeUnknown):
             # An etcd rejects a repeated revocation if the first one was applied.
-            if await _ttl_at(self._target, lease):
+            if await ttl_at(self._target, lease):
                 raise
 
     async def keep(self) -> None:
@@ -116,13 +116,13 @@ class CopiedLeases:
         await for_each(self._renew, self._leases)
 
     async def _grant(self, lease: int) -> None:
-        ttl_seconds = await _ttl_at(self._source, lease) or ENDED_TTL_SECONDS
+        ttl_seconds = await ttl_at(self._source, lease) or ENDED_TTL_SECONDS
         renew_at = monotonic() + ttl_seconds / RENEWALS
         try:
             await self._target.ask(LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=lease, TTL=ttl_seconds))
         except ChangeRefused:
             # The lease exists: an earlier attempt was answered too late, or the store had it before.
-            if await _ttl_at(self._target, lease) != ttl_seconds:
+            if await ttl_at(self._target, lease) != ttl_seconds:
                 raise ChangeRefused(f"the target has lease {lease:x} with another time to live: revoke it") from None
             renew_at = 0.0
         self._leases[lease] = _Lease(ttl_seconds, renew_at)
@@ -132,7 +132,7 @@ class CopiedLeases:
             await self.revoke(lease)
 
     async def _compare(self, lease: int) -> None:
-        if await _ttl_at(self._source, lease) in (0, self._leases[lease].ttl_seconds):
+        if await ttl_at(self._source, lease) in (0, self._leases[lease].ttl_seconds):
             return
         if await self.keys(lease):
             raise RequestError(f"the source has granted lease {lease:x} again, with another time to live")

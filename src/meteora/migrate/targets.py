@@ -51,13 +51,15 @@ class CopyTarget(Protocol):
         """Repeat the events of whole revisions: one list of `in_parts`."""
 
 
-def in_parts(items: Iterable[Sequence[_Item]], max_items: int = REQUEST_ITEMS) -> Iterator[list[_Item]]:
+def in_parts(
+    items: Iterable[Sequence[_Item]], max_items: int = REQUEST_ITEMS, max_bytes: int = REQUEST_BYTES
+) -> Iterator[list[_Item]]:
     """Join sequences to lists that fit into one request. No sequence is split."""
     part: list[_Item] = []
     size_bytes = 0
     for each in items:
         each_bytes = sum(item.ByteSize() for item in each)
-        if part and (size_bytes + each_bytes > REQUEST_BYTES or len(part) + len(each) > max_items):
+        if part and (size_bytes + each_bytes > max_bytes or len(part) + len(each) > max_items):
             yield part
             part, size_bytes = [], 0
         part += each

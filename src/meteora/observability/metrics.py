@@ -300,14 +300,14 @@ class Exposition(Collector):
     def __init__(self, read: Callable[[], Iterable[Sample]], metrics: Sequence[Metric] = METRICS) -> None:
         self._metrics = metrics
         self._read = read
-        self._registry = CollectorRegistry(auto_describe=False)
-        self._registry.register(self)
-        ProcessMetrics(registry=self._registry)
+        self.registry = CollectorRegistry(auto_describe=False)
+        self.registry.register(self)
+        ProcessMetrics(registry=self.registry)
 
     def text(self, form: Form) -> tuple[bytes, str]:
         """Return all metrics as text, and its content type."""
         encode, content_type = choose_encoder(form)
-        return encode(self._registry), content_type
+        return encode(self.registry), content_type
 
     def collect(self) -> Iterator[CounterMetricFamily | GaugeMetricFamily | HistogramMetricFamily]:
         """Return the metrics for the registry."""

@@ -4,8 +4,8 @@ A backup has a long value before its key, and can be believed only at its end. S
 into a temporary database first.
 """
 
-from collections.abc import Callable, Generator
-from contextlib import closing
+from collections.abc import Callable, Generator, Iterator
+from contextlib import closing, contextmanager
 from itertools import count
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -39,14 +39,21 @@ def export_backup(
     Raises `BackupDamaged` before the first key; `HistoryGone`, `InvalidRequest` or `DiskFailure`.
     """
     values_in, leased = values_in_snapshot if is_of_etcd else _values_in_backup, count()
+    with scratch_directory() as folder:
+        yield from values_in(file, folder, prefix, revision, leased.__next__)
+    if (leased_keys := next(leased)) and on_leased is not None:
+        on_leased(leased_keys)
+
+
+@contextmanager
+def scratch_directory() -> Iterator[Path]:
+    """Yield a temporary directory for keys. Raise `DiskFailure`, with advice, for the errors of its disk."""
     try:
         with TemporaryDirectory(prefix="meteora-export-") as folder:
-            yield from values_in(file, Path(folder), prefix, revision, leased.__next__)
+            yield Path(folder)
     except (OSError, DiskFull, DiskFailure) as error:
         why = "it is full" if is_full(error) else error
         raise DiskFailure(f"the temporary directory can't take the keys: {why}. Name another one by TMPDIR") from error
-    if (leased_keys := next(leased)) and on_leased is not None:
-        on_leased(leased_keys)
 
 
 def _values_in_backup(

@@ -29,7 +29,7 @@ from meteora.node.disk.recovery import members_at_end, replay
 from meteora.state.installation import current_state_path
 from meteora.state.legacy.conversion import FIRST_REVISION
 from meteora.state.machine import StateMachine
-from meteora.state.renewal import FIRST_LONG_REVISION, Bump, seconds_until
+from meteora.state.renewal import FIRST_LONG_REVISION, Bump, seconds_until, successor_id
 from meteora.storage.data_directory import DataDirectory, Identity, read_identity
 from meteora.storage.disk_thread import DiskThread
 from meteora.storage.legacy.log_migration import has_log, migrate_log
@@ -111,7 +111,7 @@ class NewCluster:
     def _mark(self) -> None:
         if not self._identity.recovering:
             # It may be that the old log removes the node as it was.
-            cluster_id, instance_id = secrets.randbits(63) + 1, secrets.randbits(63) + 1
+            cluster_id, instance_id = successor_id(self._identity.cluster_id), secrets.randbits(63) + 1
             revisions = self._state_machine.revisions()
             committed = FIRST_REVISION if revisions is None else revisions.latest
             self._identity = self._directory.begin_recovery(cluster_id, instance_id, committed)

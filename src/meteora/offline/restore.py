@@ -13,10 +13,11 @@ The cluster gets a new id. Members of the one that was backed up can't be mixed 
 """
 
 import asyncio
+import re
 import secrets
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
 from datetime import datetime
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
@@ -39,7 +40,7 @@ from meteora.state.records import (
     new_database,
     new_table,
 )
-from meteora.state.renewal import Bump
+from meteora.state.renewal import Bump, successor_id
 from meteora.state.snapshots import build_state
 from meteora.state.users import META_KEY, SECRET_BYTES, with_secret
 from meteora.storage.data_directory import (
@@ -109,7 +110,9 @@ def restore_backup(
         read = _read(reader, tables.noticed)
         position, bump = (read.summary.index, read.summary.term), _bump(read.header, bump_revision)
         _make_state(work, tables, *position)
-        revision = _make_member(work, position, node_id, Member(kv_address, raft_address), bump)
+        revision = _make_member(
+            work, position, node_id, Member(kv_address, raft_address), bump, origin=_origin(read.header)
+        )
     return read._replace(first_revision=revision)
 
 
@@ -131,8 +134,9 @@ def restore_etcd_snapshot(
             with closing(conversion.records(work / "scratch")) as records:
                 tables = _write_tables(work, records)
         _make_state(work, tables, *conversion.position)
-        bump = _bump(conversion.contents.header, bump_revision)
-        revision = _make_member(work, conversion.position, node_id, Member(kv_address, raft_address), bump)
+        header, member = conversion.contents.header, Member(kv_address, raft_address)
+        bump = _bump(header, bump_revision)
+        revision = _make_member(work, conversion.position, node_id, member, bump, origin=_origin(header))
     return conversion.contents, revision
 
 
@@ -155,6 +159,36 @@ def convert_etcd(file: BinaryIO, root: Path, node_id: int, members: Mapping[int,
             move(work / name, root / name)
     remove(work)
     return conversion.contents
+
+
+class Saved(NamedTuple):
+    """A state that comes from no file."""
+
+    records: Iterable[tuple[bytes, bytes]]
+    """In their order."""
+    cluster_id: int
+    unix_seconds: float
+
+
+def restore_records(
+    load: Callable[[Path], AbstractContextManager[Saved]],
+    root: Path,
+    *,
+    node_id: int,
+    kv_address: str,
+    raft_address: str,
+    bump_revision: int | None = None,
+) -> int:
+    """Do as `restore_backup`, with the state that `load` makes in a scratch directory. Return the first revision."""
+    with _workshop(root) as work:
+        make_empty(scratch := work / "scratch")
+        with load(scratch) as saved:
+            tables = _write_tables(work, saved.records)
+        remove(scratch)
+        position = decode_position(root, tables.noticed.get(APPLIED_KEY))
+        _make_state(work, tables, *position)
+        bump = Bump(time.time(), bump_revision, time.time() - saved.unix_seconds)
+        return _make_member(work, position, node_id, Member(kv_address, raft_address), bump, origin=saved.cluster_id)
 
 
 @contextmanager
@@ -212,6 +246,11 @@ def _bump(header: Header | None, distance: int | None) -> Bump:
         return Bump(now, distance)  # An unreadable date is no reason to reject the data.
 
 
+def _origin(header: Header | None) -> int:
+    """Return the id of a backup's cluster; 0 for an etcd's, and for an unreadable one: the data is still good."""
+    return int(header.cluster_id, 16) if header and re.fullmatch("[0-7][0-9a-f]{15}", header.cluster_id) else 0
+
+
 def _write_tables(work: Path, records: Iterable[tuple[bytes, bytes]]) -> TablesWriter:
     make_empty(work / _TABLES)
     writer = TablesWriter(work / _TABLES, Unthrottled(), new_table, _NOTICED)
@@ -229,14 +268,19 @@ def _make_state(work: Path, writer: TablesWriter, index: int, term: int) -> None
     state.database.close()
 
 
-def _make_member(work: Path, position: tuple[int, int], node_id: int, member: Member, bump: Bump) -> int:
-    """Add an identity and a log to the state at an index and term. Return the first revision."""
+def _make_member(
+    work: Path, position: tuple[int, int], node_id: int, member: Member, bump: Bump, *, origin: int = 0
+) -> int:
+    """Add an identity and a log to the state at an index and term. Return the first revision.
+
+    `origin` is the cluster that the state comes from; 0 if that is no Meteora cluster.
+    """
     with closing(DataDirectory.open(work, node_id)) as directory:
         member = member._replace(instance_id=directory.create_identity(node_id, secrets.randbits(63) + 1).instance_id)
         with _new_log(work, *position) as (log, state_machine):
             revision = asyncio.run(begin_history(log, state_machine, node_id, member, bump))
             directory.note_level(state_machine.level)
-        directory.set_cluster(secrets.randbits(63) + 1)
+        directory.set_cluster(successor_id(origin) if origin else secrets.randbits(63) + 1)
     return revision
 
 

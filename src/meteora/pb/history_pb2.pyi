@@ -98,6 +98,26 @@ class Step(_message.Message):
     value_bytes: int
     def __init__(self, key: _Optional[bytes] = ..., action: _Optional[_Union[Action, str]] = ..., value_bytes: _Optional[int] = ...) -> None: ...
 
+class RevertReq(_message.Message):
+    __slots__ = ("changes", "planned_at")
+    CHANGES_FIELD_NUMBER: _ClassVar[int]
+    PLANNED_AT_FIELD_NUMBER: _ClassVar[int]
+    changes: _containers.RepeatedCompositeFieldContainer[Reversal]
+    planned_at: int
+    def __init__(self, changes: _Optional[_Iterable[_Union[Reversal, _Mapping]]] = ..., planned_at: _Optional[int] = ...) -> None: ...
+
+class Reversal(_message.Message):
+    __slots__ = ("key", "value", "deletes", "mod_revision")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    DELETES_FIELD_NUMBER: _ClassVar[int]
+    MOD_REVISION_FIELD_NUMBER: _ClassVar[int]
+    key: bytes
+    value: bytes
+    deletes: bool
+    mod_revision: int
+    def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., deletes: _Optional[bool] = ..., mod_revision: _Optional[int] = ...) -> None: ...
+
 class UndoReply(_message.Message):
     __slots__ = ("revision", "conflicts")
     REVISION_FIELD_NUMBER: _ClassVar[int]

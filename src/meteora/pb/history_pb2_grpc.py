@@ -50,6 +50,11 @@ class HistoryServiceStub:
                 request_serializer=history__pb2.UndoReq.SerializeToString,
                 response_deserializer=history__pb2.UndoReply.FromString,
                 _registered_method=True)
+        self.Revert = channel.stream_unary(
+                '/meteora.history.HistoryService/Revert',
+                request_serializer=history__pb2.RevertReq.SerializeToString,
+                response_deserializer=history__pb2.UndoReply.FromString,
+                _registered_method=True)
 
 
 class HistoryServiceServicer:
@@ -78,6 +83,14 @@ class HistoryServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Revert(self, request_iterator, context):
+        """Does as Undo with a plan that the caller has made, such as from an archive. It has the same limit, and needs the
+        same rights. RESOURCE_EXHAUSTED while this node serves another such call.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_HistoryServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -94,6 +107,11 @@ def add_HistoryServiceServicer_to_server(servicer, server):
             'Undo': grpc.unary_unary_rpc_method_handler(
                     servicer.Undo,
                     request_deserializer=history__pb2.UndoReq.FromString,
+                    response_serializer=history__pb2.UndoReply.SerializeToString,
+            ),
+            'Revert': grpc.stream_unary_rpc_method_handler(
+                    servicer.Revert,
+                    request_deserializer=history__pb2.RevertReq.FromString,
                     response_serializer=history__pb2.UndoReply.SerializeToString,
             ),
     }
@@ -178,6 +196,33 @@ class HistoryService:
             target,
             '/meteora.history.HistoryService/Undo',
             history__pb2.UndoReq.SerializeToString,
+            history__pb2.UndoReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Revert(request_iterator,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.stream_unary(
+            request_iterator,
+            target,
+            '/meteora.history.HistoryService/Revert',
+            history__pb2.RevertReq.SerializeToString,
             history__pb2.UndoReply.FromString,
             options,
             channel_credentials,

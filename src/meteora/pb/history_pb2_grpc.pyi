@@ -41,6 +41,10 @@ class HistoryServiceStub:
     """Carries out a plan as one new revision, or changes nothing. The caller needs read access to the prefix and to the
     keys of the plan, and write access to those that change.
     """
+    Revert: _grpc.StreamUnaryMultiCallable[_history_pb2.RevertReq, _history_pb2.UndoReply]
+    """Does as Undo with a plan that the caller has made, such as from an archive. It has the same limit, and needs the
+    same rights. RESOURCE_EXHAUSTED while this node serves another such call.
+    """
 
 @_typing.type_check_only
 class HistoryServiceAsyncStub(HistoryServiceStub):
@@ -54,6 +58,10 @@ class HistoryServiceAsyncStub(HistoryServiceStub):
     Undo: _aio.UnaryUnaryMultiCallable[_history_pb2.UndoReq, _history_pb2.UndoReply]  # type: ignore[assignment]
     """Carries out a plan as one new revision, or changes nothing. The caller needs read access to the prefix and to the
     keys of the plan, and write access to those that change.
+    """
+    Revert: _aio.StreamUnaryMultiCallable[_history_pb2.RevertReq, _history_pb2.UndoReply]  # type: ignore[assignment]
+    """Does as Undo with a plan that the caller has made, such as from an archive. It has the same limit, and needs the
+    same rights. RESOURCE_EXHAUSTED while this node serves another such call.
     """
 
 class HistoryServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -83,6 +91,16 @@ class HistoryServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_history_pb2.UndoReply, _abc.Awaitable[_history_pb2.UndoReply]]:
         """Carries out a plan as one new revision, or changes nothing. The caller needs read access to the prefix and to the
         keys of the plan, and write access to those that change.
+        """
+
+    @_abc_1.abstractmethod
+    def Revert(
+        self,
+        request_iterator: _MaybeAsyncIterator[_history_pb2.RevertReq],
+        context: _ServicerContext,
+    ) -> _typing.Union[_history_pb2.UndoReply, _abc.Awaitable[_history_pb2.UndoReply]]:
+        """Does as Undo with a plan that the caller has made, such as from an archive. It has the same limit, and needs the
+        same rights. RESOURCE_EXHAUSTED while this node serves another such call.
         """
 
 def add_HistoryServiceServicer_to_server(servicer: HistoryServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

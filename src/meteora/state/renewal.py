@@ -1,4 +1,4 @@
-"""The first revision of a restored or recovered cluster.
+"""The first revision and the id of a restored or recovered cluster.
 
 Earlier histories went on from the same data, and clients remember their revisions and fences. None of those may come
 again. The data say nothing about these histories, so the wall clock orders them: each begins at the revision of its
@@ -7,6 +7,7 @@ time. Clients also send revisions back, so revisions stay as short as their data
 Assumptions: a cluster averages less than half of its clock's rate, and no earlier history is ahead of the clock.
 """
 
+import secrets
 from typing import Final, NamedTuple
 
 from meteora.errors import ConfigurationError
@@ -19,6 +20,9 @@ MIN_SECONDS: Final = 1_000
 
 FIRST_LONG_REVISION: Final = 10**14
 """The first revision with 15 digits. Lua's JSON prints only 14."""
+
+_OWN_BITS: Final = 31
+"""The low bits of a cluster's id. It inherits the others, so an archive knows the successors of its cluster."""
 
 
 class _Clock(NamedTuple):
@@ -84,3 +88,16 @@ def seconds_until(revision: int, now_seconds: float) -> float:
 
 def _clock_of(revision: int) -> _Clock:
     return _SHORT if revision < FIRST_LONG_REVISION else _LONG
+
+
+def successor_id(cluster_id: int) -> int:
+    """Return a new id for a cluster that continues the data of another one."""
+    while True:
+        drawn = cluster_id ^ secrets.randbits(63) % (1 << _OWN_BITS)
+        if drawn not in (0, cluster_id):
+            return drawn
+
+
+def are_related(cluster_id: int, other_id: int) -> bool:
+    """Return whether two clusters are the same, or have their data from the same one."""
+    return cluster_id >> _OWN_BITS == other_id >> _OWN_BITS

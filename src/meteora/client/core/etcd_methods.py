@@ -138,6 +138,7 @@ HISTORY: Final = replace(
 )
 PLAN_UNDO: Final = _method(_HISTORY, "PlanUndo", "undo", history_pb2.UndoReq, history_pb2.PlanUndoReply)
 UNDO: Final = _method(_HISTORY, "Undo", "undo", history_pb2.UndoReq, history_pb2.UndoReply, is_write=True)
+REVERT: Final = _method(_HISTORY, "Revert", "undo", history_pb2.RevertReq, history_pb2.UndoReply, is_write=True)
 REVISION_TIMES: Final = Method(
     path_of(maintenance_pb2.DESCRIPTOR, "MaintenanceService", "RevisionTimes"),
     "search for a time",

@@ -95,7 +95,7 @@ SERVICES: Final[Mapping[str, Service]] = {
         {"Backup": Needs.ROOT, "Export": Needs.ROOT, "RevisionTimes": Needs.LOGIN}
     ),
     "meteora.inspection.InspectionService": Service({"Usage": Needs.KEYS, "Top": Needs.ROOT}),
-    "meteora.history.HistoryService": Service(dict.fromkeys(("History", "PlanUndo", "Undo"), Needs.KEYS)),
+    "meteora.history.HistoryService": Service(dict.fromkeys(("History", "PlanUndo", "Undo", "Revert"), Needs.KEYS)),
     "meteora.copy.CopyService": Service({"Copy": Needs.ROOT}),
     # Users do not say which node is a member: docs/auth.md has what protects the Raft port.
     "meteora.peer.PeerService": Service(

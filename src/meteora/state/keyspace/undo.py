@@ -105,26 +105,31 @@ def plan(undo: Undo, planned_at: int, may: May, view: View, revisions: Revisions
         if _are_equal(view, key, earlier, later):
             continue
         mod_revision = revision_of(later) if later else 0
-        if any(record and lease_of(record) for record in (earlier, later)):
-            action = Action.LEASED
-        elif undo.keys is None and _has_changed(view, key, mod_revision, undo.to_revision + 1, planned_at):
-            action = Action.CHANGED
-        else:
-            action = Action.DELETE if not earlier else Action.REVERT if later else Action.CREATE
+        is_leased = any(record and lease_of(record) for record in (earlier, later))
+        has_changed = undo.keys is None and _has_changed(view, key, mod_revision, undo.to_revision + 1, planned_at)
+        action = action_of(bool(earlier), bool(later), is_leased=is_leased, has_changed=has_changed)
         steps.append(Step(key, action, earlier, mod_revision))
         if not may(steps[-1].access, key):
             raise PermissionDenied
         size_bytes += 2 * len(key) + steps[-1].value_bytes
-        if len(steps) > MAX_KEYS or size_bytes > MAX_BYTES:
-            raise _too_large(undo)
+        ensure_small(len(steps), size_bytes, undo.to_revision)
     return sorted(steps)
 
 
-def _too_large(undo: Undo) -> TooCostly:
-    return TooCostly(
-        f"an undo has at most {MAX_KEYS:,} keys and {MAX_BYTES >> 20} MiB: undo one longer prefix at a time, or import "
-        f"the lines of `meteora export --revision {undo.to_revision} --prefix PREFIX`"
-    )
+def action_of(existed: bool, exists: bool, *, is_leased: bool, has_changed: bool) -> Action:
+    """Return the effect of an undo on a key that differs from its earlier state."""
+    if is_leased or has_changed:
+        return Action.LEASED if is_leased else Action.CHANGED
+    return Action.DELETE if not existed else Action.REVERT if exists else Action.CREATE
+
+
+def ensure_small(keys: int, size_bytes: int, to_revision: int) -> None:
+    """Raise `TooCostly` if a plan exceeds `MAX_KEYS` or `MAX_BYTES`."""
+    if keys > MAX_KEYS or size_bytes > MAX_BYTES:
+        raise TooCostly(
+            f"an undo has at most {MAX_KEYS:,} keys and {MAX_BYTES >> 20} MiB: undo one longer prefix at a time, or "
+            f"import the lines of `meteora export --revision {to_revision} --prefix PREFIX`"
+        )
 
 
 def _versions(undo: Undo, planned_at: int, view: View, revisions: Revisions) -> Iterator[_Versions]:
@@ -132,8 +137,7 @@ def _versions(undo: Undo, planned_at: int, view: View, revisions: Revisions) -> 
         replacements = Replacements(view)
         undone = undo.to_revision + 1
         for count, (key, _, old) in enumerate(changes_since(view, undone, revisions._replace(latest=undone))):
-            if count == MAX_KEYS:
-                raise _too_large(undo)
+            ensure_small(count + 1, 0, undo.to_revision)
             yield key, old, version_at(view, key, view.get(latest_key(key)), planned_at, replacements) or b""
         return
     earlier = ((key, record, b"") for key, record in versions(view, *undo.keys, undo.to_revision))
@@ -180,12 +184,13 @@ def conflicts(steps: Iterable[Step], planned_at: int, view: View, revisions: Rev
 def transaction_of(steps: Iterable[Step], planned_at: int, view: View) -> Transaction:
     """Return the transaction that carries out a plan if all its keys are as planned."""
     taken = [step for step in steps if not step.is_skipped]
-    compares = (_is_unchanged(step, planned_at) for step in taken)
+    compares = (is_unchanged(step, planned_at) for step in taken)
     changes = (Put(key, value_of(view, key, earlier)) if earlier else Delete(key) for key, _, earlier, _ in taken)
     return Transaction(tuple(compares), tuple(changes), ())
 
 
-def _is_unchanged(step: Step, planned_at: int) -> Compare:
+def is_unchanged(step: Step, planned_at: int) -> Compare:
+    """Return the condition that nobody has put or deleted a key since the plan."""
     if step.mod_revision:
         return Compare(Target.MOD_REVISION, Relation.EQUAL, step.key, number=step.mod_revision)
     # A key that is still absent may have been created and deleted again.

@@ -38,7 +38,7 @@ KEYS = {
     *(f"/etcdserverpb.Lease/{name}" for name in ("LeaseRevoke", "LeaseTimeToLive")),
     "/etcdserverpb.Watch/Watch",
     "/meteora.inspection.InspectionService/Usage",
-    *(f"/meteora.history.HistoryService/{name}" for name in ("History", "PlanUndo", "Undo")),
+    *(f"/meteora.history.HistoryService/{name}" for name in ("History", "PlanUndo", "Undo", "Revert")),
     *(f"/meteora.round.RoundService/{name}" for name in ("Enter", "Commit", "Leave")),
     *(f"/v3lockpb.Lock/{name}" for name in ("Lock", "Unlock")),
     *(f"/v3electionpb.Election/{name}" for name in ("Campaign", "Proclaim", "Leader", "Observe", "Resign")),

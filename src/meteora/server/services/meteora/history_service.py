@@ -1,11 +1,13 @@
 """`meteora.history.HistoryService`: lists the changes of keys, and takes changes back."""
 
-from collections.abc import Callable, Sequence
+import asyncio
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
-from meteora.errors import ChangeRefused, InvalidRequest, OutcomeUnknown, PermissionDenied
+from meteora.config import MAX_KEY_BYTES
+from meteora.errors import ChangeRefused, InvalidRequest, NotApplied, OutcomeUnknown, Overloaded, PermissionDenied
 from meteora.features import LEVEL_OF_UNDO
 from meteora.node.node import Node
 from meteora.node.requests.keyspace_changes import before_retry
@@ -18,8 +20,18 @@ from meteora.state.keyspace.effects import Effect
 from meteora.state.keyspace.past import Listed, Position, list_changes
 from meteora.state.keyspace.reads import View
 from meteora.state.keyspace.store import Revisions
-from meteora.state.keyspace.transaction import Transaction, encode, prefix_range
-from meteora.state.keyspace.undo import May, Step, Undo, conflicts, plan, transaction_of
+from meteora.state.keyspace.transaction import Delete, Put, Transaction, encode, prefix_range
+from meteora.state.keyspace.undo import (
+    Action,
+    May,
+    Step,
+    Undo,
+    conflicts,
+    ensure_small,
+    is_unchanged,
+    plan,
+    transaction_of,
+)
 from meteora.state.result import WriteResult
 from meteora.state.users import Access
 
@@ -27,12 +39,16 @@ KEY_SECONDS: Final = 0.001
 BYTE_SECONDS: Final = 1 / (1 << 20)
 """Time that the write of an undo gets beyond that of a request. A retry would only add to the load."""
 
+RECEIVE_SECONDS: Final = 60.0
+"""Seconds for a caller to send its plan."""
+
 _KIND: Final = CommandKind.RANGE_TRANSACTION
 """It has an entry of its own, which a thread applies if it is long."""
 
 _REFUSAL: Final = "may not undo this: no role of it permits reading and writing all these keys"
 
 _T = TypeVar("_T")
+_Range = tuple[bytes, bytes]
 
 
 class _Prepared(NamedTuple):
@@ -47,11 +63,22 @@ class _Prepared(NamedTuple):
     """The result of an earlier attempt."""
 
 
+class _Given(NamedTuple):
+    """A step of a caller's plan."""
+
+    key: bytes
+    value: bytes | None
+    """None deletes the key."""
+    mod_revision: int
+
+
 class HistoryService:
     """Serves the history of one node. A thread reads it, and makes all that is long."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
+        self._reverting = asyncio.Lock()
+        """Held by the one call that may have a caller's plan in memory."""
 
     async def History(self, message: history_pb2.HistoryReq, request: Request) -> history_pb2.HistoryReply:  # noqa: N802  the name in the proto
         """List a page of changes."""
@@ -77,7 +104,7 @@ class HistoryService:
         await request.admit_read()
         undo, permissions = _undo_of(message, request), request.permissions()
         steps, reply = await self._read_as(permissions, partial(_plan, undo, message.planned_at), request.deadline)
-        _ensure_may(permissions, undo, steps)
+        _ensure_may(permissions, undo.keys, steps)
         return reply
 
     async def Undo(self, message: history_pb2.UndoReq, request: Request) -> history_pb2.UndoReply:  # noqa: N802
@@ -88,8 +115,37 @@ class HistoryService:
             raise InvalidRequest("an undo needs planned_at: call PlanUndo first")
         retried = request_id if request_id is not None and request_id.retry else None
         read = partial(self._read_as, permissions, partial(_prepare, undo, planned_at, retried), request.deadline)
-        steps, changed, transaction, value, result = await (before_retry(read) if retried else read())
-        _ensure_may(permissions, undo, steps)
+        prepared = await (before_retry(read) if retried else read())
+        return await self._apply(prepared, planned_at, undo.keys, permissions, request, request_id)
+
+    async def Revert(self, messages: AsyncIterator[history_pb2.RevertReq], request: Request) -> history_pb2.UndoReply:  # noqa: N802
+        """Apply a plan that the caller has made."""
+        await request.take_write()
+        permissions = request.permissions()
+        if self._reverting.locked():
+            raise Overloaded("another undo from an archive is under way at this node: wait for it")
+        async with self._reverting:
+            try:
+                async with asyncio.timeout(RECEIVE_SECONDS):
+                    changes, planned_at = await _received(messages, permissions)
+            except TimeoutError:
+                raise NotApplied(f"the plan has not arrived within {RECEIVE_SECONDS:g} s") from None
+            prepared = await self._node.read_keyspace(
+                partial(_prepare_given, changes, planned_at), request.next_deadline()
+            )
+            return await self._apply(prepared, planned_at, None, permissions, request, None)
+
+    async def _apply(  # noqa: PLR0917  all that two handlers know of an undo
+        self,
+        prepared: _Prepared,
+        planned_at: int,
+        prefix: _Range | None,
+        permissions: StreamPermissions,
+        request: Request,
+        request_id: RequestId | None,
+    ) -> history_pb2.UndoReply:
+        steps, changed, transaction, value, result = prepared
+        _ensure_may(permissions, prefix, steps)
         if changed or not transaction.success:
             return _unchanged(changed, request)
         request.subject = transaction
@@ -102,7 +158,7 @@ class HistoryService:
             if result.effect.changes:
                 return history_pb2.UndoReply(revision=result.revision)
         changed = await self._node.report(partial(conflicts, steps, planned_at), request.next_deadline())
-        _ensure_may(permissions, undo, steps)
+        _ensure_may(permissions, prefix, steps)
         if not changed:
             raise ChangeRefused("the keys may have changed since the plan, and their history is compacted")
         return _unchanged(changed, request)
@@ -148,11 +204,11 @@ def _undo_of(message: history_pb2.UndoReq, request: Request) -> Undo:
     return Undo(message.to_revision, keys)
 
 
-def _ensure_may(permissions: StreamPermissions, undo: Undo, steps: Sequence[Step]) -> None:
+def _ensure_may(permissions: StreamPermissions, prefix: _Range | None, steps: Sequence[Step]) -> None:
     """Reject a caller that lacks a right. The error names no key, because the caller may not know of it."""
     caller = permissions.caller()
-    if undo.keys is not None:
-        permissions.ensure_may(Access.READ, *undo.keys)
+    if prefix is not None:
+        permissions.ensure_may(Access.READ, *prefix)
     if not all(caller.may(step.access, step.key) for step in steps):
         raise permissions.refusal(_REFUSAL)
 
@@ -180,3 +236,32 @@ def _prepare(  # noqa: PLR0917  the last two are those of every query
     with suppress(OutcomeUnknown):
         result = read_result(view, revisions, named(_KIND, retried, b"", value, None))
     return _Prepared(steps, [], transaction, value, result)
+
+
+async def _received(
+    messages: AsyncIterator[history_pb2.RevertReq], permissions: StreamPermissions
+) -> tuple[list[_Given], int]:
+    """Return a caller's plan, and its `planned_at`. Stop at the first key that exceeds a limit or its rights."""
+    changes: list[_Given] = []
+    size_bytes = 0
+    async for message in messages:
+        for each in message.changes:
+            if len(each.key) > MAX_KEY_BYTES or each.key <= (changes[-1].key if changes else b""):
+                raise InvalidRequest(f"the keys of a plan ascend, and have 1 to {MAX_KEY_BYTES} bytes")
+            if not permissions.caller().may(Access.READWRITE, each.key):
+                raise permissions.refusal(_REFUSAL)
+            changes.append(_Given(each.key, None if each.deletes else each.value, each.mod_revision))
+            size_bytes += 2 * len(each.key) + len(each.value)
+            ensure_small(len(changes), size_bytes, 0)
+        if message.planned_at:
+            return changes, message.planned_at
+    raise InvalidRequest("the last part of a plan needs planned_at")
+
+
+def _prepare_given(changes: Sequence[_Given], planned_at: int, view: View, revisions: Revisions) -> _Prepared:
+    if max([planned_at, *(each.mod_revision for each in changes)]) > revisions.latest:
+        raise InvalidRequest(f"the plan names a revision after the latest one, {revisions.latest}")
+    steps = [Step(each.key, Action.REVERT, b"", each.mod_revision) for each in changes]
+    operations = (Delete(each.key) if each.value is None else Put(each.key, each.value) for each in changes)
+    transaction = Transaction(tuple(is_unchanged(step, planned_at) for step in steps), tuple(operations), ())
+    return _Prepared(steps, conflicts(steps, planned_at, view, revisions), transaction, encode(transaction))

@@ -1,0 +1,90 @@
+"""The archive's backups, and its files of users, which have the format of a backup. All functions block.
+
+Only a backup has the hashes of passwords. So a change of users makes the archiver read one, and keep only the users.
+"""
+
+import io
+import time
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing, nullcontext
+
+from meteora.archive.layout import Backup, Base, Line, UsersFile
+from meteora.archive.location import Chunks, Write
+from meteora.client import Client
+from meteora.client.core.etcd_methods import REVISION_TIMES
+from meteora.errors import ArchiveDamaged, BackupDamaged, ChangeRefused
+from meteora.pb import maintenance_pb2
+from meteora.state.backup import BackupReader, BackupWriter, Pair
+from meteora.state.legacy.conversion import UNCONVERTED_KEY
+from meteora.state.records import APPLIED_KEY, decode_revisions
+from meteora.state.users import USERS_PREFIX, Users
+
+
+def now_ms() -> int:
+    """Return this host's time."""
+    return time.time_ns() // 1_000_000
+
+
+def take(client: Client, line: Line, check: Callable[[], object], *, with_keys: bool) -> Base:
+    """Store the users if they have changed, and a base if `with_keys`. Return the moment of both.
+
+    `check` is called now and then, and may raise an error.
+    """
+    backup, location = Backup(time.time_ns()), line.location
+    sink = location.create(line.name(backup)) if with_keys else nullcontext(len)
+    with sink as write, closing(client.backup()) as parts:
+        reader = BackupReader(io.BufferedReader(Chunks(_copied((part.data for part in parts), write, check))))
+        # The node has chosen the instant before it sends the header.
+        taken_ms = now_ms()
+        if int(reader.header.cluster_id, 16) != line.cluster_id:
+            raise ChangeRefused(f"cluster {reader.header.cluster_id} has replaced {line.cluster_id:016x}")
+        wanted = (APPLIED_KEY, UNCONVERTED_KEY, USERS_PREFIX)
+        users = {key: record for key, record in reader.records() if key.startswith(wanted)}
+        revisions = decode_revisions(users.pop(APPLIED_KEY))
+        if revisions is None or UNCONVERTED_KEY in users:
+            raise ChangeRefused("the cluster is still converting the keys of an earlier release")
+    # This host's clock may be behind the cluster's, and no moment may have a later write.
+    request = maintenance_pb2.RevisionTimesReq(revisions=[revisions.latest])
+    (written_ms,) = client._calls.ask(REVISION_TIMES, request).unix_ms  # noqa: SLF001  no public method has it
+    base = Base(revisions.latest, max(taken_ms, written_ms), *backup)
+    version, previous = users_version(users.items()), archived_users_version(line)
+    if version > previous:
+        writer = BackupWriter()
+        content = writer.begin(reader.header) + writer.add(users.items()) + writer.end(0, 0)
+        location.put(line.name(UsersFile(version, previous, base.revision, base.unix_ms)), content)
+    if with_keys:
+        location.put(line.name(base))
+    return base
+
+
+def _copied(parts: Iterable[bytes], write: Write, check: Callable[[], object]) -> Iterator[bytes]:
+    for part in parts:
+        check()
+        write(part)
+        yield part
+
+
+def users_version(records: Iterable[Pair]) -> int:
+    """Return the number of changes that have led to the users in these records."""
+    return Users().load(records).revision
+
+
+def archived_users_version(line: Line) -> int:
+    """Return the version of the newest users in a line."""
+    return line.users[-1].version if line.users else 0
+
+
+def records_of(line: Line, file: Base | UsersFile) -> Iterator[Pair]:
+    """Yield the records of a file. They are valid only if this ends without `ArchiveDamaged`."""
+    name = line.name(Backup(file.backup) if isinstance(file, Base) else file)
+    with line.location.open(name) as source:
+        try:
+            yield from BackupReader(source).records()
+        except BackupDamaged as error:
+            raise ArchiveDamaged(f"{name} is damaged: {error}") from None
+
+
+def verify(line: Line, file: Base | UsersFile) -> None:
+    """Raise `ArchiveDamaged` unless a file is whole."""
+    for _ in records_of(line, file):
+        pass

@@ -1,0 +1,93 @@
+"""The content of a file of changes: blocks back to back, so that a merge only joins files.
+
+A block is the lengths of its two parts and the CRC-32 of both (big-endian, 8 bytes each), its facts as a JSON object,
+and its events as an `etcdserverpb.WatchResponse`.
+"""
+
+import json
+import struct
+import zlib
+from bisect import bisect_left
+from collections.abc import Iterator, Sequence
+from itertools import takewhile
+from typing import Final, NamedTuple
+
+from meteora.archive.layout import Changes, Line
+from meteora.errors import ArchiveDamaged, ArchiveUnavailable
+from meteora.pb.etcd import kv_pb2, rpc_pb2
+
+_HEAD: Final = struct.Struct(">QQQ")
+
+Numbers = Sequence[tuple[int, int]]
+
+
+class Facts(NamedTuple):
+    """All of a block but its events."""
+
+    after: int
+    revision: int
+    """The block has the revisions after `after` up to this one, or none if both are equal."""
+    unix_ms: int
+    times: Numbers
+    """Revisions with their times. A revision that is not listed has the time of the next one that is."""
+    ttls: Numbers
+    """The leases that the events name, with the seconds that they were granted for."""
+    leases: Numbers
+    """The leases that have begun since the writer's last list, with their seconds; with 0, those that have ended."""
+    has_all_leases: bool
+    """Whether `leases` is a whole list."""
+
+    def time_of(self, revision: int) -> int:
+        """Return the time of one of the block's revisions."""
+        return self.times[bisect_left(self.times, revision, key=lambda each: each[0])][1]
+
+    def revision_at(self, unix_ms: float) -> int:
+        """Return the last revision up to which the block has no later time; `after` if there is none."""
+        return max((each[0] for each in takewhile(lambda each: each[1] <= unix_ms, self.times)), default=self.after)
+
+
+class Block(NamedTuple):
+    """The revisions that a writer has stored at once."""
+
+    facts: Facts
+    encoded_events: bytes
+
+    def events(self) -> Sequence[kv_pb2.Event]:
+        """Decode the events."""
+        return rpc_pb2.WatchResponse.FromString(self.encoded_events).events
+
+    def encode(self) -> bytes:
+        """Return the block as a file has it."""
+        facts = json.dumps(self.facts._asdict(), separators=(",", ":")).encode()
+        checksum = zlib.crc32(self.encoded_events, zlib.crc32(facts))
+        return b"".join((_HEAD.pack(len(facts), len(self.encoded_events), checksum), facts, self.encoded_events))
+
+
+def read_blocks(line: Line, file: Changes) -> Iterator[Block]:
+    """Yield the blocks of a file, each after its check; blocks. Raises `ArchiveDamaged` or `ArchiveUnavailable`."""
+    name, revision = line.name(file), file.after
+    left_bytes = line.sizes[name]
+    try:
+        with line.location.open(name) as source:
+            for _ in range(file.first, file.last + 1):
+                facts_bytes, events_bytes, checksum = _HEAD.unpack(source.read(_HEAD.size))
+                left_bytes -= _HEAD.size + facts_bytes + events_bytes
+                if left_bytes < 0:
+                    raise ValueError("it ends too early")
+                encoded_facts, events = source.read(facts_bytes), source.read(events_bytes)
+                if zlib.crc32(events, zlib.crc32(encoded_facts)) != checksum:
+                    raise ValueError("a checksum does not match")
+                fields = json.loads(encoded_facts)
+                facts = Facts(*(fields[each] for each in Facts._fields))
+                if facts.after != revision:
+                    raise ValueError("it has other revisions than its name")
+                yield Block(facts, events)
+                revision = facts.revision
+            if left_bytes or revision != file.revision:
+                raise ValueError("it has another end than its name")
+    except struct.error:
+        raise ArchiveDamaged(f"{name} is damaged after revision {revision}: it ends too early") from None
+    except ValueError as error:
+        raise ArchiveDamaged(f"{name} is damaged after revision {revision}: {error}") from None
+    except OSError as error:
+        raise ArchiveUnavailable(f"{name}: {error.strerror}") from error

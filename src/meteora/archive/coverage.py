@@ -1,0 +1,101 @@
+"""Finds the moments that a line covers, and its missing or damaged files. Blocks."""
+
+from collections.abc import Iterator
+from itertools import pairwise
+from typing import NamedTuple
+
+from meteora.archive import bases
+from meteora.archive.blocks import read_blocks
+from meteora.archive.layout import Backup, Base, Changes, Line, UsersFile
+from meteora.archive.location import missing
+from meteora.errors import ArchiveDamaged
+
+
+class Span(NamedTuple):
+    """Moments without a hole: from a base to a revision with its time."""
+
+    base: Base
+    revision: int
+    unix_ms: int
+
+
+class Coverage:
+    """The result for one line. With `reads_files` it checks their content, and otherwise only their names."""
+
+    def __init__(self, line: Line, *, reads_files: bool) -> None:
+        self._reads_files = reads_files
+        self._whole: set[Base | Changes | UsersFile] = set()
+        self.line = line
+        self.problems: list[str] = []
+        self.spans: list[Span] = []
+        self._survey()
+        # The writer may have merged or removed a listed file. A problem counts if it is in two listings.
+        earlier: set[str] = set()
+        while self.problems and not earlier.issuperset(self.problems):
+            earlier.update(self.problems)
+            self.line, self.problems, self.spans = line.listed_again(), [], []
+            self._survey()
+
+    def _survey(self) -> None:
+        line = self.line
+        usable = [each for each in line.bases if self._is_whole(each)]
+        if not line.bases:
+            self.problems.append(f"{line.folder} has no complete base")
+            return
+        for file in line.users:
+            self._is_whole(file)
+        # Older files are those of a removal that is under way.
+        needed = [each for each in line.changes if not line.bases[0].includes(each)]
+        self.problems += self._holes(needed)
+        readable = [self._readable(each) for each in needed]
+        for base in usable:
+            if not self.spans or base.revision > self.spans[-1].revision:
+                self.spans.append(_span_from(base, readable))
+            elif (span := _span_from(base, readable))[1:] > self.spans[-1][1:]:
+                self.spans[-1] = span._replace(base=self.spans[-1].base)
+
+    def _holes(self, files: list[Changes]) -> Iterator[str]:
+        line, revision = self.line, self.line.bases[0].revision
+        for after, end in [*((each.after, each.revision) for each in files), (line.recorded_revision, 0)]:
+            if after > revision and not line.is_gap(revision):
+                yield str(line.hole(revision, after))
+            revision = max(revision, end)
+        for one, other in pairwise(sorted(files)):
+            if one.writer == other.writer and one.last + 1 < other.first and one.revision == other.after:
+                yield f"the file after {line.name(one)} is missing, with a list of leases"
+        for earlier, later in pairwise(line.users):
+            if later.previous > earlier.version:
+                yield f"the file after {line.name(earlier)} is missing"
+
+    def _is_whole(self, file: Base | UsersFile) -> bool:
+        try:
+            if self._reads_files and file not in self._whole:
+                bases.verify(self.line, file)
+                self._whole.add(file)
+            elif isinstance(file, Base) and Backup(file.backup) not in self.line.backups:
+                raise missing(self.line.name(Backup(file.backup)))
+        except ArchiveDamaged as error:
+            self.problems.append(str(error))
+            return False
+        return True
+
+    def _readable(self, file: Changes) -> Changes:
+        """Return a file as far as it is whole."""
+        if not self._reads_files or file in self._whole:
+            return file
+        part = file._replace(revision=file.after, unix_ms=0)
+        try:
+            for facts, _ in read_blocks(self.line, file):
+                part = part._replace(revision=facts.revision, unix_ms=facts.unix_ms)
+            self._whole.add(file)
+        except ArchiveDamaged as error:
+            self.problems.append(str(error))
+        return part
+
+
+def _span_from(base: Base, files: list[Changes]) -> Span:
+    revision, unix_ms = base.revision, base.unix_ms
+    for file in files:
+        if file.after <= revision <= file.revision:
+            revision, unix_ms = file.revision, max(unix_ms, file.unix_ms)
+    return Span(base, revision, unix_ms)

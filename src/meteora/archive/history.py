@@ -1,0 +1,63 @@
+"""Lists the changes of keys in an archive, newest first. Blocks."""
+
+from collections.abc import Iterator
+from math import inf
+
+from meteora.archive.blocks import read_blocks
+from meteora.archive.layout import Changes, Line, existing_lines
+from meteora.archive.location import Location
+from meteora.archive.moment import Wants
+from meteora.client.past import PastChange, past_change
+from meteora.errors import ArchiveDamaged
+from meteora.migrate.etcd_store import Warn
+from meteora.pb import history_pb2
+from meteora.pb.etcd import kv_pb2
+
+
+def history_of(location: Location, wants: Wants, warn: Warn) -> Iterator[PastChange]:
+    """Yield the changes of the wanted keys in all lines. Warn of each place where changes are lacking."""
+    for line in reversed(existing_lines(location)):
+        yield from map(past_change, _of_line(line, wants, warn))
+
+
+def _of_line(line: Line, wants: Wants, warn: Warn) -> Iterator[history_pb2.Change]:
+    files, last, failed_at = _by_end(line), line.recorded_revision, inf
+    while files:
+        file = files.pop()
+        if file.after >= min(last, file.revision):
+            continue
+        changes: list[history_pb2.Change] = []
+        try:
+            if file.revision < last and failed_at != last:
+                raise line.hole(file.revision, last)
+            for block in read_blocks(line, file):
+                events = (each for each in block.events() if each.kv.mod_revision <= last and wants(each.kv.key))
+                changes += (_change(each, block.facts.time_of(each.kv.mod_revision)) for each in events)
+        except ArchiveDamaged as error:
+            if failed_at != last:
+                # A merge may have removed a listed file.
+                line, failed_at = line.listed_again(), last
+                files = _by_end(line)
+                continue
+            warn(str(error))
+        if file.revision < last:
+            warn(str(line.hole(file.revision, last)))
+        yield from reversed(changes)
+        last = file.after
+
+
+def _by_end(line: Line) -> list[Changes]:
+    return sorted(line.changes, key=lambda each: each.revision)
+
+
+def _change(event: kv_pb2.Event, unix_ms: int) -> history_pb2.Change:
+    pair = event.kv
+    return history_pb2.Change(
+        key=pair.key,
+        revision=pair.mod_revision,
+        unix_ms=unix_ms,
+        deleted=event.type == kv_pb2.Event.DELETE,
+        value=pair.value,
+        create_revision=pair.create_revision,
+        lease=pair.lease,
+    )

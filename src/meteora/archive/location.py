@@ -1,0 +1,155 @@
+"""The place of an archive: a directory, or a bucket. All methods block, and raise `ArchiveUnavailable`."""
+
+import io
+import os
+import tempfile
+import time
+from abc import abstractmethod
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager, contextmanager, suppress
+from pathlib import Path
+from typing import Final, Protocol
+
+from meteora.errors import ArchiveDamaged, ArchiveUnavailable, ConfigurationError
+from meteora.storage.durable_files import OWNER_ONLY, make_directory, sync_directory
+
+PARTIAL: Final = ".partial"
+
+ABANDONED_SECONDS: Final = 120.0
+"""Seconds without a write after which a partial file counts as that of a killed process."""
+
+Write = Callable[[bytes], object]
+
+
+class Location(Protocol):
+    """Files by name. Names have slashes between their parts."""
+
+    @abstractmethod
+    def sizes(self, folder: str = "", after: str = "") -> dict[str, int]:
+        """Return the bytes of each file below a folder whose name sorts after `after`."""
+
+    @abstractmethod
+    def open(self, name: str) -> io.BufferedReader:
+        """Open a file. This or a later read raises `ArchiveDamaged` if there is no such file."""
+
+    @abstractmethod
+    def create(self, name: str) -> AbstractContextManager[Write]:
+        """Yield a function that writes a file. The file appears whole and durable, or not at all."""
+
+    @abstractmethod
+    def delete(self, name: str) -> None:
+        """Remove a file, if it exists."""
+
+    @abstractmethod
+    def remove_partial_files(self) -> None:
+        """Remove the remains of killed writers."""
+
+    def put(self, name: str, content: bytes = b"") -> None:
+        """Store a short file."""
+        with self.create(name) as write:
+            write(content)
+
+
+def location_of(text: str) -> Location:
+    """Return the location that a path or a URL names. Raises `ConfigurationError`."""
+    if not text:
+        raise ConfigurationError("the archive's location is empty: name a directory, or a URL such as s3://bucket/path")
+    if "://" not in text or text.startswith("file://"):
+        return Directory(Path(text.removeprefix("file://")))
+    try:
+        from meteora.archive.bucket import Bucket  # noqa: PLC0415  its library is optional
+    except ModuleNotFoundError:
+        raise ConfigurationError(f"{text} needs the library obstore: pip install 'meteora-kv[s3]'") from None
+    return Bucket(text)
+
+
+def missing(name: str) -> ArchiveDamaged:
+    """Return the error for a file that does not exist."""
+    return ArchiveDamaged(f"{name} is missing")
+
+
+class Chunks(io.RawIOBase):
+    """A file whose bytes come from an iterable."""
+
+    def __init__(self, chunks: Iterable[bytes]) -> None:
+        self._chunks = filter(None, chunks)
+        self._rest = memoryview(b"")
+
+    def readable(self) -> bool:
+        """Return True."""
+        return True
+
+    def readinto(self, buffer: memoryview) -> int:  # type: ignore[override]  # a `BufferedReader` passes views
+        """Fill the beginning of a buffer, and return the number of bytes."""
+        rest = self._rest or memoryview(next(self._chunks, b""))
+        count = min(len(buffer), len(rest))
+        buffer[:count], self._rest = rest[:count], rest[count:]
+        return count
+
+
+class Directory(Location):
+    """A directory that only its owner can read. The first write makes it."""
+
+    def __init__(self, root: Path) -> None:
+        self._root = root
+
+    def sizes(self, folder: str = "", after: str = "") -> dict[str, int]:
+        """See `Location`."""
+        found: dict[str, int] = {}
+        with self._errors(folder), suppress(FileNotFoundError), os.scandir(self._root / folder) as entries:
+            for entry in entries:
+                name = f"{folder}/{entry.name}" if folder else entry.name
+                if not entry.is_dir():
+                    with suppress(FileNotFoundError):
+                        found |= {name: entry.stat().st_size} if name > after else {}
+                elif entry.name != "lost+found":
+                    found |= self.sizes(name, after)
+        return found
+
+    def open(self, name: str) -> io.BufferedReader:
+        """See `Location`."""
+        with self._errors(name):
+            try:
+                return (self._root / name).open("rb")
+            except FileNotFoundError:
+                raise missing(name) from None
+
+    @contextmanager
+    def create(self, name: str) -> Iterator[Write]:
+        """See `Location`."""
+        path = self._root / name
+        with self._errors(name):
+            for folder in reversed(path.parents[: name.count("/") + 1]):
+                if not folder.is_dir():
+                    make_directory(folder, OWNER_ONLY)
+            descriptor, partial = tempfile.mkstemp(PARTIAL, dir=path.parent)
+            try:
+                with os.fdopen(descriptor, "wb") as file:
+                    yield file.write
+                    file.flush()
+                    os.fsync(descriptor)
+                Path(partial).replace(path)
+            except BaseException:
+                Path(partial).unlink(missing_ok=True)
+                raise
+            sync_directory(path.parent)
+
+    def delete(self, name: str) -> None:
+        """See `Location`. The removals of an archive must become durable in their order."""
+        with self._errors(name), suppress(FileNotFoundError):
+            (self._root / name).unlink()
+            sync_directory((self._root / name).parent)
+
+    def remove_partial_files(self) -> None:
+        """See `Location`."""
+        with self._errors(""), suppress(FileNotFoundError):
+            for path in self._root.glob(f"v*-*/**/tmp*{PARTIAL}"):
+                if path.stat().st_mtime < time.time() - ABANDONED_SECONDS:
+                    path.unlink()
+
+    @contextmanager
+    def _errors(self, name: str) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            raise ArchiveUnavailable(f"{self._root / name}: {error.strerror}") from error

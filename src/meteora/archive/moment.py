@@ -1,0 +1,270 @@
+"""Reads the state at one moment of an archive into a scratch database: a base, and then the later events. Blocks.
+
+The database has the records of a node's state, without history. So memory does not grow with keys or events.
+"""
+
+from collections.abc import Callable, Generator, Iterable, Iterator
+from contextlib import closing, contextmanager, nullcontext
+from math import inf
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from meteora.archive.bases import records_of, users_version
+from meteora.archive.blocks import Block, read_blocks
+from meteora.archive.layout import Base, Changes, Line, existing_lines, moment_text
+from meteora.archive.location import Location
+from meteora.errors import ArchiveDamaged, ArchiveRefused
+from meteora.migrate.etcd_store import Warn
+from meteora.migrate.leases import ENDED_TTL_SECONDS
+from meteora.offline.export import scratch_directory
+from meteora.pb.etcd import kv_pb2
+from meteora.state.backup import Pair
+from meteora.state.keyspace import records
+from meteora.state.keyspace.reads import KeyValue, pair_of, versions
+from meteora.state.keyspace.store import Revisions
+from meteora.state.keyspace.transaction import FROM_KEY
+from meteora.state.records import (
+    APPLIED_KEY,
+    END,
+    LEVEL_KEY,
+    MEMBERSHIP_KEY,
+    ROLLING_HASH_KEY,
+    SESSIONS_DROPPED_KEY,
+    decode_level,
+    decode_position,
+    encode_position,
+)
+from meteora.state.users import USERS_PREFIX
+from meteora.storage.bulk_writes import Write, write_all
+from meteora.storage.rocks import MEBIBYTE, Profile, Rocks
+from meteora.storage.snapshot_files import remove
+
+_SCRATCH: Final = Profile(
+    write_ahead_log=False,
+    memtable_bytes=16 * MEBIBYTE,
+    memtable_count=2,
+    block_cache_bytes=8 * MEBIBYTE,
+    bloom_bits_per_key=0,
+    compressed=True,
+)
+
+_OF_CLUSTER: Final = frozenset({APPLIED_KEY, LEVEL_KEY, MEMBERSHIP_KEY, ROLLING_HASH_KEY})
+
+Pairs = Generator[KeyValue, None, None]
+
+Wants = Callable[[bytes], bool]
+"""Returns whether the caller needs a key."""
+
+
+class Target(NamedTuple):
+    """The latest moment that is after neither limit. Without limits, it is the end of the archive."""
+
+    revision: float = inf
+    unix_ms: float = inf
+
+
+def line_at(location: Location, target: Target, warn: Warn) -> Line:
+    """Return the newest line that has begun at a moment. Raises `ArchiveRefused`."""
+    listed = existing_lines(location)
+    lines = [each for each in listed if each.bases]
+    if lines and not listed[-1].bases:
+        warn(f"the newest line of history, {listed[-1].folder}, has no complete base")
+    begun = [each for each in lines if _bases_before(each, target)]
+    if found := [each for each in begun if target.revision == inf or target.revision <= each.revision]:
+        return found[-1]
+    if not lines:
+        raise ArchiveRefused("the archive has no complete base: wait until `meteora archive` has taken one")
+    spans = (f"{moment_text(*each.bases[0][:2])} to {moment_text(each.revision, each.unix_ms)}" for each in lines)
+    raise ArchiveRefused(f"the archive lacks this moment: it reaches from {', and from '.join(spans)}")
+
+
+def _bases_before(line: Line, target: Target) -> list[Base]:
+    return [each for each in line.bases if each.revision <= target.revision and each.unix_ms <= target.unix_ms]
+
+
+def blocks_after(line: Line, base: Base) -> Iterator[tuple[Changes, Block]]:
+    """Yield the blocks that lead from a base to the end of its line; some may overlap. Raises `ArchiveDamaged`.
+
+    A merge may have removed a listed file. So an error counts only if a new listing gets no further.
+    """
+    revision, failed_at = base.revision, None
+    while True:
+        try:
+            for file in line.changes:
+                if file.after > revision:
+                    raise line.hole(revision, file.after)
+                for block in () if file.revision < revision or base.includes(file) else read_blocks(line, file):
+                    if block.facts.revision >= revision:
+                        yield file, block
+                        revision = block.facts.revision
+            if revision < line.revision:
+                raise line.hole(revision, line.revision)
+        except ArchiveDamaged:
+            if failed_at == revision:
+                raise
+            line, failed_at = line.listed_again(), revision
+        else:
+            return
+
+
+@contextmanager
+def moment_of(line: Line, target: Target, wants: Wants, warn: Warn, folder: Path | None = None) -> Iterator["Moment"]:
+    """Yield a moment with the wanted keys. Its database is in `folder`, or in the system's temporary directory.
+
+    An earlier base takes the place of a damaged one. Raises an `ArchiveError` or a `StorageError`.
+    """
+    usable = _bases_before(line, target)
+    with scratch_directory() if folder is None else nullcontext(folder) as scratch:
+        path = scratch / "moment"
+        while True:
+            remove(path)
+            with closing(Rocks(path, _SCRATCH)) as database:
+                try:
+                    moment = Moment(database, line, usable.pop(), wants)
+                except ArchiveDamaged as error:
+                    if not usable:
+                        raise
+                    warn(f"{error}; trying the base before it")
+                    continue
+                moment.advance(target)
+                yield moment
+                return
+
+
+class Moment:
+    """The state of a line at `revision`."""
+
+    def __init__(self, database: Rocks, line: Line, base: Base, wants: Wants) -> None:
+        """Use `moment_of`."""
+        self.line = line
+        self.revision, self.unix_ms = base.revision, base.unix_ms
+        self._database = database
+        self._base = base
+        self._wants = wants
+        self._target = Target()
+        self._users: list[Pair] = []
+        self._leases: set[int] = set()
+        """The leases of the last list. The database has the seconds of each lease that was ever named."""
+        write_all(database, self._of_base())
+        self._level = decode_level(Path(line.name(base)), database.get(LEVEL_KEY))
+
+    def _of_base(self) -> Iterator[Pair]:
+        for record_key, record in records_of(self.line, self._base):
+            kind = record_key[:1]
+            if kind == USERS_PREFIX:
+                self._users.append((record_key, record))
+            elif kind == records.LEASES:
+                self._leases.add(records.decode_lease_key(record_key))
+                yield record_key, record
+            elif record_key in _OF_CLUSTER or (
+                kind in (records.LATEST, records.LARGE)
+                and self._wants(record_key[1:] if kind == records.LATEST else records.decode_garbage_key(record_key))
+            ):
+                yield record_key, record
+
+    def advance(self, target: Target) -> None:
+        """Apply the blocks up to a target. Raise `ArchiveDamaged`, which names the last moment, if one is lacking."""
+        self._target = target
+        try:
+            write_all(self._database, self._of_blocks(target))
+        except ArchiveDamaged as error:
+            last = moment_text(self.revision, self.unix_ms)
+            advice = f"The last moment before that is {last}: read or restore it by --revision {self.revision}"
+            raise ArchiveDamaged(f"{error}. {advice}") from None
+
+    def _of_blocks(self, target: Target) -> Iterator[Write]:
+        writer = 0
+        try:
+            for file, block in blocks_after(self.line, self._base):
+                facts = block.facts
+                last = int(min(facts.revision_at(target.unix_ms), target.revision))
+                if last > self.revision:
+                    yield from _of_leases(facts.ttls)
+                    yield from self._of_events(block.events(), last)
+                    self.revision, self.unix_ms = last, facts.time_of(last)
+                if last < facts.revision:
+                    return
+                # A deposed writer's list does not continue that of its successor.
+                if facts.unix_ms <= target.unix_ms and file.writer >= writer:
+                    writer, self._leases = file.writer, set() if facts.has_all_leases else self._leases
+                    self._leases.update(lease for lease, _ in facts.leases)
+                    self._leases.difference_update(lease for lease, ttl_seconds in facts.leases if not ttl_seconds)
+                    yield from _of_leases(facts.leases)
+        except ArchiveDamaged:
+            if self.revision < target.revision and self.unix_ms < target.unix_ms:
+                raise
+
+    def _of_events(self, events: Iterable[kv_pb2.Event], last: int) -> Iterator[Write]:
+        for event in events:
+            pair = event.kv
+            key, revision = pair.key, pair.mod_revision
+            if not (self.revision < revision <= last and self._wants(key)):
+                continue
+            if event.type == kv_pb2.Event.DELETE:
+                yield records.latest_key(key), None
+                continue
+            value = pair.value
+            apart_bytes = records.apart_bytes_of(value)
+            version = records.Version(revision, pair.create_revision, pair.version, 0, pair.lease, apart_bytes)
+            yield records.latest_key(key), version.encode(value)
+            if apart_bytes:
+                yield records.large_key(revision, key), value
+
+    def pairs(self) -> Pairs:
+        """Yield the wanted keys in their order."""
+        with closing(self._database.view(fills_cache=False)) as view:
+            for found in versions(view, FROM_KEY, FROM_KEY, 0):
+                yield pair_of(view, found)
+
+    def state(self, warn: Warn) -> Iterator[Pair]:
+        """Yield the records of a node's state, in their order. Call this once."""
+        database = self._database
+        index, term = decode_position(Path(self.line.name(self._base)), database.get(APPLIED_KEY))
+        applied = encode_position(index, term, self._level, Revisions(self.revision, self.revision))
+        # Events do not name their requests. Without sessions, the cluster answers a retry as of unknown outcome.
+        write_all(database, [(APPLIED_KEY, applied), (SESSIONS_DROPPED_KEY, b""), *self._latest_users(warn)])
+        write_all(database, self._attachments())
+        write_all(database, _of_leases((each, ENDED_TTL_SECONDS) for each in self._leases if not self._knows(each)))
+        with closing(database.scan(b"", END, fills_cache=False)) as scan:
+            yield from (pair for pair in scan if self._is_live(pair[0]))
+
+    def _attachments(self) -> Iterator[Write]:
+        """Attach the keys to their leases. A lease with keys exists, whatever the last list says."""
+        for record_key, record in self._database.scan(*records.latest_range(b"", FROM_KEY), fills_cache=False):
+            if lease := records.lease_of(record):
+                self._leases.add(lease)
+                yield records.attached_key(lease, record_key[1:]), b""
+
+    def _knows(self, lease: int) -> bool:
+        """Return False for a lease that had ended when the writer asked for its seconds."""
+        return self._database.get(records.lease_key(lease)) is not None
+
+    def _is_live(self, record_key: bytes) -> bool:
+        """Return False for an ended lease, and for a long value that was replaced."""
+        if record_key[:1] == records.LEASES:
+            return records.decode_lease_key(record_key) in self._leases
+        if record_key[:1] != records.LARGE:
+            return True
+        key = records.decode_garbage_key(record_key)
+        latest = self._database.get(records.latest_key(key))
+        return latest is not None and records.value_key(key, latest) == record_key
+
+    def _latest_users(self, warn: Warn) -> list[Pair]:
+        users, target = self._users, self._target
+        version = users_version(users)
+        for file in self.line.users:
+            if file.version <= version:
+                continue
+            if file.previous > version:
+                warn(f"the file before {self.line.name(file)} can't be used: check the users and roles")
+            if file.revision > target.revision or file.unix_ms > target.unix_ms:
+                break
+            try:
+                users, version = list(records_of(self.line, file)), file.version
+            except ArchiveDamaged as error:
+                warn(f"{error}: check the users and roles")
+        return users
+
+
+def _of_leases(ttls: Iterable[tuple[int, int]]) -> Iterator[Write]:
+    return ((records.lease_key(lease), records.Lease(seconds).encode()) for lease, seconds in ttls if seconds)

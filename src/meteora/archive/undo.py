@@ -1,0 +1,202 @@
+"""An undo whose earlier state comes from an archive.
+
+This process makes the plan, by the rules and limits of `meteora.state.keyspace.undo`: it compares the archive with the
+cluster's present keys, so it needs none of the cluster's history. A node checks and applies the plan as one revision.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Iterator
+from contextlib import closing
+from os.path import commonprefix
+from typing import NamedTuple, TypeVar
+
+from meteora.archive.layout import Base, Line, ensure_related
+from meteora.archive.location import Location
+from meteora.archive.moment import Target, blocks_after, line_at, moment_of
+from meteora.client import Client
+from meteora.client.core.arguments import key_text
+from meteora.client.core.etcd_methods import HISTORY, RANGE, REVERT
+from meteora.client.core.methods import MAX_BATCH_BYTES
+from meteora.client.core.outcome import AttemptOutcome, Failure
+from meteora.client.errors import NotSupported, UndoConflict
+from meteora.client.past import UndoPlan, undo_step
+from meteora.errors import ArchiveDamaged, OutcomeUnknown, RequestError
+from meteora.migrate.copying import store_of
+from meteora.migrate.etcd_store import REQUEST_TIMEOUT_SECONDS, EtcdStore, Warn
+from meteora.migrate.targets import in_parts
+from meteora.pb import history_pb2
+from meteora.pb.etcd import kv_pb2, rpc_pb2
+from meteora.state.keyspace.reads import KeyValue
+from meteora.state.keyspace.transaction import prefix_range
+from meteora.state.keyspace.undo import Action, action_of, ensure_small
+
+_T = TypeVar("_T")
+
+
+class _Compared(NamedTuple):
+    """A key at the earlier moment, and now."""
+
+    key: bytes
+    earlier: KeyValue | None
+    present: kv_pb2.KeyValue | None
+    has_changed: bool = False
+    """Whether a revision after the one to take back has changed the key."""
+
+
+class ArchiveUndo:
+    """One undo: call `plan`, and then `apply`. Both block, and raise an `ArchiveError` or a `RequestError`."""
+
+    _store: EtcdStore
+
+    def __init__(self, client: Client, location: Location, warn: Warn) -> None:
+        self._client = client
+        self._location = location
+        self._warn = warn
+        self._planned_at = 0
+        self._changes: list[history_pb2.Reversal] = []
+
+    def plan(self, prefix: bytes | None, target: Target) -> UndoPlan:
+        """Return the plan that returns a prefix to a moment; without a prefix, that which takes back its revision."""
+        return self._run(self._of_revision(int(target.revision)) if prefix is None else self._of_prefix(prefix, target))
+
+    def apply(self) -> int:
+        """Make the changes of the plan, and return the new revision. Raise `UndoConflict` if a key has changed.
+
+        There is one attempt. After one of unknown outcome, a new plan shows whether the keys are back.
+        """
+        return self._run(self._apply())
+
+    def _run(self, work: Awaitable[_T]) -> _T:
+        async def connected() -> _T:
+            self._store = store_of(self._client, self._warn)
+            try:
+                return await work
+            finally:
+                await self._store.close()
+
+        return asyncio.run(connected())
+
+    async def _of_prefix(self, prefix: bytes, target: Target) -> UndoPlan:
+        line = line_at(self._location, target, self._warn)
+        with moment_of(line, target, lambda key: key.startswith(prefix), self._warn) as moment:
+            await self._begin(line, prefix_range(prefix)[0])
+            with closing(moment.pairs()) as earlier:
+                return await self._plan(self._joined(prefix, earlier), key_text(prefix), moment.revision)
+
+    async def _of_revision(self, revision: int) -> UndoPlan:
+        line = line_at(self._location, Target(revision), self._warn)
+        events, changed, archived = self._read_from(line, revision)
+        before = Target(revision - 1)
+        with moment_of(line_at(self._location, before, self._warn), before, events.__contains__, self._warn) as moment:
+            earlier = {pair.key: pair for pair in moment.pairs()}
+        await self._begin(line, min(events))
+        deleted = {key for key, is_deleted in events.items() if is_deleted}
+        changed |= await self._changed_after(archived, deleted - changed)
+
+        async def compared() -> AsyncIterator[_Compared]:
+            for key in sorted(events):
+                found = await self._store.ask(RANGE, rpc_pb2.RangeRequest(key=key, revision=self._planned_at))
+                present = next(iter(found.kvs), None)
+                is_as_left = (present.mod_revision if present else 0) == (0 if key in deleted else revision)
+                yield _Compared(key, earlier.get(key), present, key in changed or not is_as_left)
+
+        return await self._plan(compared(), None, revision - 1)
+
+    def _read_from(self, line: Line, revision: int) -> tuple[dict[bytes, bool], set[bytes], int]:
+        """Return whether a revision deletes each of its keys, those that later ones change, and the last one read."""
+        events: dict[bytes, bool] = {}
+        changed, last = set(), revision - 1
+        try:
+            for _, block in blocks_after(line, Base(revision - 1, 0, 0)):
+                for event in block.events():
+                    if event.kv.mod_revision == revision:
+                        events[event.kv.key] = event.type == kv_pb2.Event.DELETE
+                    elif event.kv.mod_revision > revision and event.kv.key in events:
+                        changed.add(event.kv.key)
+                ensure_small(len(events), 0, revision - 1)
+                last = block.facts.revision
+        except ArchiveDamaged as error:
+            if not events:
+                raise
+            self._warn(f"{error}. The plan can't tell whether a key was created and deleted again there")
+        return events, changed, last
+
+    async def _begin(self, line: Line, key: bytes) -> None:
+        """Choose the revision of the plan. `key` is one that the user has to be allowed to read."""
+        header = (await self._store.ask(RANGE, rpc_pb2.RangeRequest(key=key, count_only=True))).header
+        ensure_related([line], header.cluster_id)
+        self._planned_at = header.revision
+
+    async def _changed_after(self, revision: int, keys: set[bytes]) -> set[bytes]:
+        """Return those of the keys that the cluster's history has changes of after a revision."""
+        key, end = prefix_range(commonprefix(list(keys)) or b"")  # noqa: RUF071  these are keys, not paths
+        request, changed = history_pb2.HistoryReq(key=key, range_end=end), set[bytes]()
+        while keys and revision < self._planned_at:
+            reply = await self._store.ask(HISTORY, request)
+            changed |= keys & {each.key for each in reply.changes if revision < each.revision <= self._planned_at}
+            if reply.next.revision <= revision:
+                break
+            request.before.CopyFrom(reply.next)
+        return changed
+
+    async def _joined(self, prefix: bytes, earlier: Iterator[KeyValue]) -> AsyncIterator[_Compared]:
+        """Yield each key of either side once, in their order."""
+        old = next(earlier, None)
+        async for page in self._store.pages(self._planned_at, *prefix_range(prefix)):
+            for present in page:
+                while old is not None and old.key < present.key:
+                    yield _Compared(old.key, old, None)
+                    old = next(earlier, None)
+                if old is not None and old.key == present.key:
+                    yield _Compared(old.key, old, present)
+                    old = next(earlier, None)
+                else:
+                    yield _Compared(present.key, None, present)
+        while old is not None:
+            yield _Compared(old.key, old, None)
+            old = next(earlier, None)
+
+    async def _plan(self, keys: AsyncIterator[_Compared], prefix: str | None, to_revision: int) -> UndoPlan:
+        steps, size_bytes = [], 0
+        async for key, earlier, present, has_changed in keys:
+            was = None if earlier is None else (earlier.value, earlier.version.lease)
+            now = None if present is None else (present.value, present.lease)
+            if was == now:
+                continue
+            is_leased = any(each[1] for each in (was, now) if each)
+            action = action_of(was is not None, now is not None, is_leased=is_leased, has_changed=has_changed)
+            value = b""
+            if action not in (Action.LEASED, Action.CHANGED):
+                value, mod_revision = was[0] if was else b"", present.mod_revision if present else 0
+                self._changes.append(
+                    history_pb2.Reversal(key=key, value=value, deletes=was is None, mod_revision=mod_revision)
+                )
+            steps.append(undo_step(history_pb2.Step(key=key, action=action.name, value_bytes=len(value))))
+            size_bytes += 2 * len(key) + len(value)
+            ensure_small(len(steps), size_bytes, to_revision)
+        return UndoPlan(tuple(steps), prefix, to_revision, self._planned_at)
+
+    async def _apply(self) -> int:
+        # The read finds a member with a leader, and replaces an expired token.
+        await self._store.ask(RANGE, rpc_pb2.RangeRequest(key=self._changes[0].key, count_only=True))
+        call = await self._store.open(REVERT, history_pb2.RevertReq(), has_more=True)
+        reply: history_pb2.UndoReply | Failure | None = call if isinstance(call, Failure) else None
+        if not isinstance(call, Failure):
+            with closing(call):
+                for part in in_parts(([each] for each in self._changes), max_bytes=MAX_BATCH_BYTES):
+                    call.send(history_pb2.RevertReq(changes=part))
+                call.send(history_pb2.RevertReq(planned_at=self._planned_at))
+                reply = await call.next(2 * REQUEST_TIMEOUT_SECONDS)
+        if not isinstance(reply, history_pb2.UndoReply):
+            raise _error_of(reply or Failure(AttemptOutcome.UNKNOWN, "no answer"))
+        if reply.conflicts:
+            raise UndoConflict([key_text(key) for key in reply.conflicts], self._planned_at)
+        return reply.revision
+
+
+def _error_of(failure: Failure) -> RequestError:
+    if failure.is_unimplemented:
+        return NotSupported("the node runs an earlier release, which can't undo from an archive: upgrade it")
+    if failure.outcome is AttemptOutcome.UNKNOWN:
+        return OutcomeUnknown(f"the undo may have been applied ({failure.reason}): run the command again to see")
+    return failure.error(f"nothing was changed: {failure.reason}")

@@ -1,0 +1,182 @@
+"""The command that keeps an archive, and the option by which other commands read one."""
+
+import asyncio
+import functools
+import signal
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager, nullcontext, suppress
+from datetime import UTC, datetime
+from math import inf
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from meteora.cli.connection import with_client, with_options_of_client
+from meteora.cli.exit_status import SUCCESS
+from meteora.cli.help_text import examples
+from meteora.cli.output import warn, write_line
+from meteora.cli.parameters import TEXT
+from meteora.durations import parse_duration
+
+if TYPE_CHECKING:
+    from meteora.archive.archiver import Archiver
+    from meteora.archive.moment import Pairs, Target
+    from meteora.client import Client
+
+with_archive = click.option(
+    "--from-archive",
+    "archive",
+    metavar="LOCATION",
+    type=TEXT,
+    help="Read the past from the directory or URL of `meteora archive`.",
+)
+
+
+class UnlessArchive(click.Argument):
+    """A required argument, for which --from-archive can stand."""
+
+    def value_is_missing(self, value: Any) -> bool:
+        """Return whether the command line has neither. Click reads missing parameters last."""
+        source = click.get_current_context().get_parameter_source("archive")
+        return source is not click.core.ParameterSource.COMMANDLINE and super().value_is_missing(value)
+
+
+def or_from_archive(read: Callable[..., int]) -> Callable[[Callable[..., int]], Callable[..., int]]:
+    """Do as `with_client`. With --from-archive, call `read` instead: with all options, and without a login."""
+
+    def decorate(command: Callable[..., int]) -> Callable[..., int]:
+        # The partial has none of the command's options, so that this gives it no second set.
+        connected = with_client(functools.partial(command))
+
+        @with_archive
+        @with_options_of_client
+        @functools.wraps(command)
+        def either(archive: str | None, **options: Any) -> int:
+            return connected(**options) if archive is None else read(archive, **options)
+
+        return either
+
+    return decorate
+
+
+def selecting(name: bytes, *, is_prefix: bool) -> Callable[[bytes], bool]:
+    """Return the test for one key, or for all that begin with it."""
+    return lambda key: key.startswith(name) if is_prefix else key == name
+
+
+def target_of(revision: int | None, at: str | None) -> "Target":
+    """Return the moment that --revision or --at names; the end of the archive without either."""
+    from meteora.archive.moment import Target  # noqa: PLC0415  takes long to load
+    from meteora.client.core.moments import past_time  # noqa: PLC0415  likewise
+
+    if revision is not None and at is not None:
+        raise click.UsageError("--revision and --at exclude each other")
+    return Target(
+        inf if revision is None else revision,
+        inf if at is None else past_time(at, datetime.now(UTC)).timestamp() * 1000,
+    )
+
+
+@contextmanager
+def archived_pairs(
+    archive: str, wants: Callable[[bytes], bool], revision: int | None, at: str | None
+) -> Iterator["Pairs"]:
+    """Yield the wanted keys of a moment. Unless a revision names it, tell on stderr which moment that is."""
+    from meteora.archive.layout import moment_text  # noqa: PLC0415  likewise
+    from meteora.archive.location import location_of  # noqa: PLC0415  likewise
+    from meteora.archive.moment import line_at, moment_of  # noqa: PLC0415  likewise
+
+    target = target_of(revision, at)
+    with moment_of(line_at(location_of(archive), target, warn), target, wants, warn) as moment:
+        if revision is None:
+            click.echo(f"meteora: as of {moment_text(moment.revision, moment.unix_ms)}", err=True)
+        with closing(moment.pairs()) as pairs:
+            yield pairs
+
+
+def _duration(text: str) -> float:
+    try:
+        seconds = parse_duration(text)
+    except ValueError as error:
+        raise click.BadParameter(f"{error}.") from None
+    if seconds < 1:
+        raise click.BadParameter(f"{text!r} keeps no past: give a duration such as 14d.")
+    return seconds
+
+
+@click.command(
+    epilog=examples(
+        "meteora archive /mnt/archive",
+        "meteora archive s3://backups/meteora --keep 30d --metrics-address 127.0.0.1:5090",
+        "meteora archive s3://backups/meteora --verify",
+    )
+)
+@click.argument("location", type=TEXT)
+@click.option(
+    "--keep",
+    "keep_seconds",
+    metavar="DURATION",
+    type=_duration,
+    default="14d",
+    show_default=True,
+    help="Remove the files that only older moments need.",
+)
+@click.option("--metrics-address", metavar="HOST:PORT", type=TEXT, help="Export the lag there, for Prometheus.")
+@click.option("--list", "is_list", is_flag=True, help="Write nothing: print the moments that the archive covers.")
+@click.option("--verify", "is_check", is_flag=True, help="Do as --list, and read all files to find damage.")
+@with_options_of_client
+def archive(location: str, is_list: bool, is_check: bool, **options: Any) -> int:
+    """Keep every revision of a cluster in LOCATION, until Ctrl-C: a directory, or a URL such as s3://bucket/path.
+
+    The archive has a backup, and then each change within two seconds. `restore`, `history`, `get`, `export` and `undo`
+    read any moment of it by --from-archive. Several copies may run: one writes, and the others stand by. With auth
+    enabled, the user needs the role root.
+    """
+    if is_list or is_check:
+        return _show(location, reads_files=is_check)
+    return _keep(location=location, **options)
+
+
+@with_client
+def _keep(client: "Client", location: str, keep_seconds: float, metrics_address: str | None) -> int:
+    from meteora.archive.archiver import Archiver  # noqa: PLC0415  takes long to load
+    from meteora.archive.location import location_of  # noqa: PLC0415  likewise
+    from meteora.observability import archive_metrics, logs  # noqa: PLC0415  likewise
+
+    logs.configure("info", "text")
+    archiver = Archiver(client, location_of(location), keep_seconds)
+    with archive_metrics.serving(metrics_address, archiver.progress.samples) if metrics_address else nullcontext():
+        asyncio.run(_until_signal(archiver))
+    return SUCCESS
+
+
+async def _until_signal(archiver: "Archiver") -> None:
+    running = asyncio.create_task(archiver.run())
+    for number in (signal.SIGINT, signal.SIGTERM):
+        asyncio.get_running_loop().add_signal_handler(number, running.cancel)
+    with suppress(asyncio.CancelledError):
+        await running
+
+
+def _show(location: str, *, reads_files: bool) -> int:
+    from meteora.archive.coverage import Coverage  # noqa: PLC0415  likewise
+    from meteora.archive.layout import existing_lines, moment_text  # noqa: PLC0415  likewise
+    from meteora.archive.location import location_of  # noqa: PLC0415  likewise
+
+    problems: list[str] = []
+    for listed in existing_lines(location_of(location)):
+        coverage = Coverage(listed, reads_files=reads_files)
+        line = coverage.line
+        write_line(f"cluster {line.cluster_id:016x}: {len(line.sizes):,} files, {sum(line.sizes.values()):,} bytes")
+        for base, *end in coverage.spans:
+            write_line(f"  from {moment_text(base.revision, base.unix_ms)} to {moment_text(*end)}")
+            if line.is_gap(end[0]):
+                write_line(f"  gap: the cluster compacted revision {end[0] + 1} before it was archived")
+        problems += coverage.problems
+    for problem in problems:
+        write_line(f"problem: {problem}")
+    if problems:
+        raise click.ClickException("the archive is not whole: only the moments above can be read or restored")
+    if reads_files:
+        write_line("All files are whole.")
+    return SUCCESS

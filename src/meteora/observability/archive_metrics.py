@@ -1,0 +1,39 @@
+"""The metrics of `meteora archive`, and the small server that exports them."""
+
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from typing import Final
+
+from prometheus_client import start_http_server
+
+from meteora.addresses import parse_address
+from meteora.errors import AddressInUse
+from meteora.observability.metrics import Exposition, Kind, Metric, Sample
+
+LAG: Final = Metric(
+    "meteora_archive_lag_seconds",
+    Kind.GAUGE,
+    "Seconds of the latest writes that the archive may lack, or can't restore for lack of a base.",
+)
+WRITER: Final = Metric("meteora_archive_writer", Kind.GAUGE, "1 if this copy writes the archive, 0 if it stands by.")
+FAILURES: Final = Metric(
+    "meteora_archive_failures_total", Kind.COUNTER, "Errors of the cluster or the location after which it tried again."
+)
+
+ARCHIVE_METRICS: Final = (LAG, WRITER, FAILURES)
+
+
+@contextmanager
+def serving(address: str, read: Callable[[], Iterable[Sample]]) -> Iterator[None]:
+    """Export the metrics at an address, from a thread. Raises `ConfigurationError` or `AddressInUse`."""
+    host, port = parse_address(address)
+    try:
+        server, thread = start_http_server(port, host, Exposition(read, ARCHIVE_METRICS).registry)
+    except OSError as error:
+        raise AddressInUse(f"can't listen on {address}: {error.strerror}") from error
+    try:
+        yield
+    finally:
+        server.shutdown()
+        server.server_close()
+        thread.join()

@@ -1,0 +1,180 @@
+"""The archiver across restarts, errors, compactions, other copies and other clusters."""
+
+import signal
+import time
+import urllib.request
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from meteora.archive import archiver, recording
+from meteora.archive.archiver import Archiver
+from meteora.archive.layout import Changes, lines_of
+from meteora.archive.location import Directory, Write
+from meteora.archive.recording import read_claim
+from meteora.errors import ArchiveUnavailable
+from meteora.observability.archive_metrics import LAG
+from tests.archive.site import Site, archived_keys, keys_of
+from tests.cluster.forks import ForkedCommand
+from tests.server.served import served_cluster, wait_until
+
+
+class FullDisk(Directory):
+    is_full = False
+
+    @contextmanager
+    def create(self, name: str) -> Iterator[Write]:
+        with super().create(name) as write:
+            yield write
+            if self.is_full:
+                raise ArchiveUnavailable("No space left on device")
+
+
+def lag_of(copy: Archiver) -> float:
+    (lag,) = (value for metric, _, value in copy.progress.samples() if metric is LAG)
+    assert isinstance(lag, int | float)
+    return lag
+
+
+def test_restart_continues_without_a_base(site: Site) -> None:
+    with site.archiving():
+        site.write_files(2)
+    unseen = site.client.put("unseen", "")
+    with site.archiving():
+        site.write_files(2)
+    assert len(site.line.bases) == 1
+    assert archived_keys(site.location, unseen) == keys_of(site.client, unseen)
+
+
+def test_idle_cluster_gets_no_revision_and_no_file(site: Site) -> None:
+    with site.archiving() as copy:
+        site.wait_for_leases(set())
+        files = site.location.sizes()
+        time.sleep(1)
+        assert (site.location.sizes(), site.revision) == (files, 1)
+        wait_until(lambda: lag_of(copy) == 0, "there is no lag")
+
+
+def test_full_disk_delays_and_loses_nothing(site: Site) -> None:
+    disk = FullDisk(site.root)
+    with site.archiving(location=disk) as copy:
+        disk.is_full = True
+        revision = site.client.put("key", "value")
+        wait_until(lambda: copy.progress.failures > 2 and lag_of(copy) > 0, "the archiver fails")
+        disk.is_full = False
+        site.archived(revision)
+    assert archived_keys(site.location, revision) == keys_of(site.client)
+    assert list(site.root.rglob("*.partial")) == []
+
+
+def test_compaction_leaves_a_gap_and_a_new_base(site: Site) -> None:
+    with site.archiving():
+        before = site.put("key", "before")
+    lost = site.client.put("key", "lost")
+    site.client.compact(site.client.put("key", "after"))
+    with site.archiving():
+        wait_until(lambda: len(site.line.bases) == 2, "there is a new base")
+        site.put("other")
+    listed = site.command("archive", site.url, "--verify")
+    assert (listed.status, f"gap: the cluster compacted revision {lost} " in listed.output) == (0, True)
+    assert "has a gap" in site.read("get", "key", "--revision", lost).errors
+    assert site.read("get", "key", "--revision", before).output == "before"
+    assert site.read("get", "key").output == "after"
+
+
+def test_missing_file_brings_a_new_base(site: Site) -> None:
+    with site.archiving():
+        revisions = site.write_files(3)
+    (site.root / site.name_with(revisions[1])).unlink()
+    with site.archiving():
+        wait_until(lambda: len(site.line.bases) == 2, "there is a new base")
+    assert archived_keys(site.location, revisions[2]) == keys_of(site.client)
+
+
+def test_one_copy_writes_and_the_other_takes_over(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(archiver, "STALL_SECONDS", 2.0)
+    with site.archiving() as first:
+        claim = read_claim(site.line)
+        with site.archiving():
+            wait_until(lambda: read_claim(site.line) != claim, "the second copy has claimed the line")
+            revisions = site.write_files(5)
+            wait_until(lambda: first.progress.role == "standby", "the first copy stands by")
+            assert len({each.writer for each in site.line.changes if each.revision > each.after}) == 1
+        revisions += site.write_files(1)
+    assert archived_keys(site.location, revisions[-1]) == keys_of(site.client)
+
+
+def test_standby_takes_over_an_idle_cluster(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(archiver, "STALL_SECONDS", 0.05)
+    for module in (archiver, recording):
+        monkeypatch.setattr(module, "RENEW_SECONDS", 0.5)
+    with site.archiving() as first:
+        with site.archiving():
+            wait_until(lambda: first.progress.role == "standby", "the first copy stands by")
+        wait_until(lambda: first.progress.role == "writer", "the first copy writes again")
+
+
+def test_late_file_of_a_deposed_writer_is_harmless(site: Site) -> None:
+    with site.archiving():
+        revisions = site.write_files(4)
+    line = site.line
+    files = [each for each in line.changes if each.revision > revisions[0]]
+    late = Changes(1, files[0].first, files[-2].last, files[0].after, files[-2].revision, files[-2].unix_ms)
+    site.location.put(line.name(late), b"".join((site.root / line.name(each)).read_bytes() for each in files[:-1]))
+    assert archived_keys(site.location, revisions[-1]) == keys_of(site.client)
+    listing = ("history", "--prefix", "k/")
+    live = site.command(*listing, "-a", site.node.config.kv_address)
+    assert site.read(*listing).output.count("\n") == live.output.count("\n")
+
+
+@pytest.mark.parametrize("source", ["archive", "backup"])
+def test_restored_cluster_begins_a_new_line(site: Site, source: str) -> None:
+    backup = site.folder / "backup"
+    site.command("backup", backup, "-a", site.node.config.kv_address)
+    with site.archiving():
+        old = site.put("key", "old")
+    with site.restored(*([backup] if source == "backup" else [])) as client, site.archiving(client=client):
+        site.archived(client.put("key", "new"))
+    assert len(lines_of(site.location)) == 2
+    assert site.read("get", "key").output == "new"
+    assert site.read("get", "key", "--revision", old).output == "old"
+    assert [line.split()[-1] for line in site.read("history", "key").output.splitlines()] == ["new", "old"]
+
+
+def test_other_cluster_is_refused(site: Site, tmp_path: Path, free_port: Callable[[], int]) -> None:
+    with site.archiving():
+        pass
+    files = site.location.sizes()
+    with served_cluster(tmp_path / "other", free_port, 1) as other:
+        for command in (("archive", site.url), ("undo", "--from-archive", site.url, "--prefix", "", "--to", 1)):
+            result = site.command(*command, "-a", other.nodes[0].config.kv_address)
+            assert (result.status, "was not restored or recovered from that" in result.errors) == (1, True)
+    assert site.location.sizes() == files
+
+
+@pytest.mark.parametrize("writes", [0, 3])
+def test_disk_that_was_put_back_is_refused(site: Site, writes: int) -> None:
+    with site.put_back_later(), site.archiving():
+        site.put("key", "lost")
+    for _ in range(writes):
+        site.client.put("key", "other")
+    result = site.command("archive", site.url, "-a", site.node.config.kv_address)
+    assert (result.status, "its disks were put back" in result.errors) == (1, True)
+
+
+def test_command_exports_its_lag_and_ends_on_a_signal(site: Site, free_port: Callable[[], int]) -> None:
+    address, log = f"127.0.0.1:{free_port()}", site.folder / "log"
+    arguments = ["archive", site.url, "-a", site.node.config.kv_address, "--metrics-address", address]
+    command = ForkedCommand(arguments, log, log, {})
+    command.start()
+    try:
+        wait_until(lambda: log.exists() and "took a base" in log.read_text(), "the command has taken a base")
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"http://{address}/metrics") as page:
+            assert b"\nmeteora_archive_writer 1.0\n" in page.read()
+        command.send_signal(signal.SIGTERM)
+        assert command.wait(30) == 0
+    finally:
+        command.kill()
+    assert {path.stat().st_mode & 0o077 for path in (site.root, *site.root.rglob("*"))} == {0}

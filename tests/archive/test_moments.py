@@ -1,0 +1,169 @@
+"""Reads and restores of an archive's moments."""
+
+import json
+import tarfile
+import time
+from datetime import UTC, datetime
+from pathlib import Path
+
+from meteora.archive.layout import Backup
+from meteora.client import Client
+from tests.archive.site import Site, archived_keys, keys_of
+from tests.archives import extract
+from tests.house.source import ROOT
+from tests.server.served import wait_until
+
+
+def time_of(unix_ms: int) -> str:
+    return datetime.fromtimestamp(unix_ms / 1000, UTC).isoformat()
+
+
+def test_each_revision_equals_the_cluster(site: Site) -> None:
+    site.client.put("before", "x" * 2_000)
+    with site.archiving():
+        revisions = site.write_files(15)
+    for revision in [revisions[0] - 1, *revisions]:
+        assert archived_keys(site.location, revision) == keys_of(site.client, revision)
+
+
+def test_restored_node_serves_the_moment(site: Site) -> None:
+    with site.archiving():
+        revision = site.write_files(20)[14]
+    with site.restored("--from-archive", site.url, "--revision", revision) as client:
+        assert keys_of(client) == keys_of(site.client, revision)
+        assert client.put("new", "") > site.revision
+
+
+def test_time_selects_no_later_write(site: Site) -> None:
+    with site.archiving():
+        site.put("key", "old")
+        between_ms = site.line.unix_ms + 1
+        wait_until(lambda: time.time() * 1000 > between_ms + 1, "the clock has moved on")
+        site.put("key", "new")
+    assert site.read("get", "key", "--at", time_of(between_ms)).output == "old"
+    assert site.read("get", "key").output == "new"
+
+
+def test_moment_outside_the_archive_is_refused(site: Site) -> None:
+    with site.archiving():
+        revision = site.put("key")
+    for moment in (("--revision", revision + 1), ("--at", "1h ago")):
+        assert "lacks this moment: it reaches from revision 1 " in site.read("get", "key", *moment).errors
+
+
+def test_empty_location_is_refused_and_not_made(site: Site) -> None:
+    assert "there is no archive" in site.read("history", "key").errors
+    assert not site.root.exists()
+
+
+def test_commands_print_as_for_the_cluster(site: Site) -> None:
+    with site.archiving():
+        revision = site.write_files(12)[8]
+    cluster = ("-a", site.node.config.kv_address)
+    for command in (("get", "--prefix", "k/", "--revision", revision), ("export", "--revision", revision)):
+        assert site.read(*command) == site.command(*command, *cluster)
+    listing = ("history", "--prefix", "k/", "--limit", 9, "-o", "json")
+    archived, live = (
+        [{**json.loads(line), "time": None} for line in result.output.splitlines()]
+        for result in (site.read(*listing), site.command(*listing, *cluster))
+    )
+    assert archived == live
+
+
+def test_leases_are_restored_with_their_seconds(site: Site) -> None:
+    ended = site.grant(500)
+    with site.archiving():
+        with_key, without_key = site.grant(300), site.grant(400)
+        site.put_leased(b"held", with_key)
+        site.put_leased(b"lost", ended)
+        site.client.revoke_lease(ended)
+        site.wait_for_leases({with_key, without_key})
+    with site.restored() as client:
+        found = {each.lease_id: (each.ttl_seconds, each.keys) for each in client.leases()}
+        assert found == {with_key: (300, ("held",)), without_key: (400, ())}
+
+
+def test_key_keeps_a_lease_that_ended_unseen(site: Site) -> None:
+    with site.archiving():
+        pass
+    lease = site.grant(300)
+    revision = site.put_leased(b"held", lease)
+    site.client.revoke_lease(lease)
+    with site.archiving():
+        site.archived(site.revision)
+    with site.restored("--from-archive", site.url, "--revision", revision) as client:
+        client.revoke_lease(lease)
+        assert client.get("held") is None
+
+
+def test_users_are_those_of_the_moment(site: Site) -> None:
+    site.client.add_user("root", "first password")
+    site.client.grant_role("root", "root")
+    site.client.enable_users()
+    site.client.close()
+    site.client = Client(site.node.config.kv_address, username="root", password="first password", timeout_seconds=30)
+    with site.archiving():
+        before = site.put("key")
+        site.put("key")
+        site.client.add_user("alice", "her password")
+        wait_until(lambda: len(site.line.users) == 2, "the users are archived")
+    assert len(site.line.bases) == 1
+    with site.restored(username="alice", password="her password") as client:
+        assert client.roles_of("alice") == ()
+    with site.restored(
+        "--from-archive", site.url, "--revision", before, username="root", password="first password"
+    ) as client:
+        assert client.users() == ("root",)
+
+
+def test_damage_is_named_with_the_last_moment(site: Site) -> None:
+    with site.archiving():
+        revisions = site.write_files(4)
+    name = site.name_with(revisions[2])
+    whole = (site.root / name).read_bytes()
+    for damaged in (whole[:-1], whole + b"\0", b"", whole[:-1] + bytes([whole[-1] ^ 1]), b"\xff" + whole[1:]):
+        (site.root / name).write_bytes(damaged)
+        verified = site.command("archive", site.url, "--verify")
+        assert (verified.status, f"{name} is damaged" in verified.output) == (1, True)
+        assert f"{name} is damaged" in site.read("restore", "-d", site.folder / "new").errors
+        assert not (site.folder / "new").exists()
+    assert f"to revision {revisions[1]} of" in verified.output
+    assert f"--revision {revisions[1]}" in site.read("get", "key").errors
+    assert archived_keys(site.location, revisions[1]) == keys_of(site.client, revisions[1])
+
+
+def test_missing_file_is_named(site: Site) -> None:
+    with site.archiving():
+        revisions = site.write_files(4)
+    (site.root / site.name_with(revisions[2])).unlink()
+    for result in (site.command("archive", site.url, "--list"), site.read("export"), site.read("history", "")):
+        assert f"is missing, with revisions {revisions[2]} to {revisions[2]}" in result.output + result.errors
+    with site.restored("--from-archive", site.url, "--revision", revisions[1]) as client:
+        assert keys_of(client) == keys_of(site.client, revisions[1])
+
+
+def test_earlier_base_replaces_a_damaged_one(site: Site) -> None:
+    with site.archiving():
+        site.write_files(2)
+        base = site.take_base()
+        revision = site.write_files(2)[-1]
+    path = site.root / site.line.name(Backup(base.backup))
+    path.write_bytes(path.read_bytes()[:-40])
+    warnings: list[str] = []
+    assert archived_keys(site.location, revision, warnings.append) == keys_of(site.client)
+    assert path.name in warnings[0]
+
+
+def test_later_format_is_refused(site: Site) -> None:
+    site.location.put("v2-0123456789abcdef/writer")
+    assert "has format 2" in site.command("archive", site.url, "--list").errors
+
+
+def test_stored_sample_is_restored(site: Site, tmp_path: Path) -> None:
+    with tarfile.open(ROOT / "tests" / "data" / "archive-format-1.tar.xz") as tar:
+        extract(tar, tmp_path)
+    assert site.command("archive", site.url, "--verify").status == 0
+    assert site.read("get", "color", "--revision", 2).output == "blue"
+    with site.restored(username="root", password="sample password") as client:
+        assert [(each.key, each.value) for each in client.entries("")] == [("held", b"x"), ("long", b"x" * 2_000)]
+        assert sorted(each.ttl_seconds for each in client.leases()) == [300, 400]

@@ -1,0 +1,153 @@
+"""Merges and retention, also when they are killed, or run beside a reader."""
+
+import os
+import shutil
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from itertools import count
+
+import pytest
+
+from meteora.archive import upkeep
+from meteora.archive.coverage import Coverage
+from meteora.archive.history import history_of
+from meteora.archive.layout import Backup, lines_of
+from meteora.archive.moment import Target, moment_of
+from meteora.archive.upkeep import Upkeep
+from tests.archive.site import Site, archived_keys, keys_of
+from tests.server.served import wait_until
+
+DAY_MS = 86_400_000
+
+
+class Killed(Exception):
+    pass
+
+
+@pytest.fixture(autouse=True)
+def short_spans(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(upkeep, "SPANS", (16, 4))
+
+
+def tidy(site: Site, first_kept_ms: int = 0, check: Callable[[], object] = lambda: None) -> None:
+    """Do two rounds: the second removes the files that the first has merged."""
+    keeper = Upkeep(DAY_MS, check)
+    for _ in range(2):
+        *others, line = lines_of(site.location)
+        keeper.remove(line, others, first_kept_ms + DAY_MS)
+        keeper.merge(line.listed_again())
+
+
+def test_merge_leaves_few_files_and_all_moments(site: Site) -> None:
+    with site.archiving():
+        revisions = site.write_files(21)
+    tidy(site)
+    assert (len(site.line.changes) < 8, site.line.merged) == (True, [])
+    for revision in revisions[::4]:
+        assert archived_keys(site.location, revision) == keys_of(site.client, revision)
+
+
+def test_no_merge_reaches_across_a_base(site: Site) -> None:
+    with site.archiving():
+        site.write_files(5)
+        base = site.take_base()
+        site.write_files(12)
+    tidy(site)
+    assert not any(each.after < base.revision < each.revision for each in site.line.changes)
+
+
+def test_kill_at_any_step_spares_the_kept_moments(site: Site) -> None:
+    with site.archiving():
+        site.write_files(5)
+        base = site.take_base()
+        last = site.write_files(6)[-1]
+    shutil.copytree(site.root, site.folder / "before")
+
+    def check(steps: "count[int]") -> None:
+        if not next(steps):
+            raise Killed
+
+    for number in count():
+        shutil.rmtree(site.root)
+        shutil.copytree(site.folder / "before", site.root)
+        with suppress(Killed):
+            tidy(site, base.unix_ms, partial(check, count(-number)))
+            break
+        coverage = Coverage(site.line, reads_files=True)
+        assert coverage.problems == []
+        assert [(each.base.revision <= base.revision, each.revision) for each in coverage.spans] == [(True, last)]
+    assert (number > 10, site.line.bases, len(site.line.backups)) == (True, [base], 1)
+    assert all(each.revision >= base.revision for each in site.line.changes)
+    assert archived_keys(site.location, last) == keys_of(site.client)
+
+
+def test_moment_before_a_base_keeps_the_earlier_one(site: Site) -> None:
+    with site.archiving():
+        first = site.write_files(2)[0]
+        base = site.take_base()
+    tidy(site, base.unix_ms - 1)
+    assert archived_keys(site.location, first) == keys_of(site.client, first)
+
+
+def test_damaged_base_keeps_the_earlier_one(site: Site) -> None:
+    with site.archiving():
+        last = site.write_files(2)[-1]
+        base = site.take_base()
+    (site.root / site.line.name(Backup(base.backup))).write_bytes(b"damaged")
+    tidy(site, base.unix_ms)
+    assert archived_keys(site.location, last, lambda _: None) == keys_of(site.client)
+
+
+def test_damaged_file_is_not_merged_and_needs_a_base(site: Site) -> None:
+    with site.archiving():
+        revisions = site.write_files(9)
+    path = site.root / site.name_with(revisions[0])
+    path.write_bytes(path.read_bytes()[:-1])
+    keeper = Upkeep(DAY_MS, lambda: None)
+    keeper.merge(site.line)
+    assert site.name_with(revisions[0]).endswith(path.name)
+    assert keeper.lacks_base(site.line)
+
+
+def test_readers_go_on_after_a_merge(site: Site) -> None:
+    with site.archiving():
+        last = site.write_files(10)[-1]
+    listed, whole = site.line, list(history_of(site.location, lambda _: True, pytest.fail))
+    changes = history_of(site.location, lambda _: True, pytest.fail)
+    newest = next(changes)
+    tidy(site)
+    assert [newest, *changes] == whole
+    assert Coverage(listed, reads_files=True).problems == []
+    with moment_of(listed, Target(), lambda _: True, pytest.fail) as moment:
+        assert moment.revision == last
+
+
+def test_old_line_ends_when_no_kept_moment_is_in_it(site: Site) -> None:
+    with site.archiving():
+        site.put("key")
+    with site.restored() as client, site.archiving(client=client):
+        begun_ms = site.line.bases[0].unix_ms
+    tidy(site, begun_ms - 1)
+    assert len(lines_of(site.location)) == 2
+    tidy(site, begun_ms)
+    assert [each.bases[0].unix_ms for each in lines_of(site.location)] == [begun_ms]
+
+
+def test_partial_file_goes_only_when_abandoned(site: Site) -> None:
+    with site.archiving():
+        pass
+    old, fresh = (site.root / site.line.folder / "backups" / f"tmp{name}.partial" for name in ("old", "fresh"))
+    old.touch()
+    fresh.touch()
+    os.utime(old, (0, 0))
+    tidy(site)
+    assert (old.exists(), fresh.exists()) == (False, True)
+
+
+def test_archiver_renews_its_base_and_drops_the_old(site: Site) -> None:
+    with site.archiving(keep_seconds=1):
+        first = site.line.bases[0]
+        revision = site.put("key")
+        wait_until(lambda: first not in site.line.bases, "the first base is removed")
+    assert archived_keys(site.location, revision) == keys_of(site.client)
