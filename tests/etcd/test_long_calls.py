@@ -38,6 +38,15 @@ def test_watches_leave_places_by_grpc(tmp_path, free_port, monkeypatch, scope):
         wait_until(lambda: can_watch(channel), "ended watches have freed their places")
 
 
+def test_client_with_few_watches_gets_one_beyond_the_limit(tmp_path, free_port):
+    with served_cluster(tmp_path, free_port, 1, max_concurrent_requests=2 * PLACES) as cluster, ExitStack() as stack:
+        channel = cluster.nodes[0].channel
+        for _ in range(2 * WATCHES):
+            stack.enter_context(Watcher(channel)).create(b"a")
+        assert not can_watch(channel)
+        assert begin(stack, cluster, "/v3/watch", WATCH).getresponse().status == 200
+
+
 def begin(stack, cluster, path, body):
     address = cluster.nodes[0].config.kv_address
     connection = Protection.current.http(address, CALL_SECONDS)

@@ -6,6 +6,7 @@ from typing import Final
 import pytest
 
 from meteora.config import DEFAULT_MAX_REQUEST_BYTES, HIGHEST_MAX_REQUEST_BYTES, MAX_KEY_BYTES, NodeConfig
+from meteora.fairness import RESERVE_SHARE
 from meteora.http1 import connection as http1
 from meteora.http2 import (
     connection,
@@ -16,6 +17,7 @@ from meteora.http2 import (
     sending,
     server,
     stream,
+    turns,
     unfinished,
 )
 from meteora.node import loop
@@ -107,6 +109,8 @@ ROWS: Final[dict[str, list[str]]] = {
     "values in the reply to a `Batch`": [size(batch.MAX_REPLY_VALUE_BYTES)],
     "headers": [size(headers.MAX_HEADERS_BYTES)],
     "time": [f"{DEFAULTS.request_timeout_seconds:g} s"],
+    "requests that are read from a connection in one turn": [number(turns.TURN_FRAMES // 2), size(turns.TURN_BYTES)],
+    "writes of one node on their way through the log": [size(writes.MAX_HANDED_ON_BYTES)],
     "calls on one connection": [number(server.MAX_STREAMS)],
     "cancelled calls and empty frames": [number(server.MAX_RESETS), "ten seconds"],
     "unread data on one connection": [size(connection.CONNECTION_WINDOW_BYTES), size(stream.STREAM_WINDOW_BYTES)],
@@ -171,6 +175,14 @@ MEMORY_BYTES: Final = {
     ),
     "connections": DEFAULTS.max_connections * CONNECTION_BYTES,
     "requests": DEFAULTS.max_concurrent_requests * REQUEST_BYTES,
+    "reserves for clients that hold little": (
+        writes.MAX_PENDING_BYTES
+        + reads.MAX_LONG_KEYS_BYTES
+        + SHORT_KEYS
+        + 2 * admission.MAX_BYTES
+        + DEFAULTS.max_concurrent_requests * REQUEST_BYTES
+    )
+    // RESERVE_SHARE,
 }
 """Memory of a node that has reached all limits at once, without TLS."""
 

@@ -20,6 +20,7 @@ from google.protobuf import json_format
 from grpc_health.v1 import health
 from grpc_health.v1.health_pb2_grpc import add_HealthServicer_to_server
 
+from meteora.fairness import RESERVE_SHARE
 from meteora.http2 import connect
 from meteora.pb import common_pb2, kv_pb2
 from meteora.pb.kv_pb2_grpc import KvServiceServicer, add_KvServiceServicer_to_server
@@ -232,7 +233,8 @@ def test_the_time_until_a_long_message_is_read_is_the_caller_s_too(monkeypatch: 
 def test_a_long_message_for_which_there_is_no_room_is_refused_as_by_grpc() -> None:
     async def story() -> None:
         async with running(Service(echo)) as server:
-            server._application.running.admission.enter(admission.MAX_BYTES - 10_000)
+            most_bytes = admission.MAX_BYTES + admission.MAX_BYTES // RESERVE_SHARE
+            server._application.running.admission.enter(most_bytes - 10_000)
             answer = await asyncio.to_thread(ask, server.port, json.dumps({"key": "A" * 10_000}), JSON)
             assert (answer.status, answer.json["code"]) == (429, "resource_exhausted")
             assert answer.headers["trailer-outcome"] == "not-applied"

@@ -8,6 +8,7 @@ from typing import Any
 import grpc
 import pytest
 
+from meteora.fairness import RESERVE_SHARE
 from meteora.rpc.host import Parts, RpcServer, admission
 from meteora.rpc.wire.status import CallFailed, StatusCode
 from tests.rpc.http2_client import framed, http2_client
@@ -171,7 +172,8 @@ def test_long_requests_count_until_they_are_answered() -> None:
     async def story() -> None:
         probe = Probe()
         server = probe.server()
-        server._application.running.admission.enter(admission.MAX_BYTES - 3 * admission.LONG_BYTES)
+        most_bytes = admission.MAX_BYTES + admission.MAX_BYTES // RESERVE_SHARE
+        server._application.running.admission.enter(most_bytes - 3 * admission.LONG_BYTES)
         async with running(server) as address, channel_to(address) as channel:
             for _ in range(2):
                 first = asyncio.ensure_future(channel.unary_unary(METHOD)(bytes(2 * admission.LONG_BYTES)))

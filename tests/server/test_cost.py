@@ -44,6 +44,7 @@ OPTION_FACTOR = 1.5
 """An ordinary option multiplies the cost of a request by this at most."""
 
 AT_A_TIME = 256
+"""Requests in one read. They take four turns, and so up to four entries."""
 REQUESTS = 2_048
 
 LEASE, VALUE = 7, b"v" * 64
@@ -71,6 +72,12 @@ class Wire(asyncio.Transport):
             self.is_answered.set()
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
+        pass
+
+    def pause_reading(self) -> None:
+        pass
+
+    def resume_reading(self) -> None:
         pass
 
     def is_closing(self) -> bool:
@@ -204,8 +211,11 @@ def calls_of_each(config: NodeConfig, shapes: Sequence[Shape]) -> list[float]:
         finally:
             await server.stop()
 
-    # On a slow machine, the requests would be logged.
-    with patch("meteora.server.activity.record.SLOW_SECONDS", float("inf")):
+    # On a slow machine, the requests would be logged, and reads would be left over for the next pass.
+    with (
+        patch("meteora.server.activity.record.SLOW_SECONDS", float("inf")),
+        patch("meteora.state.keyspace.reader.ANSWERING_SECONDS", float("inf")),
+    ):
         return uvloop.run(story())
 
 
@@ -238,7 +248,7 @@ UPDATE = Shape("/etcdserverpb.KV/Txn", transaction())
 
 
 @pytest.mark.parametrize(
-    ("shape", "max_calls"), [(PUT, 188), (GET, 125), (ETCD_PUT, 197), (ETCD_GET, 178), (UPDATE, 483)]
+    ("shape", "max_calls"), [(PUT, 200), (GET, 129), (ETCD_PUT, 209), (ETCD_GET, 183), (UPDATE, 495)]
 )
 def test_plain_request_costs_no_more_than_it_did(config: NodeConfig, shape: Shape, max_calls: int) -> None:
     """The limits are a little above the calls, in Python and in C, on Python 3.11. Compiled, most are native."""

@@ -142,7 +142,7 @@ def test_status_and_health_are_told_although_there_are_too_many_requests(narrow:
 
 
 def test_of_long_requests_that_wait_only_so_many_are_kept(narrow: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(admission, "MAX_BYTES", 100_000)
+    monkeypatch.setattr(admission, "MAX_BYTES", 80_000)
     batch = kv_pb2.BatchReq(operations=[kv_pb2.Operation(put=kv_pb2.PutReq(key=b"key", value=bytes(100_000)))])
     code, details, outcome = refusal_of(lambda: narrow.kv.Batch(batch, timeout=CALL_SECONDS))
     assert (code, outcome) == (grpc.StatusCode.RESOURCE_EXHAUSTED, "not-applied")

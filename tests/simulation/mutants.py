@@ -398,12 +398,13 @@ def _one_node_applies_otherwise() -> Iterator[None]:
 async def _promises_without_a_round(
     leases: Leases, renewed: Sequence[int], asked: Sequence[int], deadline: float
 ) -> tuple[list[int], list[int]]:
-    with patch.object(leases, "_catch_up", _waits_for_nobody):
+    with patch.object(leases, "_confirm", _waits_for_nobody):
         return await _answer_for_leases(leases, renewed, asked, deadline)
 
 
-async def _waits_for_nobody(deadline: float) -> None:
+async def _waits_for_nobody(deadline: float) -> int:
     """As if the leader still led."""
+    return 0
 
 
 _answer_for_leases = Leases.answer

@@ -3,7 +3,8 @@
 `frames` is the form on the wire; `headers` and `header_decoder` are the headers in it. `stream` is one request with its
 response; `connection` is what both ends have in common. `client` and `server` are the two ends, `server_stream` is a
 request at the server, and `endpoint` is the listener. Its connections share an `endpoint_state`. `bounds` limits what
-all clients together may make a node keep; `unfinished` and `known_headers` are what one connection keeps.
+all clients together may make a node keep; `unfinished` and `known_headers` are what one connection keeps. `turns`
+keeps a busy connection from holding up the others.
 
 Rules of this package:
 

@@ -27,9 +27,11 @@ class Bounds:
     max_connections: int = 10_000
     """Connections at a time. One more is closed at once."""
     max_requests: int = 16_384
-    """Requests in progress on all connections. One more is rejected at once."""
+    """Requests in progress on all connections. See `meteora.fairness.is_admitted` for further ones."""
     max_held_bytes: int = 256 << 20
     """Bytes of incomplete requests and unread responses."""
+    has_turns: bool = False
+    """Whether connections are read in turns: see `meteora.http2.turns`."""
 
 
 class Holder(Protocol):
@@ -125,14 +127,14 @@ class HeldBytes:
 class OwnBytes:
     """The bytes held for one connection itself, and not for one of its requests."""
 
-    __slots__ = ("_block", "_connection", "_frame", "_held", "_unread")
+    __slots__ = ("_block", "_connection", "_frame", "_held", "_rest", "_unread")
 
     def __init__(self, held: HeldBytes, connection: Holder) -> None:
         self._held = held
         self._connection: Holder | None = connection
         """None after the end."""
-        self._frame = self._block = self._unread = 0
-        """Bytes of an incomplete frame, of incomplete headers, and of unread data."""
+        self._frame = self._block = self._rest = self._unread = 0
+        """Bytes of an incomplete frame, of incomplete headers, of frames that wait for a turn, and of unread data."""
 
     def note_frame(self, wanted_bytes: int) -> None:
         """Hold as many bytes as an incomplete frame will have; 0 when it is complete."""
@@ -143,6 +145,11 @@ class OwnBytes:
         """Hold `count` more bytes of incomplete headers; 0 when they are complete."""
         more = count or -self._block
         self._block += more
+        self._change(more)
+
+    def note_rest(self, count: int) -> None:
+        """Hold the bytes that wait for a turn; 0 when it has come."""
+        more, self._rest = count - self._rest, count
         self._change(more)
 
     def add_unread(self, count: int) -> None:

@@ -42,6 +42,7 @@ from meteora.http2.headers import MAX_HEADERS_BYTES
 from meteora.http2.keepalive import Keepalive
 from meteora.http2.sending import Sender
 from meteora.http2.stream import STREAM_WINDOW_BYTES, Stream, StreamEnded, StreamReset
+from meteora.http2.turns import TURN_BYTES, TURN_FRAMES
 from meteora.http2.unfinished import PartialFrame, PartialHeaders
 from meteora.observability.logs import get_logger
 from meteora.tls import TlsFailure
@@ -73,6 +74,8 @@ class Connection(Sender):
         self._partial_headers: PartialHeaders | None = None
         self._has_settings = False
         self._keepalive: Keepalive | None = None
+        self._takes_turns = False
+        """Whether the connection leaves the frames beyond a turn to `_wait_for_turn`."""
 
     # asyncio.Protocol
 
@@ -177,9 +180,13 @@ class Connection(Sender):
             partial_frame.begin(data[taken:])
 
     def _take_frames(self, data: bytes) -> int:
-        """Take all frames that are whole, and return how many bytes those are."""
-        unpack, position, size = HEAD.unpack_from, 0, len(data)
+        """Take all frames that are whole, now or in later turns. Return the position of an incomplete one."""
+        unpack, position, size, count = HEAD.unpack_from, 0, len(data), 0
         while size - position >= HEAD_BYTES and not self._is_closing:
+            if self._takes_turns and (count == TURN_FRAMES or position >= TURN_BYTES):
+                self._wait_for_turn(data[position:])
+                return size
+            count += 1
             upper, lower, kind, flags, stream_id = unpack(data, position)
             length = upper << 16 | lower
             if stream_id > MAX_WINDOW_BYTES:
@@ -388,6 +395,10 @@ class Connection(Sender):
 
     def _on_data(self, stream: Stream, data: bytes, *, is_end: bool) -> None:
         """Process data."""
+        raise NotImplementedError
+
+    def _wait_for_turn(self, rest: bytes) -> None:
+        """Keep the rest of a read for a later turn."""
         raise NotImplementedError
 
     def _on_data_of_closed(self, stream_id: int) -> None:

@@ -8,6 +8,7 @@ from meteora.http2.bounds import Bounds, HeldBytes
 from meteora.http2.headers import Headers
 from meteora.http2.known_headers import KnownRoutes
 from meteora.http2.server_stream import Route
+from meteora.http2.turns import Turns
 from meteora.observability.logs import OnceLog, get_logger
 from meteora.tls import PeerCertificate
 
@@ -74,6 +75,7 @@ class EndpointState(Protocols, Generic[ConnectionT]):
         super().__init__(route)
         self.bounds = bounds
         self.held = HeldBytes(self.bounds.max_held_bytes)
+        self.turns = Turns()
         self.requests = [0, 0]
         """Requests in progress on all connections: ordinary ones, and those of reserved routes."""
         self.max_requests = (self.bounds.max_requests, RESERVED_REQUESTS)

@@ -9,6 +9,7 @@ from collections import deque
 from collections.abc import Collection
 from typing import Final, cast
 
+from meteora.fairness import is_admitted
 from meteora.http2 import frames
 from meteora.http2.bounds import OwnBytes
 from meteora.http2.connection import opening_frames
@@ -86,6 +87,9 @@ class ServerConnection(Responder):
         self._opening_ends = self.loop.time() + OPENING_SECONDS
         self._other: OtherConnection | None = None
         """Takes the connection over if the client speaks another protocol."""
+        self._takes_turns = endpoint.bounds.has_turns
+        self._rest = b""
+        """Received data that wait for a turn. The transport reads nothing until they are processed."""
 
     # asyncio.Protocol
 
@@ -116,6 +120,19 @@ class ServerConnection(Responder):
             self._write(opening_frames({Setting.MAX_CONCURRENT_STREAMS: MAX_STREAMS}))
             data = data[len(expected) :]
         super().data_received(data)
+
+    def _wait_for_turn(self, rest: bytes) -> None:
+        self._rest = rest
+        self._transport.pause_reading()
+        self._endpoint.turns.add(self._take_turn)
+        self._own_bytes.note_rest(len(rest))
+
+    def _take_turn(self) -> None:
+        rest, self._rest = self._rest, b""
+        self._own_bytes.note_rest(0)
+        self.data_received(rest)
+        if not self._rest and not self._transport.is_closing():
+            self._transport.resume_reading()
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Unregister the connection."""
@@ -326,7 +343,8 @@ class ServerConnection(Responder):
         if len(self.streams) >= MAX_STREAMS:
             raise StreamFault(ErrorCode.REFUSED_STREAM, f"more than {MAX_STREAMS} requests at a time")
         endpoint, is_reserved = self._endpoint, known.route.is_reserved
-        if endpoint.requests[is_reserved] >= endpoint.max_requests[is_reserved]:
+        limit, total = endpoint.max_requests[is_reserved], endpoint.requests[is_reserved] + 1
+        if total > limit and not is_admitted(limit, total, len(self.streams)):
             self._turn_away(ServerStream(self, stream_id, self._peer_stream_window, known))
             return
         self._open(ServerStream(self, stream_id, self._peer_stream_window, known), is_end=is_end)

@@ -199,7 +199,7 @@ class MainLoop:
         )
 
     def _propose(self) -> None:
-        """Propose all writes that wait: the leader appends them, a follower forwards them.
+        """Propose the writes that wait: the leader appends them, a follower forwards them.
 
         Only entries advance the background work of the state. So an idle leader appends empty ones, one at a time.
         """
@@ -215,6 +215,7 @@ class MainLoop:
             # The writes of a dropped proposal are sent again like all that get no answer.
             with suppress(ProposalDropped):
                 self.raw.propose(payloads)
+                self.leases.note_proposed(payloads)
             self._notices.proposed(self.raw.last_index)
 
     def _is_idle_leader(self) -> bool:
@@ -344,7 +345,7 @@ class MainLoop:
         for entry in entries:
             self.changes.applied(entry.index, entry.term)
         self._release(entries[-1])
-        if self.state_machine.has_work:
+        if self.state_machine.has_work or (self.writes.has_queued and not self.log_write.is_under_way):
             self.lifecycle.wake()
 
     async def _apply_long(self, entry: Entry) -> None:

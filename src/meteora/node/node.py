@@ -11,6 +11,7 @@ from functools import partial
 from typing import TypeVar
 
 from meteora.errors import ChangeRefused, NotApplied, NotReported, OutcomeUnknown, Overloaded, RequestError, TooCostly
+from meteora.fairness import Client
 from meteora.features import LEVEL_OF_USERS
 from meteora.node.cluster.changes import MembershipChanges, PendingChanges
 from meteora.node.cluster.divergence import DivergenceAlarm
@@ -66,7 +67,7 @@ _NO_KEY = b""
 class Node:
     """One member of the cluster. Call everything here on the event loop that it was created on.
 
-    Deadlines are in the event loop's time, in seconds.
+    Deadlines are in the event loop's time, in seconds. Requests take turns by their `client`.
     """
 
     def __init__(self, settings: NodeSettings, log: RaftLog, state_machine: StateMachine, snapshots: Snapshots) -> None:
@@ -138,7 +139,8 @@ class Node:
             self._raw,
             self._state_machine,
             self._lifecycle,
-            lambda deadline: self.read_keyspace(lambda *_: None, deadline),
+            self._confirm_leader,
+            self.catch_up,
             clock=self._loop.time,
             election_seconds=settings.election_seconds,
         )
@@ -297,13 +299,15 @@ class Node:
     # A caller that awaits a future must keep it in no variable: its error refers to the frame that it is raised in, and
     # the frame would refer to the future, so that the request would stay in memory until the next garbage collection.
 
-    def put(self, key: bytes, value: bytes, deadline: float) -> asyncio.Future[WriteResult | None]:
+    def put(
+        self, key: bytes, value: bytes, deadline: float, client: Client = None
+    ) -> asyncio.Future[WriteResult | None]:
         """Set a key, under a request id of this node. Ends and raises as `write`."""
-        return self._write_own(CommandKind.PUT, key, value, deadline)
+        return self._write_own(CommandKind.PUT, key, value, deadline, None, client)
 
-    def delete(self, key: bytes, deadline: float) -> asyncio.Future[WriteResult | None]:
+    def delete(self, key: bytes, deadline: float, client: Client = None) -> asyncio.Future[WriteResult | None]:
         """Remove a key, under a request id of this node. Ends and raises as `write`."""
-        return self._write_own(CommandKind.DELETE, key, b"", deadline)
+        return self._write_own(CommandKind.DELETE, key, b"", deadline, None, client)
 
     def change_users(self, change: UsersChange, deadline: float) -> asyncio.Future[WriteResult | None]:
         """Change users, roles or tokens.
@@ -320,15 +324,21 @@ class Node:
             )
         return self._write_own(CommandKind.CHANGE_USERS, b"", encoded, deadline)
 
-    def _write_own(
-        self, kind: CommandKind, key: bytes, value: bytes, deadline: float, transaction: Transaction | None = None
+    def _write_own(  # noqa: PLR0917  a callback, whose type can name no keywords
+        self,
+        kind: CommandKind,
+        key: bytes,
+        value: bytes,
+        deadline: float,
+        transaction: Transaction | None = None,
+        client: Client = None,
     ) -> asyncio.Future[WriteResult | None]:
         self._lifecycle.ensure_goes_on()
-        result = self._writes.add_own(kind, key, value, deadline, transaction)
+        result = self._writes.add_own(kind, key, value, deadline, transaction, client=client)
         self._lifecycle.wake()
         return result
 
-    def write(self, command: Command, deadline: float) -> asyncio.Future[WriteResult | None]:
+    def write(self, command: Command, deadline: float, client: Client = None) -> asyncio.Future[WriteResult | None]:
         """Apply a command under its client's request id, at most once.
 
         The future is done when the command is durable on a majority, and applied here. It gives what applying did; None
@@ -336,7 +346,7 @@ class Node:
         once or from the future. A caller that has gone may cancel the future.
         """
         self._lifecycle.ensure_goes_on(may_be_applied=command.retry)
-        result = self._writes.add(command, deadline)
+        result = self._writes.add(command, deadline, client)
         self._lifecycle.wake()
         return result
 
@@ -349,18 +359,18 @@ class Node:
 
     # Reads
 
-    def get(self, key: bytes, deadline: float) -> asyncio.Future[bytes | None]:
+    def get(self, key: bytes, deadline: float, client: Client = None) -> asyncio.Future[bytes | None]:
         """Read the value of a key, None if it has none, from a state with all writes acknowledged before the call.
 
         Raises `Overloaded` or `NotApplied`, at once or from the future.
         """
         self._lifecycle.ensure_goes_on()
-        result = self._reads.add(key, deadline)
+        result = self._reads.add(key, deadline, client=client)
         self._lifecycle.wake()
         return result
 
     def read_keyspace(
-        self, query: KeyspaceQuery[T], deadline: float, *, serializable: bool = False
+        self, query: KeyspaceQuery[T], deadline: float, *, serializable: bool = False, client: Client = None
     ) -> asyncio.Future[T]:
         """Run a query once the state has all writes acknowledged before the call; with `serializable`, at once.
 
@@ -368,7 +378,7 @@ class Node:
         `ChangeRefused` if the keys of this node have no revisions.
         """
         self._lifecycle.ensure_goes_on()
-        result = self._reads.add_query(query, deadline, serializable=serializable)
+        result = self._reads.add_query(query, deadline, serializable=serializable, client=client)
         self._lifecycle.wake()
         return result
 
@@ -379,10 +389,10 @@ class Node:
         """
         return self._state_machine.reader.read_now(query)
 
-    async def report(self, query: KeyspaceQuery[T], deadline: float) -> T:
+    async def report(self, query: KeyspaceQuery[T], deadline: float, client: Client = None) -> T:
         """Run a query for the response to a write that is applied here. Raises `OutcomeUnknown` if it can't run."""
         try:
-            return await self.read_keyspace(query, deadline, serializable=True)
+            return await self.read_keyspace(query, deadline, serializable=True, client=client)
         except TooCostly as cause:
             raise NotReported(f"the write was applied, but has no response: {cause}") from None
         except (NotApplied, Overloaded) as cause:
@@ -391,6 +401,11 @@ class Node:
     async def catch_up(self, deadline: float) -> None:
         """Wait until all writes are applied here that were acknowledged before the call. Raises as `get`."""
         await self.get(_NO_KEY, deadline)
+
+    def _confirm_leader(self, deadline: float) -> asyncio.Future[int]:
+        self._lifecycle.ensure_goes_on()
+        self._lifecycle.wake()
+        return self._reads.add_confirmation(deadline)
 
     # Status
 

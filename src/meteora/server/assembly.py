@@ -534,6 +534,7 @@ class Server:
             max_connections=connections,
             max_requests=config.max_concurrent_requests,
             max_held_bytes=config.max_buffered_bytes,
+            has_turns=True,
         )
 
     def _register(self, raft_server: RpcServer, kv_server: RpcServer) -> None:

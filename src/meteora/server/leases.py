@@ -1,7 +1,8 @@
 """Asks the leader about leases, from any node: all requests that wait go in one message.
 
-There is one message under way at a time. A request whose answer is not decided, or got lost, goes again until its
-deadline: renewing a lease twice does no harm. So no lease that is about to end holds up the others.
+There is one message under way at a time, in which clients take turns. A request whose answer is not decided, or got
+lost, goes again until its deadline: renewing a lease twice does no harm. So no lease that is about to end holds up the
+others.
 """
 
 import asyncio
@@ -11,6 +12,7 @@ from typing import Final, NamedTuple
 import grpc
 
 from meteora.errors import NotApplied, Overloaded, RequestError
+from meteora.fairness import Client, FairQueue, Holdings
 from meteora.node.lease.leases import UNDECIDED
 from meteora.node.node import Node
 from meteora.pb import peer_pb2
@@ -42,6 +44,7 @@ class _Waiting(NamedTuple):
     is_renewed: bool
     deadline: float
     answer: asyncio.Future[int]
+    client: Client
 
 
 class LeaseRequests:
@@ -51,22 +54,23 @@ class LeaseRequests:
         self._node = node
         self._ask = ask
         self._loop = asyncio.get_running_loop()
-        self._waiting: list[_Waiting] = []
+        self._waiting: FairQueue[_Waiting] = FairQueue(lambda each: (each.client, 1))
+        self._held = Holdings(lambda: [(each.client, 1) for each in self._waiting.items()])
         self._later = 0
         """Requests that pause."""
         self._task: asyncio.Task[None] | None = None
         self._is_closed = False
 
-    def renew(self, lease: int, deadline: float) -> asyncio.Future[int]:
+    def renew(self, lease: int, deadline: float, client: Client = None) -> asyncio.Future[int]:
         """Let a lease begin again. Return its whole time in seconds; 0 if there is no such lease.
 
         Raises `Overloaded`; the future also `NotApplied` if no leader answers in time.
         """
-        return self._add(lease, deadline, is_renewed=True)
+        return self._add(lease, deadline, client, is_renewed=True)
 
-    def remaining(self, lease: int, deadline: float) -> asyncio.Future[int]:
+    def remaining(self, lease: int, deadline: float, client: Client = None) -> asyncio.Future[int]:
         """Return the remaining time of a lease; -1 if there is no such lease. Raises as `renew`."""
-        return self._add(lease, deadline, is_renewed=False)
+        return self._add(lease, deadline, client, is_renewed=False)
 
     async def close(self) -> None:
         """Answer all that wait: the node stops."""
@@ -74,30 +78,35 @@ class LeaseRequests:
         if self._task is not None:
             self._task.cancel()
             await asyncio.wait([self._task])
-        self._try_again(self._waiting, _stopping())
-        self._waiting = []
+        self._try_again(self._take(self._waiting.count), _stopping())
 
-    def _add(self, lease: int, deadline: float, *, is_renewed: bool) -> asyncio.Future[int]:
+    def _add(self, lease: int, deadline: float, client: Client, *, is_renewed: bool) -> asyncio.Future[int]:
         if self._is_closed:
             raise _stopping()
-        if len(self._waiting) + self._later >= MAX_WAITING:
+        count = self._waiting.count + self._later + 1
+        if count > MAX_WAITING and not self._held.admit(client, 1, MAX_WAITING, count):
             raise Overloaded(f"{MAX_WAITING} requests about leases are pending already: try again later")
         answer: asyncio.Future[int] = self._loop.create_future()
-        self._send([_Waiting(lease, is_renewed, deadline, answer)])
+        self._send([_Waiting(lease, is_renewed, deadline, answer, client)])
         return answer
 
-    def _send(self, requests: Sequence[_Waiting]) -> None:
-        self._waiting += requests
+    def _send(self, requests: list[_Waiting]) -> None:
+        self._waiting.extend(requests)
         if self._task is None:
             self._task = self._loop.create_task(self._send_all())
 
     async def _send_all(self) -> None:
         try:
-            while self._waiting:
-                asked, self._waiting = self._waiting[:MAX_IN_MESSAGE], self._waiting[MAX_IN_MESSAGE:]
-                await self._send_one(asked)
+            while self._waiting.count:
+                await self._send_one(self._take(MAX_IN_MESSAGE))
         finally:
             self._task = None
+
+    def _take(self, count: int) -> list[_Waiting]:
+        taken = self._waiting.in_order()[:count]
+        self._waiting.remove_first(len(taken))
+        self._held.forget()
+        return taken
 
     async def _send_one(self, asked: list[_Waiting]) -> None:
         renewed = [each for each in asked if each.is_renewed]

@@ -289,6 +289,14 @@ class TlsLayer(asyncio.Protocol):
         self._is_closing = True
         self._transport.abort()
 
+    def pause_reading(self) -> None:
+        """Pass on no more data until `resume_reading`."""
+        self._transport.pause_reading()
+
+    def resume_reading(self) -> None:
+        """Read from the socket again."""
+        self._transport.resume_reading()
+
     def can_write_eof(self) -> bool:
         """Return False: TLS is closed at both ends or at none."""
         return False

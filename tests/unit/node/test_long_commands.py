@@ -9,6 +9,7 @@ import pytest
 from meteora.errors import NotRead
 from meteora.features import OWN_RELEASE, SUPPORTED_LEVEL
 from meteora.node import loop, upkeep
+from meteora.node.lease.leases import GONE, UNDECIDED
 from meteora.node.watch import precedence, watches
 from meteora.state.keyspace import reader
 from meteora.state.keyspace.dry_run import would_do
@@ -337,5 +338,28 @@ def test_watch_catches_up_beside_writers_that_never_pause(tmp_path, monkeypatch)
             for writer in writers:
                 writer.cancel()
             await asyncio.wait(writers)
+
+    asyncio.run(story())
+
+
+def test_renewal_waits_for_no_long_command_but_a_revocation_behind_it(tmp_path, monkeypatch):
+    may_end = threading.Event()
+
+    async def story():
+        async with with_many_keys(tmp_path) as one:
+            node, build = one.node, one.state_machine._build_long_batch
+            monkeypatch.setattr(one.state_machine, "_build_long_batch", lambda *given: may_end.wait() and build(*given))
+            for lease in (1, 2):
+                await node.keyspace.grant_lease(lease, 600, soon())
+            try:
+                deletion, before = await begin(one, DELETION), node.status().commit_index
+                behind = asyncio.gather(node.keyspace.revoke_lease(2, soon()), node.keyspace.grant_lease(3, 9, soon()))
+                await until(lambda: node.status().commit_index >= before + 2)
+                answers = await node.leases.answer([1, 2, 3], [2], soon())
+                assert answers == ([600, UNDECIDED, UNDECIDED], [UNDECIDED])
+            finally:
+                may_end.set()
+            await asyncio.gather(deletion, behind)
+            assert await node.leases.answer([1, 2, 3], [2], soon()) == ([600, 0, 9], [GONE])
 
     asyncio.run(story())

@@ -4,6 +4,7 @@ Rules:
 
 - No lease ends early. Its end is put off as soon as its owner's sign comes in, and the sign is answered after a round
   of ReadIndex that began later. So a leader that was deposed promises nothing.
+- A sign of life waits for no entry that is not about its lease: a long delete would outlast the lease.
 - Signs of life write nothing to the log, unless less than the whole time is on record. Then a command takes that back
   before the sign is answered.
 - A lease whose time is over is never revived. Its owner learns what has come of it: `UNDECIDED` means "ask again".
@@ -26,8 +27,8 @@ from meteora.node.lease.times import LeaseTimes
 from meteora.node.lifecycle import Lifecycle
 from meteora.raft import RawNode
 from meteora.raft.errors import ProposalDropped
-from meteora.state.command import Command, CommandKind, encode_batch
-from meteora.state.keyspace.lease_commands import Decision, Granted
+from meteora.state.command import Command, CommandKind, begins_with_any, decode_batch, encode_batch
+from meteora.state.keyspace.lease_commands import Decision, Granted, decode_revocation
 from meteora.state.keyspace.records import Lease
 from meteora.state.machine import StateMachine
 
@@ -46,6 +47,8 @@ ENDED_AT_ONCE: Final = 200
 RECORDED_AT_ONCE: Final = 500
 """Remaining times that one command records."""
 
+_REVOCATIONS: Final = frozenset({CommandKind.REVOKE_LEASE})
+
 
 class Leases:
     """The leases of one node: it answers for them while it leads."""
@@ -55,15 +58,17 @@ class Leases:
         raw: RawNode,
         state_machine: StateMachine,
         lifecycle: Lifecycle,
+        confirm: Callable[[float], Awaitable[int]],
         catch_up: Callable[[float], Awaitable[None]],
         *,
         clock: Callable[[], float],
         election_seconds: float,
     ) -> None:
-        """`catch_up` is done after a round of ReadIndex, once all is applied here that was committed before it."""
+        """`confirm` returns the index of a round of ReadIndex. `catch_up` also waits until that is applied here."""
         self._raw = raw
         self._state_machine = state_machine
         self._lifecycle = lifecycle
+        self._confirm = confirm
         self._catch_up = catch_up
         self._election_seconds = election_seconds
         self._clock = clock
@@ -92,6 +97,8 @@ class Leases:
         """Remaining seconds to be recorded; 0: the whole time again."""
         self._taken_back: set[int] = set()
         """Leases whose whole time is to be on record again, and is not yet."""
+        self._revoked_by: dict[int, int] = {}
+        """For each lease that this leader has proposed to revoke, the index by which that is applied."""
         state_machine.on_lease = self._changed
 
     # Time
@@ -101,6 +108,8 @@ class Leases:
         if self._raw.leader_id and not self.are_paused:
             self._time = self._now()
         self._ticked_at = self._clock()
+        applied = self._state_machine.applied_index
+        self._revoked_by = {lease: index for lease, index in self._revoked_by.items() if index > applied}
         if not self._raw.leads and self._term:
             self._begin_term(0)
         if self._leads():
@@ -179,6 +188,12 @@ class Leases:
             del self._over[lease]
         self._ending.update(ending)
 
+    def note_proposed(self, payloads: Sequence[bytes]) -> None:
+        """Note the revocations among the entries that this node has just proposed. Each is alone in its entry."""
+        for data in payloads:
+            if begins_with_any(data, _REVOCATIONS) and self._raw.leads:
+                self._revoked_by[decode_revocation(decode_batch(data)[0].value)] = self._raw.last_index
+
     def _decision(self, kind: CommandKind, times: dict[int, int]) -> bytes:
         """Return an entry's data about leases with their remaining seconds."""
         leases = self._state_machine.leases
@@ -215,19 +230,31 @@ class Leases:
     ) -> tuple[list[int], list[int]]:
         """Renew leases, and tell the remaining time of others, in seconds.
 
-        For each that is renewed, return its whole time, 0 if there is no such lease, or `UNDECIDED`; for each other
-        one what is left, or `GONE`. Raises `NotApplied` if this node does not lead; and as `Node.get`.
+        For each that is renewed, return its whole time, or 0 if there is no such lease; for each other one what is
+        left, or `GONE`. Each may be `UNDECIDED`. Raises `NotApplied` if this node does not lead; and as `Node.get`.
         """
         self._ensure_leads()
         term = self._term
         for lease in renewed:
             if self._renew(lease) == UNDECIDED:
                 self._take_back(lease)
-        await self._catch_up(deadline)
+        index = await self._confirm(deadline)
+        unsettled = self._unsettled((*renewed, *asked), index)
+        if unsettled and not self._state_machine.is_applying_long:
+            await self._catch_up(deadline)
+            unsettled.clear()
         self._ensure_leads()
         if self._term != term:
             raise NotApplied("another node has led meanwhile: ask again")
-        return [self._renew(lease) for lease in renewed], [self._remaining(lease) for lease in asked]
+        ttls = [UNDECIDED if lease in unsettled else self._renew(lease) for lease in renewed]
+        return ttls, [UNDECIDED if lease in unsettled else self._remaining(lease) for lease in asked]
+
+    def _unsettled(self, leases: Sequence[int], index: int) -> set[int]:
+        """Return those of the leases that an unapplied entry up to `index` may grant or revoke."""
+        applied, known = self._state_machine.applied_index, self._state_machine.leases
+        if applied >= index:
+            return set()
+        return {lease for lease in leases if lease not in known or self._revoked_by.get(lease, 0) > applied}
 
     def _ensure_leads(self) -> None:
         if not self._leads():

@@ -7,6 +7,7 @@ from typing import Any, Final, TypeVar
 
 from meteora.config import HIGHEST_MAX_REQUEST_BYTES, MAX_KEY_BYTES
 from meteora.errors import HistoryGone, NotApplied, OutcomeUnknown, Overloaded, TooCostly
+from meteora.fairness import Client
 from meteora.features import LEVEL_OF_COUNTS, LEVEL_OF_REVISIONS
 from meteora.node.cluster.releases import FeatureLevel
 from meteora.node.disk.disk_space import SpaceMonitor
@@ -42,13 +43,13 @@ class KeyspaceChanges:
 
     def __init__(
         self,
-        write: Callable[[Command, float], Written],
-        write_own: Callable[[CommandKind, bytes, bytes, float, Transaction | None], Written],
+        write: Callable[[Command, float, Client], Written],
+        write_own: Callable[[CommandKind, bytes, bytes, float, Transaction | None, Client], Written],
         report: Callable[[Callable[..., Any], float], Awaitable[Any]],
         pending: PendingWrites,
         feature_level: FeatureLevel,
         *,
-        read: Callable[[Callable[..., Any], float], Awaitable[Any]],
+        read: Callable[..., Awaitable[Any]],
         space: SpaceMonitor,
     ) -> None:
         """`write_own` applies a command under a request id of the node, `report` reads what applying it gave.
@@ -63,19 +64,21 @@ class KeyspaceChanges:
         self._feature_level = feature_level
         self._space = space
 
-    def transact(self, transaction: Transaction, deadline: float, request_id: RequestId | None = None) -> Written:
+    def transact(
+        self, transaction: Transaction, deadline: float, request_id: RequestId | None = None, client: Client = None
+    ) -> Written:
         """Apply a transaction. The future ends as that of `Node.write`; if its result is None, that may be `kept`."""
         reach = Reach(transaction)
         if reach.deleted_ranges:
-            return asyncio.ensure_future(self._delete_ranges(transaction, reach, deadline, request_id))
-        return self._begin_transaction(transaction, reach, deadline, request_id)
+            return asyncio.ensure_future(self._delete_ranges(transaction, reach, deadline, request_id, client))
+        return self._begin_transaction(transaction, reach, deadline, request_id, client)
 
     def kept(self, transaction: Transaction, deadline: float, request_id: RequestId) -> Awaitable[WriteResult]:
         """Read the result of a transaction that was applied before, under its request id."""
         return self._kept(_kind_of(Reach(transaction)), encode(transaction), deadline, request_id)
 
     def _begin_transaction(
-        self, transaction: Transaction, reach: Reach, deadline: float, request_id: RequestId | None
+        self, transaction: Transaction, reach: Reach, deadline: float, request_id: RequestId | None, client: Client
     ) -> Written:
         self._ensure_taken(request_id, needs_room=reach.has_puts)
         if reach.has_counts:
@@ -83,19 +86,19 @@ class KeyspaceChanges:
         value = encode(transaction)
         if len(value) > MAX_TRANSACTION_BYTES:
             raise TooCostly(f"the transaction would take over {MAX_TRANSACTION_BYTES} bytes in the log: split it")
-        return self._begin(_kind_of(reach), value, deadline, request_id, transaction)
+        return self._begin(_kind_of(reach), value, deadline, request_id, transaction, client=client)
 
     async def _delete_ranges(
-        self, transaction: Transaction, reach: Reach, deadline: float, request_id: RequestId | None
+        self, transaction: Transaction, reach: Reach, deadline: float, request_id: RequestId | None, client: Client
     ) -> WriteResult | None:
         now = asyncio.get_running_loop().time
         left_seconds = deadline - now()
         # The check is a long read, which goes on as long as its caller waits.
-        await self._ensure_history_fits(reach.deleted_ranges, deadline, request_id)
-        return await self._begin_transaction(transaction, reach, now() + left_seconds, request_id)
+        await self._ensure_history_fits(reach.deleted_ranges, deadline, request_id, client)
+        return await self._begin_transaction(transaction, reach, now() + left_seconds, request_id, client)
 
     async def _ensure_history_fits(
-        self, ranges: list[tuple[bytes, bytes]], deadline: float, request_id: RequestId | None
+        self, ranges: list[tuple[bytes, bytes]], deadline: float, request_id: RequestId | None, client: Client
     ) -> None:
         """Refuse a delete whose history would fill a disk: its node would stop, and again at each start."""
         fullest = self._space.fullest_disk()
@@ -104,7 +107,7 @@ class KeyspaceChanges:
         free_bytes, member = fullest
         limit_bytes = max(free_bytes // 2, SMALL_DELETION_BYTES)
         is_retry = request_id is not None and request_id.retry
-        read = partial(self._read, lambda view, _: deletion_fits(view, ranges, limit_bytes), deadline)
+        read = partial(self._read, lambda view, _: deletion_fits(view, ranges, limit_bytes), deadline, client=client)
         if await (before_retry(read) if is_retry else read()):
             return
         why = f"the history of this delete needs over {size_text(limit_bytes)} on the disk of node {member}"
@@ -117,10 +120,12 @@ class KeyspaceChanges:
         deadline: float,
         request_id: RequestId | None,
         transaction: Transaction | None = None,
+        *,
+        client: Client = None,
     ) -> Written:
         if request_id is None:
-            return self._write_own(kind, b"", value, deadline, transaction)
-        return self._write(named(kind, request_id, b"", value, transaction), deadline)
+            return self._write_own(kind, b"", value, deadline, transaction, client)
+        return self._write(named(kind, request_id, b"", value, transaction), deadline, client)
 
     def _kept(self, kind: CommandKind, value: bytes, deadline: float, request_id: RequestId) -> Awaitable[WriteResult]:
         return self._report(partial(read_result, command=named(kind, request_id, b"", value, None)), deadline)
@@ -135,27 +140,33 @@ class KeyspaceChanges:
         return await self.write(CommandKind.COMPACT, encode_revision(revision), deadline, request_id)
 
     async def grant_lease(
-        self, lease: int, ttl_seconds: int, deadline: float, request_id: RequestId | None = None
+        self, lease: int, ttl_seconds: int, deadline: float, request_id: RequestId | None = None, client: Client = None
     ) -> WriteResult:
         """Begin a lease."""
         value = Grant(lease, ttl_seconds).encode()
-        return await self.write(CommandKind.GRANT_LEASE, value, deadline, request_id, needs_room=True)
+        return await self.write(CommandKind.GRANT_LEASE, value, deadline, request_id, needs_room=True, client=client)
 
-    def begin_grant(self, lease: int, ttl_seconds: int, deadline: float) -> None:
-        """Begin a lease, unless it exists, ahead of the caller's next write. That write fails if there is no lease."""
+    def begin_grant(self, lease: int, ttl_seconds: int, deadline: float, client: Client = None) -> None:
+        """Begin a lease, unless it exists, ahead of the client's next write. That write fails if there is no lease."""
         self._ensure_taken(None, needs_room=True)
-        self._begin(CommandKind.GRANT_LEASE, Grant(lease, ttl_seconds).encode(), deadline, None)
+        self._begin(CommandKind.GRANT_LEASE, Grant(lease, ttl_seconds).encode(), deadline, None, client=client)
 
-    async def revoke_lease(self, lease: int, deadline: float, request_id: RequestId | None = None) -> WriteResult:
+    async def revoke_lease(
+        self, lease: int, deadline: float, request_id: RequestId | None = None, client: Client = None
+    ) -> WriteResult:
         """End a lease and delete its keys."""
-        return await self.write(CommandKind.REVOKE_LEASE, encode_revocation(lease), deadline, request_id)
+        return await self.write(CommandKind.REVOKE_LEASE, encode_revocation(lease), deadline, request_id, client=client)
 
     async def copy(
-        self, copied: CopiedKeys | CopiedRevisions, deadline: float, request_id: RequestId | None = None
+        self,
+        copied: CopiedKeys | CopiedRevisions,
+        deadline: float,
+        request_id: RequestId | None = None,
+        client: Client = None,
     ) -> WriteResult:
         """Take over what another store has, in which `problem` finds nothing."""
         kind = CommandKind.COPY_KEYS if isinstance(copied, CopiedKeys) else CommandKind.COPY_REVISIONS
-        return await self.write(kind, copied.encode(), deadline, request_id, needs_room=True)
+        return await self.write(kind, copied.encode(), deadline, request_id, needs_room=True, client=client)
 
     async def write(
         self,
@@ -165,10 +176,11 @@ class KeyspaceChanges:
         request_id: RequestId | None,
         *,
         needs_room: bool = False,
+        client: Client = None,
     ) -> WriteResult:
         """Apply any command that has revisions."""
         self._ensure_taken(request_id, needs_room=needs_room)
-        result = await self._begin(kind, value, deadline, request_id)
+        result = await self._begin(kind, value, deadline, request_id, client=client)
         if result is None and request_id is not None:
             return await self._kept(kind, value, deadline, request_id)
         return seen(result)

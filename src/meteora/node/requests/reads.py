@@ -14,7 +14,8 @@ from collections.abc import Callable, Collection, Iterable
 from typing import Any, TypeVar
 
 from meteora.errors import NotApplied, NotRead, Overloaded
-from meteora.state.keyspace.reader import KeyspaceQuery, PendingRead
+from meteora.fairness import Client, FairQueue, Holdings
+from meteora.state.keyspace.reader import KeyspaceQuery, PendingRead, claim_of
 
 T = TypeVar("T")
 
@@ -32,7 +33,7 @@ class ReadRounds:
     """The reads of this node that are not answered yet.
 
     A read first waits, then is in a round that is asked for, then is confirmed until its index is applied, and then
-    runs. A disk that does not answer holds nobody up beyond the deadline.
+    runs in its client's turn. A disk that does not answer holds nobody up beyond the deadline.
     """
 
     def __init__(
@@ -52,46 +53,70 @@ class ReadRounds:
         self._is_answer_due = False
         """Whether the last question may yet be answered in good time."""
         self._confirmed: list[tuple[int, list[PendingRead]]] = []
+        self._due = FairQueue(claim_of)
+        """The reads whose index is applied."""
+        self._confirmations: list[tuple[int, asyncio.Future[int]]] = []
+        """The futures of `add_confirmation`, each with the number of its round."""
         self._count = 0
         """The number of reads that don't run yet."""
+        self._held_reads = Holdings(lambda: [(read.client, 1) for read in self._all()])
+        self._held_key_bytes = Holdings(lambda: [(read.client, len(read.key)) for read in self._all()])
         self._long_keys_bytes = 0
 
     def __len__(self) -> int:
         return self._count + len(self._running)
 
-    def add(self, key: bytes, deadline: float, *, serializable: bool = False) -> asyncio.Future[bytes | None]:
+    def _all(self) -> list[PendingRead]:
+        rounds = [self._waiting, *self._asked.values(), *[reads for _, reads in self._confirmed]]
+        return [*self._running, *self._due.items(), *[read for reads in rounds for read in reads]]
+
+    def add(
+        self, key: bytes, deadline: float, *, serializable: bool = False, client: Client = None
+    ) -> asyncio.Future[bytes | None]:
         """Queue a read, and return the future of its value. Raises `Overloaded` if too many are pending.
 
         A serializable read waits for no round.
         """
-        return self._queue(key, None, deadline, serializable)
+        return self._queue(key, None, deadline, serializable, client)
 
-    def add_query(self, query: KeyspaceQuery[T], deadline: float, *, serializable: bool) -> asyncio.Future[T]:
+    def add_query(
+        self, query: KeyspaceQuery[T], deadline: float, *, serializable: bool, client: Client = None
+    ) -> asyncio.Future[T]:
         """Queue a query, as `add` does."""
-        return self._queue(b"", query, deadline, serializable)
+        return self._queue(b"", query, deadline, serializable, client)
+
+    def add_confirmation(self, deadline: float) -> asyncio.Future[int]:
+        """Return the future of the next round's read index. It waits neither for that index, nor for other reads."""
+        index: asyncio.Future[int] = self._loop.create_future()
+        self._waiting.append(PendingRead(b"", None, deadline, index))
+        self._count += 1
+        self._confirmations.append((self.rounds + 1, index))
+        return index
 
     def _queue(
-        self, key: bytes, query: KeyspaceQuery[Any] | None, deadline: float, serializable: bool
+        self, key: bytes, query: KeyspaceQuery[Any] | None, deadline: float, serializable: bool, client: Client
     ) -> asyncio.Future[Any]:
-        if self._count + len(self._running) >= MAX_PENDING_READS:
+        count = self._count + len(self._running) + 1
+        if count > MAX_PENDING_READS and not self._held_reads.admit(client, 1, MAX_PENDING_READS, count):
             raise Overloaded(f"{len(self)} reads are pending already: try again later")
         result = self._loop.create_future()
-        read = PendingRead(key, query, deadline, result)
+        read = PendingRead(key, query, deadline, result, client)
         if len(key) > LONG_KEY_BYTES:
             self._count_long_key(read)
-        if not serializable:
-            self._waiting.append(read)
-        elif self._confirmed and not self._confirmed[-1][0]:
-            self._confirmed[-1][1].append(read)
+        if serializable:
+            self._due.add(read)
         else:
-            self._confirmed.append((0, [read]))
+            self._waiting.append(read)
         self._count += 1
         return result
 
     def _count_long_key(self, read: PendingRead) -> None:
         """Raises `Overloaded` if too many are pending."""
         size_bytes = len(read.key)
-        if self._long_keys_bytes + size_bytes > MAX_LONG_KEYS_BYTES:
+        total_bytes = self._long_keys_bytes + size_bytes
+        if total_bytes > MAX_LONG_KEYS_BYTES and not self._held_key_bytes.admit(
+            read.client, size_bytes, MAX_LONG_KEYS_BYTES, total_bytes
+        ):
             raise Overloaded(f"reads with {self._long_keys_bytes} bytes of long keys are pending: try again later")
         self._long_keys_bytes += size_bytes
 
@@ -128,6 +153,17 @@ class ReadRounds:
             if asked == context:
                 break
         self._forget_empty_rounds()
+        if self._confirmations:
+            self._answer_confirmations(_CONTEXT.unpack(context)[2], index)
+
+    def _answer_confirmations(self, last_round: int, index: int) -> None:
+        for number, confirmation in self._confirmations:
+            if number <= last_round and not confirmation.done():
+                confirmation.set_result(index)
+        self._forget_ended_confirmations()
+
+    def _forget_ended_confirmations(self) -> None:
+        self._confirmations = [each for each in self._confirmations if not each[1].done()]
 
     def _forget_empty_rounds(self) -> None:
         """Forget the rounds whose answer nobody waits for."""
@@ -144,15 +180,17 @@ class ReadRounds:
 
     def release(self, applied: int, run: Callable[[list[PendingRead]], list[PendingRead]]) -> bool:
         """Pass the reads whose index is applied to `run`. Keep those that it returns, and return whether it did."""
-        ready = [read for index, reads in self._confirmed if index <= applied for read in reads]
-        if not ready:
+        if self._confirmed:
+            for index, reads in self._confirmed:
+                if index <= applied:
+                    self._due.extend(reads)
+            self._confirmed = [(index, reads) for index, reads in self._confirmed if index > applied]
+        if not self._due.count:
             return False
-        left = run(ready)
-        self._confirmed = [(index, reads) for index, reads in self._confirmed if index > applied]
-        if left:
-            self._confirmed.insert(0, (0, left))
-        self._count -= len(ready) - len(left)
-        return bool(left)
+        served = self._due.count - len(run(self._due.in_order()))
+        self._count -= served
+        self._due.remove_first(served)
+        return self._due.count > 0
 
     def extend_long(self, deadline: float) -> None:
         """Let the long reads go on until `deadline` at least, because they make progress, one after another."""
@@ -166,10 +204,15 @@ class ReadRounds:
         self._expire_queued(now, why)
 
     def _expire_queued(self, now: float, why: str) -> None:
+        self._held_reads.forget()
+        self._held_key_bytes.forget()
+        self._kept(self._due.items(), now, why)
+        self._due.keep(lambda read: not read.result.done())
         self._waiting = self._kept(self._waiting, now, why)
         self._asked = {context: self._kept(reads, now, why) for context, reads in self._asked.items()}
         self._forget_empty_rounds()
         self._confirmed = [(index, kept) for index, reads in self._confirmed if (kept := self._kept(reads, now, why))]
+        self._forget_ended_confirmations()
 
     def _kept(self, reads: list[PendingRead], now: float, why: str) -> list[PendingRead]:
         alive = _alive(reads, now, why)

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from meteora.errors import Overloaded
+from meteora.fairness import Client
 from meteora.node.lifecycle import Lifecycle
 from meteora.node.requests.reads import ReadRounds
 from meteora.state.machine import StateMachine
@@ -92,7 +93,7 @@ class StaleReads:
         self._loop = asyncio.get_running_loop()
         self._probe_at = 0.0
 
-    def queue(self, key: bytes, deadline: float) -> asyncio.Future[bytes | None]:
+    def queue(self, key: bytes, deadline: float, client: Client = None) -> asyncio.Future[bytes | None]:
         """Return the future of a value. Call `state` before the first of some reads, and `age_milliseconds` after each.
 
         `deadline` is in the event loop's time. Raises `Overloaded`, or `NotApplied` if this node has stopped.
@@ -101,7 +102,7 @@ class StaleReads:
         if self._loop.time() >= self._probe_at and not self.staleness.is_probing:
             self._probe_at = self._loop.time() + BUSY_PROBE_SECONDS
             self._probe()
-        value = self._reads.add(key, deadline, serializable=True)
+        value = self._reads.add(key, deadline, serializable=True, client=client)
         self._lifecycle.wake()
         return value
 

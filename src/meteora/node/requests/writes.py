@@ -7,14 +7,17 @@ The state machine applies it once.
 
 A write without an answer was certainly not applied if it was never handed on. Else its outcome is unknown.
 
-Bounds: `MAX_PENDING_WRITES` and `MAX_PENDING_BYTES`.
+The log and the links to the peers keep the order of their entries. So a node hands on only `MAX_HANDED_ON_BYTES` at a
+time. The other writes stay in the queue, where clients take turns.
+
+Bounds: `MAX_PENDING_WRITES` and `MAX_PENDING_BYTES`, each with the reserve of `meteora.fairness`.
 """
 
 import asyncio
-from collections import deque
 from collections.abc import Iterable
 
 from meteora.errors import NO_ROOM, NoRoom, NotApplied, OutcomeUnknown, Overloaded, RequestError
+from meteora.fairness import Client, FairQueue, Holdings
 from meteora.state.command import COMMAND_OVERHEAD_BYTES, Command, CommandKind
 from meteora.state.keyspace.store import ALONE
 from meteora.state.keyspace.transaction import Transaction
@@ -30,6 +33,14 @@ MAX_PENDING_BYTES = 64 << 20
 MAX_BATCH_BYTES = 1 << 20
 """Bytes of commands in one entry. One message carries it, and applying it holds up the event loop."""
 
+MAX_HANDED_ON_BYTES = 4 * MAX_BATCH_BYTES
+"""Bytes on their way from which no further entry follows. Four entries keep all busy: the link to the leader, its disk,
+the links to the followers, and their disks."""
+
+ENTRY_COST_BYTES = 16 << 10
+"""Cost in the queue of a write that needs an entry of its own. Without it, a client with many such writes would cut the
+entries of all others down to single writes."""
+
 PATIENT_BYTES_PER_SECOND = 8 << 20
 """The rate of a long write on a slow disk or network."""
 
@@ -40,12 +51,31 @@ _new = tuple.__new__
 class PendingWrite:
     """One write that callers wait for."""
 
-    __slots__ = ("command", "deadline", "handed_on_at", "is_queued", "result", "retries", "size_bytes")
+    __slots__ = (
+        "client",
+        "command",
+        "deadline",
+        "handed_on_at",
+        "is_numbered",
+        "is_queued",
+        "result",
+        "retries",
+        "size_bytes",
+    )
 
     def __init__(
-        self, command: Command, size_bytes: int, deadline: float, result: asyncio.Future[WriteResult | None]
+        self,
+        command: Command,
+        client: Client,
+        size_bytes: int,
+        deadline: float,
+        result: asyncio.Future[WriteResult | None],
     ) -> None:
         self.command = command
+        self.is_numbered = True
+        """Whether the command has its request id. The node numbers its own only when it hands them on, or a queued
+        flood would fill the session's window."""
+        self.client = client
         self.size_bytes = size_bytes
         self.deadline = deadline
         """The event loop's time, in seconds."""
@@ -99,36 +129,41 @@ class PendingWrites:
         """By sequence: a write without a request id costs no pair of numbers."""
         self._others: dict[tuple[int, int], PendingWrite] = {}
         """By client id and sequence."""
-        self._queue: deque[PendingWrite] = deque()
-        """Oldest first. A write that was answered meanwhile stays until its turn, or until the next `expire`."""
-        self._bytes = 0
+        self._queue = FairQueue(_claim_of)
+        """A write that was answered meanwhile stays until its turn, or until the next `expire`."""
+        self._count = self._bytes = self._handed_on_bytes = 0
+        self._held_writes = Holdings(lambda: [(write.client, 1) for write in self._all()])
+        self._held_bytes = Holdings(lambda: [(write.client, write.size_bytes) for write in self._all()])
         self.refusal = ""
         """Why puts are refused; empty if they are accepted."""
         self.failed = 0
         """Writes that were refused, or given up, while a caller waited."""
 
     def __len__(self) -> int:
-        return len(self._own) + len(self._others)
+        return self._count
 
     @property
     def has_queued(self) -> bool:
-        """Whether any write may wait to be handed on."""
-        return bool(self._queue)
+        """Whether any write may wait to be handed on, and the writes on their way leave space for it."""
+        return self._queue.count > 0 and self._handed_on_bytes < MAX_HANDED_ON_BYTES
 
     def add_own(
-        self, kind: CommandKind, key: bytes, value: bytes, deadline: float, transaction: Transaction | None = None
+        self,
+        kind: CommandKind,
+        key: bytes,
+        value: bytes,
+        deadline: float,
+        transaction: Transaction | None = None,
+        *,
+        client: Client = None,
     ) -> asyncio.Future[WriteResult | None]:
         """Queue a write without a request id: it gets one of this node. Else as `add`."""
-        sequence = self._last_sequence + 1
-        command: Command = _new(
-            Command, (kind, self._session_id, sequence, self._first_outstanding, False, key, value, False, transaction)
-        )
-        write = self._queued(command, deadline)
-        self._last_sequence = sequence
-        self._own[sequence] = write
+        command: Command = _new(Command, (kind, self._session_id, 0, 0, False, key, value, False, transaction))
+        write = self._queued(command, deadline, client)
+        write.is_numbered = False
         return write.result
 
-    def add(self, command: Command, deadline: float) -> asyncio.Future[WriteResult | None]:
+    def add(self, command: Command, deadline: float, client: Client = None) -> asyncio.Future[WriteResult | None]:
         """Queue a write. Return a future that is done when the write is applied.
 
         The same request again gets another future of the same write. If too much is pending, raises `Overloaded`, or
@@ -137,7 +172,7 @@ class PendingWrites:
         key = (command.client_id, command.sequence)
         known = self._others.get(key)
         if known is None:
-            write = self._others[key] = self._queued(command, deadline)
+            write = self._others[key] = self._queued(command, deadline, client)
             return write.result
         if command.keeps_result and not _is_same(command, known.command):
             raise OutcomeUnknown("the request id names another write, too: number each write anew")
@@ -150,16 +185,20 @@ class PendingWrites:
         known.retries.append(again)
         return again
 
-    def _queued(self, command: Command, deadline: float) -> PendingWrite:
+    def _queued(self, command: Command, deadline: float, client: Client) -> PendingWrite:
         if self.refusal and command[0] is CommandKind.PUT:
             raise self.no_room(self.refusal, is_retry=command.retry)
         size_bytes = COMMAND_OVERHEAD_BYTES + len(command[5]) + len(command[6])
-        total_bytes = self._bytes + size_bytes
-        if len(self._own) + len(self._others) >= MAX_PENDING_WRITES or total_bytes > MAX_PENDING_BYTES:
+        count, total_bytes = self._count + 1, self._bytes + size_bytes
+        if count > MAX_PENDING_WRITES and not self._held_writes.admit(client, 1, MAX_PENDING_WRITES, count):
             raise self._overload(command)
-        write = PendingWrite(command, size_bytes, deadline, self._loop.create_future())
-        self._bytes = total_bytes
-        self._queue.append(write)
+        if total_bytes > MAX_PENDING_BYTES and not self._held_bytes.admit(
+            client, size_bytes, MAX_PENDING_BYTES, total_bytes
+        ):
+            raise self._overload(command)
+        write = PendingWrite(command, client, size_bytes, deadline, self._loop.create_future())
+        self._count, self._bytes = count, total_bytes
+        self._queue.add(write)
         return write
 
     def _overload(self, command: Command) -> RequestError:
@@ -188,30 +227,41 @@ class PendingWrites:
     def take_batch(self, now: float) -> list[Command]:
         """Take the commands that fit one entry out of the queue. They count as handed on. There may be none."""
         batch: list[Command] = []
-        size_bytes = 0
-        queue = self._queue
-        while queue:
-            write = queue[0]
-            size_bytes += write.size_bytes
-            is_alone = write.command[0] in ALONE
-            if (batch and (is_alone or size_bytes > MAX_BATCH_BYTES)) or self._is_too_far_ahead(write.command):
-                break
-            queue.popleft()
-            write.is_queued = False
+        size_bytes = taken = 0
+        if self._bytes - self._handed_on_bytes > MAX_BATCH_BYTES:
+            self._queue.arrange()
+        for write in self._queue.in_order():
             if write.result.done() and not write.is_awaited:
                 # It is certainly not applied by this sending.
-                size_bytes -= write.size_bytes
+                taken += 1
                 self._forget(write)
                 continue
-            write.handed_on_at = now
+            is_alone = write.command[0] in ALONE
+            if batch and (is_alone or size_bytes + write.size_bytes > MAX_BATCH_BYTES):
+                break
+            if not write.is_numbered and not self._number(write):
+                break
+            taken += 1
+            size_bytes += write.size_bytes
+            write.is_queued, write.handed_on_at = False, now
             batch.append(write.command)
             if is_alone:
                 break
+        self._queue.remove_first(taken)
+        self._handed_on_bytes += size_bytes
         return batch
 
-    def _is_too_far_ahead(self, command: Command) -> bool:
-        """Return whether the session would have to forget a write of this node that may be sent again."""
-        return command[1] == self._session_id and command[2] - self._first_outstanding >= MAX_WINDOW
+    def _number(self, write: PendingWrite) -> bool:
+        """Give a write the next sequence. Return False if the session would forget one that may be sent again."""
+        sequence, first = self._last_sequence + 1, self._first_outstanding
+        if sequence - first >= MAX_WINDOW:
+            return False
+        draft = write.command
+        write.command = _new(Command, (draft[0], draft[1], sequence, first, False, draft[5], draft[6], False, draft[8]))
+        self._last_sequence = sequence
+        self._own[sequence] = write
+        write.is_numbered = True
+        return True
 
     def applied(self, results: Iterable[Applied]) -> None:
         """Answer those of the applied writes that callers of this node wait for."""
@@ -222,7 +272,7 @@ class PendingWrites:
             write = own.pop(sequence, None) if client_id == session_id else others.pop((client_id, sequence), None)
             if write is None:
                 continue
-            self._bytes -= write.size_bytes
+            self._release(write)
             if outcome is Outcome.EXPIRED:
                 self.failed += 1
                 write.fail(_expired())
@@ -256,11 +306,15 @@ class PendingWrites:
             if write.handed_on_at + write.size_bytes // PATIENT_BYTES_PER_SECOND <= not_since:
                 write.mark_retried()
                 write.is_queued = True
+                self._handed_on_bytes -= write.size_bytes
                 late.append(write)
-        self._queue.extendleft(reversed(late))
+        if late:
+            self._queue.add_first(late)
 
     def expire(self, now: float, why: str) -> None:
         """Answer the writes whose deadline is over, and drop those whose callers have gone."""
+        self._held_writes.forget()
+        self._held_bytes.forget()
         for write in self._others.values():
             write.forget_gone()
         expired = [write for write in self._all() if write.deadline <= now or not write.is_awaited]
@@ -270,15 +324,15 @@ class PendingWrites:
             write.fail(_final_error(write, why))
         if expired:
             self._advance_first_outstanding()
-            self._queue = deque(write for write in self._queue if write.is_awaited)
+            self._queue.keep(lambda write: write.is_awaited)
 
     def give_up_all(self, why: str) -> None:
         """Answer all writes: the node stops."""
         self.expire(float("inf"), why)
 
-    def _all(self) -> Iterable[PendingWrite]:
-        yield from self._own.values()
-        yield from self._others.values()
+    def _all(self) -> list[PendingWrite]:
+        unnumbered = [write for write in self._queue.items() if not write.is_numbered]
+        return [*self._own.values(), *unnumbered, *self._others.values()]
 
     def _forget(self, write: PendingWrite) -> None:
         client_id, sequence = write.command.client_id, write.command.sequence
@@ -287,9 +341,19 @@ class PendingWrites:
             del self._own[sequence]
         elif self._others.get((client_id, sequence)) is write:
             del self._others[client_id, sequence]
-        else:
+        elif write.is_numbered:
             return
+        self._release(write)
+
+    def _release(self, write: PendingWrite) -> None:
+        self._count -= 1
         self._bytes -= write.size_bytes
+        if not write.is_queued:
+            self._handed_on_bytes -= write.size_bytes
+
+
+def _claim_of(write: PendingWrite) -> tuple[Client, int]:
+    return write.client, write.size_bytes + (ENTRY_COST_BYTES if write.command.kind in ALONE else 0)
 
 
 def _is_same(command: Command, other: Command) -> bool:

@@ -168,9 +168,13 @@ class ServerCall:
 
     def admit(self, count: int) -> None:
         """Replace the memory that is counted for the request. Raise `CallFailed` if it would exceed the limit."""
-        self._admission.leave(self._admitted_bytes)
-        self._admitted_bytes = 0
-        self._admitted_bytes = self._admission.enter(count)
+        self._release_memory()
+        self._admitted_bytes = self._admission.enter(count, self.stream.peer)
+
+    def _release_memory(self) -> None:
+        if self._admitted_bytes:
+            self._admission.leave(self._admitted_bytes, self.stream.peer)
+            self._admitted_bytes = 0
 
     def _measure(self) -> None:
         method, counts = self.method, self.method.counts
@@ -268,7 +272,7 @@ class ServerCall:
         if self._awaits_end:
             self.stream.on_received = None
         self._running.discard(self)
-        self._admission.leave(self._admitted_bytes)
+        self._release_memory()
         counts = self.method.counts
         if self.stream in counts.measured:
             counts.end(self.stream)

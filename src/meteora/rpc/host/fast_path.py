@@ -99,7 +99,7 @@ class FastCall(Driver):
             if not timeout_seconds:
                 raise expiry()
             self._timer = running.loop.call_later(timeout_seconds, self._expire)
-        self._admitted_bytes = running.admission.enter(size_bytes)
+        self._admitted_bytes = running.admission.enter(size_bytes, self._stream.server_connection.peer)
         return timeout_seconds
 
     def _expire(self) -> None:
@@ -112,7 +112,7 @@ class FastCall(Driver):
         if self._timer is not None:
             self._timer.cancel()
         if self._admitted_bytes:
-            route.running.admission.leave(self._admitted_bytes)
+            route.running.admission.leave(self._admitted_bytes, stream.server_connection.peer)
         if stream in route.counts.measured:
             route.counts.end(stream)
 

@@ -9,7 +9,7 @@ from meteora.rpc.host.json.plain_call import PlainCall
 
 
 def slots_of(call: ServerCall, bounds: Bounds) -> dict[str, int]:
-    """Return each limit by the words for its scope. `bounds` are those of the call's server."""
+    """Return each limit by the words for its scope, the narrowest last. `bounds` are those of the call's server."""
     slots = {"on this node": bounds.max_requests}
     if isinstance(call, PlainCall):
         slots["by HTTP"] = min(MAX_CONNECTIONS, bounds.max_connections)

@@ -17,6 +17,7 @@ import grpc
 
 from meteora.addresses import Address, is_wildcard
 from meteora.errors import NotApplied, OutcomeUnknown, Overloaded, PermissionDenied, RequestError, Unauthenticated
+from meteora.fairness import Client
 from meteora.rpc.host import Remote, ServerCall, aborted
 from meteora.server.activity.record import Record, Rpc
 from meteora.server.requests.call import FORWARDED_KEY
@@ -57,6 +58,8 @@ class Request(Record):
             raise aborted(grpc.StatusCode.UNAVAILABLE, why, OTHER_CLUSTER_METADATA)
         self.deadline = deadline_after(timeout_seconds, policy.timeout_seconds, self.began_at)
         """Time in the event loop's clock at which the node gives up."""
+        self.client: Client = remote.peer
+        """The client in whose turns the node serves this request."""
         self.is_identified = False
         """Whether the service has asked who calls."""
         self.wants_leader = is_of_etcd and b"hasleader" in metadata and metadata[b"hasleader"] == b"true"

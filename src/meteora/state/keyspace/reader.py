@@ -7,14 +7,15 @@ three times, so a query must have no effects.
 2. On the thread that all reads share, for `BRIEF_STEPS` at most. The ranges that it reads go into the cache.
 3. On the thread for long reads, throttled. Brief reads never wait for it.
 
-A key takes the first two ways. The thread looks up many keys in one call of RocksDB.
+A key takes the first two ways. The thread looks up many keys in one call of RocksDB. Clients take turns on both
+threads.
 """
 
-from collections import deque
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, Final, Protocol, TypeVar
 
 from meteora.errors import NotApplied, RequestError
+from meteora.fairness import Client, FairQueue
 from meteora.state.database import StateDatabase
 from meteora.state.keyspace.cache.ranges import RangeCache, Run
 from meteora.state.keyspace.counts import Counts
@@ -55,9 +56,12 @@ class Result(Protocol):
 class PendingRead:
     """One key, or one query, that a caller waits for."""
 
-    __slots__ = ("deadline", "is_long", "key", "query", "result")
+    __slots__ = ("client", "deadline", "is_long", "key", "query", "result")
 
-    def __init__(self, key: bytes, query: KeyspaceQuery[Any] | None, deadline: float, result: Result) -> None:
+    def __init__(
+        self, key: bytes, query: KeyspaceQuery[Any] | None, deadline: float, result: Result, client: Client = None
+    ) -> None:
+        self.client = client
         self.key = key
         self.query = query
         self.deadline = deadline
@@ -67,6 +71,31 @@ class PendingRead:
         """Whether the read has gone to the thread for long reads."""
 
 
+def claim_of(read: PendingRead) -> tuple[Client, int]:
+    """Return the client and the cost of a read, for a `FairQueue`. The true cost is not known before it runs."""
+    return read.client, 1
+
+
+class _Line:
+    """The reads that wait for one kind of work on a thread. The thread's own queue would know no turns."""
+
+    def __init__(self, run: Callable[[list[PendingRead], Spawn], Awaitable[int]]) -> None:
+        """`run` does one piece of work for the first of some reads, and returns for how many."""
+        self._run = run
+        self._queue = FairQueue(claim_of)
+
+    def add(self, reads: list[PendingRead], at_once: int, spawn: Spawn) -> None:
+        """Queue reads. A task serves the line, `at_once` reads at a time, until it is empty."""
+        if not self._queue.count:
+            spawn(self._serve(at_once, spawn))
+        self._queue.extend(reads)
+
+    async def _serve(self, at_once: int, spawn: Spawn) -> None:
+        while self._queue.count:
+            count = await self._run(self._queue.in_order()[:at_once], spawn)
+            self._queue.remove_first(count)
+
+
 class Reader:
     """The caches and the reading threads of one state machine. Call it on the event loop."""
 
@@ -74,6 +103,9 @@ class Reader:
         self._database = database
         self._shared_thread = database.add_thread("kv reads")
         self._long_thread = database.add_thread("kv long reads")
+        self._keys = _Line(self._look_up)
+        self._queries = _Line(self._run_queries)
+        self._long_queries = _Line(self._run_long)
         self._has_progressed = False
         self._store: KeyspaceStore | None = None
         self._cached: CachedView
@@ -110,14 +142,14 @@ class Reader:
             if read.query is not None and count < len(reads) and self._database.clock() >= until:
                 left = reads[count:]
                 break
-        for start in range(0, len(queries), at_once):
-            spawn(self._run_queries(queries[start : start + at_once], spawn))
+        if queries:
+            self._queries.add(queries, at_once, spawn)
         if keys:
-            spawn(self._look_up(deque([keys[start : start + at_once] for start in range(0, len(keys), at_once)])))
+            self._keys.add(keys, at_once, spawn)
         return left
 
-    def _finish(self, reads: list[PendingRead], outcomes: Sequence[Any]) -> None:
-        """Answer the first reads with their results or errors, and remove them from the list."""
+    def _finish(self, reads: list[PendingRead], outcomes: Sequence[Any]) -> int:
+        """Answer the first reads with their results or errors. Return their number."""
         for read, outcome in zip(reads, outcomes, strict=False):
             del self.running[read]
             if read.result.done():
@@ -126,7 +158,7 @@ class Reader:
                 read.result.set_exception(outcome)
             else:
                 read.result.set_result(outcome)
-        del reads[: len(outcomes)]
+        return len(outcomes)
 
     # 1. The caches
 
@@ -156,23 +188,21 @@ class Reader:
 
     # 2. The shared thread
 
-    async def _look_up(self, batches: deque[list[PendingRead]]) -> None:
-        """Look up one batch after another, so that not all values are in memory at the same time."""
-        while batches:
-            reads = batches.popleft()
-            self._finish(reads, await self.get_many([read.key for read in reads]))
+    async def _look_up(self, reads: list[PendingRead], _: Spawn) -> int:
+        return self._finish(reads, await self.get_many([read.key for read in reads]))
 
     async def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
         """Return the values of `keys`, in their order, all of one instant; None where there is none."""
         look_up = _values_at_any_level if self._store is None else values_of
         return await self._shared_thread.run(look_up, self._database.rocks, keys)
 
-    async def _run_queries(self, reads: list[PendingRead], spawn: Spawn) -> None:
-        while reads:
-            count = len(reads)
-            self._finish(reads, await self.read_brief([read.query for read in reads if read.query is not None]))
-            if len(reads) == count:
-                spawn(self._run_long(reads.pop(0)))
+    async def _run_queries(self, reads: list[PendingRead], spawn: Spawn) -> int:
+        outcomes = await self.read_brief([read.query for read in reads if read.query is not None])
+        if outcomes:
+            return self._finish(reads, outcomes)
+        reads[0].is_long = True
+        self._long_queries.add(reads[:1], 1, spawn)
+        return 1
 
     async def read_brief(self, queries: Sequence[KeyspaceQuery[Any]]) -> list[Any]:
         """Return the results or errors of the first queries, as many as are brief together, all of one instant."""
@@ -187,9 +217,11 @@ class Reader:
 
     # 3. The thread for long reads
 
-    async def _run_long(self, read: PendingRead) -> None:
+    async def _run_long(self, reads: list[PendingRead], _: Spawn) -> int:
+        (read,) = reads
         assert read.query is not None
-        read.is_long = True
+        if read.result.done():
+            return self._finish(reads, [None])
         with self._database.throttled() as throttle, throttle.hurried():
             read.result.add_done_callback(lambda _: throttle.abandon())
 
@@ -198,7 +230,8 @@ class Reader:
                 throttle.step()
 
             rocks = self._database.rocks
-            self._finish([read], await self._long_thread.run(_run, rocks, [read.query], self._counts, take_steps, None))
+            outcomes = await self._long_thread.run(_run, rocks, [read.query], self._counts, take_steps, None)
+        return self._finish(reads, outcomes)
 
     def has_progressed(self) -> bool:
         """Return whether a long read has taken a step since the last call."""

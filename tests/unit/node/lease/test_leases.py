@@ -8,8 +8,8 @@ from meteora.errors import NotApplied
 from meteora.node.lease import leases as module
 from meteora.node.lease.leases import GONE, UNDECIDED, Leases
 from meteora.raft.errors import ProposalDropped
-from meteora.state.command import CommandKind, decode_batch
-from meteora.state.keyspace.lease_commands import decode_decision
+from meteora.state.command import Command, CommandKind, decode_batch, encode_batch
+from meteora.state.keyspace.lease_commands import decode_decision, encode_revocation
 from meteora.state.keyspace.records import Lease
 
 TICK_SECONDS = 0.1
@@ -27,12 +27,14 @@ class Cluster:
         self.leases = {}
         self.log = []
         """Entries that are not applied yet: kinds with decisions."""
+        self.applied_index = self.last_index = 0
+        self.is_applying_long = False
         self.rounds = 0
         self.during_round = lambda: None
         self.start()
 
     def start(self):
-        self.node = Leases(self, self, self, self.catch_up, clock=lambda: self.now, election_seconds=1.0)
+        self.node = Leases(self, self, self, self.confirm, self.catch_up, clock=lambda: self.now, election_seconds=1.0)
 
     # As the core, and as the life of a node
 
@@ -46,9 +48,13 @@ class Cluster:
     def wake(self):
         pass
 
-    async def catch_up(self, deadline):
+    async def confirm(self, deadline):
         self.rounds += 1
         self.during_round()
+        return self.last_index
+
+    async def catch_up(self, deadline):
+        self.applied_index = await self.confirm(deadline)
 
     # As the state machine
 
@@ -127,6 +133,22 @@ def test_each_answer_comes_after_a_round_of_its_own(cluster):
     cluster.renew(1, 1, 1)
     cluster.remaining(1)
     assert cluster.rounds == 2
+
+
+def test_renewal_waits_only_for_entries_about_its_lease(cluster):
+    cluster.set(1, Lease(9))
+    cluster.set(2, Lease(9))
+    cluster.last_index, revocation = 1, encode_revocation(2)
+    cluster.node.note_proposed([encode_batch([Command(CommandKind.REVOKE_LEASE, 0, 0, 0, False, b"", revocation)])])
+    cluster.node.check()
+    assert (cluster.renew(1), cluster.applied_index) == ([9], 0)
+    cluster.renew(2)
+    assert cluster.applied_index == 1
+
+
+def test_unknown_lease_is_gone_only_after_all_entries_are_applied(cluster):
+    cluster.last_index = 1
+    assert (cluster.renew(1), cluster.applied_index) == ([0], 1)
 
 
 @pytest.mark.parametrize("is_elected_again", [False, True])

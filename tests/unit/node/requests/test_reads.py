@@ -356,3 +356,43 @@ def test_long_keys_are_bounded_until_they_are_answered(monkeypatch: pytest.Monke
         rounds.add(bytes(2000), DEADLINE)
 
     asyncio.run(story())
+
+
+@pytest.mark.parametrize(("limit", "most"), [("MAX_PENDING_READS", 16), ("MAX_LONG_KEYS_BYTES", 16 * 2_000)])
+def test_at_a_limit_only_the_flood_is_refused(monkeypatch: pytest.MonkeyPatch, limit: str, most: int) -> None:
+    monkeypatch.setattr(module, limit, most)
+
+    def story(rounds: ReadRounds) -> None:
+        for _ in range(16):
+            rounds.add(bytes(2_000), DEADLINE, client="flood")
+        with pytest.raises(Overloaded):
+            rounds.add(bytes(2_000), DEADLINE, client="flood")
+        rounds.add(bytes(2_000), DEADLINE, client="quiet")
+        assert len(rounds) == 17
+
+    with_rounds(story)
+
+
+def test_confirmation_waits_for_the_next_round_and_nothing_else(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "MAX_PENDING_READS", 1)
+
+    def story(rounds: ReadRounds) -> None:
+        rounds.add(b"a", DEADLINE)
+        earlier = rounds.begin_round(now=1.0)
+        index = rounds.add_confirmation(DEADLINE)
+        rounds.confirm(earlier, index=4)
+        assert not index.done()
+        rounds.confirm(rounds.begin_round(now=1.0), index=5)
+        assert index.result() == 5
+
+    with_rounds(story)
+
+
+def test_confirmation_ends_at_its_deadline() -> None:
+    def story(rounds: ReadRounds) -> None:
+        index = rounds.add_confirmation(DEADLINE)
+        rounds.expire(DEADLINE, "")
+        assert isinstance(index.exception(), NotApplied)
+        assert (len(rounds), rounds._confirmations) == (0, [])
+
+    with_rounds(story)

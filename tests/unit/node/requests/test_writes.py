@@ -175,6 +175,7 @@ def test_writes_of_this_session_say_which_of_them_are_still_outstanding() -> Non
     def story(writes: PendingWrites) -> None:
         for _ in range(3):
             writes.add_own(CommandKind.DELETE, b"k", b"", DEADLINE)
+        batch(writes)
         writes.applied(applied(1, 3, client_id=SESSION))
         writes.add_own(CommandKind.DELETE, b"k", b"", DEADLINE)
         assert batch(writes)[-1].first_outstanding == 2
@@ -532,5 +533,83 @@ def test_a_write_of_this_node_s_own_gets_its_result() -> None:
         (command,) = batch(writes)
         writes.applied(applied(command.sequence, client_id=command.client_id))
         assert waiting.result() == RESULT
+
+    with_writes(story)
+
+
+# Turns
+
+
+def keys_of(commands: list[Command]) -> list[bytes]:
+    return [each.key for each in commands]
+
+
+def flood(writes: PendingWrites, count: int, value: bytes = b"", kind: CommandKind = CommandKind.PUT) -> None:
+    for _ in range(count):
+        writes.add_own(kind, b"flood", value, DEADLINE, client="flood")
+
+
+def test_quiet_write_goes_in_the_next_entry() -> None:
+    def story(writes: PendingWrites) -> None:
+        flood(writes, 20, bytes(MAX_BATCH_BYTES * 2 // 5))
+        writes.add_own(CommandKind.PUT, b"quiet", b"", DEADLINE, client="quiet")
+        assert keys_of(batch(writes)) == [b"quiet", b"flood", b"flood"]
+
+    with_writes(story)
+
+
+def test_small_writes_share_entries_beside_writes_that_go_alone() -> None:
+    def story(writes: PendingWrites) -> None:
+        flood(writes, 100, kind=CommandKind.COMPACT)
+        for sequence in range(1, 101):
+            writes.add(put(sequence), DEADLINE, "other")
+        assert keys_of([each for _ in range(4) for each in batch(writes)]).count(b"k") == 100
+
+    with_writes(story)
+
+
+@pytest.mark.parametrize(
+    "end",
+    [
+        lambda writes: writes.applied(applied(1, client_id=SESSION)),
+        lambda writes: writes.hand_on_again(not_since=1.0),
+        lambda writes: writes.expire(DEADLINE, ""),
+    ],
+    ids=["applied", "lost", "expired"],
+)
+def test_writes_on_their_way_hold_back_the_others_until_they_end(end: Callable[[PendingWrites], None]) -> None:
+    def story(writes: PendingWrites) -> None:
+        flood(writes, 4, bytes(MAX_BATCH_BYTES))
+        writes.add_own(CommandKind.PUT, b"later", bytes(MAX_BATCH_BYTES), DEADLINE + 1, client="flood")
+        assert [writes.has_queued and len(batch(writes)) for _ in range(5)] == [1, 1, 1, 1, 0]
+        end(writes)
+        assert writes.has_queued
+
+    with_writes(story)
+
+
+def test_queued_flood_takes_none_of_the_sessions_window(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "MAX_WINDOW", 8)
+
+    def story(writes: PendingWrites) -> None:
+        flood(writes, 20, bytes(MAX_BATCH_BYTES // 3))
+        writes.add_own(CommandKind.PUT, b"quiet", b"", DEADLINE, client="quiet")
+        assert [(each.key, each.sequence) for each in batch(writes)] == [(b"quiet", 1), (b"flood", 2), (b"flood", 3)]
+
+    with_writes(story)
+
+
+@pytest.mark.parametrize(("limit", "most"), [("MAX_PENDING_WRITES", 16), ("MAX_PENDING_BYTES", 16 * 1_000)])
+def test_at_a_limit_only_the_flood_is_refused(monkeypatch: pytest.MonkeyPatch, limit: str, most: int) -> None:
+    monkeypatch.setattr(module, limit, most)
+    value = bytes(1_000 - COMMAND_OVERHEAD_BYTES - len(b"flood"))
+
+    def story(writes: PendingWrites) -> None:
+        flood(writes, 16, value)
+        batch(writes)
+        with pytest.raises(Overloaded):
+            flood(writes, 1, value)
+        writes.add_own(CommandKind.PUT, b"quiet", value, DEADLINE, client="quiet")
+        assert keys_of(batch(writes)) == [b"quiet"]
 
     with_writes(story)

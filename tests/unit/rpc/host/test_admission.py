@@ -34,3 +34,13 @@ def test_who_was_turned_away_takes_no_room(admission: Admission) -> None:
     with pytest.raises(CallFailed):
         admission.enter(3 * LONG_BYTES + 3)
     assert admission.bytes == 0
+
+
+def test_at_the_limit_only_the_flood_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "MAX_BYTES", 16 * LONG_BYTES)
+    admission = Admission([])
+    admission.enter(16 * LONG_BYTES, "flood")
+    with pytest.raises(CallFailed):
+        admission.enter(2 * LONG_BYTES, "flood")
+    admission.leave(admission.enter(2 * LONG_BYTES, "quiet"), "quiet")
+    assert admission._held == {"flood": 16 * LONG_BYTES}

@@ -83,7 +83,8 @@ class Claims:
     async def change(self, transaction: Transaction, request: Request) -> Effect:
         """Apply a transaction. Raises `EtcdError`, and as `KeyspaceChanges` does."""
         request.subject = transaction
-        effect = effect_of(await self._node.keyspace.transact(transaction, request.next_deadline()), _REASONS)
+        result = await self._node.keyspace.transact(transaction, request.next_deadline(), client=request.client)
+        effect = effect_of(result, _REASONS)
         request.note_effect(effect)
         return effect
 
@@ -93,7 +94,7 @@ class Claims:
         def read(view: View, revisions: Revisions) -> tuple[list[KeyValue], int]:
             return read_range(view, query).pairs, revisions.latest
 
-        return await self._node.read_keyspace(read, request.next_deadline())
+        return await self._node.read_keyspace(read, request.next_deadline(), client=request.client)
 
     async def oldest(self, name: Name, request: Request) -> tuple[KeyValue | None, int]:
         """Return the claim that has the name, and the revision of the state."""
@@ -128,7 +129,7 @@ class Claims:
 
     async def _new_lease(self, request: Request) -> int:
         lease = secrets.randbelow(2**63 - 1) + 1
-        await self._node.keyspace.grant_lease(lease, LEASE_SECONDS, request.next_deadline())
+        await self._node.keyspace.grant_lease(lease, LEASE_SECONDS, request.next_deadline(), client=request.client)
         return lease
 
     async def _known(self, key: bytes, value: bytes, request: Request) -> int:
@@ -191,7 +192,7 @@ class Claims:
     async def _withdraw(self, claim: Claim, request: Request) -> None:
         """Delete a claim that nobody waits for. If that fails, its lease ends it."""
         with suppress(RequestError):
-            await self._node.delete(claim.key, request.next_deadline())
+            await self._node.delete(claim.key, request.next_deadline(), request.client)
 
 
 def _nothing(_: Event) -> bytes:

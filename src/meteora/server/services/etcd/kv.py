@@ -61,7 +61,9 @@ class KvService:
         request.ensure_may(Access.READ, query.key, query.end)
         permissions = request.permissions()
         read = partial(_read_whole, query, self._buffered_bytes) if is_sorted else partial(read_chunk, query, 0)
-        chunk = await self._node.read_keyspace(read, request.deadline, serializable=query.is_serializable)
+        chunk = await self._node.read_keyspace(
+            read, request.deadline, serializable=query.is_serializable, client=request.client
+        )
         revision = chunk.answer.revision
         while True:
             permissions.ensure_may(Access.READ, query.key, query.end)
@@ -71,7 +73,9 @@ class KvService:
             if chunk.following is None:
                 return
             read = partial(read_chunk, chunk.following, chunk.keys)
-            chunk = await self._node.read_keyspace(read, request.next_deadline(), serializable=True)
+            chunk = await self._node.read_keyspace(
+                read, request.next_deadline(), serializable=True, client=request.client
+            )
 
     async def Compact(self, message: rpc_pb2.CompactionRequest, request: Request) -> rpc_pb2.CompactionResponse:  # noqa: N802
         """Remove the history before a revision."""

@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator
 from heapq import heappop, heappush
 from typing import Any, Final, NamedTuple
 
+from meteora.fairness import Client
 from meteora.features import LEVEL_OF_REVISIONS
 from meteora.node.lease.leases import GONE
 from meteora.node.node import Node
@@ -83,7 +84,7 @@ class LeaseService:
         request_id = await request.take_write()
         ttl_seconds = max(message.TTL, self._node.min_lease_seconds)
         lease = message.ID or secrets.randbelow(2**63 - 1) + 1
-        result = await self._node.keyspace.grant_lease(lease, ttl_seconds, request.deadline, request_id)
+        result = await self._node.keyspace.grant_lease(lease, ttl_seconds, request.deadline, request_id, request.client)
         if isinstance(result.effect, Refusal):
             raise EtcdError(REASONS[result.effect])
         assert isinstance(result.effect, Grant)
@@ -97,7 +98,7 @@ class LeaseService:
         """End a lease and delete its keys."""
         request_id = await request.take_write()
         await ensure_may_write_keys_of(self._node, request, (message.ID,))
-        result = await self._node.keyspace.revoke_lease(message.ID, request.deadline, request_id)
+        result = await self._node.keyspace.revoke_lease(message.ID, request.deadline, request_id, request.client)
         if isinstance(result.effect, Refusal):
             raise EtcdError(REASONS[result.effect])
         if isinstance(result.effect, Effect):
@@ -151,10 +152,10 @@ class LeaseService:
                 await room.acquire()
                 request.count_message(None)
                 if permissions.caller().may_everything and not request.may_have_lost_rights:
-                    ttl_seconds = self._leases.renew(message.ID, request.next_deadline())
+                    ttl_seconds = self._leases.renew(message.ID, request.next_deadline(), request.client)
                 else:
                     ttl_seconds = asyncio.create_task(
-                        self._renew_checked(message.ID, permissions, request.next_deadline())
+                        self._renew_checked(message.ID, permissions, request.next_deadline(), request.client)
                     )
                 renewals.put_nowait(_Renewal(message.ID, self._node.revision, ttl_seconds))
         except Exception as error:  # noqa: BLE001  whatever it is, the stream ends with it
@@ -162,9 +163,9 @@ class LeaseService:
         else:
             renewals.put_nowait(None)
 
-    async def _renew_checked(self, lease: int, permissions: StreamPermissions, deadline: float) -> int:
-        await ensure_may_decide(self._node, permissions, (lease,), deadline)
-        return await self._leases.renew(lease, deadline)
+    async def _renew_checked(self, lease: int, permissions: StreamPermissions, deadline: float, client: Client) -> int:
+        await ensure_may_decide(self._node, permissions, (lease,), deadline, client)
+        return await self._leases.renew(lease, deadline, client)
 
     async def LeaseTimeToLive(  # noqa: N802
         self, message: rpc_pb2.LeaseTimeToLiveRequest, request: Request
@@ -173,7 +174,7 @@ class LeaseService:
         await request.admit_read()
         self._node.feature_level.ensure(LEVEL_OF_REVISIONS)
         permissions = request.permissions()
-        remaining_seconds = await self._leases.remaining(message.ID, request.deadline)
+        remaining_seconds = await self._leases.remaining(message.ID, request.deadline, request.client)
 
         def read(view: QueryView, caller: Caller) -> tuple[Lease | None, list[bytes]] | None:
             if not (may_read if message.keys else may_see)(view, caller, message.ID):
@@ -184,7 +185,7 @@ class LeaseService:
                 keys.append(key)
             return read_lease(view, message.ID), keys
 
-        found, revision = await read_as(self._node, permissions, read, request.deadline)
+        found, revision = await read_as(self._node, permissions, read, request.deadline, request.client)
         if found is None:
             raise permissions.refusal("may not see this lease: no role of it permits reading all its keys")
         lease, keys = found
@@ -212,9 +213,9 @@ class LeaseService:
                     seen.append((times.granted_at, lease))
             return seen
 
-        # A list takes the memory of all leases, and keepalives wait behind its questions to the leader.
+        # A list takes the memory of all leases.
         async with self._listing:
-            leases, revision = await read_as(self._node, request.permissions(), read, request.deadline)
+            leases, revision = await read_as(self._node, request.permissions(), read, request.deadline, request.client)
             return self._headed(await self._by_end(leases, request), revision)
 
     async def _by_end(self, leases: list[tuple[int, int]], request: Request) -> rpc_pb2.LeaseLeasesResponse:
@@ -222,7 +223,9 @@ class LeaseService:
         ends: list[tuple[int, int, int]] = []
         for first in range(0, len(leases), MAX_IN_MESSAGE):
             part, deadline = leases[first : first + MAX_IN_MESSAGE], request.next_deadline()
-            remaining = await asyncio.gather(*(self._leases.remaining(lease, deadline) for _, lease in part))
+            remaining = await asyncio.gather(
+                *(self._leases.remaining(lease, deadline, request.client) for _, lease in part)
+            )
             for seconds, each in zip(remaining, part, strict=True):
                 heappush(ends, (seconds, *each))
         response = rpc_pb2.LeaseLeasesResponse()

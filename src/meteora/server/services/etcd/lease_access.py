@@ -11,6 +11,7 @@ from collections.abc import Callable, Collection
 from functools import partial
 from typing import Final, TypeVar
 
+from meteora.fairness import Client
 from meteora.node.node import Node
 from meteora.node.requests.keyspace_changes import before_retry
 from meteora.server.requests.caller import Caller, Ranges
@@ -47,7 +48,11 @@ def may_see(view: QueryView, caller: Caller, lease: int) -> bool:
 
 
 async def read_as(
-    node: Node, permissions: StreamPermissions, query: Callable[[QueryView, Caller], _T], deadline: float
+    node: Node,
+    permissions: StreamPermissions,
+    query: Callable[[QueryView, Caller], _T],
+    deadline: float,
+    client: Client,
 ) -> tuple[_T, int]:
     """Return the result of a query for the caller as the state that answers has it, and that state's revision."""
 
@@ -56,7 +61,7 @@ async def read_as(
 
     while True:
         caller = permissions.caller()
-        result = await node.read_keyspace(partial(read, caller), deadline)
+        result = await node.read_keyspace(partial(read, caller), deadline, client=client)
         if permissions.caller() is caller:
             return result
 
@@ -66,10 +71,10 @@ def _may_write_all(leases: Collection[int], view: QueryView, caller: Caller) -> 
 
 
 async def ensure_may_decide(
-    node: Node, permissions: StreamPermissions, leases: Collection[int], deadline: float
+    node: Node, permissions: StreamPermissions, leases: Collection[int], deadline: float, client: Client
 ) -> None:
     """Raise `Unauthenticated` or `PermissionDenied` unless a stream's caller may write every key of these leases."""
-    is_allowed, _ = await read_as(node, permissions, partial(_may_write_all, leases), deadline)
+    is_allowed, _ = await read_as(node, permissions, partial(_may_write_all, leases), deadline, client)
     if not is_allowed:
         raise permissions.refusal(_REFUSAL)
 
@@ -92,7 +97,9 @@ async def ensure_may_write_keys_of(node: Node, request: Request, leases: Collect
     """Raise `Unauthenticated` or `PermissionDenied` unless a write's caller may write every key of these leases."""
     request_id = request.request_id()
     while leases and not (caller := request.caller()).may_everything:
-        read = partial(node.read_keyspace, partial(_read_as, caller, set(leases)), request.deadline)
+        read = partial(
+            node.read_keyspace, partial(_read_as, caller, set(leases)), request.deadline, client=request.client
+        )
         is_allowed = await (before_retry(read) if request_id is not None and request_id.retry else read())
         # The entries that the read has waited for may have changed the caller's roles.
         if request.caller() is caller:

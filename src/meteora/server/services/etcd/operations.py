@@ -51,7 +51,9 @@ class KvOperations:
         await request.admit_read(serializable=query.is_serializable)
         request.authorize()
         read = partial(read_keys, query, self.buffered_bytes)
-        answer = await self.node.read_keyspace(read, request.deadline, serializable=query.is_serializable)
+        answer = await self.node.read_keyspace(
+            read, request.deadline, serializable=query.is_serializable, client=request.client
+        )
         request.recheck()
         return self.headers.encoded(answer)
 
@@ -85,7 +87,7 @@ class KvOperations:
         await request.admit_read(serializable=serializable)
         request.authorize()
         read = partial(read_transaction, transaction, self.buffered_bytes)
-        answer = await self.node.read_keyspace(read, request.deadline, serializable=serializable)
+        answer = await self.node.read_keyspace(read, request.deadline, serializable=serializable, client=request.client)
         request.recheck()
         return self.headers.encoded(answer)
 
@@ -102,7 +104,7 @@ class KvOperations:
         if isinstance(single, Put) and request_id is None and _is_plain(single):
             # The shorter command does the same.
             node.feature_level.ensure(LEVEL_OF_REVISIONS)
-            result = seen(await node.put(single.key, single.value, deadline))
+            result = seen(await node.put(single.key, single.value, deadline, request.client))
             request.revision = result.revision
             if not single.shows_previous:
                 return self.headers.alone(result.revision)
@@ -110,7 +112,7 @@ class KvOperations:
         else:
             if GRANT_KEY in request.metadata:
                 self._grant(transaction, request)
-            applied = await node.keyspace.transact(transaction, deadline, request_id)
+            applied = await node.keyspace.transact(transaction, deadline, request_id, request.client)
             if applied is None and request_id is not None:
                 applied = await node.keyspace.kept(transaction, deadline, request_id)
             result = seen(applied)
@@ -128,11 +130,11 @@ class KvOperations:
         query = report.answer if single is None else report.answer_alone
         answer = node.report_now(query)
         if answer is None:
-            answer = await node.report(query, deadline)
+            answer = await node.report(query, deadline, request.client)
         return self.headers.encoded(answer)
 
     def _grant(self, transaction: Transaction, request: Request) -> None:
-        """Queue the grant of the first lease that a write names. The write follows in the same entry of the log."""
+        """Queue the grant of the first lease that a write names. The write follows it in the log."""
         text, leases = request.metadata[GRANT_KEY], leases_of(transaction)
         if not leases:
             return
@@ -140,7 +142,8 @@ class KvOperations:
             raise InvalidRequest("meteora-grant must be a time to live in whole seconds")
         if len(text) > len(str(MAX_TTL_SECONDS)) or int(text) > MAX_TTL_SECONDS:
             raise EtcdError(Reason.TTL_TOO_LARGE)
-        self.node.keyspace.begin_grant(leases[0], max(int(text), self.node.min_lease_seconds), request.deadline)
+        ttl_seconds = max(int(text), self.node.min_lease_seconds)
+        self.node.keyspace.begin_grant(leases[0], ttl_seconds, request.deadline, request.client)
 
     def _ensure_conditional_put(self, transaction: Transaction, size_bytes: int) -> None:
         """Reject a long transaction, but let a put with conditions take every value that a plain put does."""

@@ -22,7 +22,7 @@ class CopyService:
         if request.journal.auditor is not None:
             request.subject = _keys_in(message)
         request_id = await request.take_write()
-        result = await self._node.keyspace.copy(copied, request.deadline, request_id)
+        result = await self._node.keyspace.copy(copied, request.deadline, request_id, request.client)
         if isinstance(result.effect, Refusal):
             raise refused(result.effect, result.revision)
         request.revision = result.revision

@@ -37,7 +37,8 @@ def may_get(request: Request, key: bytes, serializable: bool) -> bool:
 
 def queue_get(node: Node, request: Request, key: bytes, serializable: bool) -> asyncio.Future[bytes | None]:
     """Read a value. Call `ensure_may_read` before the caller sees it."""
-    return node.stale_reads.queue(key, request.deadline) if serializable else node.get(key, request.deadline)
+    deadline, client = request.deadline, request.client
+    return node.stale_reads.queue(key, deadline, client) if serializable else node.get(key, deadline, client)
 
 
 def ensure_may_read(request: Request, key: bytes) -> None:
@@ -132,8 +133,8 @@ def may_write(request: Request, write: Write) -> bool:
 
 def queue_write(node: Node, request: Request, write: Write) -> Written:
     """Set or remove a key, under the client's request id if it gives one. Raises as `Node.write`."""
-    key, value = write.key, write.value
+    key, value, deadline, client = write.key, write.value, request.deadline, request.client
     if write.request_id is not None:
         kind = CommandKind.PUT if write.is_put else CommandKind.DELETE
-        return node.write(named(kind, write.request_id, key, value, None), request.deadline)
-    return node.put(key, value, request.deadline) if write.is_put else node.delete(key, request.deadline)
+        return node.write(named(kind, write.request_id, key, value, None), deadline, client)
+    return node.put(key, value, deadline, client) if write.is_put else node.delete(key, deadline, client)

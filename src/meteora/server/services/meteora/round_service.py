@@ -43,6 +43,8 @@ class RoundService:
             if rounds is not None:
                 rounds.pass_on()
             return await self._transact(asked.transaction.SerializeToString(), request)
+        # The transactions of a round build on each other, so they keep their order.
+        request.client = rounds
         await rounds.hold(asked.transaction)
         try:
             return await self._transact(asked.transaction.SerializeToString(), request)
