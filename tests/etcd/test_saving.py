@@ -1,5 +1,6 @@
-"""A node sends snapshots in etcd's format: with and without a majority, to slow callers, and on a full disk."""
+"""A node sends snapshots in etcd's format: with and without a majority, to callers that leave, and on a full disk."""
 
+import math
 import os
 from io import BytesIO
 
@@ -9,11 +10,13 @@ import pytest
 from meteora.offline.etcd.bolt import Bolt
 from meteora.offline.etcd.reading import verify_snapshot
 from meteora.offline.etcd.snapshot import Snapshot
+from meteora.pb.etcd import rpc_pb2 as pb
+from meteora.pb.etcd.rpc_pb2_grpc import MaintenanceStub
 from meteora.storage import external_sort
 from tests.etcd.conftest import Store
 from tests.etcd.test_auth import DENIED, Caller
 from tests.etcd.test_snapshots import PASSWORDS, add_users, root_of
-from tests.server.served import served_cluster, wait_until
+from tests.server.served import served_cluster, served_node, wait_until
 
 pytestmark = pytest.mark.long
 
@@ -57,13 +60,17 @@ def test_follower_sends_every_acknowledged_write(three):
         assert keys_in(saved(follower))[-1] == key
 
 
-def test_snapshot_outlasts_an_election(three, caplog):
-    leader, follower = three.leader, three.followers[0]
-    Store(leader.channel).put(b"a")
-    leader.end()
-    file = saved(Caller(follower))
-    # On a busy machine the election may take so long that the node gives up; then it logs that.
-    assert "may lack writes" in caplog.text or keys_in(file) == [b"a"]
+def test_snapshot_outlasts_an_election(tmp_path, free_port, caplog):
+    with served_cluster(tmp_path, free_port, 2, etcd_snapshots=True, request_timeout_seconds=100) as cluster:
+        left, (other,) = cluster.leader, cluster.followers
+        other.end()
+        wait_until(lambda: not left.node.leader_id, "the leader has stepped down")
+        left.node.watches.leaderless_at = math.inf
+        call = MaintenanceStub(left.channel).Snapshot(pb.SnapshotRequest())
+        wait_until(lambda: left.node.load.reads_pending, "the call waits for a leader")
+        with served_node(left.thread, other.config):
+            assert keys_in(BytesIO(b"".join(part.blob for part in call))) == []
+    assert "may lack writes" not in caplog.text
 
 
 def test_without_a_majority_only_root_gets_a_snapshot(three, caplog):

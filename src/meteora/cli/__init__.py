@@ -106,7 +106,12 @@ def main() -> NoReturn:
     """Run the command line of this process, and exit with its status. A link named etcd runs `meteora etcd`."""
     occupy_standard_descriptors()
     program, *arguments = sys.argv
-    sys.exit(run(["etcd", *arguments] if Path(program).name == "etcd" else arguments))
+    if Path(program).name == "etcd":
+        from meteora.cli.etcd.process_name import show_as_etcd  # noqa: PLC0415  only this case needs ctypes
+
+        show_as_etcd(arguments)
+        arguments = ["etcd", *arguments]
+    sys.exit(run(arguments))
 
 
 def run(arguments: Sequence[str]) -> int:

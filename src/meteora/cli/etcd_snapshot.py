@@ -101,7 +101,7 @@ def _from_members(directories: Sequence[Path], file: Path | None, is_quiet: bool
         for member in members:
             term, index = member.rank
             _say(f"term {term}, entry {index}: {_name(member)}", file)
-        is_majority = best.is_majority({member.identity.node_id for member in members})
+        is_majority = best.is_majority([member.identity for member in members])
         _say(f"Take {_name(best)}: it has every acknowledged write." if is_majority else _RULE, file)
         if file is None:
             return None

@@ -30,6 +30,7 @@ from typing import TextIO
 
 from meteora.config import LogFormat, LogLevel
 from meteora.errors import printable
+from meteora.observability.etcd_words import with_etcd_words
 
 MAX_VALUE_CHARACTERS = 10_000
 """Longer values are cut. A traceback fits; a stored value that an error message contains does not."""
@@ -216,9 +217,10 @@ class _JsonFormatter(logging.Formatter):
             "event": event.name,
             "fields": {key: _plain(value) for key, value in event.fields.items()},
         }
-        if self._has_etcd_fields:
-            facts |= {"ts": facts["time"], "msg": event.name}
-        return json.dumps(facts)
+        if not self._has_etcd_fields:
+            return json.dumps(facts)
+        facts |= {"ts": facts["time"], "msg": event.name}
+        return with_etcd_words(json.dumps(facts), event.name, event.fields.get("reason"))
 
 
 def _event_of(record: logging.LogRecord) -> _Event:

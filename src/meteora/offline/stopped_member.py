@@ -6,7 +6,7 @@ entries that nobody acknowledged had an unknown outcome, so they may be applied.
 """
 
 import shutil
-from collections.abc import Iterator, Set
+from collections.abc import Collection, Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import NamedTuple
@@ -40,9 +40,9 @@ class StoppedMember(NamedTuple):
         """The term and the index of the log's last entry."""
         return self.log.last_term, self.log.last_index
 
-    def is_majority(self, node_ids: Set[int]) -> bool:
-        """Return whether some members are a majority of the voters, before and after the changes in the log."""
-        return all(each.configuration.has_majority(node_ids) for each in (self.stored_members, self.members))
+    def is_majority(self, identities: Collection[Identity]) -> bool:
+        """Return whether some directories are a majority of the voters, before and after the changes in the log."""
+        return all(_is_majority(identities, each) for each in (self.stored_members, self.members))
 
     @contextmanager
     def whole_state(self, scratch: Path) -> Iterator[Rocks]:
@@ -75,6 +75,13 @@ def stopped_member(root: Path) -> Iterator[StoppedMember]:
                 raise DataDirectoryError(f"{root} is of a node that has received no data: take another member")
             members = members_after(log.entries_after(applied_index), stored)
             yield StoppedMember(root, identity, log, state_path, stored, members)
+
+
+def _is_majority(identities: Collection[Identity], members: Members) -> bool:
+    # A directory that has replaced a member lacks the entries that this one acknowledged.
+    found = {(each.node_id, instance_id) for each in identities for instance_id in (0, each.instance_id)}
+    known = (node_id for node_id, member in members.by_id.items() if (node_id, member.instance_id) in found)
+    return members.configuration.has_majority(known)
 
 
 def _usable(root: Path, identity: Identity | None) -> Identity:

@@ -241,8 +241,10 @@ async def _members_to_join(
                 "anew: start it with -p and the Raft address of a member"
             )
         return config.peers_to_ask
-    if not config.peers_to_ask and former is not None:
-        raise removed_error(config, former)
+    if former is not None:
+        if not config.peers_to_ask:
+            raise removed_error(config, former)
+        _log.info("this node was removed, and joins again")
     if config.initial_cluster_state and config.initial_cluster and config.raft_address not in config.initial_cluster:
         raise ConfigurationError(
             f"--initial-cluster lacks {config.raft_address}, the address that this node advertises to its peers"

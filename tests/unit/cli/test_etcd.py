@@ -361,6 +361,7 @@ def test_link_named_etcd_runs_a_node(tmp_path: Path, free_port: Callable[[], int
     with subprocess.Popen([link, *urls], cwd=tmp_path, stderr=subprocess.PIPE, text=True) as node:
         try:
             assert "Meteora" in next(line for line in node.stderr or () if "ready to serve client requests" in line)
+            assert Path(f"/proc/{node.pid}/cmdline").read_text().rstrip("\x00").split("\x00") == ["etcd", *urls]
         finally:
             node.send_signal(signal.SIGTERM)
             node.communicate()

@@ -14,6 +14,7 @@ import pytest
 from meteora.node.cluster.members import Member, encode_context
 from meteora.offline.etcd.bolt import Bolt, fnv
 from meteora.offline.etcd.snapshot import Snapshot
+from meteora.offline.recover import opened
 from meteora.offline.verify import verify
 from meteora.raft import Change, ChangeKind, ConfChange, Entry, EntryKind, HardState
 from meteora.state.command import Command, compact, raise_level
@@ -32,10 +33,10 @@ from tests.unit.state.state_machines import delete, entry_of, put
 DATA = Path(__file__).parents[2] / "data"
 
 
-def make_member(root: Path, node_id: int, *writes: tuple[int, Command], cluster_id: int = 1) -> str:
+def make_member(root: Path, node_id: int, *writes: tuple[int, Command], cluster_id: int = 1, instance_id: int = 0) -> str:
     """Make the directory of one of three voters. Its log has the writes in their terms, and none is committed."""
     directory = DataDirectory.open(root, node_id)
-    directory.create_identity(node_id, node_id)
+    directory.create_identity(node_id, instance_id or node_id)
     directory.set_cluster(cluster_id)
     entries = []
     for each, name in enumerate("abc", start=1):
@@ -83,9 +84,17 @@ def test_member_with_the_latest_term_is_taken(run: Run, tmp_path: Path) -> None:
     assert sorted(each.name for each in tmp_path.iterdir()) == ["a", "b", "etcd.db"]
 
 
-def test_one_of_three_members_gets_the_rule(run: Run, tmp_path: Path) -> None:
-    status, out, _ = run("etcd-snapshot", "-d", make_member(tmp_path / "a", 1))
+def test_member_and_a_replacement_are_no_majority(run: Run, tmp_path: Path) -> None:
+    roots = make_member(tmp_path / "a", 1), make_member(tmp_path / "b", 2, instance_id=9)
+    status, out, _ = run("etcd-snapshot", "-d", roots[0], "-d", roots[1])
     assert (status, b"Take" in out, b"Compare a majority of the voters" in out) == (0, False, True)
+
+
+def test_flushed_state_and_the_log_after_it_are_joined(run: Run, tmp_path: Path) -> None:
+    root = make_member(tmp_path / "a", 1, (1, put(b"k", b"1")))
+    with opened(Path(root), None):
+        pass  # As a start does, it applies the committed entries.
+    assert changes_in(run("etcd-snapshot", "-d", root, "-").out) == [(b"k", b"1")]
 
 
 def test_directory_of_a_member_stays_as_it_is(run: Run, tmp_path: Path) -> None:

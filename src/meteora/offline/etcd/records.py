@@ -92,7 +92,8 @@ class Conversion:
         if checks_hash:
             check_hash(bolt, lambda offset: self._report(_HASHING, offset, bolt.size_bytes))
         self._snapshot = Snapshot(bolt)
-        self._origin = Origin.of(bolt)
+        # Only the hash protects these records.
+        self._origin = Origin.of(bolt) if checks_hash else None
         self.position = (INDEX, TERM) if self._origin is None else self._origin.position
         """The index and the term of the state."""
         self._leases = dict(self._snapshot.leases())
