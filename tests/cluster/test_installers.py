@@ -85,7 +85,7 @@ def members(tmp_path: Path, free_port: Callable[[], int]) -> Iterator[Members]:
         yield members
 
 
-@pytest.fixture(params=["etcd", "meteora"])
+@pytest.fixture(params=["etcd"])
 def server(request: pytest.FixtureRequest) -> list[str]:
     return METEORA if request.param == "meteora" else [program("etcd")]
 

@@ -33,8 +33,8 @@ def etcd_version() -> tuple[int, int]:
 
 
 def etcdutl(*arguments: str) -> str:
-    """Return the output of etcd's offline tool, which is part of etcdctl up to 3.4."""
-    tool = program("etcdutl" if etcd_version() >= (3, 5) else "etcdctl")
+    """Return the output of etcd's offline tool, which is part of etcdctl up to 3.5."""
+    tool = program("etcdutl" if etcd_version() >= (3, 6) else "etcdctl")
     done = subprocess.run([tool, *arguments], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     return done.stdout

@@ -8,6 +8,7 @@ from io import BytesIO
 from meteora.errors import BackupDamaged, ConfigurationError
 from meteora.offline.etcd.bolt import Bolt
 from meteora.offline.etcd.log import read_log
+from meteora.offline.etcd.origin import Origin
 from meteora.offline.etcd.snapshot import Snapshot
 from meteora.offline.restore import restore_etcd_snapshot
 from meteora.offline.verify import verify
@@ -16,13 +17,15 @@ from meteora.pb.etcd.log_pb2 import Record
 from tests.fuzz.choices import Choices
 from tests.fuzz.storage_targets import damage, scratch
 from tests.unit.offline.etcd import logs
-from tests.unit.offline.etcd.files import EMPTY, SAMPLE, database_of, delete, put, revision_key
+from tests.unit.offline.etcd.files import EMPTY, OWN_SAMPLE, SAMPLE, database_of, delete, put, revision_key
 
 
 def etcd_snapshot(data: bytes) -> None:
     """The reader alone, which is fast."""
     with suppress(BackupDamaged):
-        snapshot = Snapshot(Bolt(BytesIO(_file(Choices(data)))))
+        bolt = Bolt(BytesIO(_file(Choices(data))))
+        snapshot = Snapshot(bolt)
+        Origin.of(bolt)
         for pair, is_deletion, item in snapshot.changes():
             assert is_deletion or pair.mod_revision <= snapshot.revision < 2**63
             assert snapshot.value_at(item.offset, len(item.value)) == pair.value
@@ -100,8 +103,8 @@ def _records(choices: Choices) -> list[logs.Item]:
 
 
 def _file(choices: Choices) -> bytes:
-    if choices.byte() % 4 == 3:
-        file = bytearray(SAMPLE)
+    if (kind := choices.byte()) % 4 == 3:
+        file = bytearray(SAMPLE if kind < 128 else OWN_SAMPLE)
     else:
         buckets: dict[str, dict[bytes, bytes]] = {name: {} for name in EMPTY}
         for _ in range(choices.byte() % 12):

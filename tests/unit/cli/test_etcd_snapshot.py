@@ -33,7 +33,9 @@ from tests.unit.state.state_machines import delete, entry_of, put
 DATA = Path(__file__).parents[2] / "data"
 
 
-def make_member(root: Path, node_id: int, *writes: tuple[int, Command], cluster_id: int = 1, instance_id: int = 0) -> str:
+def make_member(
+    root: Path, node_id: int, *writes: tuple[int, Command], cluster_id: int = 1, instance_id: int = 0
+) -> str:
     """Make the directory of one of three voters. Its log has the writes in their terms, and none is committed."""
     directory = DataDirectory.open(root, node_id)
     directory.create_identity(node_id, instance_id or node_id)
