@@ -1,133 +1,138 @@
-"""The steps by which installers restore a snapshot of `meteora etcd`, and check a member."""
+"""The steps by which installers and operators restore the data of `meteora etcd`, and check a member."""
 
 import json
 import re
 import shutil
 import subprocess
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from itertools import count
 from pathlib import Path
 
+import grpc
 import pytest
 
-from meteora.embedded.process import START, Process, neutral_environment, wait_until
-from tests.etcd.real_etcd import etcdutl, program
-
-METEORA = [*START[:-1], "etcd"]
+from meteora.cli import run
+from meteora.embedded.process import wait_until
+from meteora.pb.etcd import rpc_pb2 as pb
+from tests.cluster.swapping import WAIT_SECONDS, Member
+from tests.etcd.real_etcd import program
 
 INTACT = "established TCP streaming connection with remote peer"
 REMOVED = "the member has been permanently removed from the cluster"
 OTHER_CLUSTER = '"error":"cluster ID mismatch"'
 
-
-class Members:
-    """The members a, b and c, which either program can run."""
-
-    def __init__(self, folder: Path, free_port: Callable[[], int], parts: ExitStack) -> None:
-        self.folder = folder
-        self.clients = {name: f"http://127.0.0.1:{free_port()}" for name in "abc"}
-        self.peers = {name: f"http://127.0.0.1:{free_port()}" for name in "abc"}
-        self.processes: dict[str, Process] = {}
-        self._parts = parts
-
-    def _place(self, name: str, listed: str) -> list[str]:
-        cluster = ",".join(f"{each}={self.peers[each]}" for each in listed)
-        own = [f"--name={name}", f"--data-dir={self.folder / name}"]
-        return [*own, f"--initial-advertise-peer-urls={self.peers[name]}", f"--initial-cluster={cluster}"]
-
-    def start(self, command: list[str], names: str, *flags: str, listed: str = "abc") -> None:
-        for name in names:
-            urls = [f"--{verb}-client-urls={self.clients[name]}" for verb in ("listen", "advertise")]
-            words = [*command, *self._place(name, listed), *urls, f"--listen-peer-urls={self.peers[name]}", *flags]
-            log = self.folder / f"{name}.log"
-            log.unlink(missing_ok=True)
-            self.processes[name] = Process(words, log, neutral_environment())
-            self._parts.callback(self.processes[name].kill)
-            self.processes[name].start()
-
-    def wait_until_ready(self, names: str) -> None:
-        ready = "ready to serve client requests"
-        wait_until(lambda: all(ready in self.processes[name].output for name in names), f"{names} serve", 120)
-
-    def restore(self, names: str, snapshot: Path) -> None:
-        for name in names:
-            self.processes[name].kill()
-        for name in names:
-            shutil.rmtree(self.folder / name)
-            etcdutl("snapshot", "restore", str(snapshot), *self._place(name, names), "--initial-cluster-token=new")
-
-    def ask(self, name: str, *words: str) -> str:
-        command = [program("etcdctl"), "--endpoints", self.clients[name], "--dial-timeout=30s", "--command-timeout=60s"]
-        return subprocess.run([*command, *words], check=True, capture_output=True, text=True).stdout
-
-    def keys(self, name: str, *options: str) -> tuple[int, list[dict[str, object]]]:
-        found = json.loads(self.ask(name, "get", "--prefix", "", "-w", "json", *options))
-        return found["header"]["revision"], found["kvs"]
-
-    def verdict(self, name: str) -> set[str]:
-        """Start a member on trial, and return the words that its log has on its membership."""
-        self.start(METEORA, name)
-        process, words = self.processes[name], f"{INTACT}|{REMOVED}|{OTHER_CLUSTER}"
-        wait_until(lambda: re.search(words, process.output), "the log has a verdict", 60)
-        process.stop()
-        assert all(json.loads(line) for line in process.output.splitlines())
-        return set(re.findall(words, process.output))
+Start = Callable[[Member, Sequence[Member]], None]
+on_both = pytest.mark.parametrize("start", [Member.start_etcd, Member.start_meteora], ids=["etcd", "meteora"])
 
 
 @pytest.fixture
-def members(tmp_path: Path, free_port: Callable[[], int]) -> Iterator[Members]:
-    with ExitStack() as parts:
-        members = Members(tmp_path, free_port, parts)
-        members.start(METEORA, "abc")
-        members.wait_until_ready("abc")
-        for key in "xyx":
-            members.ask("a", "put", key, "value")
+def members(tmp_path: Path, free_port: Callable[[], int]) -> Iterator[list[Member]]:
+    members = [Member(tmp_path, name, free_port) for name in "abc"]
+    try:
+        found(members)
+        for key in (b"x", b"y", b"x"):
+            members[0].put(key)
         yield members
+    finally:
+        kill(members)
 
 
-@pytest.fixture(params=["etcd"])
-def server(request: pytest.FixtureRequest) -> list[str]:
-    return METEORA if request.param == "meteora" else [program("etcd")]
+def found(members: Sequence[Member]) -> None:
+    for member in members:
+        member.start_meteora(members)
+    for member in members:
+        member.wait_for_line("ready to serve client requests")
 
 
-def test_last_member_restores_its_own_snapshot(members: Members, server: list[str]) -> None:
+def kill(members: Sequence[Member]) -> None:
+    for member in members:
+        member.process.kill()
+
+
+def etcdctl(member: Member, line: str) -> None:
+    command = [program("etcdctl"), "--endpoints", member.address, "--dial-timeout=30s", "--command-timeout=60s"]
+    subprocess.run([*command, *line.split()], check=True, capture_output=True)
+
+
+def restore(members: Sequence[Member], snapshot: Path, start: Start) -> None:
+    kill(members)
+    for member in members:
+        shutil.rmtree(member.directory)
+        member.restore(snapshot, members)
+        start(member, members)
+
+
+def verdict(member: Member, members: Sequence[Member]) -> set[str]:
+    """Start a member on trial, as Bitnami's image does, and return the words that its log has on its membership."""
+    member.start_meteora(members)
+    words = f"{INTACT}|{REMOVED}|{OTHER_CLUSTER}"
+    wait_until(lambda: re.search(words, member.process.output), "the log has a verdict", WAIT_SECONDS)
+    member.stop()
+    assert all(json.loads(line) for line in member.process.output.splitlines())
+    return set(re.findall(words, member.process.output))
+
+
+@on_both
+def test_last_member_restores_its_own_snapshot(members: list[Member], tmp_path: Path, start: Start) -> None:
     """As kubespray recovers from a lost majority."""
-    before = members.keys("a")
-    for name in "bc":
-        members.processes[name].kill()
-    members.ask("a", "snapshot", "save", str(members.folder / "etcd.db"))
-    members.restore("a", members.folder / "etcd.db")
-    members.start(server, "a", listed="a")
-    members.wait_until_ready("a")
-    assert members.keys("a") == before
+    left, *lost = members
+    before = left.data()
+    kill(lost)
+    etcdctl(left, f"snapshot save {tmp_path}/etcd.db")
+    restore([left], tmp_path / "etcd.db", start)
+    assert left.data() == before
 
 
-def test_every_member_restores_one_snapshot(members: Members, server: list[str]) -> None:
+@on_both
+def test_every_member_restores_one_snapshot(members: list[Member], tmp_path: Path, start: Start) -> None:
     """As Bitnami's image recovers from a disaster."""
-    before = members.keys("a")
-    for command in ("user add root:secret", "user grant-role root root", "auth enable"):
-        members.ask("a", *command.split())
-    members.ask("b", "--user=root:secret", "snapshot", "save", str(members.folder / "etcd.db"))
-    members.restore("abc", members.folder / "etcd.db")
-    members.start(server, "abc")
-    members.wait_until_ready("abc")
-    assert members.keys("c", "--user=root:secret") == before
+    first, second, third = members
+    before = first.data()
+    for line in ("user add root:secret", "user grant-role root root", "auth enable"):
+        etcdctl(first, line)
+    etcdctl(second, f"--user=root:secret snapshot save {tmp_path}/etcd.db")
+    restore(members, tmp_path / "etcd.db", start)
+    login = third.insist("Auth.Authenticate", pb.AuthenticateRequest(name="root", password="secret"))
+    third.metadata = (("token", login.token),)
+    assert third.data() == before
 
 
-def test_log_tells_whether_a_member_is_still_one(members: Members) -> None:
-    members.processes["c"].stop()
-    assert members.verdict("c") == {INTACT}
-    (line,) = (each for each in members.ask("a", "member", "list").splitlines() if members.peers["c"] in each)
-    members.ask("a", "member", "remove", line.partition(",")[0])
-    # It hears of its removal, finds the mark of it, and finds its state set aside.
-    assert [members.verdict("c") for _ in range(3)] == [{REMOVED}] * 3
+def test_killed_majority_has_every_acknowledged_write(members: list[Member], tmp_path: Path) -> None:
+    acknowledged: dict[bytes, int] = {}
+
+    def write(member: Member) -> None:
+        with suppress(grpc.RpcError):
+            for key in (f"{member.name}{number}".encode() for number in count()):
+                acknowledged[key] = member.call("KV.Put", pb.PutRequest(key=key)).header.revision
+
+    with ThreadPoolExecutor(3) as writers:
+        try:
+            writers.map(write, members)
+            wait_until(lambda: len(acknowledged) > 50, "some writes", WAIT_SECONDS)
+        finally:
+            kill(members)
+    _, second, third = members
+    assert run(["etcd-snapshot", "-d", str(second.directory), "-d", str(third.directory), f"{tmp_path}/etcd.db"]) == 0
+    restore([third], tmp_path / "etcd.db", Member.start_etcd)
+    assert acknowledged.items() <= {pair.key: pair.mod_revision for pair in third.data()[1]}.items()
 
 
-def test_log_tells_that_the_peers_are_another_cluster(members: Members) -> None:
-    for name in "abc":
-        members.processes[name].kill()
-    for name in "ab":
-        shutil.rmtree(members.folder / name)
-    members.start(METEORA, "ab", listed="ab")
-    members.wait_until_ready("ab")
-    assert members.verdict("c") == {OTHER_CLUSTER}
+def test_log_tells_whether_a_member_is_still_one(members: list[Member]) -> None:
+    first, _, third = members
+    member_id = third.insist("Maintenance.Status", pb.StatusRequest()).header.member_id
+    third.stop()
+    assert verdict(third, members) == {INTACT}
+    first.insist("Cluster.MemberRemove", pb.MemberRemoveRequest(ID=member_id))
+    # The member hears of its removal, then finds the mark of it, and then finds its state set aside.
+    assert [verdict(third, members) for _ in range(3)] == [{REMOVED}] * 3
+
+
+def test_log_tells_that_the_peers_are_another_cluster(members: list[Member]) -> None:
+    *others, third = members
+    kill(members)
+    for member in others:
+        shutil.rmtree(member.directory)
+    found(others)
+    assert verdict(third, members) == {OTHER_CLUSTER}
