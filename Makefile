@@ -18,6 +18,8 @@ side_by_side := --numprocesses 4 --dist loadgroup
 
 # The tests of the modules that wheels have compiled.
 compiled_tests := $(core_tests) tests/properties tests/unit/http2 tests/rpc
+compiled_tests += tests/unit/tls/test_layer.py tests/unit/transport/test_incoming.py tests/unit/transport/test_packed.py
+compiled_tests += tests/unit/transport/test_outgoing.py
 compiled_tests += tests/unit/cli/test_cli.py tests/unit/testing/test_sources.py
 compiled_tests += tests/unit/state/keyspace/test_pairs.py tests/unit/state/keyspace/cache/test_ranges.py
 compiled_tests += tests/unit/server/services/etcd/test_requests.py tests/etcd/test_same_as_etcd.py

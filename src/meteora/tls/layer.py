@@ -251,7 +251,8 @@ class TlsLayer(asyncio.Protocol):
         """Encrypt and send data. Raise `ssl.SSLError`."""
         while len(data) > _PIECE_BYTES:
             view = memoryview(data)
-            data = view[self._tls.write(view[:_PIECE_BYTES]) :]
+            written = self._tls.write(view[:_PIECE_BYTES])
+            data = view[written:]
             self._reply()
         if data:
             self._tls.write(data)
