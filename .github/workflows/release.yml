@@ -30,6 +30,8 @@ jobs:
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v4
+      - name: Install the etcd that tests compare with
+        run: apt-get update -qq && apt-get install -y -qq --no-install-recommends etcd-server etcd-client
       - run: make dist test-dist
       - uses: actions/upload-artifact@v4
         with:
@@ -63,7 +65,7 @@ jobs:
           timeout 120 sh -c 'until [ "$(docker inspect --format "{{.State.Health.Status}}" meteora)" = healthy ]; do sleep 1; done'
           docker exec meteora meteora put greeting hello
           [ "$(docker exec meteora meteora get greeting)" = hello ]
-          docker stop --timeout 30 meteora
+          docker stop -t 30 meteora
           [ "$(docker inspect --format "{{.State.ExitCode}}" meteora)" = 0 ]
       - if: failure()
         run: docker logs meteora

@@ -12,6 +12,7 @@ import pytest
 
 from meteora.errors import AddressInUse
 from meteora.rpc.host import RpcServer
+from tests.ipv6 import needs_ipv6
 from tests.rpc.probe import (
     METHOD,
     Context,
@@ -127,6 +128,7 @@ def test_a_server_answers_at_all_addresses_of_its_host(monkeypatch: pytest.Monke
     run(story())
 
 
+@needs_ipv6
 def test_a_server_listens_on_an_ipv6_address() -> None:
     async def whoami(request: bytes, context: Context) -> bytes:
         return context.peer().encode()

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import platform
 import re
 import sys
 from collections.abc import AsyncIterator
@@ -51,6 +52,8 @@ async def standard_services(health_servicer: health.aio.HealthServicer) -> Async
 
 async def grpcurl(*arguments: str) -> tuple[str, str]:
     """Return grpcurl's output, and its errors."""
+    if platform.machine() != "x86_64":
+        pytest.skip("grpcurl's package has a program for x86-64 alone")
     process = await asyncio.create_subprocess_exec(
         GRPCURL, "-plaintext", *arguments, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE
     )

@@ -11,6 +11,7 @@ import pytest
 from meteora.pb.etcd import rpc_pb2 as pb
 from meteora.pb.etcd.rpc_pb2_grpc import ClusterStub, KVStub
 from meteora.server.assembly import Server
+from tests.ipv6 import needs_ipv6
 from tests.server.served import CALL_SECONDS, CHANNEL_OPTIONS, LoopThread, config_of
 
 
@@ -49,12 +50,9 @@ def test_port_0_is_advertised_as_the_real_one(free_port: Callable[[], int]) -> N
         assert client_urls(address) == [f"http://{address}"]
 
 
+@needs_ipv6
 @pytest.mark.parametrize("has_etcd_flags", [True, False])
 def test_wildcard_takes_ipv6_only_with_etcds_flags(free_port: Callable[[], int], has_etcd_flags: bool) -> None:
-    try:
-        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
-    except OSError:
-        pytest.skip("this host has no IPv6")
     port = free_port()
     url = f"http://0.0.0.0:{port}"
     with serving(free_port, url, has_etcd_flags=has_etcd_flags), socket.socket(socket.AF_INET6) as client:

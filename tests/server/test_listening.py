@@ -21,6 +21,7 @@ from meteora.pb import common_pb2
 from meteora.pb.raft_pb2_grpc import RaftServiceStub
 from meteora.server.assembly import METRICS_BOUNDS, Server
 from tests.certificates import Authority
+from tests.ipv6 import needs_ipv6
 from tests.server.served import (
     CHANNEL_OPTIONS,
     PATIENCE_SECONDS,
@@ -34,16 +35,7 @@ from tests.server.served import (
 )
 
 
-def has_ipv6() -> bool:
-    try:
-        with socket.socket(socket.AF_INET6) as probe:
-            probe.bind(("::1", 0))
-    except OSError:
-        return False
-    return True
-
-
-@pytest.mark.skipif(not has_ipv6(), reason="this machine has no IPv6")
+@needs_ipv6
 def test_nodes_are_reached_and_reach_one_another_by_ipv6(
     tmp_path: Path, free_port: Callable[[], int], loop_thread: LoopThread
 ) -> None:
