@@ -3,7 +3,10 @@
 import asyncio
 import io
 import json
+import os
 import pickle
+import subprocess
+import sys
 import tracemalloc
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
@@ -337,6 +340,19 @@ def test_ls_prints_a_line_for_each_key(client, run):
 def test_ls_prints_exact_keys_as_json(client, run):
     client.transaction(Put("a b", ""), Put(b"\xff", ""))
     assert list(map(json.loads, run("ls", "-o", "json")[1].splitlines())) == [{"key": "a b"}, {"key_base64": "/w=="}]
+
+
+def test_keys_are_printed_alike_in_every_locale(client, endpoints):
+    client.put("5€", "")
+    ascii_locale = os.environ | {"LC_ALL": "C", "PYTHONUTF8": "0", "METEORA_ENDPOINTS": endpoints}
+    for words in (["ls"], ["history", "--prefix", "5", "--limit", "1"]):
+        command = [sys.executable, "-m", "meteora", *words, "-o", "json", "--timeout", str(PATIENT_SECONDS)]
+        assert json.loads(subprocess.check_output(command, env=ascii_locale))["key"] == "5€"
+
+
+def test_put_with_an_endless_time_to_live_is_refused(run):
+    status, _, error = run("put", "brief", "value", "--ttl", f"{10**20}")
+    assert (status > 0, "too large lease TTL" in error) == (True, True)
 
 
 @pytest.mark.parametrize("ttl", ["600", "10m"])

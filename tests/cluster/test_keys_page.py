@@ -280,7 +280,9 @@ def test_the_undo_command_brings_a_deleted_key_back(page: Page, root: Client) ->
 
 
 @pytest.mark.parametrize(
-    "key", [b'-it\'s $HOME; `id` "*" \\ !!', b"line\n'\xff\\ \xc3\xa9$(id)"], ids=["ascii", "bytes"]
+    "key",
+    [b'-it $HOME; `id` "*" !!', b"\\'; echo it's", b"line\n'\xff\\ \xc3\xa9$(id)"],
+    ids=["ascii", "quotes", "bytes"],
 )
 def test_the_undo_of_an_earlier_change_quotes_its_key(page: Page, root: Client, key: bytes) -> None:
     for value in ("right", "wrong", "worse"):
@@ -288,6 +290,8 @@ def test_the_undo_of_an_earlier_change_quotes_its_key(page: Page, root: Client, 
     page.go(f"#key={''.join(f'%{byte:02x}' for byte in key)}")
     page.unfold("Undo", version=1)
     (command,) = page.texts(".command")
+    # Not every shell takes this for a quote within a word.
+    assert "\\'" not in command
     run_in_bash(command)
     assert root.get(key) == b"right"
 

@@ -48,8 +48,10 @@ def decode_pair(line: bytes) -> tuple[bytes, bytes]:
     return pair
 
 
-def field_of(name: str, data: bytes) -> tuple[str, str]:
-    """Return the name and the value of a field for bytes."""
+def field_of(name: str, data: bytes | str) -> tuple[str, str]:
+    """Return the name and the value of a field for bytes, or for a key as the clients return it."""
+    if isinstance(data, str):
+        data = data.encode(errors="surrogateescape")
     try:
         return name, data.decode()
     except UnicodeDecodeError:

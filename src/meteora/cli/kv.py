@@ -158,7 +158,7 @@ def ls(client: "Client", /, *, prefix: str, output_format: str, **selection: Any
     A line has one key, with escapes for backslashes, control characters and spaces. With -o json, a line is an object
     with the exact key. `meteora get --prefix` prints the values too.
     """
-    keys = map(os.fsencode, client.keys(os.fsencode(prefix), **selection))
+    keys = client.keys(os.fsencode(prefix), **selection)
     lines = (
         map(readable_key, keys)
         if output_format == "text"

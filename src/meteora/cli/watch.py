@@ -70,7 +70,7 @@ def as_json(change: "Change") -> str:
 def as_fields(change: "Change") -> dict[str, Any]:
     """Return the revision of a change, and the fields of `meteora export`. A deleted key has no value."""
     fields: dict[str, Any] = {"revision": change.revision}
-    fields.update([field_of("key", os.fsencode(change.key))])
+    fields.update([field_of("key", change.key)])
     if change.entry is not None:
         fields.update([field_of("value", change.entry.value)])
     return fields

@@ -184,7 +184,8 @@ def test_ignored_flags_are_named_in_one_line() -> None:
     ],
 )
 def test_flag_with_another_effect_is_warned_of(line: str, difference: str) -> None:
-    assert difference in warnings(line)[-1]
+    (warning,) = warnings(line)
+    assert difference in warning
 
 
 @pytest.mark.parametrize("data", ["member", "identity"])

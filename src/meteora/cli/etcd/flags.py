@@ -164,7 +164,7 @@ IGNORED: Final = (
     "self-signed-cert-validity",  # Those of a node last a year, etcd's least, and are renewed.
     "snapshot-count",
     "v2-deprecation",
-    "wal-dir",  # The log is in the data directory.
+    "wal-dir",  # A node's own log is in the data directory.
     "warning-apply-duration",
     "warning-unary-request-duration",
 )

@@ -38,7 +38,8 @@ class Translation(NamedTuple):
 def translate(flags: Flags) -> Translation:
     """Return the settings for etcd's flags. Raise `ConfigurationError` for a wrong flag, or one that is refused."""
     _ensure_none_refused(flags)
-    ignored = ", ".join(f"--{flag}" for flag in flags if flag in IGNORED or flag in REFUSED)
+    # A swap reads and bars etcd's log in --wal-dir, so nobody should be told to drop that flag.
+    ignored = ", ".join(f"--{flag}" for flag in flags if flag in {*IGNORED, *REFUSED} - {"wal-dir"})
     warnings = [f"these flags of etcd have no effect in Meteora: {ignored}"] if ignored else []
     warnings += _differences(flags)
     peer_urls = _own_peer_urls(flags)

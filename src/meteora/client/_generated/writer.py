@@ -17,7 +17,7 @@ from meteora.client.core.arguments import (
     key_text,
 )
 from meteora.client.core.etcd_methods import LEASE_GRANT, TRANSACTION
-from meteora.client.core.expiry import SharedLease, lease_seconds
+from meteora.client.core.expiry import SharedLease, grant_request, lease_seconds
 from meteora.client.core.retry import TURN_SECONDS
 from meteora.client.entries import (
     Condition,
@@ -31,7 +31,6 @@ from meteora.client.entries import (
 )
 from meteora.client.errors import Conflict, LeaseLost, LockLost
 from meteora.errors import NotApplied, OutcomeUnknown, PermissionDenied, RequestError
-from meteora.pb.etcd import rpc_pb2
 
 HASTY_ATTEMPTS: Final = 3
 """Attempts to update a key, one right after the other. A client that loses so often gives way for a moment."""
@@ -130,7 +129,7 @@ class Writer:
             sent_at = calls.lease_clock()
             lease = calls.shared_leases.take(ttl_seconds, calls.routes.cluster_id, sent_at)
             if lease is None:
-                granted = calls.write(LEASE_GRANT, rpc_pb2.LeaseGrantRequest(TTL=seconds))
+                granted = calls.write(LEASE_GRANT, grant_request(seconds))
                 lease = SharedLease(granted.ID, calls.routes.cluster_id, sent_at + granted.TTL)
                 calls.shared_leases.add(ttl_seconds, lease)
             return lease

@@ -14,6 +14,7 @@ from math import ceil
 from typing import Final
 
 from meteora.client.core.processes import PerProcess
+from meteora.pb.etcd import rpc_pb2
 
 MAX_KEYS: Final = 1_000
 """Puts that share a lease. Other writes wait while a node deletes more keys, and with auth each put checks them all."""
@@ -24,6 +25,11 @@ STEPS: Final = 32
 
 def _step_seconds(ttl_seconds: float) -> int:
     return 1 << max(int(ttl_seconds / STEPS).bit_length() - 1, 0)
+
+
+def grant_request(seconds: int) -> rpc_pb2.LeaseGrantRequest:
+    """Return the request for a lease. A time that its field can't hold becomes one that the node refuses."""
+    return rpc_pb2.LeaseGrantRequest(TTL=min(seconds, (1 << 63) - 1))
 
 
 def lease_seconds(ttl_seconds: float) -> int:

@@ -20,6 +20,7 @@ from typing import Final
 from meteora.client.aio.calls import AsyncCalls
 from meteora.client.core.arguments import checked_seconds
 from meteora.client.core.etcd_methods import LEASE_GRANT, LEASE_KEEP_ALIVE, LEASE_REVOKE
+from meteora.client.core.expiry import grant_request
 from meteora.client.core.processes import FORKED, Home
 from meteora.client.errors import LeaseLost, LockLost, with_unknown
 from meteora.client.recipes.blocks import async_block
@@ -208,7 +209,7 @@ async def grant(calls: AsyncCalls, ttl_seconds: float) -> HeldLease:
     checked_seconds("ttl_seconds", ttl_seconds)
     for _ in range(GRANTS):
         sent_at = calls.lease_clock()
-        response = await calls.write(LEASE_GRANT, rpc_pb2.LeaseGrantRequest(TTL=ceil(ttl_seconds)))
+        response = await calls.write(LEASE_GRANT, grant_request(ceil(ttl_seconds)))
         lease = HeldLease(calls, response.ID, response.TTL, sent_at)
         if lease.seconds_left:
             return lease

@@ -60,9 +60,10 @@ function differenceElement(before, after) {
 // Undo
 
 // Return bytes as one word of a command. Bytes that are no visible ASCII need the $'…' of bash and zsh.
+// So do ' and \: shells differ in which of them end a quote, and fish would run the rest of such a key.
 function shellWord(bytes) {
   if (/^[\w./:-]+$/.test(bytes)) return bytes;
-  if (/^[ -~]*$/.test(bytes)) return `'${bytes.replaceAll("'", "'\\''")}'`;
+  if (!/[^ -~]|['\\]/.test(bytes)) return `'${bytes}'`;
   return `$'${bytes.replace(/[^\w./:-]/g, (byte) => `\\x${hex(byte)}`)}'`;
 }
 
