@@ -1,6 +1,6 @@
 """Fair shares of a node for its clients: the order in a queue, and the refusals at a limit.
 
-A client is one connection. Neither part costs anything while the node keeps up with all clients.
+A client is one connection. Both parts look at clients only once the node no longer keeps up with all of them.
 """
 
 from bisect import bisect_right
@@ -53,7 +53,8 @@ class FairQueue(Generic[T]):
     """A queue that serves all clients at the same rate, and the items of each client in their order.
 
     Items keep the order of their arrival until some are left over. From then until the queue is empty, an item's place
-    is the cost of its client's earlier items (start-time fair queueing). A newcomer is next, however many items wait.
+    is the cost of its client's earlier items (start-time fair queueing). So a newcomer waits for at most one item of
+    each other client, however many wait.
     """
 
     def __init__(self, claim_of: Callable[[T], tuple[Client, int]]) -> None:

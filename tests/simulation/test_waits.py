@@ -36,7 +36,7 @@ def counts(monkeypatch):
 
         monkeypatch.setattr(owner, method, counted)
 
-    count(ReadRounds, "add_query", "rounds", lambda serializable: not serializable)
+    count(ReadRounds, "add_query", "rounds", lambda serializable, **_: not serializable)
     count(Reader, "read_brief", "threads")
     count(StateDatabase, "read_history", "threads")
     return counts

@@ -78,7 +78,7 @@ def test_each_kept_item_is_served_once_and_in_its_clients_order(seed):
             queue.add(added[-1])
         served += serve(queue, random.randrange(6))
         if step % 10 == 0:
-            queue.keep(lambda item: item[2] % 7)
+            queue.keep(lambda item: item[2] % 7 > 0)
     served += serve(queue, queue.count)
     for client in range(8):
         assert [item for item in served if item[0] == client and item[2] % 7] == [

@@ -250,7 +250,9 @@ class ServerConnection(Responder):
             # The client does not read the message that the connection ends.
             self.abort()
         self._is_swept = self._is_closing
-        self._sweep_streams(is_crowded=self._endpoint.is_crowded)
+        # Requests whose bodies wait for a turn wait for this node, and not for their client.
+        if not self._rest:
+            self._sweep_streams(is_crowded=self._endpoint.is_crowded)
 
     def _sweep_streams(self, *, is_crowded: bool) -> None:
         streams = list(self.streams.values())

@@ -10,7 +10,8 @@ from collections.abc import Callable
 from typing import Final
 
 TURN_FRAMES: Final = 128
-"""Frames in one turn: 64 unary calls, or some 2 ms. With shorter turns, fewer writes would share an entry."""
+"""Frames in one turn: a unary call has two, so a turn takes some 2 ms. With shorter turns, fewer writes would share
+an entry."""
 
 TURN_BYTES: Final = 128 << 10
 """Bytes after which a turn ends. The event loop would otherwise read up to 8 MB from one socket."""

@@ -91,6 +91,21 @@ def test_all_requests_of_a_read_are_served_in_their_order():
     asyncio.run(story())
 
 
+def test_body_that_waits_for_a_turn_is_not_late():
+    async def story():
+        application, ids = Application(), range(1, 1000, 2)
+        (client,) = clients_of(application, 1)
+        client.protocol.data_received(
+            b"".join([*map(head_of, ids), *[data_of(each, b"a", END_STREAM) for each in ids]])
+        )
+        for _ in range(2):
+            client.protocol.sweep(0.0)
+        await until_read(client)
+        assert (len(application.bodies), application.opened) == (len(ids), [])
+
+    asyncio.run(story())
+
+
 def test_connection_that_is_lost_holds_nothing_and_blocks_no_other():
     async def story():
         application = Application()
