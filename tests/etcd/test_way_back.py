@@ -11,6 +11,7 @@ import grpc
 import pytest
 
 from meteora.cli import run
+from meteora.offline.etcd import bolt_writer
 from meteora.pb.etcd.kv_pb2 import Event
 from meteora.pb.maintenance_pb2 import BackupReq
 from meteora.pb.maintenance_pb2_grpc import MaintenanceServiceStub
@@ -101,7 +102,11 @@ def left(tmp_path_factory, free_port) -> Left:
         # etcd finds the role root only in a sorted list.
         for role in ("root", "app"):
             root.ask("UserGrantRole", user="admin", role=role)
-        save(root, folder / "node.db")
+        with pytest.MonkeyPatch.context() as patch:
+            # Its trees are as deep as those of a large store.
+            patch.setattr(bolt_writer, "LEAF_BYTES", 5_000)
+            patch.setattr(bolt_writer, "BRANCH_ELEMENTS", 3)
+            save(root, folder / "node.db")
         parts = MaintenanceServiceStub(node.channel).Backup(
             BackupReq(), metadata=[("authorization", root.metadata[0][1])]
         )
@@ -143,6 +148,14 @@ def test_etcd_writes_compacts_and_defragments(left, etcd, tmp_path):
     root.ask("Compact", revision=revision, physical=True)
     root.ask("Defragment")
     assert list(root.ask("Range", **EVERYTHING).kvs)[:-1] == left.answers.keys
+    etcdutl("snapshot", "status", str(save(root, tmp_path / "again.db")))
+
+
+def test_etcd_deletes_all_pages(etcd, tmp_path):
+    root = root_of(etcd)
+    root.ask("DeleteRange", **EVERYTHING)
+    root.ask("Compact", revision=root.ask("Put", key=b"~").header.revision, physical=True)
+    assert [pair.key for pair in root.ask("Range", **EVERYTHING).kvs] == [b"~"]
     etcdutl("snapshot", "status", str(save(root, tmp_path / "again.db")))
 
 

@@ -153,7 +153,7 @@ def restore(
             summary, revision = _summary(read), read.first_revision
     write_line(f"restored: {summary}")
     write_first_revision(revision)
-    if contents is None:
+    if contents is None or contents.header is not None:
         write_line(f"Start it with: {_start_command(config)}; others join with -p.")
     else:
         _write_advice(contents, config)

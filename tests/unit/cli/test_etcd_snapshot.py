@@ -186,7 +186,7 @@ def test_stored_sample_is_read_whole(run: Run, tmp_path: Path) -> None:
     status, out, err = run("backup", "--verify", "-", stdin=OWN_SAMPLE)
     assert (status, b"in etcd's format; auth is enabled; taken 2026-" in out) == (0, True)
     assert "can't check the passwords of these users: root." in err
-    assert run("restore", "-", "-d", str(tmp_path / "new"), stdin=OWN_SAMPLE).status == 0
+    assert b"Start it with: meteora start" in run("restore", "-", "-d", str(tmp_path / "new"), stdin=OWN_SAMPLE).out
     assert verify(tmp_path / "new", pytest.fail)[1:3] == (3, 2)
 
 

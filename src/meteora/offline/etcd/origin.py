@@ -19,6 +19,7 @@ from meteora.state.backup import Header, decode_json, encode_json
 from meteora.state.kept_results import KEPT_RESULTS
 from meteora.state.keyspace.reads import View
 from meteora.state.keyspace.records import LEASES
+from meteora.state.keyspace.transaction import prefix_range
 from meteora.state.records import (
     APPLIED_KEY,
     LEVEL_KEY,
@@ -53,7 +54,7 @@ def origin_items(view: View, header: Header) -> Iterator[tuple[bytes, bytes]]:
     """Yield the items of the bucket for a state, ascending."""
     yield _HEADER_KEY, encode_json(header)
     for prefix in sorted((*_DESCRIBING, *_RESTORED)):
-        for key, record in view.scan(prefix, prefix[:-1] + bytes([prefix[-1] + 1])):
+        for key, record in view.scan(*prefix_range(prefix)):
             # The running cluster must not take a node with this file for a member.
             yield key, with_secret(record, b"") if key == META_KEY else record
 
