@@ -11,8 +11,8 @@ without a round of reads. The waiter gets the name in the revision that ends the
 
 import asyncio
 import secrets
-from collections.abc import AsyncIterator, Coroutine
-from contextlib import asynccontextmanager, closing, suppress
+from collections.abc import Coroutine
+from contextlib import closing, suppress
 from typing import Any, Final, NamedTuple, TypeVar
 
 from meteora.errors import NotApplied, OutcomeUnknown, Overloaded, RequestError
@@ -28,7 +28,7 @@ from meteora.state.keyspace.events import Event, Selection
 from meteora.state.keyspace.query import Order, Query
 from meteora.state.keyspace.ranges import cache_if_small
 from meteora.state.keyspace.reader import KeyspaceQuery
-from meteora.state.keyspace.reads import KeyValue, View, read_range
+from meteora.state.keyspace.reads import KeyValue, read_range
 from meteora.state.keyspace.store import Revisions
 from meteora.state.keyspace.transaction import Compare, Operation, Put, Relation, Target, Transaction
 from meteora.state.keyspace.views import QueryView
@@ -91,7 +91,8 @@ class Claims:
     async def read(self, query: Query, request: Request) -> tuple[list[KeyValue], int]:
         """Return the pairs that a query finds, and the revision of the state."""
 
-        def read(view: View, revisions: Revisions) -> tuple[list[KeyValue], int]:
+        def read(view: QueryView, revisions: Revisions) -> tuple[list[KeyValue], int]:
+            cache_if_small(query, view, revisions)
             return read_range(view, query).pairs, revisions.latest
 
         return await self._node.read_keyspace(read, request.next_deadline(), client=request.client)
@@ -101,11 +102,10 @@ class Claims:
         pairs, revision = await self.read(Query(*name, limit=1, order=Order.CREATE_REVISION), request)
         return (pairs[0] if pairs else None), revision
 
-    @asynccontextmanager
-    async def claimed(self, name: Name, lease: int, value: bytes, request: Request) -> AsyncIterator[tuple[Claim, int]]:
-        """Claim a name, and wait until no older claim is there. Yields the claim, and the revision of the state.
+    async def claim(self, name: Name, lease: int, value: bytes, request: Request) -> tuple[Claim, int]:
+        """Claim a name, and wait until no older claim is there. Return the claim, and the revision of the state.
 
-        The claim is withdrawn if the caller goes, or if anything fails before the end of the body.
+        The claim is withdrawn if the caller goes, or if anything fails.
         """
         await request.admit_write()
         lease = lease or await self._new_lease(request)
@@ -120,7 +120,7 @@ class Claims:
             effect = await self.change(if_made_in(claim, Put(key, value, lease)), request)
             claim = Claim(key, effect.revision if effect.branches[0] else await self._known(key, value, request))
             with request.using_token():
-                yield claim, await self._wait(name, claim, request, permissions)
+                return claim, await self._wait(name, claim, request, permissions)
         except BaseException as error:
             self._own(self._withdraw(claim, request))
             if isinstance(error, NotApplied | Overloaded) and claim.revision:

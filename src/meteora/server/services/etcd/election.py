@@ -30,11 +30,10 @@ class ElectionService:
         self, message: election_pb2.CampaignRequest, request: Request
     ) -> election_pb2.CampaignResponse:
         """Wait until the caller leads."""
-        claimed = self._claims.claimed(range_of(message.name), message.lease, message.value, request)
-        async with claimed as (claim, revision):
-            lease = int(claim.key.rpartition(b"/")[2], 16)
-            leader = election_pb2.LeaderKey(name=message.name, key=claim.key, rev=claim.revision, lease=lease)
-            return self._headed(election_pb2.CampaignResponse(leader=leader), revision)
+        claim, revision = await self._claims.claim(range_of(message.name), message.lease, message.value, request)
+        lease = int(claim.key.rpartition(b"/")[2], 16)
+        leader = election_pb2.LeaderKey(name=message.name, key=claim.key, rev=claim.revision, lease=lease)
+        return self._headed(election_pb2.CampaignResponse(leader=leader), revision)
 
     async def Proclaim(  # noqa: N802
         self, message: election_pb2.ProclaimRequest, request: Request

@@ -19,8 +19,8 @@ class LockService:
 
     async def Lock(self, message: lock_pb2.LockRequest, request: Request) -> lock_pb2.LockResponse:  # noqa: N802
         """Wait for a lock, and return the key that exists for as long as it is held."""
-        async with self._claims.claimed(range_of(message.name), message.lease, b"", request) as (claim, revision):
-            return self._headers.headed(lock_pb2.LockResponse(key=claim.key), revision)
+        claim, revision = await self._claims.claim(range_of(message.name), message.lease, b"", request)
+        return self._headers.headed(lock_pb2.LockResponse(key=claim.key), revision)
 
     async def Unlock(self, message: bytes, request: Request) -> bytes:  # noqa: N802
         """Release a lock, without a task. It may be released already."""
