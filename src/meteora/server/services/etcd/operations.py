@@ -159,7 +159,7 @@ async def delete_key(node: Node, key: bytes, request: Request) -> Effect:
     await request.admit_write()
     request.authorize()
     node.feature_level.ensure(LEVEL_OF_REVISIONS)
-    result = seen(await node.delete(key, request.deadline))
+    result = seen(await node.delete(key, request.deadline, request.client))
     effect = Effect(result.revision, (True,), 1 if result.replaced is None else 0, (0,))
     request.note_effect(effect)
     return effect
