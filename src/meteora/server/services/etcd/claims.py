@@ -177,7 +177,9 @@ class Claims:
         node, is_current = self._node, request.is_at_current_node
         found = node.report_now(query) if is_current else None
         if found is None:
-            return await node.read_keyspace(query, request.next_deadline(), serializable=is_current)
+            return await node.read_keyspace(
+                query, request.next_deadline(), serializable=is_current, client=request.client
+            )
         return found
 
     def watching(self, *, needs_leader: bool = False) -> closing[WatchStream]:
