@@ -44,7 +44,7 @@ OPTION_FACTOR = 1.5
 """An ordinary option multiplies the cost of a request by this at most."""
 
 AT_A_TIME = 256
-"""Requests in one read. They take four turns, and so up to four entries."""
+"""Requests in one read. They take two turns, and so up to two entries."""
 REQUESTS = 2_048
 
 LEASE, VALUE = 7, b"v" * 64
