@@ -2,6 +2,7 @@
 
 import shutil
 import signal
+import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -207,6 +208,29 @@ def test_kills_lose_nothing(make: Make, line: str) -> None:
     assert [member.data() for member in members] == [before] * 3
 
 
+def test_source_serves_only_once_a_majority_has_the_data(make: Make) -> None:
+    members = a, b, c = make("abc")
+    run_etcd(members)
+    b.stop()
+    a.insist("Lease.LeaseGrant", pb.LeaseGrantRequest(TTL=600))
+    a.put(b"without b")
+    stop([a, c])
+    # b fails after it has joined, and before it has copied anything.
+    (obstacle := b.directory / "member" / "METEORA.new").mkdir()
+    swap([a, b])
+    b.failure()
+    a.wait_for_line("has yet to copy")
+    with pytest.raises(grpc.RpcError):
+        a.call("KV.Range", pb.RangeRequest(key=b"a", serializable=True))
+    obstacle.rmdir()
+    restarted_at = time.monotonic()
+    b.start_meteora()
+    lease = a.insist("Lease.LeaseLeases", pb.LeaseLeasesRequest()).leases[0].ID
+    remaining = a.insist("Lease.LeaseTimeToLive", pb.LeaseTimeToLiveRequest(ID=lease)).TTL
+    assert remaining >= 598 - (time.monotonic() - restarted_at)
+    assert b.data() == a.data()
+
+
 def test_waiting_member_bars_etcd_until_it_is_stopped(make: Make) -> None:
     members = a, _, _ = make("abc")
     run_etcd(members)
@@ -232,9 +256,14 @@ def test_running_etcd_is_left_alone(make: Make) -> None:
     assert [each.name for each in a.directory.iterdir()] == ["member"]
 
 
-def test_snapshot_that_was_restored_on_every_member(make: Make, tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_meteoras", [False, True])
+def test_snapshot_that_was_restored_on_every_member(make: Make, tmp_path: Path, is_meteoras: bool) -> None:
     old, *members = make("xabc")
     run_etcd([old])
+    if is_meteoras:
+        old.stop()
+        old.start_meteora()
+        old.put(b"later")
     before = old.data()
     old.save_snapshot(tmp_path / "etcd.db")
     old.stop()
@@ -256,7 +285,7 @@ def test_member_that_missed_the_restore_is_refused(make: Make, tmp_path: Path) -
     assert all("member b was restored from a snapshot, and member a was not" in each.failure() for each in members)
 
 
-def test_log_in_another_directory(make: Make, tmp_path: Path) -> None:
+def test_log_in_another_directory(make: Make) -> None:
     (a,) = make("a")
     option = f"--wal-dir={a.directory / 'elsewhere'}"
     run_etcd([a], option)

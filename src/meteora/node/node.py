@@ -445,6 +445,10 @@ class Node:
         """Other Raft addresses where members may be, if the record of the members is wrong."""
         return self._membership.replaced_addresses
 
+    def set_withheld(self, *, is_withheld: bool) -> None:
+        """Say whether the cluster serves nobody until more members have its state: leases wait, and snapshots hurry."""
+        self.leases.are_paused = self._state_machine.database.are_snapshots_urgent = is_withheld
+
     def note_address(self, peer: int, instance_id: int, raft_address: str) -> None:
         """Connect to a peer at the address where it was found."""
         if not self._lifecycle.is_over:

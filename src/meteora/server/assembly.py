@@ -272,7 +272,7 @@ class Server:
         search = self._build_node(*await self._open_disk())
         if not self._has_just_joined:
             await ensure_no_copy(config, self._directory, self.node, search)
-        self.node.leases.are_paused = self._swap.is_under_way
+        self.node.set_withheld(is_withheld=self._swap.is_under_way)
         self._start_node(search)
         self._register(raft_server, kv_server)
         self._run_beside(self._health.run())
@@ -317,7 +317,7 @@ class Server:
             self._has_just_joined = True
         else:
             self._has_just_joined = await ensure_member(config, directory, self._dialler, reception)
-        await asyncio.to_thread(swap.keep_etcd_out, config)
+        swap.keep_etcd_out(config)
 
     def _tell_where(self) -> None:
         config = self._config

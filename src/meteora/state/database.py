@@ -10,7 +10,7 @@ The threads read, flush, copy, scan and merge while the state machine writes. Lo
 import math
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from functools import cache
 from pathlib import Path
 from types import TracebackType
@@ -113,6 +113,8 @@ class StateDatabase:
         """The throttles of all long work under way."""
         self._built: list[State] = []
         """The states that wait to replace this one, or to be discarded."""
+        self.are_snapshots_urgent = False
+        """Whether all clients wait for another member's copy of the state."""
 
     @classmethod
     def open(cls, path: Path) -> Self:
@@ -358,7 +360,11 @@ class StateDatabase:
             self._throttles.discard(throttle)
 
     async def _abandonable(self, work: Callable[[Throttle, *Arguments], T], *arguments: *Arguments) -> T | None:
-        with self.throttled() as throttle, suppress(Abandoned):
+        with (
+            self.throttled() as throttle,
+            throttle.hurried() if self.are_snapshots_urgent else nullcontext(),
+            suppress(Abandoned),
+        ):
             return await self._snapshots.run(work, throttle, *arguments)
         return None
 

@@ -81,6 +81,8 @@ def test_without_flags_a_node_has_etcds_defaults() -> None:
         ("-data-dir=/x --data-dir /y", "data_directory", Path("/y")),
         ("--name --help", "name", "--help"),
         ("--data-dir= --wal-dir ''", "data_directory", Path("default.etcd")),
+        ("--wal-dir ''", "etcd_log_directory", None),
+        ("--wal-dir /x", "etcd_log_directory", Path("/x")),
         ("--listen-client-urls http://a:1 --advertise-client-urls http://b:2/", "kv_address", "b:2"),
         ("--listen-client-http-urls http://a:1", "listen_client_http_urls", ("http://a:1",)),
         ("--enable-grpc-gateway=false", "no_http_api", True),

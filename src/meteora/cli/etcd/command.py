@@ -77,8 +77,8 @@ def configured(arguments: Mapping[str, str]) -> tuple[NodeConfig, list[str]]:
         message = in_terms_of_etcd(words_of(error) if isinstance(error, click.UsageError) else str(error))
         raise ConfigurationError(f"{given.file}: {message}" if given.file else message) from None
     others = {name: value for name, value in os.environ.items() if "METEORA_" in name}
-    if "wal-dir" in given.values:
-        config = replace(config, etcd_log_directory=Path(given.values["wal-dir"]))
+    if log_directory := given.values.get("wal-dir"):
+        config = replace(config, etcd_log_directory=Path(log_directory))
     return config, [*given.warnings, *translation.warnings, *warnings_of(others)]
 
 

@@ -27,7 +27,7 @@ from meteora.offline.etcd.report import read_report
 from meteora.offline.restore import convert_etcd
 from meteora.pb.swap_pb2 import Note, Report
 from meteora.server.membership.cluster import member_of
-from meteora.server.membership.joining import Troubles, join, join_request
+from meteora.server.membership.joining import ATTEMPT_SECONDS, Troubles, join, join_request
 from meteora.server.startup import Reception, make_log
 from meteora.server.swap.agreement import CURE, Act, Agreement, Join, Pledge, Wait
 from meteora.server.swap.asking import Swapper, ask_all
@@ -41,6 +41,9 @@ from meteora.transport.dialler import Dialler
 
 PAUSE_SECONDS: Final = 0.1
 """Between two rounds of questions."""
+
+LONE_PAUSE_SECONDS: Final = 0.5
+"""The same while no other node answers, which may last for days."""
 
 PATIENCE_SECONDS: Final = 2.0
 """For all voters to answer, before a majority goes on without the rest."""
@@ -72,12 +75,9 @@ class Move:
         """Give the node its place in the new cluster, and return its note. Raises a `MeteoraError` or `OSError`."""
         try:
             self._bar()
-            report = await self._read_report()
-            agreement = self._agreement(report)
+            agreement = self._agreement(await self._read_report())
             async with reception(Swapper(self._directory.instance_id, agreement.standing)):
-                found = await self._agree(agreement)
-            if found is not None:
-                await self._join(found, report)
+                await self._agree(agreement)
         except BaseException:
             self._lift_bar()
             raise
@@ -136,14 +136,14 @@ class Move:
             report, self._directory.instance_id, Pledge(self._note.pledge, self._note.pledged_to), store, _draw
         )
 
-    async def _agree(self, agreement: Agreement) -> Join | None:
-        """Return the cluster to join; None if this node has founded it."""
+    async def _agree(self, agreement: Agreement) -> None:
+        """Take the steps of the agreement until the node has a cluster."""
         report, began_at = agreement.standing.report, time.monotonic()
         troubles = Troubles(_log, ",".join(member.address for member in report.members))
         is_listed = [member.id == report.member_id for member in report.members]
         # A member that was added last may not have applied that. The only member has nobody to ask.
         hints = () if any(is_listed) else self._config.peers_to_ask
-        while True:
+        while not self._directory.cluster_id:
             replies = {} if is_listed == [True] else await ask_all(self._dialler, {*agreement.addresses, *hints})
             waited_seconds = time.monotonic() - began_at
             try:
@@ -154,17 +154,17 @@ class Move:
                     f"this node does not start on etcd's data in {self._root}: {refusal}"
                 ) from None
             if isinstance(step, Join):
-                return step
-            if isinstance(step, Wait):
+                agreement.standing.ballot, agreement.standing.is_converted = 0, False
+                await self._join(step, report)
+            elif isinstance(step, Wait):
                 if waited_seconds > PROGRESS_SECONDS:
                     troubles.tell(step.cause)
-                await asyncio.sleep(PAUSE_SECONDS)
+                await asyncio.sleep(PAUSE_SECONDS if len(replies) > 1 else LONE_PAUSE_SECONDS)
             elif step is Act.CONVERT:
                 await self._convert(report)
                 agreement.standing.is_converted = True
             else:
                 self._found(report)
-                return None
 
     async def _convert(self, report: Report) -> None:
         ids, address = _node_ids(report), _address_in(report, report.member_id)
@@ -190,6 +190,7 @@ class Move:
         )
 
     async def _join(self, found: Join, report: Report) -> None:
+        """Try to join for a while. The nodes at those addresses may be replaced, as by a restore."""
         address = _address_in(found.origin, report.member_id)
         self._directory.discard_state()
         make_log(self._config, self._directory, self._config.node_id)
@@ -200,12 +201,16 @@ class Move:
             placed(self._config, found.origin, address), self._directory.instance_id, needs_announcement=True
         )
         try:
-            reply = await join(self._dialler, found.addresses, request)
+            async with asyncio.timeout(2 * ATTEMPT_SECONDS):
+                reply = await join(self._dialler, found.addresses, request)
+        except TimeoutError:
+            return
         except JoinRefused as refusal:
             self._store(is_joining=False)
             raise JoinRefused(f"{refusal}. To join as a new member, first move member/ to .member") from None
-        self._directory.begin_catch_up()
-        self._directory.set_cluster(reply.cluster_id, node_id=reply.node_id)
+        if reply.cluster_id == found.cluster_id:
+            self._directory.begin_catch_up()
+            self._directory.set_cluster(reply.cluster_id, node_id=reply.node_id)
 
     async def _work(self, what: str, work: Callable[[Callable[[int], None]], _Result]) -> _Result:
         """Run work on etcd's database on a thread, and log its progress. After a cancellation, wait for its end."""

@@ -10,7 +10,7 @@ from typing import Final
 
 from google.protobuf import json_format
 
-from meteora.errors import DirectoryDamaged
+from meteora.errors import DataDirectoryError
 from meteora.pb.swap_pb2 import Note
 from meteora.storage.data_directory import SWAP, checksum_of
 from meteora.storage.durable_files import replace_file
@@ -19,7 +19,7 @@ _FORMAT_VERSION: Final = 1
 
 
 def read_note(root: Path) -> Note:
-    """Return the note in a data directory; an empty one without it. Raises `DirectoryDamaged` or `OSError`."""
+    """Return the note in a data directory; an empty one without it. Raises `DataDirectoryError` or `OSError`."""
     try:
         fields = json.loads((root / SWAP).read_bytes())
         if fields.pop("checksum") != checksum_of(fields) or fields.pop("format_version") != _FORMAT_VERSION:
@@ -28,7 +28,7 @@ def read_note(root: Path) -> Note:
     except FileNotFoundError:
         return Note()
     except (ValueError, TypeError, KeyError, AttributeError, json_format.ParseError) as error:
-        raise DirectoryDamaged(
+        raise DataDirectoryError(
             f"data directory {root}: the file {SWAP} is damaged ({error!r}). If this node has served, delete that file"
         ) from error
 

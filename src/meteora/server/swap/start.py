@@ -101,7 +101,7 @@ class Swap:
         self._note.is_complete = True
         with self._directory_errors():
             await asyncio.to_thread(write_note, self._root, self._note)
-        node.leases.are_paused = False
+        node.set_withheld(is_withheld=False)
 
     @contextmanager
     def _directory_errors(self) -> Iterator[None]:

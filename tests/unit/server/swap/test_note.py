@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from meteora.errors import DirectoryDamaged
+from meteora.errors import DataDirectoryError
 from meteora.server.swap.note import read_note
 
 SAMPLE = (Path(__file__).parents[3] / "data" / "swap-format-1.json").read_bytes()
@@ -18,5 +18,5 @@ def test_stored_note_opens(tmp_path: Path) -> None:
 
 def test_changed_note_is_refused(tmp_path: Path) -> None:
     (tmp_path / "swap").write_bytes(SAMPLE.replace(b"b:2380", b"c:2380"))
-    with pytest.raises(DirectoryDamaged, match="swap is damaged"):
+    with pytest.raises(DataDirectoryError, match="swap is damaged"):
         read_note(tmp_path)
