@@ -16,7 +16,7 @@ from meteora.storage import external_sort
 from tests.etcd.conftest import Store
 from tests.etcd.test_auth import DENIED, Caller
 from tests.etcd.test_snapshots import PASSWORDS, add_users, root_of
-from tests.server.served import served_cluster, served_node, wait_until
+from tests.server.served import config_of, served_cluster, served_node, wait_until
 
 pytestmark = pytest.mark.long
 
@@ -85,6 +85,17 @@ def test_without_a_majority_only_root_gets_a_snapshot(three, caplog):
     for caller, expected in ((alice, DENIED[1]), (Caller(left), "user name is empty")):
         with pytest.raises(grpc.RpcError, match=expected):
             saved(caller)
+
+
+def test_learner_sends_a_snapshot_without_any_voter(tmp_path, free_port):
+    with served_cluster(tmp_path, free_port, 1) as cluster:
+        voter = cluster.leader
+        Store(voter.channel).put(b"a")
+        settings = {"peer_raft_address": voter.config.raft_address, "learner": True, "etcd_snapshots": True}
+        with served_node(voter.thread, config_of(tmp_path, free_port, 2, **settings)) as learner:
+            wait_until(lambda: learner.node.opening.is_open, "the learner has caught up")
+            voter.end()
+            assert keys_in(saved(Caller(learner))) == [b"a"]
 
 
 def test_remaining_bytes_are_exact(large):
