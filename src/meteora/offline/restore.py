@@ -149,8 +149,6 @@ def convert_etcd(file: BinaryIO, root: Path, node_id: int, members: Mapping[int,
     make_empty(work)
     with disk_errors(root):
         conversion = Conversion(Bolt(file), tell, checks_hash=False)
-        if conversion.contents.header is not None:
-            raise BackupDamaged("it is a plain copy of a snapshot: restore that by etcdutl snapshot restore")
         with closing(conversion.records(work / "scratch")) as records:
             _make_state(work, _write_tables(work, records), INDEX, TERM)
         with _new_log(work, INDEX, TERM) as (log, state_machine):
