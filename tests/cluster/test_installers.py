@@ -22,6 +22,7 @@ from tests.etcd.real_etcd import program
 INTACT = "established TCP streaming connection with remote peer"
 REMOVED = "the member has been permanently removed from the cluster"
 OTHER_CLUSTER = '"error":"cluster ID mismatch"'
+FATAL = '"level":"fatal"'
 
 Start = Callable[[Member, Sequence[Member]], None]
 on_both = pytest.mark.parametrize("start", [Member.start_etcd, Member.start_meteora], ids=["etcd", "meteora"])
@@ -136,3 +137,15 @@ def test_log_tells_that_the_peers_are_another_cluster(members: list[Member]) -> 
         shutil.rmtree(member.directory)
     found(others)
     assert verdict(third, members) == {OTHER_CLUSTER}
+
+
+def test_log_calls_only_damage_fatal(members: list[Member]) -> None:
+    """At that word, Bitnami's image deletes the data and adds the member again."""
+    _, second, third = members
+    third.stop()
+    third.start_meteora(members, f"--listen-client-urls=http://{second.address}")
+    assert FATAL not in third.failure()
+    shutil.rmtree(third.directory / "raft")
+    third.start_meteora(members)
+    (line,) = (each for each in third.failure().splitlines() if FATAL in each)
+    assert "raft/, is gone" in json.loads(line)["fields"]["cause"]

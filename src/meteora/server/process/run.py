@@ -85,6 +85,8 @@ async def _serve_anew(
                 return
         except (Corruption, DirectoryDamaged, StateDiverged) as error:
             if not (config.auto_replace and config.peers_to_ask) or stop.is_set():
+                if config.has_etcd_flags:
+                    get_logger("server").error("the data is damaged: the node stops", cause=error)
                 raise
             # The traceback would keep all of the last run in memory.
             damage = type(error)(str(error))
