@@ -93,10 +93,11 @@ def test_damage_does_not_disable_auth(item: tuple[bytes, bytes]) -> None:
     [
         ({"password": HASH}, HASH.decode()),
         ({"password": HASH, "options": {"no_password": True}}, ""),
-        ({"password": b"$argon2id$v=19$m=8,t=1,p=1$c2FsdHNhbHQ$aGFzaA"}, ""),
+        ({"password": b"$argon2id$v=19$c2FsdA$aGFzaA"}, "$argon2id$v=19$c2FsdA$aGFzaA"),
+        ({"password": b"plain text"}, ""),
     ],
 )
-def test_user_keeps_only_a_password_that_etcd_accepts(fields: dict, expected: str) -> None:
+def test_user_keeps_only_a_password_that_can_be_checked(fields: dict, expected: str) -> None:
     user = auth_pb2.User(name=b"a", roles=["r"], **fields).SerializeToString()
     assert dict(opened(authUsers=[(b"a", user)]).users()) == {"a": User(expected, ("r",))}
 
