@@ -84,3 +84,24 @@ def test_compiled_modules_have_no_lazy_expressions() -> None:
 def test_lazy_expression_is_found() -> None:
     text = "size = sum(len(each) for each in scan)\nfirst = islice((decode(each) for each in scan), 10)\n"
     assert list(lazy_expressions("module", text)) == ["module:2"]
+
+
+WITHOUT_EFFECT = {"_end_of_bytes", "bisect_left", "len", "max", "min", "whole_blocks"}
+"""Functions that may be called twice."""
+
+
+def bounds_with_effects(module: str, text: str) -> Iterator[str]:
+    """The calls in the bounds of slices: once compiled, a bound may be evaluated twice."""
+    slices = [each for each in ast.walk(ast.parse(text)) if isinstance(each, ast.Slice)]
+    for call in [node for each in slices for node in ast.walk(each) if isinstance(node, ast.Call)]:
+        if ast.unparse(call.func) not in WITHOUT_EFFECT:
+            yield f"{module}:{call.lineno}"
+
+
+def test_bounds_of_compiled_slices_have_no_effects() -> None:
+    assert [each for name in compiled_modules() for each in bounds_with_effects(name, path_of(name).read_text())] == []
+
+
+def test_bound_with_an_effect_is_found() -> None:
+    text = "rest = data[len(head) :]\nrest = rest[tls.write(rest) :]\n"
+    assert list(bounds_with_effects("module", text)) == ["module:2"]
