@@ -25,6 +25,7 @@ compiled_tests += tests/unit/state/keyspace/test_pairs.py tests/unit/state/keysp
 compiled_tests += tests/unit/server/services/etcd/test_requests.py tests/etcd/test_same_as_etcd.py
 compiled_tests += tests/unit/state/keyspace/test_counts.py::test_count_of_a_few_last_keys_does_not_pass_those_before
 compiled_tests += tests/unit/state/keyspace/test_counts.py::test_lists_at_one_revision_keep_their_own_counts
+compiled_tests += tests/unit/node/watch/test_watches.py::test_watch_waits_for_a_revision_that_no_float_holds
 compiled_tests += tests/unit/server/services/test_fields.py tests/unit/rpc/host/test_driver.py tests/etcd/test_watch.py
 
 # The tests of an installed wheel: the quick ones of the compiled modules, and of whole nodes with both clients.

@@ -20,7 +20,6 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from heapq import heapify, heappop, heappush
 from itertools import count, islice
-from math import inf
 from typing import Final
 
 from meteora.errors import Overloaded, RequestError
@@ -86,21 +85,24 @@ PROGRESS_TIMEOUT_SECONDS: Final = 5.0
 LEADERLESS_TIMEOUTS: Final = 3
 """Election timeouts without a leader, after which streams end that need one."""
 
+NEVER: Final = 2**63
+"""Above every revision and every time in an `Agenda`."""
+
 
 class Agenda:
-    """Watches by a number at which something is due, in its order."""
+    """Watches by a number at which something is due, in its order. A compiled `float` would round high revisions."""
 
     def __init__(self) -> None:
-        self._heap: list[tuple[float, int, Watch]] = []
+        self._heap: list[tuple[int, int, Watch]] = []
         self._numbers = count()
         self._max_length = 64
 
     @property
-    def next(self) -> float:
-        """The lowest number; infinity if there is none."""
-        return self._heap[0][0] if self._heap else inf
+    def next(self) -> int:
+        """The lowest number; `NEVER` if there is none."""
+        return self._heap[0][0] if self._heap else NEVER
 
-    def add(self, number: float, watch: Watch) -> None:
+    def add(self, number: int, watch: Watch) -> None:
         """Add a watch at its number."""
         if len(self._heap) >= self._max_length:
             self._heap = [each for each in self._heap if not each[2].is_over]
@@ -108,7 +110,7 @@ class Agenda:
             self._max_length = max(64, 2 * len(self._heap))
         heappush(self._heap, (number, next(self._numbers), watch))
 
-    def take(self, last: float) -> Iterator[Watch]:
+    def take(self, last: int) -> Iterator[Watch]:
         """Remove and return the watches up to a number, but for those that are over."""
         while self.next <= last:
             watch = heappop(self._heap)[2]
@@ -540,16 +542,16 @@ class Watches:
         if stream.owes_progress and not stream.behind:
             stream.owes_progress = False
             # A client resumes after the revision of the answer, and would get events from before a watch's start.
-            if self._waiting.next == inf or all(each.next_revision <= self.revision + 1 for each in stream.watches):
+            if self._waiting.next == NEVER or all(each.next_revision <= self.revision + 1 for each in stream.watches):
                 stream.push(Progress(None, self.revision))
 
     def _notify_later(self, watch: Watch) -> None:
         seconds = self.progress_seconds * (1 + self._random_below(100) / 1000)
-        self._notified.add(self._loop.time() + seconds, watch)
+        self._notified.add(_nanoseconds(self._loop.time() + seconds), watch)
 
     def check(self, now: float, *, has_leader: bool) -> None:
         """Do what is due by time."""
-        for watch in list(self._notified.take(now)):
+        for watch in list(self._notified.take(_nanoseconds(now))):
             if watch.is_quiet and self._is_live(watch):
                 watch.stream.push(Progress(watch, self.revision))
             watch.is_quiet = True
@@ -559,6 +561,10 @@ class Watches:
         elif now > self.leaderless_at:
             for stream in [each for each in self._streams if each.needs_leader]:
                 stream.end(Ending.NO_LEADER)
+
+
+def _nanoseconds(seconds: float) -> int:
+    return int(seconds * 1e9)
 
 
 def _size_bytes(selection: Selection) -> int:

@@ -490,6 +490,16 @@ def test_watches_that_end_before_they_are_due_take_no_memory(run):
     run(test)
 
 
+def test_watch_waits_for_a_revision_that_no_float_holds(run):
+    """Only compiled code would round it."""
+
+    async def test(node):
+        node.watches.open().watch(A, 2**53 + 1)
+        assert node.watches._waiting.next == 2**53 + 1
+
+    run(test)
+
+
 def test_stop_ends_all_streams_and_those_opened_later(run):
     async def test(node):
         stream = node.watches.open()
