@@ -13,6 +13,8 @@ from meteora.errors import NO_ROOM
 from meteora.http2 import encode_headers
 from meteora.http2.frames import DATA, END_HEADERS, HEADERS, PREFACE, frame, settings_frame
 from meteora.pb import common_pb2, kv_pb2, raft_pb2
+from meteora.pb.etcd.rpc_pb2 import PutRequest
+from meteora.pb.etcd.rpc_pb2_grpc import KVStub
 from meteora.pb.raft_pb2_grpc import RaftServiceStub
 from meteora.rpc.host import admission
 from meteora.rpc.host import frame as framed
@@ -46,6 +48,15 @@ def test_a_put_for_which_there_is_no_room_is_refused_with_what_to_do(crammed: Se
     assert (code, outcome) == (grpc.StatusCode.RESOURCE_EXHAUSTED, "not-applied")
     assert details.startswith(f"{NO_ROOM}: the disk of node 1 has ")
     assert "make room there, or delete keys" in details
+
+
+@pytest.mark.parametrize(("is_retry", "outcome"), [(False, "not-applied"), (True, "unknown")])
+def test_a_put_with_a_grant_that_finds_no_room_has_the_outcome_of_any_put(
+    crammed: ServedNode, is_retry: bool, outcome: str
+) -> None:
+    metadata = (("meteora-grant", "60"), ("meteora-request-id", f"7-1-1-{is_retry:d}"))
+    put, request = KVStub(crammed.channel).Put, PutRequest(key=b"key", lease=7)
+    assert refusal_of(lambda: put(request, timeout=CALL_SECONDS, metadata=metadata))[2] == outcome
 
 
 def test_where_there_is_no_room_for_puts_reads_and_deletes_go_on(crammed: ServedNode) -> None:

@@ -2,11 +2,12 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final, TypeVar
 
 from meteora.config import HIGHEST_MAX_REQUEST_BYTES, MAX_KEY_BYTES
-from meteora.errors import HistoryGone, NotApplied, OutcomeUnknown, Overloaded, TooCostly
+from meteora.errors import HistoryGone, NoRoom, NotApplied, OutcomeUnknown, Overloaded, TooCostly
 from meteora.fairness import Client
 from meteora.features import LEVEL_OF_COUNTS, LEVEL_OF_REVISIONS
 from meteora.node.cluster.releases import FeatureLevel
@@ -148,8 +149,10 @@ class KeyspaceChanges:
 
     def begin_grant(self, lease: int, ttl_seconds: int, deadline: float, client: Client = None) -> None:
         """Begin a lease, unless it exists, ahead of the client's next write. That write fails if there is no lease."""
-        self._ensure_taken(None, needs_room=True)
-        self._begin(CommandKind.GRANT_LEASE, Grant(lease, ttl_seconds).encode(), deadline, None, client=client)
+        # The write meets the same obstacle, and its error tells whether an earlier attempt may have been applied.
+        with suppress(NoRoom, NotApplied, Overloaded):
+            self._ensure_taken(None, needs_room=True)
+            self._begin(CommandKind.GRANT_LEASE, Grant(lease, ttl_seconds).encode(), deadline, None, client=client)
 
     async def revoke_lease(
         self, lease: int, deadline: float, request_id: RequestId | None = None, client: Client = None
