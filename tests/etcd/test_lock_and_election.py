@@ -1,11 +1,16 @@
 """etcd's Lock and Election services by what their clients rely on. K: locks and elections."""
 
+import asyncio
+from contextlib import contextmanager
+from threading import Event
+
 import grpc
 import pytest
 
 from meteora.pb.etcd import election_pb2, lock_pb2, rpc_pb2
 from meteora.pb.etcd.election_pb2_grpc import ElectionStub
 from meteora.pb.etcd.lock_pb2_grpc import LockStub
+from meteora.server.services.etcd.claims import Claims
 from tests.etcd.test_kv import compare, keys, op_put, refusal
 from tests.server.served import CALL_SECONDS, wait_until
 
@@ -102,6 +107,69 @@ def test_k2_cancelled_lock_removes_its_key(recipes, store, leases):
     wait_until(lambda: store.range(*BELOW_N).count == 2, "the second waits")
     waiting.cancel()
     wait_until(lambda: keys(store.range(*BELOW_N)) == [b"n/%x" % leases[0]], "its key is gone")
+
+
+@pytest.fixture
+def cancelled(monkeypatch):
+    """Cancels a call. Its node withdraws the claim late: at the end of the block."""
+    withdraw, is_due, may_begin, has_ended = Claims._withdraw, Event(), Event(), Event()
+
+    async def withdraw_late(*arguments):
+        is_due.set()
+        await asyncio.to_thread(may_begin.wait, CALL_SECONDS)
+        await withdraw(*arguments)
+        has_ended.set()
+
+    @contextmanager
+    def cancel(call):
+        call.cancel()
+        assert is_due.wait(CALL_SECONDS)
+        yield
+        may_begin.set()
+        assert has_ended.wait(CALL_SECONDS)
+
+    monkeypatch.setattr(Claims, "_withdraw", withdraw_late)
+    return cancel
+
+
+def test_k2_cancelled_lock_leaves_its_key_to_a_retry(recipes, other, store, leases, cancelled):
+    first = recipes.lock(leases[0]).result().key
+    given_up = other.lock(leases[1])
+    wait_until(lambda: store.range(*BELOW_N).count == 2, "the second waits")
+    with cancelled(given_up):
+        recipes.unlock(first)
+        key = recipes.lock(leases[1]).result().key
+    assert keys(store.range(*BELOW_N)) == [key]
+
+
+def test_k2_cancelled_lock_removes_a_key_whose_turn_has_come(recipes, other, store, leases, cancelled):
+    first = recipes.lock(leases[0]).result().key
+    given_up = other.lock(leases[1])
+    wait_until(lambda: store.range(*BELOW_N).count == 2, "the second waits")
+    with cancelled(given_up):
+        recipes.unlock(first)
+    assert store.range(*BELOW_N).count == 0
+
+
+def test_k2_cancelled_retry_removes_the_key_while_it_waits(recipes, other, store, leases):
+    first = recipes.lock(leases[0]).result().key
+    calls = [other.lock(leases[1]), recipes.lock(leases[1])]
+    wait_until(lambda: sum(each.version for each in store.range(*BELOW_N).kvs) == 3, "both calls wait")
+    for call in calls:
+        call.cancel()
+    wait_until(lambda: keys(store.range(*BELOW_N)) == [first], "their key is gone")
+
+
+def test_k2_cancelled_call_leaves_a_lock_that_an_earlier_call_has_got(recipes, other, store, leases, cancelled):
+    first = recipes.lock(leases[0]).result().key
+    earlier = recipes.campaign(leases[1], b"1")
+    wait_until(lambda: store.range(*BELOW_N).count == 2, "the second waits")
+    later = other.campaign(leases[1], b"2")
+    wait_until(lambda: store.range(b"n/%x" % leases[1]).kvs[0].value == b"2", "the later call waits")
+    with cancelled(later):
+        recipes.unlock(first)
+        key = earlier.result().leader.key
+    assert keys(store.range(*BELOW_N)) == [key]
 
 
 def test_k2_lock_whose_lease_ends_while_it_waits_is_refused(recipes, store, leases):

@@ -7,6 +7,10 @@ A claim waits for the one before it alone. So the end of a claim wakes one waite
 
 Rule: older claims only vanish. So once a node has applied a claim, its own state shows when the claim has the name,
 without a round of reads. The waiter gets the name in the revision that ends the last older claim.
+
+Rule: a failed call takes the name from no other call. Calls with one lease share a claim, as a retry does with its
+first attempt, and each of them puts the key. A call leaves the claim to a later call that has put it. And unless a call
+is known to have made the claim, it withdraws it only behind an older claim: an earlier call may have the name.
 """
 
 import asyncio
@@ -17,6 +21,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from meteora.errors import NotApplied, OutcomeUnknown, Overloaded, RequestError
 from meteora.node.node import Node
+from meteora.node.requests.keyspace_changes import Written
 from meteora.node.watch.stream import Ending, WatchStream
 from meteora.server.requests.etcd_errors import REASONS, EtcdError, Reason
 from meteora.server.requests.request import Request
@@ -30,7 +35,7 @@ from meteora.state.keyspace.ranges import cache_if_small
 from meteora.state.keyspace.reader import KeyspaceQuery
 from meteora.state.keyspace.reads import KeyValue, read_range
 from meteora.state.keyspace.store import Revisions
-from meteora.state.keyspace.transaction import Compare, Operation, Put, Relation, Target, Transaction
+from meteora.state.keyspace.transaction import Compare, Delete, Operation, Put, Relation, Target, Transaction
 from meteora.state.keyspace.views import QueryView
 from meteora.state.users import Access
 
@@ -115,15 +120,19 @@ class Claims:
         permissions = request.permissions()
         if not (request.caller().may_everything or leader_allows(self._node, request, [lease])):
             await ensure_may_write_keys_of(self._node, request, (lease,))
-        claim = Claim(key, 0)
+        put = if_made_in(Claim(key, 0), Put(key, value, lease))._replace(failure=(Put(key, value, keeps_lease=True),))
+        request.subject = put
+        written = self._node.keyspace.transact(put, request.next_deadline(), client=request.client)
+        effect: Effect | None = None
         try:
-            effect = await self.change(if_made_in(claim, Put(key, value, lease)), request)
-            claim = Claim(key, effect.revision if effect.branches[0] else await self._known(key, value, request))
+            # The withdrawal needs the result, too.
+            effect = effect_of(await asyncio.shield(written), _REASONS)
+            request.note_effect(effect)
             with request.using_token():
-                return claim, await self._wait(name, claim, request, permissions)
+                return await self._wait(name, key, effect.revision, request, permissions)
         except BaseException as error:
-            self._own(self._withdraw(claim, request))
-            if isinstance(error, NotApplied | Overloaded) and claim.revision:
+            self._own(self._withdraw(name, key, written, request))
+            if isinstance(error, NotApplied | Overloaded) and effect is not None:
                 raise OutcomeUnknown(f"the claim was made, and is being withdrawn: {error}") from None
             raise
 
@@ -132,44 +141,27 @@ class Claims:
         await self._node.keyspace.grant_lease(lease, LEASE_SECONDS, request.next_deadline(), client=request.client)
         return lease
 
-    async def _known(self, key: bytes, value: bytes, request: Request) -> int:
-        """Return the revision that made a claim which is there already, and give it another value."""
-        pairs, _ = await self.read(Query(key), request)
-        if not pairs:
-            raise EtcdError(Reason.SESSION_EXPIRED)
-        ((_, version, known),) = pairs
-        if known != value:
-            put = Put(key, value, keeps_lease=True)
-            await self.change(if_made_in(Claim(key, version.create_revision), put), request)
-        return version.create_revision
+    async def _wait(
+        self, name: Name, key: bytes, put_in: int, request: Request, permissions: StreamPermissions
+    ) -> tuple[Claim, int]:
+        """Wait until no claim is older than the one put in a revision. Return it, and the revision that says so."""
 
-    async def _wait(self, name: Name, claim: Claim, request: Request, permissions: StreamPermissions) -> int:
-        """Wait until no older claim is there. Return the revision of the state that says so."""
-        before = Query(
-            *name,
-            limit=1,
-            order=Order.CREATE_REVISION,
-            is_descending=True,
-            keys_only=True,
-            max_create_revision=claim.revision - 1,
-        )
-
-        def read(view: QueryView, revisions: Revisions) -> tuple[bool, list[KeyValue], int]:
-            cache_if_small(before, view, revisions)
-            own = read_range(view, Query(claim.key, keys_only=True)).pairs
-            is_there = bool(own) and own[0].version.create_revision == claim.revision
-            return is_there, read_range(view, before).pairs, revisions.latest
+        def read(view: QueryView, revisions: Revisions) -> tuple[Claim, list[KeyValue], int]:
+            cache_if_small(_last_before(name, put_in), view, revisions)
+            own = read_range(view, Query(key, keys_only=True)).pairs
+            claim = Claim(key, own[0].version.create_revision if own else 0)
+            return claim, read_range(view, _last_before(name, claim.revision or put_in)).pairs, revisions.latest
 
         while True:
-            is_there, older, revision = await self._read_own_state(read, request)
+            claim, older, revision = await self._read_own_state(read, request)
             permissions.ensure_may(Access.READ, *name)
-            if not is_there:
+            if not 0 < claim.revision <= put_in:
                 raise EtcdError(Reason.SESSION_EXPIRED)
             if not older:
-                return revision
+                return claim, revision
             with self.watching() as stream:
-                for key in (older[0].key, claim.key):
-                    stream.watch(Selection(_nothing, key, has_puts=False), revision + 1)
+                for each in (older[0].key, key):
+                    stream.watch(Selection(_nothing, each, has_puts=False), revision + 1)
                 await next_item(stream)
 
     async def _read_own_state(self, query: KeyspaceQuery[_T], request: Request) -> _T:
@@ -191,10 +183,37 @@ class Claims:
         self._withdrawals.add(task)
         task.add_done_callback(self._withdrawals.discard)
 
-    async def _withdraw(self, claim: Claim, request: Request) -> None:
-        """Delete a claim that nobody waits for. If that fails, its lease ends it."""
+    async def _withdraw(self, name: Name, key: bytes, written: Written, request: Request) -> None:
+        """Delete the claim of a failed call, unless another call may rely on it. If that fails, its lease ends it."""
         with suppress(RequestError):
-            await self._node.delete(claim.key, request.next_deadline(), request.client)
+            put_in, is_maker = 0, False
+            with suppress(OutcomeUnknown):
+                effect = effect_of(await written)
+                put_in, is_maker = effect.revision, effect.branches[0]
+            withdrawal: Operation = Delete(key)
+            if not is_maker:
+                pairs, _ = await self.read(Query(key, keys_only=True), request)
+                if not pairs:
+                    return
+                version = pairs[0].version
+                put_in = put_in or version.mod_revision
+                is_oldest = Compare(Target.CREATE_REVISION, Relation.GREATER, *name, version.create_revision - 1)
+                withdrawal = Transaction((is_oldest,), (), (withdrawal,))
+            is_last_put = Compare(Target.MOD_REVISION, Relation.EQUAL, key, number=put_in)
+            transaction = Transaction((is_last_put,), (withdrawal,), ())
+            await self._node.keyspace.transact(transaction, request.next_deadline(), client=request.client)
+
+
+def _last_before(name: Name, revision: int) -> Query:
+    """Return the query for the last claim that was made before a revision."""
+    return Query(
+        *name,
+        limit=1,
+        order=Order.CREATE_REVISION,
+        is_descending=True,
+        keys_only=True,
+        max_create_revision=revision - 1,
+    )
 
 
 def _nothing(_: Event) -> bytes:
