@@ -16,6 +16,9 @@ Client: TypeAlias = Hashable
 RESERVE_SHARE: Final = 8
 """An eighth more than a limit is there for the clients that hold little."""
 
+_FIRST: Final = (0, 0)
+"""The place in a queue before all others."""
+
 
 def is_admitted(limit: int, total: int, held: int, reserve: int | None = None) -> bool:
     """Return whether a request may bring the `total` of all clients that high, if its client has `held` before.
@@ -66,7 +69,7 @@ class FairQueue(Generic[T]):
         self._places: list[tuple[int, int]] = []
         """The start and the cost of each item in the line; empty if the line has the order of arrival."""
         self._now = 0
-        """The start of the last item that was served."""
+        """The start of a newcomer: no item that was served had a later one."""
         self._next_starts: dict[Client, int] = {}
 
     def items(self) -> list[T]:
@@ -88,7 +91,12 @@ class FairQueue(Generic[T]):
         self.arrange()
         self.count += len(items)
         self._line[:0] = items
-        self._places[:0] = [(self._now, 0)] * len(items)
+        self._places[:0] = [_FIRST] * len(items)
+
+    def pin_first(self) -> None:
+        """Let no item overtake the first of those that `remove_first` has left over."""
+        self._now = max(self._now, self._places[0][0])
+        self._places[0] = _FIRST
 
     def in_order(self) -> list[T]:
         """Return all items, the next one first. Until `remove_first`, call only `add`, and don't change the list."""
@@ -110,11 +118,14 @@ class FairQueue(Generic[T]):
 
     def _remove_places(self, count: int) -> None:
         if count:
-            self._now = self._places[count - 1][0]
+            self._now = max(self._now, self._places[count - 1][0])
             del self._places[:count]
         if len(self._next_starts) > 2 * len(self._line):
-            waiting = [self._claim_of(item)[0] for item in self._line]
-            self._next_starts = {client: self._next_starts.get(client, 0) for client in waiting}
+            waiting = {self._claim_of(item)[0] for item in self._line}
+            gone = self._next_starts
+            self._next_starts = {client: gone.pop(client, 0) for client in waiting}
+            # A forgotten client comes back as a newcomer, and must gain nothing by that.
+            self._now = max([self._now, *gone.values()])
 
     def arrange(self) -> None:
         """Give the items that have arrived their fair places."""

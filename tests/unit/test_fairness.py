@@ -53,6 +53,15 @@ def test_client_that_always_comes_back_starves_no_other():
     assert served.count(("flood", 10)) == 3
 
 
+def test_clients_that_the_queue_forgets_starve_no_other():
+    queue = queue_of(("large", 10), ("large", 10))
+    queue.arrange()
+    for _ in range(15):
+        queue.extend([(client, 1) for client in "abcde"])
+        serve(queue, 5)
+    assert ("large", 10) not in queue.items()
+
+
 def test_items_that_are_added_first_go_before_a_newcomer():
     queue = queue_of(("a", 1))
     queue.add_first([("b", 9), ("b", 8)])

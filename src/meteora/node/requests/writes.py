@@ -56,6 +56,7 @@ class PendingWrite:
         "command",
         "deadline",
         "handed_on_at",
+        "has_missed_entry",
         "is_numbered",
         "is_queued",
         "result",
@@ -85,6 +86,8 @@ class PendingWrite:
         self.handed_on_at: float | None = None
         """When the write last left the queue, in the event loop's time; None if never."""
         self.is_queued = True
+        self.has_missed_entry = False
+        """Whether the write was next in the queue, and did not fit the entry."""
 
     @property
     def is_awaited(self) -> bool:
@@ -228,6 +231,7 @@ class PendingWrites:
         """Take the commands that fit one entry out of the queue. They count as handed on. There may be none."""
         batch: list[Command] = []
         size_bytes = taken = 0
+        is_overtaken = False
         if self._bytes - self._handed_on_bytes > MAX_BATCH_BYTES:
             self._queue.arrange()
         for write in self._queue.in_order():
@@ -238,6 +242,7 @@ class PendingWrites:
                 continue
             is_alone = write.command[0] in ALONE
             if batch and (is_alone or size_bytes + write.size_bytes > MAX_BATCH_BYTES):
+                is_overtaken, write.has_missed_entry = write.has_missed_entry, True
                 break
             if not write.is_numbered and not self._number(write):
                 break
@@ -248,6 +253,9 @@ class PendingWrites:
             if is_alone:
                 break
         self._queue.remove_first(taken)
+        if is_overtaken:
+            # It begins the next entry. Else one small write in each pass would keep it out of all.
+            self._queue.pin_first()
         self._handed_on_bytes += size_bytes
         return batch
 
@@ -323,7 +331,6 @@ class PendingWrites:
             self.failed += write.is_awaited
             write.fail(_final_error(write, why))
         if expired:
-            self._advance_first_outstanding()
             self._queue.keep(lambda write: write.is_awaited)
 
     def give_up_all(self, why: str) -> None:
@@ -339,6 +346,7 @@ class PendingWrites:
         # One that was answered before its turn is pending no more, and by now there may be the same request again.
         if self._own.get(sequence) is write:
             del self._own[sequence]
+            self._advance_first_outstanding()
         elif self._others.get((client_id, sequence)) is write:
             del self._others[client_id, sequence]
         elif write.is_numbered:

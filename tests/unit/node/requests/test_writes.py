@@ -613,3 +613,36 @@ def test_at_a_limit_only_the_flood_is_refused(monkeypatch: pytest.MonkeyPatch, l
         assert keys_of(batch(writes)) == [b"quiet"]
 
     with_writes(story)
+
+
+@pytest.mark.parametrize("clients", [1, 3])
+@pytest.mark.parametrize(
+    ("kind", "size_bytes"), [(CommandKind.REVOKE_LEASE, 8), (CommandKind.PUT, MAX_BATCH_BYTES)], ids=["alone", "large"]
+)
+def test_steady_small_writes_starve_none_that_needs_its_own_entry(
+    kind: CommandKind, size_bytes: int, clients: int
+) -> None:
+    def story(writes: PendingWrites) -> None:
+        flood(writes, 3, bytes(size_bytes), kind)
+        keys = []
+        for _ in range(9):
+            for client in range(clients):
+                writes.add_own(CommandKind.PUT, b"small", b"", DEADLINE, client=client)
+            keys += keys_of(batch(writes))
+        assert keys.count(b"flood") == 3
+
+    with_writes(story)
+
+
+def test_cancelled_write_frees_the_sessions_window(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "MAX_WINDOW", 1)
+
+    def story(writes: PendingWrites) -> None:
+        lost = writes.add_own(CommandKind.PUT, b"lost", b"", DEADLINE)
+        batch(writes)
+        writes.hand_on_again(not_since=1.0)
+        lost.cancel()
+        writes.add_own(CommandKind.PUT, b"next", b"", DEADLINE)
+        assert keys_of(batch(writes)) == [b"next"]
+
+    with_writes(story)
