@@ -174,5 +174,8 @@ def test_blocking_watch_ends_after_a_time_without_changes_and_goes_on(endpoints)
     with Client(endpoints) as client, client.watch(prefix="blocking-watch/", wait_seconds=0.05) as changes:
         assert list(changes) == []
         revision = client.transaction(Put("blocking-watch/a", ""), Put("blocking-watch/b", ""))
-        assert [change.key for change in changes] == ["blocking-watch/a", "blocking-watch/b"]
+        keys = []
+        while len(keys) < 2:
+            keys += [change.key for change in changes]
+        assert keys == ["blocking-watch/a", "blocking-watch/b"]
         assert changes.revision == revision
