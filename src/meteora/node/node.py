@@ -415,11 +415,6 @@ class Node:
         return self._raw.leader_id
 
     @property
-    def hears_leader(self) -> bool:
-        """Whether this node leads, or has lately heard its leader."""
-        return self._raw.hears_leader
-
-    @property
     def revision(self) -> int:
         """The latest revision of the keys on this node; 0 below the feature level of revisions."""
         revisions = self._state_machine.revisions()

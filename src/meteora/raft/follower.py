@@ -22,13 +22,15 @@ class Follower:
         return f"follower of n{self._raft.leader_id}" if self._raft.leader_id else "follower"
 
     def tick(self) -> None:
-        """Campaign after an election timeout without a message from a leader."""
+        """Forget a leader that was silent for an election timeout, and campaign."""
         raft = self._raft
         self._told_to_campaign_ticks = max(0, self._told_to_campaign_ticks - 1)
-        if raft.is_promotable and raft.election_elapsed_ticks >= raft.election_timeout_ticks:
+        if raft.election_elapsed_ticks < raft.election_timeout_ticks:
+            return
+        # Even a node that may not campaign must neither report a silent leader, nor reject candidates because of it.
+        raft.leader_id = 0
+        if raft.is_promotable:
             raft.election_elapsed_ticks = 0
-            # Even if this node may not campaign now, it must not reject other candidates because of a silent leader.
-            raft.leader_id = 0
             raft.campaign(pre_vote=True)
 
     def applied(self) -> None:

@@ -303,12 +303,6 @@ class RawNode:
         return self._raft.leader_id
 
     @property
-    def hears_leader(self) -> bool:
-        """Return whether this node leads, or its leader spoke within an election timeout. A learner forgets none."""
-        raft = self._raft
-        return self.leads or (raft.leader_id != 0 and raft.silence_ticks < raft.settings.election_ticks)
-
-    @property
     def term(self) -> int:
         """Return the current term."""
         return self._raft.term

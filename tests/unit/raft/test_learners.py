@@ -14,6 +14,14 @@ def test_a_learner_never_campaigns_by_time() -> None:
     assert (network[2].role, network[2].raw.term) == (RoleName.FOLLOWER, 0)
 
 
+def test_learner_forgets_a_silent_leader() -> None:
+    network = cluster((1,), (2,))
+    network.campaign(1)
+    assert network[2].raw.leader_id == 1
+    network.tick(100, 2)
+    assert network[2].raw.leader_id == 0
+
+
 def test_a_learner_never_campaigns_when_told_to() -> None:
     member = lone_member(3, voters=(1, 2), learners=(3,), hard_state=HardState(term=1))
     member.raw.campaign()

@@ -82,7 +82,7 @@ class EtcdSnapshots:
         patient_until = (loop.time() + 3 * deadline) / 4
         caught_up = asyncio.create_task(node.catch_up(deadline))
         try:
-            while node.hears_leader or loop.time() < min(patient_until, node.watches.leaderless_at):
+            while node.leader_id or loop.time() < min(patient_until, node.watches.leaderless_at):
                 await asyncio.wait([caught_up], timeout=node.settings.tick_seconds)
                 if caught_up.done():
                     caught_up.result()
