@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from meteora.client import AsyncClient, Client
     from meteora.embedded.node import Node
 
-__version__ = "0.4.0"
+__version__ = "0.5.0"
 
 __all__ = ["AsyncClient", "Client", "Node", "__version__"]
 
