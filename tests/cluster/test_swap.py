@@ -2,6 +2,8 @@
 
 import shutil
 import signal
+import subprocess
+import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -329,3 +331,58 @@ def test_deleting_member_resets_and_converts_nothing_again(make: Make) -> None:
     a.start_meteora()
     assert a.data() == (1, [])
     assert len(list(a.directory.glob("reset-*/identity"))) == 1
+
+
+def test_restore_that_was_copied_into_our_member_is_set_aside(make: Make, tmp_path: Path) -> None:
+    (a,) = make("a")
+    a.start_meteora()
+    a.put(b"a")
+    before = a.data()
+    a.save_snapshot(tmp_path / "etcd.db")
+    a.stop()
+    old = a.directory.rename(tmp_path / "old")
+    a.restore(tmp_path / "etcd.db", [a])
+    shutil.copytree(old / "member", a.directory / "member", dirs_exist_ok=True)
+    for _ in range(2):
+        a.start_meteora()
+        assert a.data() == before
+        a.stop()
+
+
+def test_node_converts_after_it_has_tried_to_join(make: Make, tmp_path: Path) -> None:
+    old, *members = make("xab")
+    run_etcd([old])
+    before = old.data()
+    old.save_snapshot(tmp_path / "etcd.db")
+    old.stop()
+
+    def restore_and_start(member: Member) -> None:
+        shutil.rmtree(member.directory, ignore_errors=True)
+        member.restore(tmp_path / "etcd.db", members)
+        member.start_meteora()
+
+    for member in members:
+        restore_and_start(member)
+    assert [member.data() for member in members] == [before] * 2
+    other, source = sorted(members, key=lambda member: "created a cluster" in member.process.output)
+    source.stop()
+    restore_and_start(source)
+    source.wait_for_line("asking to join")
+    other.stop()
+    restore_and_start(other)
+    assert source.data() == before
+
+
+def test_move_by_a_restore_on_one_member(make: Make, tmp_path: Path) -> None:
+    members = a, b = make("ab")
+    run_etcd(members)
+    _, keys = a.data()
+    a.save_snapshot(tmp_path / "etcd.db")
+    stop(members)
+    for member in members:
+        (member.directory / "member").rename(member.directory / ".member")
+    command = [sys.executable, "-m", "meteora", "restore", tmp_path / "etcd.db", "-d", a.directory]
+    subprocess.run(command, check=True, capture_output=True)
+    for member in members:
+        member.start_meteora(members)
+    assert b.data()[1] == keys

@@ -102,6 +102,12 @@ def take_over(root: Path, log_directory: Path | None) -> None:
     bar(root, log_directory)
 
 
+def disown(root: Path) -> None:
+    """Note, durably, that member/ is etcd's. Its files may have been copied into one that was Meteora's."""
+    (root / _MARK).unlink(missing_ok=True)
+    sync_directory(root / MEMBER)
+
+
 def set_etcd_aside(root: Path, name: str) -> None:
     """Move the database and the log, but not the bar, to the directory `name`, durably. A crash can be resumed."""
     for part in (LOG, SNAPSHOTS):

@@ -90,6 +90,7 @@ class Move:
             self._note = Note(aside=f"etcd-{datetime.now(UTC):%Y%m%d-%H%M%S}")
             (self._root / SWAP).unlink(missing_ok=True)
             sync_directory(self._root)
+            etcd_files.disown(self._root)
         etcd_files.bar(self._root, self._config.etcd_log_directory)
         self._directory.discard_state()
         if not is_resumed:
@@ -175,6 +176,7 @@ class Move:
         request = join_request(placed(self._config, report, address), self._directory.instance_id)
         node_id = ids[report.member_id]
         members[node_id] = member_of(request)._replace(promote=False)
+        self._directory.discard_state()  # An attempt to join has left a log.
         convert = partial(convert_etcd, self._database, self._root, node_id, members)
         contents = await self._work("converting etcd's data", convert)
         _log.info("converted etcd's data", keys=contents.keys, leases=contents.leases, users=contents.users)

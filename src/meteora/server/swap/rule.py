@@ -7,8 +7,12 @@ That needs etcd to stay stopped on that majority, and all directories to be of o
 """
 
 from collections.abc import Iterable
+from typing import Final
 
 from meteora.pb.swap_pb2 import Report
+
+_UNUSED: Final = "restored"
+"""The `checksum_scope` of a restore that no etcd has run on."""
 
 
 def voters_of(report: Report) -> set[int]:
@@ -47,6 +51,9 @@ def conflict(one: Report, other: Report) -> str | None:
         for restored, plain in ((low, high), (high, low)):
             if _has_missed_restore(plain, restored):
                 return f"{name_of(restored)} was restored from a snapshot, and {name_of(plain)} was not"
+        # A second restore gives the same ids, so the first one's data would pass for later writes, and replace it.
+        if low.checksum_scope == _UNUSED and low.applied_index < high.applied_index and low.revision < high.revision:
+            return f"{name_of(low)} was restored from a snapshot, and {name_of(high)} has other writes"
     if low.revision > high.revision or (low.applied_index == high.applied_index and _have_other_data(low, high)):
         places = " and ".join(f"revision {each.revision} at entry {each.applied_index}" for each in (low, high))
         return f"{names} have different data: {places}"

@@ -53,3 +53,10 @@ def test_effective_entry_covers_only_its_term(term: int, is_covered: bool) -> No
 def test_conflicts(other: Report, words: str | None) -> None:
     found = conflict(report(1, 5, checksum_scope="a", first_index=4), other)
     assert found is None if words is None else words in found
+
+
+@pytest.mark.parametrize(("revision", "is_refused"), [(3, False), (4, True)])
+def test_new_restore_beside_an_earlier_one_that_has_run(revision: int, is_refused: bool) -> None:
+    new = report(1, 3, restored_ids=[1, 2, 3], checksum_scope="restored")
+    earlier = report(2, 50, restored_ids=[1, 2, 3], revision=revision)
+    assert (conflict(new, earlier) is not None) == is_refused
