@@ -69,6 +69,23 @@ def test_full_disk_delays_and_loses_nothing(site: Site) -> None:
     assert list(site.root.rglob("*.partial")) == []
 
 
+def test_old_line_makes_room_for_a_new_one(site: Site) -> None:
+    with site.archiving():
+        site.put("key")
+        old = site.root / site.line.name(site.line.bases[0])
+        site.take_base()
+
+    class Disk(FullDisk):
+        def delete(self, name: str) -> None:
+            super().delete(name)
+            self.is_full = old.exists()
+
+    disk = Disk(site.root)
+    disk.is_full = True
+    with site.restored() as client, site.archiving(keep_seconds=0.001, location=disk, client=client):
+        assert not old.exists()
+
+
 def test_compaction_leaves_a_gap_and_a_new_base(site: Site) -> None:
     with site.archiving():
         before = site.put("key", "before")

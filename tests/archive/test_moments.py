@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from meteora.archive.layout import Backup
+from meteora.archive.moment import Target, line_at
 from meteora.client import Client
 from tests.archive.site import Site, archived_keys, keys_of
 from tests.archives import extract
@@ -49,6 +50,18 @@ def test_moment_outside_the_archive_is_refused(site: Site) -> None:
         revision = site.put("key")
     for moment in (("--revision", revision + 1), ("--at", "1h ago")):
         assert "lacks this moment: it reaches from revision 1 " in site.read("get", "key", *moment).errors
+
+
+def test_time_before_the_first_base_of_a_line_warns(site: Site) -> None:
+    with site.archiving():
+        site.put("key", "old")
+    with site.restored() as client:
+        client.put("key", "new")
+        with site.archiving(client=client):
+            (base,) = site.line.bases
+    warnings: list[str] = []
+    line_at(site.location, Target(unix_ms=base.unix_ms - 1), warnings.append)
+    assert [site.line.folder in each for each in warnings] == [True]
 
 
 def test_empty_location_is_refused_and_not_made(site: Site) -> None:

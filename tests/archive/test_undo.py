@@ -9,7 +9,7 @@ import pytest
 from meteora.archive.moment import Target
 from meteora.archive.undo import ArchiveUndo
 from meteora.client import Client, Permission, UndoConflict
-from meteora.errors import PermissionDenied
+from meteora.errors import ArchiveRefused, PermissionDenied
 from meteora.pb import history_pb2
 from meteora.pb.history_pb2_grpc import HistoryServiceStub
 from meteora.state.keyspace import undo
@@ -90,6 +90,15 @@ def test_change_after_the_plan_stops_it(site: Site, ends_absent: bool) -> None:
     with pytest.raises(UndoConflict, match="'k/b'"):
         undoing.apply()
     assert "k/a" not in values(site)
+
+
+def test_time_after_the_end_of_the_archive_is_refused(site: Site, archiving: ExitStack) -> None:
+    revision = site.put("k/a", "old")
+    archiving.close()
+    site.client.put("k/a", "wanted")
+    undoing = ArchiveUndo(site.client, site.location, pytest.fail)
+    with pytest.raises(ArchiveRefused, match=f"--to {revision}"):
+        undoing.plan(b"k/", Target(unix_ms=site.line.unix_ms + 60_000))
 
 
 def test_limit_of_an_undo_holds(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:

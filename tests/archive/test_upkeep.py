@@ -134,6 +134,16 @@ def test_old_line_ends_when_no_kept_moment_is_in_it(site: Site) -> None:
     assert [each.bases[0].unix_ms for each in lines_of(site.location)] == [begun_ms]
 
 
+def test_damaged_base_keeps_the_old_line(site: Site) -> None:
+    with site.archiving():
+        site.put("key")
+    with site.restored() as client, site.archiving(client=client):
+        (base,) = site.line.bases
+    (site.root / site.line.name(Backup(base.backup))).write_bytes(b"damaged")
+    tidy(site, base.unix_ms)
+    assert len(lines_of(site.location)) == 2
+
+
 def test_partial_file_goes_only_when_abandoned(site: Site) -> None:
     with site.archiving():
         pass

@@ -121,8 +121,10 @@ class Archiver:
         await store.ask(REVISION_TIMES, maintenance_pb2.RevisionTimesReq())
         lines = await asyncio.to_thread(lines_of, self._location)
         ensure_related(lines, store.cluster_id)
-        own = (each for each in lines if each.cluster_id == store.cluster_id)
-        return next(own, Line(self._location, store.cluster_id, {}))
+        return self._line_among(lines, store.cluster_id)
+
+    def _line_among(self, lines: list[Line], cluster_id: int) -> Line:
+        return next((each for each in lines if each.cluster_id == cluster_id), Line(self._location, cluster_id, {}))
 
     async def _stand_by(self, store: EtcdStore, line: Line) -> None:
         """Return when the archive lacks a revision and gets no file, or when the writer does not renew its claim."""
@@ -171,10 +173,10 @@ class Archiver:
     def _round(self, cluster_id: int) -> None:
         """Remove files first, because the disk may be full. Then take what is due, and merge. Blocks."""
         lines, upkeep, progress = lines_of(self._location), self._upkeep, self.progress
-        line = next((each for each in lines if each.cluster_id == cluster_id), None)
-        if line is None or not line.revision:
-            return  # The first term has yet to begin the line.
+        line = self._line_among(lines, cluster_id)
         upkeep.remove(line, [each for each in lines if each is not line], bases.now_ms())
+        if not line.revision:
+            return  # The first term has yet to begin the line.
         line = line.listed_again()
         lacks_base = upkeep.lacks_base(line)
         progress.lacks_base_since = (progress.lacks_base_since or time.monotonic()) if lacks_base else None

@@ -112,6 +112,8 @@ class Line:
         """The revision after which a writer goes on. A base may be ahead of it."""
         self.unix_ms = max((each.unix_ms for each in stamped), default=0)
         """The latest time that a name has."""
+        self.first_ms = min((each.unix_ms for each in stamped), default=0)
+        """The earliest one."""
 
     def _all(self, kind: type[_File]) -> list[_File]:
         return sorted(filter(None, (parse(kind, name) for name in self.sizes)))

@@ -64,13 +64,14 @@ class Target(NamedTuple):
 
 
 def line_at(location: Location, target: Target, warn: Warn) -> Line:
-    """Return the newest line that has begun at a moment. Raises `ArchiveRefused`."""
+    """Return the newest line that has a base for a moment. Raises `ArchiveRefused`."""
     listed = existing_lines(location)
     lines = [each for each in listed if each.bases]
-    if lines and not listed[-1].bases:
-        warn(f"the newest line of history, {listed[-1].folder}, has no complete base")
     begun = [each for each in lines if _bases_before(each, target)]
     if found := [each for each in begun if target.revision == inf or target.revision <= each.revision]:
+        for later in listed[listed.index(found[-1]) + 1 :]:
+            if target.revision == inf and later.first_ms <= target.unix_ms:
+                warn(f"the newer line of history {later.folder} has no base for this moment: using the line before it")
         return found[-1]
     if not lines:
         raise ArchiveRefused("the archive has no complete base: wait until `meteora archive` has taken one")

@@ -23,9 +23,12 @@ from meteora.observability.logs import get_logger
 from meteora.pb import maintenance_pb2
 from meteora.pb.etcd import kv_pb2, rpc_pb2
 
-BLOCK_SECONDS: Final = 1.0
+BLOCK_SECONDS: Final = 0.5
 BLOCK_BYTES: Final = 3 << 20
-"""Seconds between two blocks, unless their events have this many bytes."""
+"""Seconds between two blocks, unless their events have this many bytes.
+
+A revision is due in the archive within two seconds. The rest of that time is for a slow cluster and location.
+"""
 
 QUIET_SECONDS: Final = 5.0
 """Seconds between reads of a quiet cluster's revision."""
@@ -64,6 +67,8 @@ class Recording:
         self._copy = copy
         self._blocks = 0
         self._renew_at = 0.0
+        self._due_at = 0.0
+        """The time of the next block. It counts from the end of the last one's events, not of its requests."""
         self._revision = progress.revision = line.recorded_revision
         """The last revision that is in a block."""
 
@@ -105,19 +110,17 @@ class Recording:
         """Make the next block while the last one is being stored."""
         storing = tasks.create_task(asyncio.sleep(0))
         with closing(Feed(self._store, self._revision, QUIET_SECONDS)) as feed:
-            due_at = 0.0
             while True:
-                block = await self._next_block(feed, due_at)
-                due_at = time.monotonic() + BLOCK_SECONDS
+                block = await self._next_block(feed)
                 await storing
                 storing = tasks.create_task(self._store_block(block))
 
-    async def _next_block(self, feed: Feed, due_at: float) -> Block:
+    async def _next_block(self, feed: Feed) -> Block:
         """Return the next revisions, once they are due or many. Raises `HistoryGone`."""
         encoded, leases, revisions = bytearray(), set[int](), set[int]()
         revision = self._revision
         while not (revisions or self._leases.has_news(revision)) or (
-            time.monotonic() < due_at and len(encoded) < BLOCK_BYTES
+            time.monotonic() < self._due_at and len(encoded) < BLOCK_BYTES
         ):
             if events := await feed.next():
                 self._progress.fall_behind()
@@ -127,9 +130,10 @@ class Recording:
                     revisions.add(pair.mod_revision)
                 revision = events[-1].kv.mod_revision
             elif revision == self._progress.revision:
-                self._progress.complete_until(feed.quiet_at + QUIET_SECONDS + BLOCK_SECONDS)
+                self._progress.complete_until(feed.quiet_at + QUIET_SECONDS + 2 * BLOCK_SECONDS)
                 if time.monotonic() >= self._renew_at:
                     await asyncio.to_thread(self._check_claim)
+        self._due_at = time.monotonic() + BLOCK_SECONDS
         if len(revisions) != revision - self._revision:
             raise HistoryGone("some revisions have no events")
         times = await self._times(range(self._revision + 1, revision + 1))

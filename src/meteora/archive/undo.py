@@ -7,10 +7,11 @@ cluster's present keys, so it needs none of the cluster's history. A node checks
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Iterator
 from contextlib import closing
+from math import inf
 from os.path import commonprefix
 from typing import NamedTuple, TypeVar
 
-from meteora.archive.layout import Base, Line, ensure_related
+from meteora.archive.layout import Base, Line, ensure_related, moment_text
 from meteora.archive.location import Location
 from meteora.archive.moment import Target, blocks_after, line_at, moment_of
 from meteora.client import Client
@@ -20,7 +21,7 @@ from meteora.client.core.methods import MAX_BATCH_BYTES
 from meteora.client.core.outcome import AttemptOutcome, Failure
 from meteora.client.errors import NotSupported, UndoConflict
 from meteora.client.past import UndoPlan, undo_step
-from meteora.errors import ArchiveDamaged, OutcomeUnknown, RequestError
+from meteora.errors import ArchiveDamaged, ArchiveRefused, OutcomeUnknown, RequestError
 from meteora.migrate.copying import store_of
 from meteora.migrate.etcd_store import REQUEST_TIMEOUT_SECONDS, EtcdStore, Warn
 from meteora.migrate.targets import in_parts
@@ -80,6 +81,11 @@ class ArchiveUndo:
         line = line_at(self._location, target, self._warn)
         with moment_of(line, target, lambda key: key.startswith(prefix), self._warn) as moment:
             await self._begin(line, prefix_range(prefix)[0])
+            if line.unix_ms < target.unix_ms < inf and moment.revision < self._planned_at:
+                raise ArchiveRefused(
+                    f"the archive has nothing from {moment_text(moment.revision, moment.unix_ms)} up to this time, and "
+                    f"may lack writes. To return to that revision, use --to {moment.revision}"
+                )
             with closing(moment.pairs()) as earlier:
                 return await self._plan(self._joined(prefix, earlier), key_text(prefix), moment.revision)
 

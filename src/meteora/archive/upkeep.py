@@ -26,7 +26,7 @@ BUSY_BASE_MS: Final = 3_600_000
 """The same if the changes since the base are larger than it: a restore has to read them all."""
 
 SPANS: Final = (32_768, 1_024, 32)
-"""Blocks in a merged file at most, for each level: nine hours, 17 minutes and half a minute of writes."""
+"""Blocks in a merged file at most, for each level: about five hours, ten minutes and 20 seconds of writes."""
 
 MERGED_BYTES: Final = 32 << 20
 """Bytes of a merged file at most."""
@@ -72,7 +72,9 @@ class Upkeep:
         for each in others:
             self._trim(each, now_ms)
         first = self._trim(line, now_ms)
-        for ended in [each for each in others if first is not None and each.unix_ms < first.unix_ms]:
+        for ended in others:
+            if first is None or ended.unix_ms >= first.unix_ms or not self._is_whole(line, first):
+                continue
             self._delete(ended, [*ended.bases, *ended.merged, *ended.changes, *ended.users, *ended.backups])
             ended.location.delete(ended.claim)
             self._delete(ended, ended.gaps)
@@ -89,14 +91,18 @@ class Upkeep:
             *(each for each in line.gaps if each.revision < first.revision),
             *(each for each in line.backups if each.began_ns < first.backup and each.began_ns not in needed),
         ]
-        try:
-            if old:
-                bases.verify(line, first)
-        except ArchiveDamaged as error:
-            self._note_damage(first, error)
+        if old and not self._is_whole(line, first):
             return None
         self._delete(line, old)
         return first
+
+    def _is_whole(self, line: Line, base: Base) -> bool:
+        try:
+            bases.verify(line, base)
+        except ArchiveDamaged as error:
+            self._note_damage(base, error)
+            return False
+        return True
 
     def _delete(self, line: Line, files: Sequence[File]) -> None:
         for file in files:
