@@ -11,6 +11,7 @@ Rule: from `bar` to `lift_bar`, the bar is in place at every instant. etcd's fil
 All functions block, and raise `OSError`.
 """
 
+import errno
 import re
 from contextlib import suppress
 from pathlib import Path
@@ -114,14 +115,24 @@ def set_etcd_aside(root: Path, name: str) -> None:
         directory = root / part
         if not directory.exists():
             continue
-        # No rename leaves its file system.
-        aside = root / name / part if directory.stat().st_dev == root.stat().st_dev else directory / name
+        aside = root / name / part if _can_rename(directory, root) else directory / name
         make_directory(aside, OWNER_ONLY)
         for path in directory.iterdir():
             if path.name not in (BAR, name) and not (aside / path.name).exists():
                 move(path, aside / path.name)
     with suppress(OSError):
         (root / SNAPSHOTS).rmdir()
+
+
+def _can_rename(source: Path, target: Path) -> bool:
+    """Return whether a file can be renamed from one directory to another: it can't leave its mount."""
+    try:
+        # Linux compares the mounts before it looks for the file. Two mounts can have one device.
+        (source / "no such file").rename(target / "no such file")
+    except OSError as error:
+        if error.errno == errno.EXDEV:
+            return False
+    return source.stat().st_dev == target.stat().st_dev
 
 
 def _log_directories(root: Path, log_directory: Path | None) -> list[Path]:

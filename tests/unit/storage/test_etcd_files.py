@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import subprocess
 from collections.abc import Callable
 from contextlib import closing, suppress
 from datetime import UTC, datetime
@@ -115,3 +116,15 @@ def test_both_stores_are_refused_until_one_goes(tmp_path: Path, keeps_bar: bool)
         DataDirectory.open(tmp_path, 1, is_etcds=True)
     shutil.rmtree(tmp_path / "member")
     assert finish_reset(tmp_path, NOW) is None
+
+
+def test_log_on_a_bind_mount_is_set_aside_in_its_own_directory(tmp_path: Path) -> None:
+    write_files(tmp_path, OF_ETCD)
+    log = tmp_path / etcd_files.LOG
+    if subprocess.run(["mount", "--bind", log, log], capture_output=True, check=False).returncode:
+        pytest.skip("mounts need root")
+    try:
+        etcd_files.set_etcd_aside(tmp_path, "aside")
+        assert files_in(log) == {f"aside/{Path(FIRST).name}": b"log"}
+    finally:
+        subprocess.run(["umount", log], check=True)
