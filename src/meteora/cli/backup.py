@@ -93,7 +93,7 @@ def backup(file: Path, is_check: bool, is_quiet: bool, **options: Any) -> int:
         'meteora restore --from-archive s3://backups/meteora --at "2h ago" -d /var/lib/meteora',
     )
 )
-@click.argument("file", cls=UnlessArchive, type=click.Path(path_type=Path, dir_okay=False, allow_dash=True))
+@click.argument("file", cls=UnlessArchive, type=click.Path(path_type=Path, allow_dash=True))
 @with_archive
 @with_moment
 @with_options_of("node_id", "data_directory", *_PLACE)
@@ -127,6 +127,8 @@ def restore(
 
     if file is not None and archive is not None:
         raise click.UsageError("FILE and --from-archive exclude each other")
+    if file is not None and str(file) != "-" and file.is_dir():
+        raise click.UsageError(f"{file} is a directory: name a backup's file, or an archive by --from-archive")
     if archive is None and (revision is not None or at is not None):
         raise click.UsageError("a backup has one moment: --revision and --at need --from-archive")
     raise_limit()

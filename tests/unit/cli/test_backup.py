@@ -61,6 +61,12 @@ def test_a_backup_from_stdin_is_restored(run: Run, file: Path, tmp_path: Path) -
     assert f"meteora start -i 4 -d {tmp_path / 'new'}".encode() in out
 
 
+def test_restore_of_a_directory_names_from_archive(run: Run, tmp_path: Path) -> None:
+    status, _, err = run("restore", str(tmp_path), "--at", "1h ago", "-d", str(tmp_path / "new"))
+    assert status == 2
+    assert f"{tmp_path} is a directory: name a backup's file, or an archive by --from-archive" in err
+
+
 def test_restored_node_is_started_at_the_address_that_was_given(run: Run, file: Path, tmp_path: Path) -> None:
     place = ["-a", "0.0.0.0", "-r", "7101", "-k", "5101", "--advertise-address", "node1"]
     out = run("restore", str(file), "-d", str(tmp_path / "a new"), *place).out.decode()

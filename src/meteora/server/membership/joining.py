@@ -86,8 +86,7 @@ async def join(dialler: Dialler, peers: Sequence[str], request: peer_pb2.JoinReq
         except grpc.aio.AioRpcError as failure:
             if failure.code() is grpc.StatusCode.UNIMPLEMENTED:
                 raise JoinRefused(
-                    f"what answers at {peer} lets no nodes join: it takes the Raft address of a member, not its KV "
-                    "address"
+                    f"the server at {peer} admits no nodes: give the Raft address of a member, not its KV address"
                 ) from None
             if failure.code() in _REFUSALS:
                 raise JoinRefused(f"the cluster at {peer} refuses this node: {failure.details()}") from None
