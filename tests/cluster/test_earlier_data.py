@@ -40,7 +40,7 @@ from tests.cluster.processes import CHANNEL_OPTIONS, NodeProcess, meteora
 from tests.etcd.conftest import Store
 
 RESTORED = SAMPLES / "0.4.0-restored.tar.xz"
-DIRECTORIES = sorted(set(SAMPLES.glob("*.tar.xz")) - {RESTORED})
+DIRECTORIES = sorted(set(SAMPLES.glob("[0-9]*.tar.xz")) - {RESTORED})
 BACKUPS = sorted(SAMPLES.glob("*.backup.xz"))
 EXPORTS = sorted(SAMPLES.glob("*.jsonl.xz"))
 
