@@ -82,4 +82,8 @@ def test_a_member_whose_state_has_lost_a_record_stops_tells_why_and_does_not_sta
     put_once(cluster.kv_ports[cluster.leader() - 1], b"first", retry=True)
     number = str(cluster.nodes.index(odd) + 1)
     others = [port for port, node in zip(cluster.kv_ports, cluster.nodes, strict=True) if node is not odd]
-    assert any(number in node_status(port).get("differing", ()) for port in others)
+    wait_until(
+        lambda: any(number in node_status(port).get("differing", ()) for port in others),
+        "the others have compared their states with its last report",
+        START_SECONDS,
+    )
