@@ -156,7 +156,7 @@ def restore(
     write_line(f"restored: {summary}")
     write_first_revision(revision)
     if contents is None or contents.header is not None:
-        write_line(f"Start it with: {_start_command(config)}; others join with -p.")
+        write_line(f"Other nodes join it with -p. Start it with: {_start_command(config)}")
     else:
         _write_advice(contents, config)
     return SUCCESS
@@ -184,7 +184,7 @@ def _restore_archive(archive: str, target: "Target", config: NodeConfig, bump_re
     )
     write_line(f"restored: {moment_text(revision, unix_ms)}")
     write_first_revision(first_revision)
-    write_line(f"Start it with: {_start_command(config)}; others join with -p.")
+    write_line(f"Other nodes join it with -p. Start it with: {_start_command(config)}")
     return SUCCESS
 
 
@@ -227,7 +227,7 @@ def _write_advice(contents: "Contents", config: NodeConfig) -> None:
             "Without certificates between peers, add each before it starts: "
             "etcdctl --user root member add NAME --peer-urls URL"
         )
-    write_line(f"Or, without etcd's flags: {_start_command(config)}; others join with -p.")
+    write_line(f"Or, without etcd's flags, and with -p on the other nodes: {_start_command(config)}")
     if contents.orphans:
         warn(f"{contents.orphans} keys name leases that the snapshot lacks: as in etcd, they stay until deleted")
     if contents.is_auth_enabled and not contents.has_root_password:

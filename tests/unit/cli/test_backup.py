@@ -70,7 +70,7 @@ def test_restore_of_a_directory_names_from_archive(run: Run, tmp_path: Path) -> 
 def test_restored_node_is_started_at_the_address_that_was_given(run: Run, file: Path, tmp_path: Path) -> None:
     place = ["-a", "0.0.0.0", "-r", "7101", "-k", "5101", "--advertise-address", "node1"]
     out = run("restore", str(file), "-d", str(tmp_path / "a new"), *place).out.decode()
-    program, command, *arguments = shlex.split(out.split("Start it with: ")[1].split(";")[0])
+    program, command, *arguments = shlex.split(out.split("Start it with: ")[1].splitlines()[0])
     assert (program, command) == ("meteora", "start")
     shown = json.loads(run("config", "show", "--format", "json", *arguments).out)
     expected = {"data-directory": str(tmp_path / "a new"), "raft-port": 7101, "kv-port": 5101}
