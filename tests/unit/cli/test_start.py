@@ -78,7 +78,7 @@ FLAGS = [
     (["--peer-auto-tls"], "METEORA_PEER_AUTO_TLS", "peer_auto_tls"),
 ]
 
-NOT_OPTIONS = {"has_etcd_flags", "bound_client_port", "peer_routes", "tick_seconds"}
+NOT_OPTIONS = {"has_etcd_flags", "etcd_log_directory", "bound_client_port", "peer_routes", "tick_seconds"}
 """Settings that users have not been promised."""
 
 

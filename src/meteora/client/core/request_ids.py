@@ -85,6 +85,10 @@ class RequestIds:
         self._new_client_id = new_client_id
         self._holders = PerProcess(lambda: [Series(new_client_id())])
 
+    def new_lease_id(self) -> int:
+        """Return a random id for a lease that the client names itself."""
+        return self._new_client_id() % (2**63 - 1) + 1
+
     def issue(self, name: "RequestName | None" = None) -> "RequestName":
         """Give one write an id, outstanding from its first attempt until the context is left.
 

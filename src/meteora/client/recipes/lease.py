@@ -9,7 +9,6 @@ Rules:
 """
 
 import asyncio
-import secrets
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
@@ -222,7 +221,7 @@ def ungranted(calls: AsyncCalls, ttl_seconds: float) -> HeldLease | None:
     routes = calls.routes
     if not routes.min_lease_seconds or routes.answering_leader is None:
         return None
-    lease_id = secrets.randbelow(2**63 - 1) + 1
+    lease_id = calls.request_ids.new_lease_id()
     return HeldLease(calls, lease_id, max(ceil(ttl_seconds), routes.min_lease_seconds), calls.lease_clock())
 
 
