@@ -36,6 +36,9 @@ RENEWALS: Final = 3
 CHECK_SECONDS: Final = 0.25
 """Seconds between checks of the lease clock. The event loop's timers stand still while the machine is suspended."""
 
+MIN_PAUSE_SECONDS: Final = 0.001
+"""The rest of a lease can be too short for a timer. Without a pause, failing renewals would spin until it is over."""
+
 GRANTS: Final = 5
 """Attempts to get a lease whose time is not over when the answer arrives."""
 
@@ -180,7 +183,7 @@ class HeldLease(AsyncLease):
         end = self._calls.lease_clock() + min(seconds, self.seconds_left)
         while (left_seconds := end - self._calls.lease_clock()) > CHECK_SECONDS:
             await self._calls.pool.pause(CHECK_SECONDS)
-        await self._calls.pool.pause(left_seconds)
+        await self._calls.pool.pause(max(left_seconds, MIN_PAUSE_SECONDS))
 
     async def _renew(self) -> None:
         sent_at = 0.0
