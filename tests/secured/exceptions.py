@@ -15,7 +15,10 @@ EXCLUDED = {
     "it writes frames to a plain socket": ("etcd/test_transport.py::test_x3",),
     "its command names the source by http://": ("etcd/test_copying.py::test_import_follows_an_etcd",),
     "its program connects without TLS": ("client/test_without_unix.py::test_the_client",),
-    "it counts streams, and the logins hold two": ("etcd/test_long_calls.py::test_watches_leave_places_by_grpc",),
+    "it counts streams, and the logins hold two": (
+        "etcd/test_long_calls.py::test_watches_leave_places_by_grpc",
+        "etcd/test_long_calls.py::test_client_with_few_watches",
+    ),
 }
 """By the reason."""
 
