@@ -59,7 +59,9 @@ def test_lock_is_held_until_the_last_process_has_stopped(begin, client):
 
 def test_signal_that_comes_twice_kills_nothing(endpoints):
     program = "from meteora.cli import locked_command, main; locked_command.REPEAT_SECONDS = 60; main()"
-    script = "trap 'echo stops; read id; kill $id; sleep 0.3; echo clean; exit' TERM; echo; sleep 60 & wait"
+    # The job speaks after its exec: until then it has the trap, and would swallow the signal.
+    job = "sh -c 'echo; exec sleep 60'"
+    script = f"trap 'echo stops; read id; kill $id; sleep 0.3; echo clean; exit' TERM; {job} & wait"
     words = [sys.executable, "-c", program, "lock", "-a", endpoints, "work/twice", "sh", "-c", script]
     with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as holder:
         holder.stdout.readline()
