@@ -104,7 +104,8 @@ def test_end_of_an_abandoned_sync_is_not_taken_for_that_of_the_next(aio: LinuxAi
             assert select.select([aio.eventfd], [], [], 10)[0]
             results.append(aio.result())
     assert set(results) <= {None, 0}
-    assert not select.select([aio.eventfd], [], [], 0)[0]
+    # Syncs end in any order, so an abandoned one can end after the last.
+    assert aio.result() is None
     aio.close()
 
 
