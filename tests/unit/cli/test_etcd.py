@@ -357,6 +357,12 @@ def test_help_lists_each_flag(run: Run) -> None:
     assert (status, set(re.findall(r"^  --([a-z0-9-]+)", out.decode(), re.MULTILINE))) == (0, {*FLAGS, "version"})
 
 
+def test_help_does_not_call_the_directory_of_the_log_ignored(run: Run) -> None:
+    _, out, _ = run("etcd", "--help")
+    honoured, _ = out.decode().split("\nIgnored")
+    assert "  --wal-dir\n" in honoured
+
+
 def test_link_named_etcd_runs_a_node(tmp_path: Path, free_port: Callable[[], int]) -> None:
     link = tmp_path / "etcd"
     link.symlink_to(Path(sys.executable).with_name("meteora"))

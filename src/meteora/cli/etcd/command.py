@@ -10,7 +10,7 @@ from click.core import ParameterSource
 
 from meteora import __version__
 from meteora.cli.error_messages import words_of
-from meteora.cli.etcd.flags import AS_GIVEN, CONFIG_FILE, CONVERTED, DISCOVERY, IGNORED, REFUSED
+from meteora.cli.etcd.flags import AS_GIVEN, CONFIG_FILE, CONVERTED, DISCOVERY, IGNORED, REFUSED, WAL_DIRECTORY
 from meteora.cli.etcd.sources import HELP, VERSION, gather, parse_arguments
 from meteora.cli.etcd.translation import Translation, in_terms_of_etcd, translate
 from meteora.cli.exit_status import SUCCESS
@@ -46,7 +46,7 @@ def etcd(context: click.Context, flags: tuple[str, ...]) -> int:
     """
     arguments = parse_arguments(flags)
     if HELP in arguments:
-        honoured = _flags("Honoured", {CONFIG_FILE, VERSION, *AS_GIVEN, *CONVERTED})
+        honoured = _flags("Honoured", {CONFIG_FILE, VERSION, WAL_DIRECTORY, *AS_GIVEN, *CONVERTED})
         click.echo(
             "\n\n".join((context.get_help(), honoured, _flags("Ignored", IGNORED), _refusals())).replace("\b\n", "")
         )
@@ -77,7 +77,7 @@ def configured(arguments: Mapping[str, str]) -> tuple[NodeConfig, list[str]]:
         message = in_terms_of_etcd(words_of(error) if isinstance(error, click.UsageError) else str(error))
         raise ConfigurationError(f"{given.file}: {message}" if given.file else message) from None
     others = {name: value for name, value in os.environ.items() if "METEORA_" in name}
-    if log_directory := given.values.get("wal-dir"):
+    if log_directory := given.values.get(WAL_DIRECTORY):
         config = replace(config, etcd_log_directory=Path(log_directory))
     return config, [*given.warnings, *translation.warnings, *warnings_of(others)]
 

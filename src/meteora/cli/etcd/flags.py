@@ -9,6 +9,9 @@ from typing import Final, NamedTuple
 
 CONFIG_FILE: Final = "config-file"
 
+WAL_DIRECTORY: Final = "wal-dir"
+"""Where a swap reads and bars etcd's log. A node's own log is in the data directory."""
+
 CLIENT_TLS: Final = (
     "cert-file",
     "key-file",
@@ -164,7 +167,6 @@ IGNORED: Final = (
     "self-signed-cert-validity",  # Those of a node last a year, etcd's least, and are renewed.
     "snapshot-count",
     "v2-deprecation",
-    "wal-dir",  # A node's own log is in the data directory.
     "warning-apply-duration",
     "warning-unary-request-duration",
 )
@@ -178,7 +180,7 @@ SWITCHES: Final = frozenset(
 )
 """Flags that are true without a value, and take one only after `=`."""
 
-FLAGS: Final = frozenset({CONFIG_FILE, *AS_GIVEN, *CONVERTED, *REFUSED, *IGNORED})
+FLAGS: Final = frozenset({CONFIG_FILE, WAL_DIRECTORY, *AS_GIVEN, *CONVERTED, *REFUSED, *IGNORED})
 
 
 def flag_named(name: str) -> str | None:

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
 from meteora.addresses import Url, parse_client_url, parse_url
-from meteora.cli.etcd.flags import AS_GIVEN, CLIENT_TLS, CONVERTED, DISCOVERY, IGNORED, PEER_TLS, REFUSED
+from meteora.cli.etcd.flags import AS_GIVEN, CLIENT_TLS, CONVERTED, DISCOVERY, IGNORED, PEER_TLS, REFUSED, WAL_DIRECTORY
 from meteora.config import BCRYPT_COST, DEFAULT_MAX_TXN_OPS, HIGHEST_MAX_REQUEST_BYTES, HIGHEST_MAX_TXN_OPS
 from meteora.durations import parse_duration
 from meteora.errors import ConfigurationError
@@ -38,8 +38,7 @@ class Translation(NamedTuple):
 def translate(flags: Flags) -> Translation:
     """Return the settings for etcd's flags. Raise `ConfigurationError` for a wrong flag, or one that is refused."""
     _ensure_none_refused(flags)
-    # A swap reads and bars etcd's log in --wal-dir, so nobody should be told to drop that flag.
-    ignored = ", ".join(f"--{flag}" for flag in flags if flag in {*IGNORED, *REFUSED} - {"wal-dir"})
+    ignored = ", ".join(f"--{flag}" for flag in flags if flag in {*IGNORED, *REFUSED})
     warnings = [f"these flags of etcd have no effect in Meteora: {ignored}"] if ignored else []
     warnings += _differences(flags)
     peer_urls = _own_peer_urls(flags)
@@ -76,7 +75,7 @@ def _differences(flags: Flags) -> Iterator[str]:
     """Yield a warning for each flag that gets something else than it asks for."""
     if _jwt_options(flags):
         yield "--auth-token asks for JWTs: this node issues its own tokens, valid for the ttl after their last use"
-    if "wal-dir" in flags:
+    if WAL_DIRECTORY in flags:
         yield "this node keeps its log in --data-dir, not in --wal-dir: that disk needs a fast fsync"
     for flag, highest in _HIGHEST.items():
         if _number(flags, flag) > highest:
