@@ -5,6 +5,7 @@ The database has the records of a node's state, without history. So memory does 
 
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import closing, contextmanager, nullcontext
+from dataclasses import replace
 from math import inf
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -35,18 +36,11 @@ from meteora.state.records import (
     encode_position,
 )
 from meteora.state.users import USERS_PREFIX
-from meteora.storage.bulk_writes import Write, write_all
-from meteora.storage.rocks import MEBIBYTE, Profile, Rocks
+from meteora.storage.bulk_writes import SCRATCH, Write, write_all
+from meteora.storage.rocks import MEBIBYTE, Rocks
 from meteora.storage.snapshot_files import remove
 
-_SCRATCH: Final = Profile(
-    write_ahead_log=False,
-    memtable_bytes=16 * MEBIBYTE,
-    memtable_count=2,
-    block_cache_bytes=8 * MEBIBYTE,
-    bloom_bits_per_key=0,
-    compressed=True,
-)
+_SCRATCH: Final = replace(SCRATCH, memtable_bytes=16 * MEBIBYTE)
 
 _OF_CLUSTER: Final = frozenset({APPLIED_KEY, LEVEL_KEY, MEMBERSHIP_KEY, ROLLING_HASH_KEY})
 

@@ -156,7 +156,7 @@ def restore(
     write_line(f"restored: {summary}")
     write_first_revision(revision)
     if contents is None or contents.header is not None:
-        write_line(f"Other nodes join it with -p. Start it with: {_start_command(config)}")
+        _write_how_to_start(config)
     else:
         _write_advice(contents, config)
     return SUCCESS
@@ -184,8 +184,12 @@ def _restore_archive(archive: str, target: "Target", config: NodeConfig, bump_re
     )
     write_line(f"restored: {moment_text(revision, unix_ms)}")
     write_first_revision(first_revision)
-    write_line(f"Other nodes join it with -p. Start it with: {_start_command(config)}")
+    _write_how_to_start(config)
     return SUCCESS
+
+
+def _write_how_to_start(config: NodeConfig) -> None:
+    write_line(f"Other nodes join it with -p. Start it with: {_start_command(config)}")
 
 
 def _refuse_if_in_use(source: BufferedReader) -> None:

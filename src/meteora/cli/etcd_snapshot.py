@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from meteora.cli.backup import is_of_etcd, opened_backup, warn_of_passwords
+from meteora.cli.etcd.translation import ETCD_QUOTA_BYTES
 from meteora.cli.exit_status import SUCCESS
 from meteora.cli.files import replaced
 from meteora.cli.help_text import examples
@@ -18,9 +19,6 @@ from meteora.observability.sizes import size_text
 if TYPE_CHECKING:
     from meteora.offline.stopped_member import StoppedMember
     from meteora.offline.to_etcd import Target, Written
-
-ETCD_QUOTA_BYTES: Final = 2 << 30
-"""The default of etcd's --quota-backend-bytes."""
 
 _RULE: Final = (
     "Compare a majority of the voters, all stopped, and take the member with the highest term; of those, the one "

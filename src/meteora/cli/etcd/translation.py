@@ -12,9 +12,11 @@ from meteora.durations import parse_duration
 from meteora.errors import ConfigurationError
 from meteora.retention import UNTIL_COMPACT
 
+ETCD_QUOTA_BYTES: Final = 2 << 30
+"""The default of etcd's --quota-backend-bytes."""
+
 _PEER_URL: Final = "http://localhost:2380"
 _CLIENT_URL: Final = "http://localhost:2379"
-_QUOTA_BYTES: Final = 2 << 30
 _JWT_TTL: Final = "5m"
 
 _HIGHEST: Final = {"max-request-bytes": HIGHEST_MAX_REQUEST_BYTES, "max-txn-ops": HIGHEST_MAX_TXN_OPS}
@@ -92,7 +94,7 @@ def _defaults(flags: Flags) -> dict[str, str]:
         "initial-cluster-state": "new",
         "election-timeout-seconds": "1",
         "request-timeout-seconds": str(5 + 2 * election_seconds),
-        "quota-bytes": str(_QUOTA_BYTES),
+        "quota-bytes": str(ETCD_QUOTA_BYTES),
         "history": UNTIL_COMPACT,
         "etcd-metrics": "true",
         "etcd-snapshots": "true",
