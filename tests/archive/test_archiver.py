@@ -52,7 +52,7 @@ def test_idle_cluster_gets_no_revision_and_no_file(site: Site) -> None:
     with site.archiving() as copy:
         site.wait_for_leases(set())
         files = site.location.sizes()
-        time.sleep(1)
+        time.sleep(2 * recording.BLOCK_SECONDS)  # No event shows that a block was not stored.
         assert (site.location.sizes(), site.revision) == (files, 1)
         wait_until(lambda: lag_of(copy) == 0, "there is no lag")
 
