@@ -134,7 +134,7 @@ class StatusPage:
     def _has_majority(self, answers: dict[int, NodeStatusReply | None], unreachable: dict[int, str]) -> bool:
         """Return whether this node leads a majority that it reaches, or its leader says that it leads.
 
-        To know a leader is not enough: a learner keeps the last one, because it starts no election.
+        To know a leader is not enough: a node keeps one that is gone until its election timeout has passed.
         """
         node = self._node
         if node.leads:
