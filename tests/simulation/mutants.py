@@ -226,7 +226,8 @@ def _position_apart_from_the_data(machine: StateMachine, batch: Any, entries: Se
 _write = StateMachine._write
 
 
-def _answers_before_the_sync(fsyncs: Fsyncs, file: SegmentFile, ended: Ended) -> None:
+def _answers_before_the_sync(fsyncs: Fsyncs, ended: Ended, file: SegmentFile, offset: int, data: bytes) -> None:
+    file.write(offset, data)
     asyncio.get_running_loop().call_soon(ended, None)
 
 

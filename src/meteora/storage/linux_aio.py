@@ -1,4 +1,4 @@
-"""Fsyncs that no thread waits for: Linux does them, and an eventfd says that one has ended.
+"""Fsyncs and direct writes that no thread waits for: Linux does them, and an eventfd says that one has ended.
 
 Handing an fsync to a thread and back costs some 100 microseconds, because the interpreter's lock changes hands twice.
 Without this module, a write takes 1.15 times the CPU.
@@ -7,49 +7,37 @@ These are the system calls behind `libaio`, called by libc's `syscall`. None of 
 """
 
 import ctypes
+import errno
+import mmap
 import os
+import struct
 import sys
 from typing import Final
+
+MAX_WRITE_BYTES: Final = 64 << 10
 
 _NUMBERS: Final = {"x86_64": (206, 207, 208, 209), "aarch64": (0, 1, 4, 2)}
 """Of io_setup, io_destroy, io_getevents and io_submit, for 64-bit programs, by machine."""
 
+_REQUEST: Final = struct.Struct("=Q4xiH2xIQQq8xII")
+"""`struct iocb` with little-endian numbers: number, flags of the write, operation, descriptor, address, length, offset,
+flags of the request, eventfd."""
+
+_EVENT: Final = struct.Struct("=Q8xq8x")
+"""`struct io_event`: the number of the request, and its result."""
+
+_REQUEST_AT: Final = MAX_WRITE_BYTES
+_EVENT_AT: Final = _REQUEST_AT + 64
+"""Their offsets in the memory that the system shares. The data come first, because they must begin at a page."""
+
+_PWRITE: Final = 1
 _FDSYNC: Final = 3
+_NOWAIT: Final = 8
 _TELL_EVENTFD: Final = 1
 
 
-class _Request(ctypes.Structure):
-    """`struct iocb` of a machine with little-endian numbers."""
-
-    _fields_ = (
-        ("data", ctypes.c_uint64),
-        ("key", ctypes.c_uint32),
-        ("rw_flags", ctypes.c_int32),
-        ("opcode", ctypes.c_uint16),
-        ("priority", ctypes.c_int16),
-        ("descriptor", ctypes.c_uint32),
-        ("buffer", ctypes.c_uint64),
-        ("size_bytes", ctypes.c_uint64),
-        ("offset", ctypes.c_int64),
-        ("reserved", ctypes.c_uint64),
-        ("flags", ctypes.c_uint32),
-        ("eventfd", ctypes.c_uint32),
-    )
-
-
-class _Event(ctypes.Structure):
-    """`struct io_event`."""
-
-    _fields_ = (
-        ("data", ctypes.c_uint64),
-        ("request", ctypes.c_uint64),
-        ("result", ctypes.c_int64),
-        ("more", ctypes.c_int64),
-    )
-
-
 class LinuxAio:
-    """Fsyncs one file at a time. A caller that no longer waits for a sync can begin the next one."""
+    """Does one request at a time. A caller that no longer waits for a sync can begin the next request."""
 
     def __init__(self) -> None:
         """Raise `OSError` if the system has no AIO, or none left: `fs.aio-max-nr`."""
@@ -60,43 +48,61 @@ class LinuxAio:
         # With the interpreter's lock: giving it away would cost more than these calls take.
         self._call = ctypes.PyDLL(None, use_errno=True).syscall
         self._call.restype = ctypes.c_long
-        context = ctypes.c_ulong()
-        self._checked(self._call(setup, ctypes.c_long(1), ctypes.byref(context)))
-        self._destroy = (destroy, context)
+        context, one = ctypes.c_ulong(), ctypes.c_long(1)
+        _check(self._call(setup, one, ctypes.byref(context)))
         self.eventfd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
-        """Readable when a sync has ended."""
-        self._request = _Request(opcode=_FDSYNC, flags=_TELL_EVENTFD, eventfd=self.eventfd)
-        self._event = _Event()
-        one = ctypes.c_long(1)
-        requests = (ctypes.POINTER(_Request) * 1)(ctypes.pointer(self._request))
-        self._submit = (submit, context, one, requests)
-        self._get_events = (get_events, context, one, one, ctypes.byref(self._event), None)
+        """Readable when a request has ended."""
+        self._memory = mmap.mmap(-1, _EVENT_AT + _EVENT.size, flags=mmap.MAP_PRIVATE)
+        self._address = ctypes.addressof(ctypes.c_char.from_buffer(self._memory))
+        self._submit = (submit, context, one, ctypes.pointer(ctypes.c_void_p(self._address + _REQUEST_AT)))
+        self._get_events = (get_events, context, one, one, ctypes.c_void_p(self._address + _EVENT_AT), None)
+        self._destroy = (destroy, context)
+        self._number = self._size_bytes = 0
+        """Of the last request."""
 
     def begin_sync(self, descriptor: int) -> None:
         """Begin an fdatasync of a file. Raise `OSError` if it can't begin: then nothing was synced, nor has failed."""
-        self._request.descriptor = descriptor
-        self._request.data += 1
-        self._checked(self._call(*self._submit))
+        self._size_bytes = 0
+        self._begin(_FDSYNC, 0, descriptor, 0, 0)
+
+    def begin_write(self, descriptor: int, offset: int, data: bytes) -> None:
+        """Begin to write whole blocks, `MAX_WRITE_BYTES` at most, to a file that is open with `O_DIRECT`.
+
+        Raise `OSError` if it can't begin. Its result is `EAGAIN` if this call would have had to wait.
+        """
+        self._size_bytes = len(data)
+        self._memory[: len(data)] = data
+        self._begin(_PWRITE, _NOWAIT, descriptor, self._address, offset)
+
+    def _begin(self, operation: int, flags: int, descriptor: int, address: int, offset: int) -> None:
+        self._number += 1
+        self._memory[_REQUEST_AT:_EVENT_AT] = _REQUEST.pack(
+            self._number, flags, operation, descriptor, address, self._size_bytes, offset, _TELL_EVENTFD, self.eventfd
+        )
+        _check(self._call(*self._submit))
 
     def result(self) -> int | None:
-        """Return the error number of the sync that was begun last, 0 for success; None if it has not ended."""
+        """Return the error number of the request that was begun last, 0 for success; None if it has not ended."""
         try:
             ended = os.eventfd_read(self.eventfd)
         except BlockingIOError:
             return None
-        result = None
+        error: int | None = None
         for _ in range(ended):
-            self._checked(self._call(*self._get_events))
-            if self._event.data == self._request.data:
-                result = -int(self._event.result)
-        return result
+            _check(self._call(*self._get_events))
+            number, result = _EVENT.unpack_from(self._memory, _EVENT_AT)
+            if number == self._number:
+                error = errno.EAGAIN if 0 <= result < self._size_bytes else max(-result, 0)
+        return error
 
     def close(self) -> None:
-        """Wait for the sync under way, and free everything."""
+        """Wait for the request under way, and free everything."""
         self._call(*self._destroy)
         os.close(self.eventfd)
+        self._memory.close()
 
-    def _checked(self, result: int) -> None:
-        if result < 0:
-            number = ctypes.get_errno()
-            raise OSError(number, os.strerror(number))
+
+def _check(result: int) -> None:
+    if result < 0:
+        number = ctypes.get_errno()
+        raise OSError(number, os.strerror(number))

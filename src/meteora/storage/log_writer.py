@@ -77,10 +77,7 @@ class LogWriter:
         self._refuse_after_failure()
         before = self._segments.state
         frame = _state_after(before, entries[-1].index if entries else before.last_index, state)
-        if self._segments.write(frame, entries):
-            return False
-        self._fsyncs.begin(self._segments.newest, partial(self._end_persist, done))
-        return True
+        return not self._segments.write(frame, entries, partial(self._fsyncs.begin, partial(self._end_persist, done)))
 
     def _end_persist(self, done: Ended, error: BaseException | None) -> None:
         if self._is_closed:

@@ -173,7 +173,7 @@ class RaftLog:
         """Begin what `append` does, without a task. `ended` is called when the entries are durable, or with the error.
 
         Return False, and do nothing, if nothing is new, or if the write has to wait for more than the fsync: then call
-        `append`. Else the system has the entries when this returns.
+        `append`. Else the write is under way when this returns.
         """
         size_bytes = entries_bytes(entries)
         if self._failure is not None or size_bytes >= BATCH_BYTES or not self._mutex.try_take():

@@ -35,11 +35,13 @@ FILL_PAUSE_SECONDS: Final = 0.05
 class SegmentFile:
     """An open file of a fixed length."""
 
-    __slots__ = ("_path", "descriptor", "size_bytes")
+    __slots__ = ("_path", "descriptor", "direct", "size_bytes")
 
     def __init__(self, path: Path, *, read_only: bool = False) -> None:
         """Open the file at `path`. Raises `DiskFull` or `DiskFailure`."""
         self._path = path
+        self.direct: int | None = None
+        """A descriptor whose writes bypass the system's cache, and are durable at their end. See `open_direct`."""
         with disk_errors(path):
             self.descriptor = os.open(path, (os.O_RDONLY if read_only else os.O_RDWR) | os.O_CLOEXEC)
             self.size_bytes = os.fstat(self.descriptor).st_size
@@ -75,12 +77,28 @@ class SegmentFile:
         except OSError as error:
             raise classified(error, self._path) from error
 
+    def open_direct(self) -> None:
+        """Set `direct`, if the system can. Blocks. All writes must be durable."""
+        if sys.platform == "linux" and self.direct is None:
+            with suppress(OSError):
+                # A direct write would have to wait for the removal of cached blocks.
+                os.posix_fadvise(self.descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
+                flags = os.O_WRONLY | os.O_DIRECT | os.O_DSYNC | os.O_CLOEXEC
+                self.direct = os.open(f"/proc/self/fd/{self.descriptor}", flags)
+
+    def close_direct(self) -> None:
+        """Close `direct`, if it is open."""
+        direct, self.direct = self.direct, None
+        if direct is not None:
+            os.close(direct)
+
     def failed(self, number: int) -> StorageError:
-        """Return the error of a sync that somebody else did, and that ended with this error number."""
+        """Return the error of a write or sync that somebody else did, and that ended with this error number."""
         return classified(OSError(number, os.strerror(number)), self._path)
 
     def close(self) -> None:
         """Let go of the file."""
+        self.close_direct()
         os.close(self.descriptor)
 
 

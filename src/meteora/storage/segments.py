@@ -13,7 +13,7 @@ Invariants:
 
 import threading
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final
 
 from meteora.errors import Corruption
@@ -45,6 +45,9 @@ the disk, and the next one is filled in time."""
 
 MAX_AHEAD: Final = 4
 """Segments that wait to be used. More are removed."""
+
+Write = Callable[[SegmentFile, int, bytes], None]
+"""Writes whole blocks to a file, at an offset."""
 
 _NO_STATE: Final = "no write is readable, and there were some"
 
@@ -202,6 +205,8 @@ class Segments:
         self.free(self.unneeded())
         if self._newest:
             self.write_all([(self.state, ())])
+            for file in (self.newest, *self._ahead):
+                file.open_direct()
         elif not self._ahead:
             self._make(self._next_bytes)
 
@@ -225,23 +230,29 @@ class Segments:
         """Number of the latest write."""
         return self._link.number
 
-    def write(self, state: LogState, entries: Sequence[Entry]) -> int:
-        """Hand the next frame to the system. It is durable once `newest` is synced.
+    def write(self, state: LogState, entries: Sequence[Entry], write: Write | None = None) -> int:
+        """Hand the next frame to `write`, or else to the system. It is durable once `newest` is synced.
 
         Return 0, or the bytes that it needs if no segment has them: then nothing was written, and the caller has to
         sync, and to call `make_space`. Raises `DiskFull` or `DiskFailure`.
         """
         link, data = encode_frame(self._link, self._opening, state, [encode_entry(entry) for entry in entries])
-        if not self._newest or self._end + len(data) > self.newest.size_bytes:
+        offset = self._end
+        if not self._newest or offset + len(data) > self.newest.size_bytes:
             needed_bytes = BLOCK_BYTES + len(data)
             if self._synced_number < self._link.number or not self._ahead or self._ahead[0].size_bytes < needed_bytes:
                 return needed_bytes
             self._begin_next()
-        self.newest.write(self._end, data)
+            # A direct write makes only its own blocks durable, so the header belongs to them.
+            offset, data = 0, encode_header(self._newest, self._link) + data
+        if write is None:
+            self.newest.write(offset, data)
+        else:
+            write(self.newest, offset, data)
         self._note(state, entries, _new(Place, (self._newest, self._end)))
         self._link = link
-        self._end += len(data)
-        self.written_bytes += len(data)
+        self.written_bytes += offset + len(data) - self._end
+        self._end = offset + len(data)
         return 0
 
     def write_all(self, frames: Iterable[tuple[LogState, Sequence[Entry]]]) -> None:
@@ -254,10 +265,10 @@ class Segments:
         self.sync()
 
     def _begin_next(self) -> None:
-        file = self._ahead.popleft()
-        self._files[self._newest + 1] = file
+        if self._newest:
+            self.newest.close_direct()
+        self._files[self._newest + 1] = self._ahead.popleft()
         self._newest += 1
-        file.write(0, encode_header(self._newest, self._link))
         self._end = BLOCK_BYTES
 
     def _note(self, state: LogState, entries: Sequence[Entry], place: Place) -> None:
@@ -297,7 +308,9 @@ class Segments:
         if not self._folder.fill(self._next_bytes):
             return
         with self._changing_files:
-            self._ahead.append(self._folder.adopt(self._last_ahead + 1))
+            file = self._folder.adopt(self._last_ahead + 1)
+            file.open_direct()
+            self._ahead.append(file)
             self._last_ahead += 1
 
     def stop_filling(self) -> None:
@@ -340,6 +353,7 @@ class Segments:
                 if file.size_bytes == self._segment_bytes and len(self._ahead) < MAX_AHEAD:
                     self._folder.reuse(number, self._last_ahead + 1)
                     self._last_ahead += 1
+                    file.open_direct()
                     self._ahead.append(file)
                 else:
                     file.close()

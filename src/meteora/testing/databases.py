@@ -22,7 +22,7 @@ from meteora.storage.log_frames import LogState
 from meteora.storage.log_writer import LogWriter
 from meteora.storage.raft_log import RaftLog
 from meteora.storage.rocks import Rocks, Scan, Table, TableWriter, View, WriteBatch
-from meteora.storage.segments import Segments
+from meteora.storage.segments import Segments, Write
 from meteora.storage.snapshot_files import TABLE_BYTES, Manifest
 from meteora.storage.snapshot_transfer import SnapshotReceiver
 from meteora.storage.throttle import Abandoned, Throttle
@@ -40,9 +40,9 @@ class SimulatedSegments(Segments):
         super().__init__(disk.log_files, opening, segment_bytes)
         self._disk = disk
 
-    def write(self, state: LogState, entries: Sequence[Entry]) -> int:
+    def write(self, state: LogState, entries: Sequence[Entry], write: Write | None = None) -> int:
         """As `Segments`."""
-        needed_bytes = super().write(state, entries)
+        needed_bytes = super().write(state, entries, write)
         if not needed_bytes:
             self._disk.unsynced.append(LogWrite(tuple(entries), state))
         return needed_bytes

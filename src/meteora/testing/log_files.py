@@ -35,6 +35,7 @@ class BlockFile(SegmentFile):
     def __init__(self, size_bytes: int, hooks: Hooks) -> None:
         """Make a durable file of zeros."""
         self.size_bytes = size_bytes
+        self.direct = None
         self._hooks = hooks
         self.content = bytearray(size_bytes)
         """Content as a process reads it."""
@@ -64,6 +65,9 @@ class BlockFile(SegmentFile):
         self._hooks.before_sync(self)
         self._keep(self._dirty)
         self._hooks.synced()
+
+    def open_direct(self) -> None:
+        """As `SegmentFile` on a system without direct writes."""
 
     def keep_some(self, random: Random) -> None:
         """Let the disk have any of the blocks that it has not yet, and forget the others."""

@@ -1,4 +1,4 @@
-"""Fsyncs that nobody waits for: by the system, and by a thread where the system does none."""
+"""Durable writes that nobody waits for: direct ones, and fsyncs by the system or by a thread."""
 
 import asyncio
 import errno
@@ -18,6 +18,8 @@ from meteora.storage.linux_aio import LinuxAio
 from meteora.storage.segment_files import SegmentFile
 
 pytestmark = pytest.mark.usefixtures("no_leaks")
+
+BLOCK = b"x" * 4096
 
 
 @pytest.fixture
@@ -43,11 +45,11 @@ def aio(path: Path) -> LinuxAio:
 
 
 async def synced(fsyncs: Fsyncs, path: Path) -> BaseException | None:
-    """The end that an fsync of the file at `path` reports."""
+    """The end that a write to the cache of the file at `path` reports."""
     file = SegmentFile(path)
     ended: asyncio.Future[BaseException | None] = asyncio.get_running_loop().create_future()
     try:
-        fsyncs.begin(file, ended.set_result)
+        fsyncs.begin(ended.set_result, file, 0, BLOCK)
         return await asyncio.wait_for(ended, 10)
     finally:
         file.close()
@@ -120,7 +122,7 @@ def test_files_that_cannot_be_synced_so_are_found_out() -> None:
 
 def test_closing_waits_for_the_fsync_under_way(path: Path, thread: DiskThread, aio: LinuxAio) -> None:
     async def begin(fsyncs: Fsyncs, file: SegmentFile) -> None:
-        fsyncs.begin(file, print)
+        fsyncs.begin(print, file, 0, BLOCK)
         fsyncs.close()
 
     file = SegmentFile(path)

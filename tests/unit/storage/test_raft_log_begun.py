@@ -53,9 +53,9 @@ def test_it_is_written_then_fsynced_then_believed_then_told(log: RaftLog, monkey
     def watch(owner: type, name: str) -> None:
         step = getattr(owner, name)
 
-        def call(*arguments: object) -> None:
+        def call(*arguments: object) -> object:
             steps.append((name, log.last_index()))
-            step(*arguments)
+            return step(*arguments)
 
         monkeypatch.setattr(owner, name, call)
 
@@ -71,10 +71,10 @@ def test_it_is_written_then_fsynced_then_believed_then_told(log: RaftLog, monkey
 
     append(log, entries_of(1, 1), vote=1)
     watch(SegmentFile, "write")
-    watch(Fsyncs, "begin")
+    watch(Fsyncs, "_try_begin")
     watch(Watermark, "advance")
     asyncio.run(asyncio.wait_for(story(), 10))
-    assert steps == [("write", 1), ("begin", 1), ("advance", 1), ("told", 5)]
+    assert steps == [("write", 1), ("_try_begin", 1), ("advance", 1), ("told", 5)]
 
 
 def test_append_that_ends_after_the_close_marks_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -11,7 +11,7 @@ import pytest
 from meteora.errors import Corruption, DiskFailure
 from meteora.raft.entry import Entry, decode_entry
 from meteora.raft.message import HardState
-from meteora.storage.log_frames import BLOCK_BYTES, Base, LogState, Malformed
+from meteora.storage.log_frames import BLOCK_BYTES, Base, LogState, Malformed, encode_header
 from meteora.storage.segment_files import SegmentFile, SegmentFolder
 from meteora.storage.segments import MAX_AHEAD, Segments, read_last_state
 from meteora.testing.log_files import BlockFolder
@@ -191,6 +191,7 @@ def begin_segment(segments: Segments) -> None:
     """Leave what a crash between a segment's header and its first frame does."""
     segments.make_space(2 * BLOCK_BYTES)
     segments._begin_next()
+    segments.newest.write(0, encode_header(segments._newest, segments._link))
 
 
 def test_state_outlives_segments_that_have_only_a_header(tmp_path: Path) -> None:
