@@ -31,6 +31,14 @@ MYPY_OPTIONS: Final = (
     "--disable-error-code=overload-cannot-match",
 )
 
+COMPILER_OPTIONS: Final = (
+    # Newer compilers have more warnings.
+    "-Wno-error",
+    # Calls need no jump through a table. That is slow in a lone request, which finds the processor's caches cold.
+    "-fvisibility=hidden",
+    "-fno-plt",
+)
+
 
 class CompiledModules(BuildHookInterface):  # type: ignore[misc]  # hatchling is there for builds alone
     """The build hook."""
@@ -86,10 +94,10 @@ def _compile(source: Path, modules: Sequence[str], folder: Path) -> dict[str, st
     # mypyc writes the paths of the modules into tracebacks.
     os.chdir(source)
     try:
-        # More optimization takes longer and gains nothing: most of the time passes in the interpreter's library.
+        # Optimisation at link time takes longer, and gains nothing.
         extensions = mypycify(
             [*MYPY_OPTIONS, *modules],
-            opt_level="1",
+            opt_level="2",
             debug_level="0",
             multi_file=True,
             target_dir=str(folder),
@@ -107,8 +115,7 @@ def _compile(source: Path, modules: Sequence[str], folder: Path) -> dict[str, st
                 [path],
                 output_dir=str(folder / "objects"),
                 include_dirs=[*extension.include_dirs, *headers],
-                # Newer compilers have more warnings.
-                extra_postargs=[*extension.extra_compile_args, "-Wno-error"],
+                extra_postargs=[*extension.extra_compile_args, *COMPILER_OPTIONS],
             )
         )
 
