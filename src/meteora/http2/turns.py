@@ -1,8 +1,7 @@
 """Turns for connections that have sent more than the node processes at once.
 
-The first turn of a read begins at once, so a quiet client waits for no other. Further turns come one at a time, with a
-pause between them. So a flood waits in its own socket, and an iteration of the event loop stays short however many
-requests wait there.
+The first turn of a read begins at once, so a quiet client waits for no other. Each iteration of the event loop gives
+one more turn. So a flood waits in its own socket, and an iteration stays short however many requests wait there.
 """
 
 import asyncio
@@ -17,11 +16,6 @@ entry, and a burst of puts takes a fifth more CPU."""
 TURN_BYTES: Final = 128 << 10
 """Bytes after which a turn ends. The event loop would otherwise read up to 8 MB from one socket."""
 
-PAUSE_ITERATIONS: Final = 12
-"""Iterations of the event loop without a turn before each one, of some microseconds if nothing else waits. A call needs
-an iteration for each future that it awaits, so without the pause it would wait for as many turns: a dozen in a renewal.
-"""
-
 
 class Turns:
     """The connections of one endpoint that wait for a turn."""
@@ -30,19 +24,13 @@ class Turns:
         self._waiting: deque[Callable[[], None]] = deque()
 
     def add(self, take_turn: Callable[[], None]) -> None:
-        """Call a function once, after a pause of its own, and after all that wait."""
+        """Call a function once, in an iteration of its own, after all that wait."""
         if not self._waiting:
-            self._pause(PAUSE_ITERATIONS)
-        self._waiting.append(take_turn)
-
-    def _pause(self, iterations: int) -> None:
-        if iterations:
-            asyncio.get_running_loop().call_soon(self._pause, iterations - 1)
-        else:
             asyncio.get_running_loop().call_soon(self._give)
+        self._waiting.append(take_turn)
 
     def _give(self) -> None:
         take_turn = self._waiting.popleft()
         if self._waiting:
-            self._pause(PAUSE_ITERATIONS)
+            asyncio.get_running_loop().call_soon(self._give)
         take_turn()

@@ -5,7 +5,7 @@ import asyncio
 from meteora.http2 import Bounds, Endpoint
 from meteora.http2.frames import END_STREAM, PREFACE, RST_STREAM, settings_frame
 from meteora.http2.server import ServerConnection
-from meteora.http2.turns import PAUSE_ITERATIONS, TURN_BYTES, TURN_FRAMES
+from meteora.http2.turns import TURN_BYTES, TURN_FRAMES
 from tests.fuzz.wire import Wire, frames_in
 from tests.unit.http2.peers import Application, data_of, hanging, head_of, request_frames
 
@@ -55,28 +55,15 @@ def test_quiet_client_waits_for_one_turn_of_each_flood():
     asyncio.run(story())
 
 
-def test_each_pause_ends_with_one_turn_of_the_next_connection():
+def test_each_iteration_gives_one_turn_to_the_next_connection():
     async def story():
         application = Application()
         for client, body in zip(clients_of(application, 2), (b"a", b"b"), strict=True):
             client.send([body] * 2_000)
         for body in (b"a", b"b") * 3:
             application.bodies.clear()
-            for _ in range(PAUSE_ITERATIONS + 1):
-                await asyncio.sleep(0)
-            assert application.bodies == [body] * TURN_REQUESTS
-
-    asyncio.run(story())
-
-
-def test_call_of_many_steps_waits_for_no_further_turn():
-    async def story():
-        application = Application()
-        (flood,) = clients_of(application, 1)
-        flood.send([b"flood"] * 2_000)
-        for _ in range(10):
             await asyncio.sleep(0)
-        assert len(application.bodies) == TURN_REQUESTS
+            assert application.bodies == [body] * TURN_REQUESTS
 
     asyncio.run(story())
 
