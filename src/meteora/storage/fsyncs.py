@@ -1,7 +1,7 @@
 """Durable writes that the event loop does not wait for.
 
-A short write goes directly to the disk, by one request of Linux AIO: that is an eighth faster for a lone put. Other
-writes, and those that the system declines, go to its cache. Their fsync is done by AIO, or else by a thread.
+A short write goes directly to the disk, by one request of Linux AIO: on ext4 that makes a lone put an eighth faster.
+Other writes, and those that the system declines, go to its cache. Their fsync is done by AIO, or else by a thread.
 """
 
 import asyncio

@@ -3,7 +3,8 @@
 Handing an fsync to a thread and back costs some 100 microseconds, because the interpreter's lock changes hands twice.
 Without this module, a write takes 1.15 times the CPU.
 
-These are the system calls behind `libaio`, called by libc's `syscall`. None of them blocks but `close`.
+These are the system calls behind `libaio`, called by libc's `syscall`. `close` blocks, and so does a write while the
+device's queue is full.
 """
 
 import ctypes
@@ -68,7 +69,7 @@ class LinuxAio:
     def begin_write(self, descriptor: int, offset: int, data: bytes) -> None:
         """Begin to write whole blocks, `MAX_WRITE_BYTES` at most, to a file that is open with `O_DIRECT`.
 
-        Raise `OSError` if it can't begin. Its result is `EAGAIN` if this call would have had to wait.
+        Raise `OSError` if it can't begin. Its result is `EAGAIN` if the file system would have had to wait.
         """
         self._size_bytes = len(data)
         self._memory[: len(data)] = data
