@@ -77,10 +77,6 @@ class TlsLayer(asyncio.Protocol):
         self._tls = context.wrap_bio(
             self._incoming, self._outgoing, server_side=keeper.is_server, server_hostname=server_name
         )
-        # The methods of `SSLObject` only call these, and make a lone put some 4 % slower.
-        native: Any = getattr(self._tls, "_sslobj", self._tls)
-        self._read: Callable[[int], bytes] = native.read
-        self._write: Callable[[bytes | bytearray | memoryview], int] = native.write
         self._transport: asyncio.Transport
         self._inner: asyncio.Protocol | None = None
         self._is_begun = self._is_closing = self._is_settled = self._is_paused = False
@@ -224,7 +220,7 @@ class TlsLayer(asyncio.Protocol):
     def _decrypt(self, opened: list[bytes]) -> bool:
         """Add decrypted data to `opened`, and return whether the other end has sent its last data."""
         try:
-            while part := self._read(_PIECE_BYTES):
+            while part := self._tls.read(_PIECE_BYTES):
                 opened.append(part)
                 # A read takes one whole record, and no byte beyond. One more would only raise an error, which is slow.
                 if not self._incoming.pending:
@@ -255,11 +251,11 @@ class TlsLayer(asyncio.Protocol):
         """Encrypt and send data. Raise `ssl.SSLError`."""
         while len(data) > _PIECE_BYTES:
             view = memoryview(data)
-            written = self._write(view[:_PIECE_BYTES])
+            written = self._tls.write(view[:_PIECE_BYTES])
             data = view[written:]
             self._reply()
         if data:
-            self._write(data)
+            self._tls.write(data)
             self._reply()
 
     def _reply(self) -> None:

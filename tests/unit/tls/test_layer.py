@@ -65,27 +65,13 @@ def test_more_than_fits_the_sockets_gets_through_both_ways(authority: Authority)
 
 def test_whole_records_are_read_without_an_error(authority: Authority, monkeypatch: pytest.MonkeyPatch) -> None:
     reads = Counter[str]()
-    wrap_bio = ssl.SSLContext.wrap_bio
+    read = ssl.SSLObject.read
 
-    class Counted:
-        def __init__(self, native):
-            self._native = native
-
-        def __getattr__(self, name):
-            return getattr(self._native, name)
-
-        def read(self, size):
-            reads["begun"] += 1
-            data = self._native.read(size)
-            reads["ended"] += 1
-            return data
-
-    def counting(*arguments, **options):
-        tls = wrap_bio(*arguments, **options)
-        tls._sslobj = Counted(tls._sslobj)
-        return tls
-
-    monkeypatch.setattr(ssl.SSLContext, "wrap_bio", counting)
+    def counted(self: ssl.SSLObject, size: int) -> bytes:
+        reads["begun"] += 1
+        data = read(self, size)
+        reads["ended"] += 1
+        return data
 
     async def story() -> None:
         async with (
@@ -93,7 +79,7 @@ def test_whole_records_are_read_without_an_error(authority: Authority, monkeypat
             connected(server.port, outgoing(authority.files("client"))) as client,
         ):
             await echo(client, b"after the handshake's last records")
-            reads.clear()
+            monkeypatch.setattr(ssl.SSLObject, "read", counted)
             for _ in range(10):
                 await echo(client, b"short")
             assert reads["begun"] == reads["ended"] >= 20
