@@ -1,7 +1,7 @@
 """Durable writes that the event loop does not wait for.
 
-A short write goes directly to the disk, by one request of Linux AIO: on ext4 that makes a lone put an eighth faster.
-Other writes, and those that the system declines, go to its cache. Their fsync is done by AIO, or else by a thread.
+A short write goes directly to the disk, by one request of Linux AIO. Other writes, and those that the system declines,
+go to its cache. Their fsync is done by AIO, or else by a thread.
 """
 
 import asyncio
@@ -34,7 +34,7 @@ class Fsyncs:
     """Makes one write at a time durable."""
 
     def __init__(self, thread: DiskThread, aio: LinuxAio | None = None) -> None:
-        """Let `aio` do them, or `thread` if it is None or takes none."""
+        """`thread` does the fsyncs if `aio` is None, or takes none."""
         self._disk_thread = thread
         self._aio = aio
         self._has_fallen_back = False

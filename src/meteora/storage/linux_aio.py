@@ -1,7 +1,7 @@
 """Fsyncs and direct writes that no thread waits for: Linux does them, and an eventfd says that one has ended.
 
 Handing an fsync to a thread and back costs some 100 microseconds, because the interpreter's lock changes hands twice.
-Without this module, a write takes 1.15 times the CPU.
+With its fsync on a thread, a write takes 1.15 times the CPU.
 
 These are the system calls behind `libaio`, called by libc's `syscall`. `close` blocks, and so does a write while the
 device's queue is full.
