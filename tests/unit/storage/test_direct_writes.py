@@ -38,6 +38,10 @@ def file(tmp_path):
 
 @pytest.fixture
 def fsyncs(tmp_path, file):
+    try:
+        os.preadv(file.descriptor, [bytearray(1)], file.size_bytes, os.RWF_NOWAIT)
+    except OSError as error:
+        pytest.skip(f"this file system takes no request that must not wait: {error}")
     aio = aio_for(tmp_path / "file")
     if aio is None:
         pytest.skip("this system has no AIO")
@@ -120,9 +124,10 @@ def test_write_that_cannot_begin_goes_to_the_cache(fsyncs, file):
 
 
 @pytest.mark.parametrize(("number", "expected"), [(errno.EIO, DiskFailure), (errno.ENOSPC, DiskFull)])
-def test_failed_write_is_reported_and_not_repeated(fsyncs, file, monkeypatch, number, expected):
+def test_failed_write_is_reported_and_not_repeated(fsyncs, file, requests, monkeypatch, *, number, expected):
     report_once(monkeypatch, number)
     assert isinstance(written(fsyncs, file), expected)
+    assert requests == ["begin_write"]
 
 
 def test_failure_of_a_repeated_write_is_reported(fsyncs, file, monkeypatch):
