@@ -11,6 +11,7 @@ import select
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
+from time import perf_counter
 from typing import Any, Final, cast
 
 from meteora.observability.logs import get_logger
@@ -20,6 +21,10 @@ from meteora.storage.segment_files import SegmentFile
 
 TRIAL_MILLISECONDS: Final = 5000
 """Longest wait for the first fsync by the system. A sandbox may take it and never end it."""
+
+SLOW_BEGIN_SECONDS: Final = 0.005
+"""A direct write blocks the event loop while the device's queue is full. After one that took this long to begin, the
+rest of its segment goes to the cache."""
 
 Ended = Callable[[BaseException | None], object]
 """Called at the end of a write: with None, or with the error."""
@@ -70,7 +75,10 @@ class Fsyncs:
                 aio.begin_sync(file.descriptor)
             else:
                 assert file.direct is not None
+                began_at = perf_counter()
                 aio.begin_write(file.direct, direct[0], direct[1])
+                if perf_counter() - began_at > SLOW_BEGIN_SECONDS:
+                    file.close_direct()
         except OSError as error:
             # Nothing was begun. If the file is the reason, the next way will find out.
             if direct is not None:

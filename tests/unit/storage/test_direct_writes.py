@@ -3,6 +3,7 @@
 import asyncio
 import errno
 import fcntl
+import math
 import os
 from contextlib import closing
 
@@ -37,7 +38,8 @@ def file(tmp_path):
 
 
 @pytest.fixture
-def fsyncs(tmp_path, file):
+def fsyncs(tmp_path, file, monkeypatch):
+    monkeypatch.setattr("meteora.storage.fsyncs.SLOW_BEGIN_SECONDS", math.inf)
     try:
         os.preadv(file.descriptor, [bytearray(1)], file.size_bytes, os.RWF_NOWAIT)
     except OSError as error:
@@ -108,6 +110,13 @@ def test_declined_write_and_all_later_ones_go_to_the_cache(fsyncs, file, request
     report_once(monkeypatch, number)
     assert written(fsyncs, file) is written(fsyncs, file, offset=BLOCK_BYTES) is None
     assert requests == ["begin_write", "begin_sync", "begin_sync"]
+
+
+def test_writes_after_one_that_was_slow_to_begin_go_to_the_cache(fsyncs, file, requests, monkeypatch):
+    monkeypatch.setattr("meteora.storage.fsyncs.SLOW_BEGIN_SECONDS", -1.0)
+    assert written(fsyncs, file) is written(fsyncs, file, offset=BLOCK_BYTES) is None
+    assert requests.count("begin_write") == 1
+    assert file.read(0, 2 * BLOCK_BYTES) == 2 * BLOCK
 
 
 def test_write_over_cached_blocks_is_read_back(fsyncs, file):
