@@ -3,16 +3,16 @@
 import asyncio
 import errno
 import fcntl
-import math
 import os
 from contextlib import closing
+from itertools import count
 
 import pytest
 
 from meteora.errors import DiskFailure, DiskFull
 from meteora.raft.message import HardState
 from meteora.storage.disk_thread import DiskThread
-from meteora.storage.fsyncs import Fsyncs, aio_for
+from meteora.storage.fsyncs import SLOW_BEGIN_SECONDS, Fsyncs, aio_for
 from meteora.storage.linux_aio import MAX_WRITE_BYTES, LinuxAio
 from meteora.storage.log_frames import BLOCK_BYTES, decode_header
 from meteora.storage.segment_files import SegmentFile, SegmentFolder
@@ -39,7 +39,7 @@ def file(tmp_path):
 
 @pytest.fixture
 def fsyncs(tmp_path, file, monkeypatch):
-    monkeypatch.setattr("meteora.storage.fsyncs.SLOW_BEGIN_SECONDS", math.inf)
+    monkeypatch.setattr("meteora.storage.fsyncs.perf_counter", lambda: 0.0)
     try:
         os.preadv(file.descriptor, [bytearray(1)], file.size_bytes, os.RWF_NOWAIT)
     except OSError as error:
@@ -112,11 +112,17 @@ def test_declined_write_and_all_later_ones_go_to_the_cache(fsyncs, file, request
     assert requests == ["begin_write", "begin_sync", "begin_sync"]
 
 
-def test_writes_after_one_that_was_slow_to_begin_go_to_the_cache(fsyncs, file, requests, monkeypatch):
-    monkeypatch.setattr("meteora.storage.fsyncs.SLOW_BEGIN_SECONDS", -1.0)
-    assert written(fsyncs, file) is written(fsyncs, file, offset=BLOCK_BYTES) is None
-    assert requests.count("begin_write") == 1
-    assert file.read(0, 2 * BLOCK_BYTES) == 2 * BLOCK
+@pytest.mark.parametrize(("seconds", "stays_direct"), [(SLOW_BEGIN_SECONDS / 2, True), (SLOW_BEGIN_SECONDS * 2, False)])
+def test_only_a_write_that_is_slow_to_begin_ends_direct_writes(fsyncs, file, monkeypatch, seconds, stays_direct):
+    async def story():
+        ended = asyncio.get_running_loop().create_future()
+        fsyncs.begin(ended.set_result, file, 0, BLOCK)
+        assert (file.direct is not None) == stays_direct
+        assert await asyncio.wait_for(ended, 10) is None
+
+    monkeypatch.setattr("meteora.storage.fsyncs.perf_counter", count(0, seconds).__next__)
+    asyncio.run(story())
+    assert file.read(0, BLOCK_BYTES) == BLOCK
 
 
 def test_write_over_cached_blocks_is_read_back(fsyncs, file):
