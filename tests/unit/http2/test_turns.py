@@ -2,6 +2,8 @@
 
 import asyncio
 
+import pytest
+
 from meteora.http2 import Bounds, Endpoint
 from meteora.http2.frames import END_STREAM, PREFACE, RST_STREAM, settings_frame
 from meteora.http2.server import ServerConnection
@@ -95,15 +97,29 @@ def test_call_of_many_steps_waits_for_no_further_turn():
     run_stepped(story())
 
 
-def test_each_iteration_of_a_busy_loop_gives_a_turn():
+@pytest.mark.parametrize(("share_of_pause", "turns"), [(2, 6), (0.4, 2)])
+def test_pause_in_a_busy_loop_ends_by_its_time(share_of_pause, turns):
     async def story():
         application, loop = Application(), asyncio.get_running_loop()
         (client,) = clients_of(application, 1)
         client.send([b"many"] * 2_000)
-        for _ in range(5):
-            loop.now += 2 * PAUSE_SECONDS
+        application.bodies.clear()
+        for _ in range(6):
+            loop.now += share_of_pause * PAUSE_SECONDS
             await asyncio.sleep(0)
-        assert len(application.bodies) == 6 * TURN_REQUESTS
+        assert len(application.bodies) == turns * TURN_REQUESTS
+
+    run_stepped(story())
+
+
+def test_long_requests_get_a_turn_in_each_iteration():
+    async def story():
+        application = Application()
+        (client,) = clients_of(application, 1)
+        client.send([bytes(TURN_BYTES // 4)] * 20)
+        for _ in range(3):
+            await asyncio.sleep(0)
+        assert len(application.bodies) == 16
 
     run_stepped(story())
 
