@@ -13,9 +13,9 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-TURN_FRAMES: Final = 256
-"""Frames in one turn: a unary call has two, so a turn takes some 3 ms. With half as many, fewer writes share an
-entry, and a burst of puts takes a fifth more CPU."""
+TURN_FRAMES: Final = 384
+"""Frames in one turn: a unary call has two, so a turn takes some 4 ms. With shorter turns, fewer writes share an entry,
+and a flood of puts takes more CPU."""
 
 TURN_BYTES: Final = 128 << 10
 """Bytes after which a turn ends. The event loop would otherwise read up to 8 MB from one socket."""
