@@ -184,7 +184,7 @@ class Connection(Sender):
         unpack, position, size, count = HEAD.unpack_from, 0, len(data), 0
         while size - position >= HEAD_BYTES and not self._is_closing:
             if self._takes_turns and (count == TURN_FRAMES or position >= TURN_BYTES):
-                self._wait_for_turn(data[position:], after_pause=count == TURN_FRAMES)
+                self._wait_for_turn(data[position:])
                 return size
             count += 1
             upper, lower, kind, flags, stream_id = unpack(data, position)
@@ -397,7 +397,7 @@ class Connection(Sender):
         """Process data."""
         raise NotImplementedError
 
-    def _wait_for_turn(self, rest: bytes, *, after_pause: bool) -> None:
+    def _wait_for_turn(self, rest: bytes) -> None:
         """Keep the rest of a read for a later turn."""
         raise NotImplementedError
 

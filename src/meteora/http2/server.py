@@ -121,10 +121,10 @@ class ServerConnection(Responder):
             data = data[len(expected) :]
         super().data_received(data)
 
-    def _wait_for_turn(self, rest: bytes, *, after_pause: bool) -> None:
+    def _wait_for_turn(self, rest: bytes) -> None:
         self._rest = rest
         self._transport.pause_reading()
-        self._endpoint.turns.add(self._take_turn, after_pause=after_pause)
+        self._endpoint.turns.add(self._take_turn)
         self._own_bytes.note_rest(len(rest))
 
     def _take_turn(self) -> None:

@@ -2,12 +2,10 @@
 
 import asyncio
 
-import pytest
-
 from meteora.http2 import Bounds, Endpoint
 from meteora.http2.frames import END_STREAM, PREFACE, RST_STREAM, settings_frame
 from meteora.http2.server import ServerConnection
-from meteora.http2.turns import PAUSE_ITERATIONS, PAUSE_SECONDS, TURN_BYTES, TURN_FRAMES
+from meteora.http2.turns import TURN_BYTES, TURN_FRAMES
 from tests.fuzz.wire import Wire, frames_in
 from tests.unit.http2.peers import Application, data_of, hanging, head_of, request_frames
 
@@ -34,20 +32,6 @@ class Client(Wire):
         self.protocol.data_received(b"".join(requests) + tail)
 
 
-class SteppedLoop(asyncio.SelectorEventLoop):
-    """An event loop whose clock only the test moves."""
-
-    now = 0.0
-
-    def time(self):
-        return self.now
-
-
-def run_stepped(story):
-    with asyncio.Runner(loop_factory=SteppedLoop) as runner:
-        runner.run(story)
-
-
 def clients_of(application, count, **bounds):
     endpoint = Endpoint(application.route, bounds=Bounds(has_turns=True, **bounds))
     return [Client(endpoint) for _ in range(count)]
@@ -71,57 +55,17 @@ def test_quiet_client_waits_for_one_turn_of_each_flood():
     asyncio.run(story())
 
 
-def test_each_pause_ends_with_one_turn_of_the_next_connection():
+def test_each_iteration_gives_one_turn_to_the_next_connection():
     async def story():
         application = Application()
         for client, body in zip(clients_of(application, 2), (b"a", b"b"), strict=True):
             client.send([body] * 2_000)
         for body in (b"a", b"b") * 3:
             application.bodies.clear()
-            for _ in range(PAUSE_ITERATIONS):
-                await asyncio.sleep(0)
+            await asyncio.sleep(0)
             assert application.bodies == [body] * TURN_REQUESTS
 
-    run_stepped(story())
-
-
-def test_call_of_many_steps_waits_for_no_further_turn():
-    async def story():
-        application = Application()
-        (flood,) = clients_of(application, 1)
-        flood.send([b"flood"] * 2_000)
-        for _ in range(10):
-            await asyncio.sleep(0)
-        assert len(application.bodies) == TURN_REQUESTS
-
-    run_stepped(story())
-
-
-@pytest.mark.parametrize(("share_of_pause", "turns"), [(2, 6), (0.4, 2)])
-def test_pause_in_a_busy_loop_ends_by_its_time(share_of_pause, turns):
-    async def story():
-        application, loop = Application(), asyncio.get_running_loop()
-        (client,) = clients_of(application, 1)
-        client.send([b"many"] * 2_000)
-        application.bodies.clear()
-        for _ in range(6):
-            loop.now += share_of_pause * PAUSE_SECONDS
-            await asyncio.sleep(0)
-        assert len(application.bodies) == turns * TURN_REQUESTS
-
-    run_stepped(story())
-
-
-def test_long_requests_get_a_turn_in_each_iteration():
-    async def story():
-        application = Application()
-        (client,) = clients_of(application, 1)
-        client.send([bytes(TURN_BYTES // 4)] * 20)
-        for _ in range(3):
-            await asyncio.sleep(0)
-        assert len(application.bodies) == 16
-
-    run_stepped(story())
+    asyncio.run(story())
 
 
 def test_turn_of_long_requests_ends_after_its_bytes():
