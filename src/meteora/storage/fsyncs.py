@@ -1,7 +1,7 @@
 """Durable writes that the event loop does not wait for.
 
-A short write goes directly to the disk, by one request of Linux AIO. Other writes, and those that the system declines,
-go to its cache. Their fsync is done by AIO, or else by a thread.
+A short write goes directly to the disk, by one request of Linux AIO. Long writes go to the system's cache, as does the
+rest of a segment once a direct write was declined or slow to begin. Their fsync is done by AIO, or else by a thread.
 """
 
 import asyncio
