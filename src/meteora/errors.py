@@ -98,6 +98,13 @@ class Corruption(StorageError):
     """Stored bytes fail their checksum, or are malformed."""
 
 
+MAJORITY_ADVICE = (
+    "If a majority of the voters can't return with their data, stop all members, compare the ends of their logs, and "
+    "recover exactly one, the newest: see `meteora recover --help`"
+)
+"""The way out where no leader can replace a member."""
+
+
 class ReleaseTooOld(MeteoraError):
     """Data on this disk, or in the cluster's log, are of a later release than this one. The process must stop."""
 

@@ -2,6 +2,7 @@
 
 import shutil
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -258,3 +259,33 @@ def test_peer_certificate_lets_a_node_replace_itself(secure: SecureCluster) -> N
     node.start().wait_for_line("open to clients", PATIENCE_SECONDS)
     with Client(secure.endpoints[1:2], tls=secure.tls, username="root", password="secret") as root:
         assert root.get("key") == b"value"
+
+
+def test_every_restored_volume_advises_a_recovery(healing: ClusterProcesses) -> None:
+    """A backup tool copies the volumes one after another, and restores all of them."""
+    copies = []
+    for node in healing.nodes:
+        with Client(healing.endpoints, timeout_seconds=PATIENCE_SECONDS) as client:
+            client.put("last", str(len(copies)))
+        wait_until(healing.have_converged, "all have the write", PATIENCE_SECONDS)
+        index = int(healing.statuses()[1]["appliedIndex"])
+        others = [instance_of(each) for each in healing.nodes if each is not node]
+        wait_until(partial(knows_promises, node, others, index), "the node knows that", PATIENCE_SECONDS)
+        copies.append(copy_of(node).rename(node.data_directory.with_name(f"volume-{len(copies)}")))
+        node.start().wait_until_serving()
+    healing.kill_all()
+    for node, copy in zip(healing.nodes, copies, strict=True):
+        put_back(node, copy)
+    newest, old = healing.node(3), healing.node(1)
+    newest.start().wait_until_serving()
+    healing.node(2).arguments.remove("--auto-replace")
+    for node in (old, healing.node(2)):
+        node.start()
+    for node in healing.nodes:
+        node.wait_for_line("recover exactly one", PATIENCE_SECONDS)
+        assert "its log ends at entry" in node.output_since_start
+
+
+def knows_promises(node: NodeProcess, instances: list[int], index: int) -> bool:
+    known = read_promises(node.data_directory)
+    return all(known.get(each, (0, 0))[1] >= index for each in instances)

@@ -145,6 +145,9 @@ class _NoPeers:
     def report_disk_usage(self, usage: DiskUsage) -> None:
         pass
 
+    def disconnected(self) -> list[int]:
+        return []
+
     def report_promises(self, promises: Promises) -> None:
         pass
 

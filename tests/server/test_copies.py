@@ -170,7 +170,7 @@ def test_old_copy_is_refused_at_its_start(trio: ServedCluster, host: Host, role:
     copy = host.copy(member.config)
     write_until_known(trio, member)
     member.end()
-    with pytest.raises(DirectoryDamaged, match=r"is an old copy.*--auto-replace.*meteora leave.*--force-new-cluster"):
+    with pytest.raises(DirectoryDamaged, match=r"is an old copy.*--auto-replace.*meteora leave.*keep this directory"):
         host.start(copy)
     assert host.start(member.config).get(b"key").value == b"new"
 

@@ -1,6 +1,7 @@
 """Read replicas: nodes that join with `--learner`, and clients that prefer them."""
 
 import asyncio
+import shutil
 from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import replace
@@ -10,9 +11,19 @@ import pytest
 
 from meteora.client import AsyncClient, Client
 from meteora.config import NodeConfig
-from meteora.errors import ConfigurationError
+from meteora.errors import ConfigurationError, Corruption, JoinRefused
 from meteora.server.assembly import Server
-from tests.server.served import LoopThread, ServedNode, config_of, served_node, wait_until
+from meteora.server.membership.joining import join, join_request
+from meteora.transport.dialler import Dialler
+from tests.server.served import (
+    LoopThread,
+    ServedCluster,
+    ServedNode,
+    config_of,
+    served_cluster,
+    served_node,
+    wait_until,
+)
 
 
 @pytest.fixture
@@ -125,3 +136,61 @@ def test_reads_and_watches_outlast_the_replica(leader: ServedNode, replica: Serv
         revision = client.put("key", "2")
         assert client.get("key") == b"2"
         assert next(changes).revision == revision
+
+
+# A replaced member keeps its role
+
+
+def wiped(member: ServedNode, **settings: bool) -> NodeConfig:
+    """End a node, delete its data, and return the settings with which it replaces itself."""
+    member.end()
+    shutil.rmtree(member.config.data_directory)
+    return replace(member.config, auto_replace=True, **settings)
+
+
+def test_replaced_replica_stays_one_without_the_option(leader: ServedNode, replica: ServedNode) -> None:
+    with served_node(leader.thread, wiped(replica, learner=False)):
+        assert stays_learner(leader)
+
+
+def test_damaged_replica_stays_one_without_the_option(leader: ServedNode, replica: ServedNode) -> None:
+    replica.end()
+    server = Server(replace(replica.config, auto_replace=True, learner=False), damage=Corruption("a flipped bit"))
+    leader.thread.run(server.start())
+    leader.thread.run(server.stop())
+    assert (stays_learner(leader), len(leader.node.members.removed)) == (True, 1)
+
+
+def test_role_outlasts_a_stop_between_removal_and_admission(leader: ServedNode, replica: ServedNode) -> None:
+    config = wiped(replica, learner=False)
+
+    async def start_until_removal() -> None:
+        starting = asyncio.create_task(Server(config).start())
+        while 2 in leader.node.members.by_id:
+            await asyncio.sleep(0)
+        starting.cancel()
+        await asyncio.wait([starting])
+
+    leader.thread.run(start_until_removal())
+    with served_node(leader.thread, config):
+        assert stays_learner(leader)
+
+
+def test_leader_keeps_the_role_for_a_node_without_a_trial(leader: ServedNode, replica: ServedNode) -> None:
+    request = join_request(wiped(replica, learner=False), instance_id=7)
+    request.replaces = True
+    leader.thread.run(join(Dialler(), [leader.config.raft_address], request))
+    assert stays_learner(leader)
+
+
+def test_replaced_voter_votes_despite_the_option(tmp_path: Path, free_port: Callable[[], int]) -> None:
+    with served_cluster(tmp_path, free_port, 3) as cluster:
+        third = cluster.nodes[2]
+        with served_node(third.thread, wiped(third, learner=True)) as successor:
+            wait_until(ServedCluster([*cluster.nodes[:2], successor]).is_whole, "three voters again")
+
+
+def test_advice_for_a_lost_replica_names_its_role(leader: ServedNode, replica: ServedNode) -> None:
+    config = replace(wiped(replica, learner=False), auto_replace=False)
+    with pytest.raises(JoinRefused, match=r"meteora leave -i 2.*give --learner"):
+        leader.thread.run(Server(config).start())

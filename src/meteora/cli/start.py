@@ -2,7 +2,7 @@
 
 import os
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, Final
 
 import click
 
@@ -10,7 +10,11 @@ from meteora.cli.exit_status import SUCCESS
 from meteora.cli.help_text import examples
 from meteora.cli.node_options import node_config, warnings_of, with_node_options
 from meteora.config import NodeConfig
+from meteora.errors import MAJORITY_ADVICE, ClaimedByOtherCluster, Corruption, DirectoryDamaged, StateDiverged
 from meteora.observability.logs import quieten_grpc
+
+_LOSSES: Final = (ClaimedByOtherCluster, Corruption, DirectoryDamaged, StateDiverged)
+"""The errors of a node that lacks its member's data."""
 
 
 @click.command(
@@ -46,4 +50,9 @@ def serve(config: NodeConfig, warnings: Sequence[str] | None = None, **hooks: Ca
     # Loading the server takes longer than a client's whole command. So wrong settings are rejected before.
     from meteora.server import run  # noqa: PLC0415
 
-    run(config, tuple(warnings_of(os.environ)) if warnings is None else warnings, **hooks)
+    try:
+        run(config, tuple(warnings_of(os.environ)) if warnings is None else warnings, **hooks)
+    except _LOSSES as loss:
+        # Each of them advises to replace the member, and that takes a leader.
+        advice = f"{MAJORITY_ADVICE}. If no member has its data, restore a backup"
+        raise type(loss)(f"{str(loss).removesuffix('.')}. {advice}") from loss

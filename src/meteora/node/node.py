@@ -16,6 +16,7 @@ from meteora.features import LEVEL_OF_USERS
 from meteora.node.cluster.changes import MembershipChanges, PendingChanges
 from meteora.node.cluster.divergence import DivergenceAlarm
 from meteora.node.cluster.leadership import Leadership, LeadershipLog
+from meteora.node.cluster.lost_majority import LostMajority
 from meteora.node.cluster.members import Members
 from meteora.node.cluster.membership import Membership
 from meteora.node.cluster.opening import Opening
@@ -216,6 +217,7 @@ class Node:
             membership_changes=self.membership_changes,
             promises=self.promises,
             leadership=self.leadership,
+            lost_majority=LostMajority(settings, self._raw, self._log),
             leases=self.leases,
             watches=self.watches,
             feature_level=self.feature_level,

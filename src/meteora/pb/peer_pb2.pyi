@@ -175,12 +175,14 @@ class JoinReq(_message.Message):
     def __init__(self, node_id: _Optional[int] = ..., address: _Optional[_Union[_common_pb2.NodeAddress, _Mapping]] = ..., instance_id: _Optional[int] = ..., level: _Optional[int] = ..., version: _Optional[str] = ..., learner: _Optional[bool] = ..., name: _Optional[str] = ..., client_urls: _Optional[_Iterable[str]] = ..., needs_announcement: _Optional[bool] = ..., run_id: _Optional[int] = ..., replaces: _Optional[bool] = ..., former_instance_id: _Optional[int] = ..., is_trial: _Optional[bool] = ...) -> None: ...
 
 class JoinReply(_message.Message):
-    __slots__ = ("cluster_id", "node_id")
+    __slots__ = ("cluster_id", "node_id", "replaces_replica")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
+    REPLACES_REPLICA_FIELD_NUMBER: _ClassVar[int]
     cluster_id: int
     node_id: int
-    def __init__(self, cluster_id: _Optional[int] = ..., node_id: _Optional[int] = ...) -> None: ...
+    replaces_replica: bool
+    def __init__(self, cluster_id: _Optional[int] = ..., node_id: _Optional[int] = ..., replaces_replica: _Optional[bool] = ...) -> None: ...
 
 class LeasesReq(_message.Message):
     __slots__ = ("renewed", "asked")

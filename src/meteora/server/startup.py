@@ -22,7 +22,14 @@ from functools import partial
 from pathlib import Path
 
 from meteora.config import ANY_NODE_ID, NodeConfig
-from meteora.errors import ConfigurationError, DataDirectoryError, DirectoryDamaged, JoinRefused, MeteoraError
+from meteora.errors import (
+    MAJORITY_ADVICE,
+    ConfigurationError,
+    DataDirectoryError,
+    DirectoryDamaged,
+    JoinRefused,
+    MeteoraError,
+)
 from meteora.features import SUPPORTED_LEVEL
 from meteora.node import Node, Removal
 from meteora.node.disk.recovery import create_cluster
@@ -118,7 +125,7 @@ async def set_damaged_aside(
     if len(earlier := directory.damaged_states) >= MAX_DAMAGED_STATES:
         names = ", ".join(each.name for each in earlier)
         raise DataDirectoryError(f"{refusal}, because the data is damaged again: check the disk, and remove {names}")
-    _log.error("the data is damaged: asking to replace this member", cause=damage)
+    _log.error("the data is damaged: asking to replace this member", cause=damage, remedy=MAJORITY_ADVICE)
     try:
         await join(dialler, config.peers_to_ask, _trial(config, directory.instance_id))
     except JoinRefused as error:
@@ -170,8 +177,9 @@ async def ensure_member(config: NodeConfig, directory: DataDirectory, dialler: D
     former = directory.former
     request.replaces = config.auto_replace and not (former and former.removed)
     request.former_instance_id = former.instance_id if former and request.replaces else 0
-    if request.replaces and request.needs_announcement:
-        request.needs_announcement = not await _has_former_self(config, directory, dialler, members)
+    if request.replaces and await _has_former_self(config, directory, dialler, members, request.former_instance_id):
+        request.needs_announcement = False
+        request.learner = config.learner if directory.replaces_replica is None else directory.replaces_replica
     reply = await join(dialler, members, request)
     directory.begin_catch_up()
     directory.set_cluster(reply.cluster_id, node_id=reply.node_id)
@@ -185,16 +193,17 @@ def _needs_announcement(config: NodeConfig, directory: DataDirectory) -> bool:
 
 
 async def _has_former_self(
-    config: NodeConfig, directory: DataDirectory, dialler: Dialler, members: Sequence[str]
+    config: NodeConfig, directory: DataDirectory, dialler: Dialler, members: Sequence[str], former_instance_id: int
 ) -> bool:
-    """Return whether the node takes a member's place, and so needs no announcement.
+    """Return whether the node takes a member's place, and so has that member's role and needs no announcement.
 
-    The mark of a new member keeps the answer: once the leader has removed the former self, no record says so.
+    The mark of a new member keeps both: once the leader has removed the former self, no record has them.
     """
-    if not directory.is_catching_up:
+    if directory.replaces_replica is None:
         with suppress(JoinRefused):
-            await join(dialler, members, _trial(config, 0))
-            directory.begin_catch_up()
+            reply = await join(dialler, members, _trial(config, former_instance_id))
+            is_known = reply.HasField("replaces_replica")
+            directory.begin_catch_up(replaces_replica=reply.replaces_replica if is_known else None)
     return directory.is_catching_up
 
 

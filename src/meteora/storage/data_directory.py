@@ -2,7 +2,8 @@
 
     LOCK                        held while a process uses the directory; says which
     identity                    whose state this is, as JSON with a checksum
-    catching-up                 an empty file: the node has a place in a cluster, and has never caught up with it
+    catching-up                 the node has a place in a cluster, and has never caught up with it. The file is empty,
+                                or has the role of the member that the node is about to replace: voter or replica
     promises                    what the peers have promised (see `meteora.storage.promises_file`)
     raft/, kv/                  the log and the state; kv-INDEX/ in place of kv/ once a snapshot was installed
     snapshot-in/, snapshot-out/ a snapshot that is received, and one that was made (see `meteora.state.installation`)
@@ -57,6 +58,9 @@ _HIDDEN_ETCD: Final = ".member"
 
 _CATCHING_UP: Final = "catching-up"
 """A file of its own, because earlier releases reject an unknown field of the identity, and a full disk can delete."""
+
+_FORMER_ROLES: Final = {None: b"", False: b"voter\n", True: b"replica\n"}
+"""The contents of that file, by `DataDirectory.replaces_replica`."""
 
 PROMISES: Final = "promises"
 
@@ -246,10 +250,19 @@ class DataDirectory:
         """Whether the node has a place in a cluster, and has never caught up with it."""
         return (self._path / _CATCHING_UP).exists()
 
-    def begin_catch_up(self) -> None:
+    @property
+    def replaces_replica(self) -> bool | None:
+        """Whether the member that the node is about to replace is a read replica; None if that was not noted."""
+        try:
+            content = (self._path / _CATCHING_UP).read_bytes() if self.is_catching_up else b""
+        except OSError as error:
+            raise unusable(self._path, error) from error
+        return next((is_replica for is_replica, role in _FORMER_ROLES.items() if role == content), None)
+
+    def begin_catch_up(self, *, replaces_replica: bool | None = None) -> None:
         """Note, durably, that the node is a new member. Call this before `set_cluster`."""
         try:
-            replace_file(self._path / _CATCHING_UP, b"")
+            replace_file(self._path / _CATCHING_UP, _FORMER_ROLES[replaces_replica])
         except OSError as error:
             raise unusable(self._path, error) from error
 

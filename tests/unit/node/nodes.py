@@ -106,6 +106,9 @@ class Line:
     def report_promises(self, promises: Promises) -> None:
         pass
 
+    def disconnected(self) -> list[int]:
+        return [peer for peer in self.peers if peer not in self._network.nodes]
+
     def set_peers(self, addresses: Mapping[int, str]) -> None:
         newcomers = addresses.keys() - self.peers.keys()
         self.peers = dict(addresses)

@@ -78,6 +78,10 @@ class Members(NamedTuple):
         gone = tuple((node_id, self.by_id[node_id].instance_id) for node_id in sorted(self.by_id.keys() - by_id.keys()))
         return Members(configuration, by_id, (self.removed + gone)[-MAX_REMOVED:], len(gone) or self.removed_last)
 
+    def is_replica(self, node_id: int) -> bool:
+        """Return whether a member is a read replica: a learner that does not become a voter by itself."""
+        return node_id not in self.configuration.voters and not self.by_id[node_id].promote
+
     def free_id(self) -> int:
         """Return the lowest id that no node has, or has run with."""
         taken = self.by_id.keys() | {node_id for node_id, instance_id in self.removed if instance_id}

@@ -15,6 +15,7 @@ from collections.abc import Callable
 from typing import Final
 
 from meteora.errors import DirectoryDamaged
+from meteora.node.cluster.lost_majority import end_of
 from meteora.node.cluster.membership import Membership
 from meteora.node.settings import NodeSettings
 from meteora.raft import Message, RawNode
@@ -93,11 +94,11 @@ class PromiseRecord:
         if last_index < promises.committed_index or (term, last_index) < (promises.term, promises.accepted_index):
             index = max(promises.committed_index, promises.accepted_index)
             raise DirectoryDamaged(
-                f"the data of node {self._node_id} is an old copy: it ends with entry {last_index} in term {term}, and "
-                f"node {peer} has seen this member at entry {index} in term {promises.term}. Start the member with its "
-                "latest directory. If that is lost, start it with --auto-replace; or run 'meteora leave -i "
-                f"{self._node_id}' at another member, and start it with -p and an empty directory. To open this copy "
-                "by itself, run 'meteora recover --force-new-cluster' on it"
+                f"the data of node {self._node_id} is an old copy: node {peer} has seen this member at entry {index} "
+                f"in term {promises.term}, but it is in term {term}, and {end_of(self._log)}. Start the member with "
+                "its latest directory. If that is lost and the cluster has a leader, start it with --auto-replace; or "
+                f"run 'meteora leave -i {self._node_id}' at another member, and start it with -p and an empty "
+                "directory. Without a leader, keep this directory: it may be the newest that is left"
             )
 
     def note_welcome(self) -> None:

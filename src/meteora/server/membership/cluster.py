@@ -96,8 +96,8 @@ class Cluster:
             reply.promises.CopyFrom(encode_promises(self._node.promises.of(request.instance_id)))
         return reply
 
-    async def join(self, request: peer_pb2.JoinReq, asked: Asked) -> int:
-        """Add the node that asks, or admit it again. Return its id.
+    async def join(self, request: peer_pb2.JoinReq, asked: Asked) -> peer_pb2.JoinReply:
+        """Add the node that asks, or admit it again.
 
         Raises `InvalidRequest`, `ChangeRefused` if the id belongs to another node or this directory was removed,
         `NotApplied`, or `OutcomeUnknown`.
@@ -110,12 +110,16 @@ class Cluster:
         remaining = await self._wait_for_leader(asked.deadline)
         if not self._node.leads:
             return await self._pass_on(lambda channel: _join_there(channel, request, remaining, self._metadata), asked)
-        if request.is_trial:
-            await self._decided(lambda: self._removal_of_former_self(request), asked, is_forced=False)
-            return request.node_id
-        if request.replaces and await self._change(lambda: self._removal_of_former_self(request), asked):
-            _log.warning("removed a member that has lost its data", address=request.address.raft_address)
-        return await self._admit(request, asked)
+        if request.replaces:
+            removal = await self._decided(lambda: self._removal_of_former_self(request), asked, is_forced=False)
+            if removal is not None:
+                is_replica = self._node.members.is_replica(former_self(self._node, request))
+                if request.is_trial:
+                    return peer_pb2.JoinReply(cluster_id=self.cluster_id, replaces_replica=is_replica)
+                await self._node.membership_changes.make(removal, asked.deadline)
+                _log.warning("removed a member that has lost its data", address=request.address.raft_address)
+                request.learner = is_replica
+        return peer_pb2.JoinReply(cluster_id=self.cluster_id, node_id=await self._admit(request, asked))
 
     def _removal_of_former_self(self, request: peer_pb2.JoinReq) -> ConfChange | None:
         """Return the change that makes way for a node without its data; None if it needs none.
@@ -130,7 +134,7 @@ class Cluster:
             raise ChangeRefused(
                 f"auth is enabled, and without mutual TLS between peers nothing proves that this is node {former}. To "
                 f"replace it, run as root: meteora leave -i {former}; meteora add-member -i {former} {address}; then "
-                "start it with an empty directory"
+                f"start it with an empty directory{self._role_advice(former)}"
             )
         if address != self._node.members.by_id[former].raft_address:
             self._ensure_vacant(address)
@@ -231,9 +235,18 @@ class Cluster:
                 f"node id {node_id} belongs to the member at {known.raft_address}. If this is that member, start it "
                 "with its own data directory (-d); if not, choose another id (-i). Only if the member's data is lost "
                 f"for good, remove it first: meteora leave -i {node_id}; or start it at that address with "
-                "--auto-replace"
+                f"--auto-replace{self._role_advice(node_id)}"
             )
         return known
+
+    def _role_advice(self, node_id: int) -> str:
+        """Return the end of the advice to replace a member by hand."""
+        if not self._node.members.is_replica(node_id):
+            return ""
+        return (
+            ". The member is a read replica: after a removal, give --learner to the node, or to etcdctl member add, or "
+            "it will vote"
+        )
 
     def _kind_of(self, node_id: int) -> ChangeKind:
         """The kind of change that leaves the role of a member as it is; a newcomer begins as a learner."""
@@ -537,9 +550,10 @@ def _change_of(kind: ChangeKind, node_id: int, member: Member) -> ConfChange:
 
 async def _join_there(
     channel: grpc.aio.Channel, request: peer_pb2.JoinReq, timeout_seconds: float, metadata: _Metadata
-) -> int:
-    reply = await PeerServiceStub(channel).Join(request, timeout=timeout_seconds, metadata=metadata)
-    return reply.node_id or request.node_id
+) -> peer_pb2.JoinReply:
+    reply: peer_pb2.JoinReply = await PeerServiceStub(channel).Join(request, timeout=timeout_seconds, metadata=metadata)
+    reply.node_id = reply.node_id or request.node_id
+    return reply
 
 
 async def _change_there(

@@ -7,6 +7,9 @@ The leader removes the former self, and then admits the node like any newcomer. 
 - the node's present directory has never been a member. So a replaced instance never removes its successor;
 - the member has been silent for `SILENT_TIMEOUTS` election timeouts;
 - the other voters that answer are a majority of all voters. One of them has each acknowledged write.
+
+The node gets the role of its former self. No record has that role between the removal and the admission, so the node
+learns it from a trial, stores it, and states it in each later request.
 """
 
 from typing import Final

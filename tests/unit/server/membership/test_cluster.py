@@ -45,7 +45,8 @@ def test_of_two_directories_that_join_under_one_id_at_once_one_is_let_in(tmp_pat
             # All wait for the first one.
             requests = [joining(2, 20), joining(3, 30), joining(3, 31)]
             joins = [outcome_of(members.join(each, own())) for each in requests]
-            assert await asyncio.gather(*joins) == [2, 3, ChangeRefused]
+            second, third, refused = await asyncio.gather(*joins)
+            assert (second.node_id, third.node_id, refused) == (2, 3, ChangeRefused)
             assert one.node.members.by_id[3].instance_id == 30
 
     asyncio.run(run())

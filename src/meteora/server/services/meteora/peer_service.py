@@ -25,8 +25,7 @@ class PeerService(PeerReceiver):
     ) -> peer_pb2.JoinReply:
         """Add the caller as a learner."""
         self._warn_of_wildcards(message.address.raft_address, request.call.peer())
-        node_id = await self._cluster.join(message, request)
-        return peer_pb2.JoinReply(cluster_id=self._cluster.cluster_id, node_id=node_id)
+        return await self._cluster.join(message, request)
 
     async def Meet(  # type: ignore[override]  # noqa: N802  it takes a `Request`
         self,

@@ -1,0 +1,63 @@
+"""The warning of a member that stays without a leader: whom it reaches, where its log ends, and the way out.
+
+The member with the newest data has no reason to stop when the others refuse their old copies. So only this warning
+tells the operator about it.
+"""
+
+from collections.abc import Callable, Collection, Iterable
+from typing import Final
+
+from meteora.errors import MAJORITY_ADVICE
+from meteora.node.settings import NodeSettings
+from meteora.observability.logs import get_logger
+from meteora.raft import RawNode
+from meteora.storage.raft_log import RaftLog
+
+PATIENCE_TIMEOUTS: Final = 5
+"""Election timeouts without a leader before the first warning. An election takes one or two."""
+
+REPEAT_SECONDS: Final = 60.0
+"""Seconds between two warnings."""
+
+_log = get_logger("node")
+
+
+def end_of(log: RaftLog) -> str:
+    """Return the position by which an operator compares members, in the words of `meteora recover`."""
+    last_index = log.last_index()
+    return f"its log ends at entry {last_index}, of term {log.term(last_index)}"
+
+
+class LostMajority:
+    """Warns while one node has no leader, and is connected to no majority. Times are the event loop's, in seconds."""
+
+    def __init__(self, settings: NodeSettings, raw: RawNode, log: RaftLog) -> None:
+        self._patience_ticks = PATIENCE_TIMEOUTS * settings.election_ticks
+        self._raw = raw
+        self._log = log
+        self._leaderless_ticks = 0
+        self._warn_at = 0.0
+
+    def check(self, now: float, disconnected: Callable[[], Collection[int]]) -> None:
+        """Count a tick, and warn if that is due. `disconnected` returns the peers without a stream."""
+        if self._raw.leader_id:
+            self._leaderless_ticks, self._warn_at = 0, 0.0
+            return
+        self._leaderless_ticks += 1
+        if self._leaderless_ticks < self._patience_ticks or now < self._warn_at:
+            return
+        configuration = self._raw.configuration
+        missing = configuration.all_voters.intersection(disconnected())
+        if missing and not configuration.has_majority(configuration.all_voters - missing):
+            self._warn_at = now + REPEAT_SECONDS
+            _log.warning(
+                "this node reaches no majority",
+                voters=_listed(configuration.all_voters),
+                unreachable=_listed(missing),
+                position=end_of(self._log),
+                remedy=f"Start the unreachable voters, or read in their logs why they stop. {MAJORITY_ADVICE}",
+            )
+
+
+def _listed(node_ids: Iterable[int]) -> str:
+    return ",".join(map(str, sorted(node_ids)))
