@@ -360,3 +360,24 @@ def test_put_with_a_time_to_live_has_a_lease_that_long(client, run, ttl):
     assert run("put", "brief", "value", "--ttl", ttl) == (0, "OK\n", "")
     (lease,) = (each for each in client.leases() if each.keys)
     assert 300 < lease.seconds_left < 700
+
+
+def test_export_keeps_a_held_lock_and_warns(run, client):
+    with client.lock("kept/lock") as held:
+        status, lines, warning = run("export", "--prefix", "kept/")
+    assert (status, held.key in lines) == (0, True)
+    assert "has 1 key with a lease" in warning
+
+
+def test_export_without_leased_leaves_out_a_held_lock(run, client):
+    client.put("left/a", "1")
+    with client.lock("left/lock"):
+        status, lines, warning = run("export", "--prefix", "left/", "--without-leased")
+    assert (status, lines) == (0, '{"key": "left/a", "value": "1"}\n')
+    assert "left out 1 key with a lease" in warning
+
+
+def test_export_in_python_logs_keys_with_a_lease(client, caplog):
+    with client.lock("logged/lock"):
+        assert len(list(client.export("logged/"))) == 1
+    assert "the export has keys with a lease" in caplog.text

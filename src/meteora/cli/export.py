@@ -53,6 +53,7 @@ _file = click.argument("file", default="-", type=click.Path(path_type=Path, dir_
 @_file
 @click.option("--prefix", default="", metavar="PREFIX", help="Only keys that begin with PREFIX.")
 @click.option("--serializable", is_flag=True, help="Read from one node alone, even if it can't reach the others.")
+@click.option("--without-leased", is_flag=True, help="Leave out keys with a lease, such as those of locks.")
 @with_moment
 @click.option(
     "--from-backup",
@@ -70,7 +71,8 @@ def export(
     """Write keys and values to FILE, or stdout, as lines of JSON: in their order, as they are at one instant.
 
     Each line is an object with key and value, or key_base64 and value_base64 where the bytes are not UTF-8. The command
-    writes FILE as `meteora backup` does. An export of the past, a backup or an archive has no keys with a lease.
+    writes FILE as `meteora backup` does. An import makes every key permanent, so the command warns of keys with a
+    lease. An export of the past, a backup or an archive always leaves those out.
     """
     if archive is not None:
         if backup is not None or options["etcd"] is not None:
@@ -100,19 +102,28 @@ def _export_cluster(
     file: Path,
     prefix: str,
     serializable: bool,
+    without_leased: bool,
     revision: int | None,
     at: str | None,
     etcd: Etcd | None,
 ) -> int:
     if etcd is None:
         pairs = client.export(
-            os.fsencode(prefix), serializable=serializable, revision=revision, at=at, on_leased=_warn_of_leased
+            os.fsencode(prefix),
+            serializable=serializable,
+            revision=revision,
+            at=at,
+            on_leased=_warn_of_leased,
+            without_leased=without_leased,
+            on_leased_included=_warn_of_included,
         )
         return _write_pairs(file, pairs, prefix)
     if prefix or str(file) != "-":
         raise click.UsageError("--to-etcd copies all keys to the etcd: leave out FILE and --prefix")
     if revision is not None or at is not None:
         raise click.UsageError("--to-etcd copies the present: leave out --revision and --at")
+    if without_leased:
+        raise click.UsageError("--to-etcd copies keys with their leases: leave out --without-leased")
     return asyncio.run(copy_to(etcd, client))
 
 
@@ -129,6 +140,14 @@ def _without_leased(pairs: "Pairs") -> Iterator[tuple[bytes, bytes]]:
 
 def _warn_of_leased(keys: int) -> None:
     warn(f"left out {keys:,} key{'s' * (keys > 1)} with a lease: an import would make such keys, and locks, permanent")
+
+
+def _warn_of_included(keys: int | None) -> None:
+    harm = "an import makes such keys, and locks, permanent"
+    if keys is None:
+        warn(f"the node runs an earlier release, which can't report keys with a lease: {harm}")
+    else:
+        warn(f"the export has {keys:,} key{'s' * (keys > 1)} with a lease: {harm}; --without-leased leaves them out")
 
 
 def _write_pairs(file: Path, pairs: Iterable[tuple[bytes, bytes]], prefix: str) -> int:

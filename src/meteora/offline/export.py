@@ -6,7 +6,6 @@ into a temporary database first.
 
 from collections.abc import Callable, Generator, Iterator
 from contextlib import closing, contextmanager
-from itertools import count
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import BinaryIO
@@ -15,6 +14,7 @@ from meteora.errors import BackupDamaged, DiskFailure, DiskFull
 from meteora.features import SUPPORTED_LEVEL
 from meteora.offline.etcd.reading import values_in_snapshot
 from meteora.state.backup import BackupReader, Header
+from meteora.state.keyspace.lease_reads import LeasedKeys
 from meteora.state.keyspace.records import CHANGES, DELETED, LARGE, LATEST, decode_garbage_key
 from meteora.state.records import APPLIED_KEY, LEVEL_KEY, USER_PREFIX, encode_level, new_database
 from meteora.state.scan import Values
@@ -38,11 +38,11 @@ def export_backup(
 
     Raises `BackupDamaged` before the first key; `HistoryGone`, `InvalidRequest` or `DiskFailure`.
     """
-    values_in, leased = values_in_snapshot if is_of_etcd else _values_in_backup, count()
+    values_in, leased = values_in_snapshot if is_of_etcd else _values_in_backup, LeasedKeys()
     with scratch_directory() as folder:
-        yield from values_in(file, folder, prefix, revision, leased.__next__)
-    if (leased_keys := next(leased)) and on_leased is not None:
-        on_leased(leased_keys)
+        yield from values_in(file, folder, prefix, revision, leased)
+    if leased.count and on_leased is not None:
+        on_leased(leased.count)
 
 
 @contextmanager
@@ -57,14 +57,14 @@ def scratch_directory() -> Iterator[Path]:
 
 
 def _values_in_backup(
-    file: BinaryIO, scratch: Path, prefix: bytes, revision: int, on_leased: Callable[[], object]
+    file: BinaryIO, scratch: Path, prefix: bytes, revision: int, leased: LeasedKeys
 ) -> Generator[tuple[bytes, bytes], None, None]:
     reader = BackupReader(file)
     with closing(new_database(scratch)) as database:
         needed = (pair for pair in reader.records() if _is_needed(pair[0], prefix, has_history=revision > 0))
         write_all(database, needed)
         ensure_known_level(database, reader.header)
-        with closing(Values(database, prefix, revision, on_leased)) as pairs:
+        with closing(Values(database, prefix, revision, leased)) as pairs:
             yield from pairs
 
 

@@ -41,14 +41,16 @@ class BackupPart(_message.Message):
     def __init__(self, data: _Optional[bytes] = ..., records: _Optional[int] = ..., estimated_records: _Optional[int] = ...) -> None: ...
 
 class ExportReq(_message.Message):
-    __slots__ = ("prefix", "serializable", "revision")
+    __slots__ = ("prefix", "serializable", "revision", "without_leased")
     PREFIX_FIELD_NUMBER: _ClassVar[int]
     SERIALIZABLE_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
+    WITHOUT_LEASED_FIELD_NUMBER: _ClassVar[int]
     prefix: bytes
     serializable: bool
     revision: int
-    def __init__(self, prefix: _Optional[bytes] = ..., serializable: _Optional[bool] = ..., revision: _Optional[int] = ...) -> None: ...
+    without_leased: bool
+    def __init__(self, prefix: _Optional[bytes] = ..., serializable: _Optional[bool] = ..., revision: _Optional[int] = ..., without_leased: _Optional[bool] = ...) -> None: ...
 
 class KeyValue(_message.Message):
     __slots__ = ("key", "value")
@@ -59,11 +61,13 @@ class KeyValue(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ...) -> None: ...
 
 class ExportPart(_message.Message):
-    __slots__ = ("pairs", "revision", "leased_keys")
+    __slots__ = ("pairs", "revision", "leased_keys", "included_leased_keys")
     PAIRS_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
     LEASED_KEYS_FIELD_NUMBER: _ClassVar[int]
+    INCLUDED_LEASED_KEYS_FIELD_NUMBER: _ClassVar[int]
     pairs: _containers.RepeatedCompositeFieldContainer[KeyValue]
     revision: int
     leased_keys: int
-    def __init__(self, pairs: _Optional[_Iterable[_Union[KeyValue, _Mapping]]] = ..., revision: _Optional[int] = ..., leased_keys: _Optional[int] = ...) -> None: ...
+    included_leased_keys: int
+    def __init__(self, pairs: _Optional[_Iterable[_Union[KeyValue, _Mapping]]] = ..., revision: _Optional[int] = ..., leased_keys: _Optional[int] = ..., included_leased_keys: _Optional[int] = ...) -> None: ...

@@ -19,6 +19,7 @@ from typing import Final, Self, TypeVar, TypeVarTuple
 from meteora.errors import ReleaseTooOld, StorageError
 from meteora.observability.histogram import DISK_SECONDS, Histogram
 from meteora.raft.errors import ensure
+from meteora.state.keyspace.lease_reads import LeasedKeys
 from meteora.state.keyspace.reads import View
 from meteora.state.keyspace.store import Revisions
 from meteora.state.reclaiming import live_data_fit, merging_bytes, parts_to_merge
@@ -29,7 +30,7 @@ from meteora.state.records import (
     new_table,
     viewed,
 )
-from meteora.state.scan import Derive, Derived, Everything, OnLeased, Source, StateScan, Values
+from meteora.state.scan import Derive, Derived, Everything, Source, StateScan, Values
 from meteora.state.snapshots import build_state, write_snapshot
 from meteora.storage.disk_thread import DiskThread
 from meteora.storage.rocks import KEY_VALUE, MAX_UNMERGED_TABLES, Rocks, TableWriter, WriteBatch
@@ -255,9 +256,9 @@ class StateDatabase:
         """
         return await self._open_scan(Everything, self.rocks, lower, upper)
 
-    async def scan_values(self, prefix: bytes, revision: int = 0, on_leased: OnLeased | None = None) -> StateScan:
+    async def scan_values(self, prefix: bytes, revision: int = 0, leased: LeasedKeys | None = None) -> StateScan:
         """Scan the users' keys that begin with `prefix`, with their values at a revision (0: now), as `scan` does."""
-        return await self._open_scan(Values, self.rocks, prefix, revision, on_leased)
+        return await self._open_scan(Values, self.rocks, prefix, revision, leased)
 
     async def scan_derived(self, derive: Derive) -> StateScan:
         """Scan the bytes that a function makes of the state, as `scan` does."""

@@ -7,6 +7,7 @@ from collections.abc import Callable, Generator, Iterator
 from typing import Final, TypeVar
 
 from meteora.errors import InvalidRequest
+from meteora.state.keyspace.lease_reads import LeasedKeys
 from meteora.state.keyspace.past import ensure_readable
 from meteora.state.keyspace.reads import View, value_of, versions
 from meteora.state.keyspace.records import encode_revision, is_ahead, lease_of
@@ -24,7 +25,6 @@ PAGE_RECORDS: Final = 1_024
 """The same if they are small: they are made into something, and what is short must not take long."""
 
 Pairs = list[tuple[bytes, bytes]]
-OnLeased = Callable[[], object]
 Derive = Callable[[View], Generator[bytes, None, None]]
 """Yields after each short step of its work, if only an empty piece."""
 T = TypeVar("T")
@@ -54,15 +54,15 @@ class Everything(Iterator[tuple[bytes, bytes]]):
 class Values(Iterator[tuple[bytes, bytes]]):
     """Keys that begin with a prefix, and their values, at one instant and whatever form the state has."""
 
-    def __init__(self, database: Rocks, prefix: bytes, revision: int = 0, on_leased: OnLeased | None = None) -> None:
+    def __init__(self, database: Rocks, prefix: bytes, revision: int = 0, leased: LeasedKeys | None = None) -> None:
         """`revision` is the one to read at; 0: the latest. The iteration raises as `ensure_readable`.
 
-        With `on_leased`, the scan skips the keys that have a lease, and calls it for each.
+        Without `leased`, the scan yields the keys that have a lease, and does not count them.
         """
         self._view = database.view()
-        self._pairs = self._scanned(prefix, revision, on_leased)
+        self._pairs = self._scanned(prefix, revision, leased)
 
-    def _scanned(self, prefix: bytes, revision: int, on_leased: OnLeased | None) -> Iterator[tuple[bytes, bytes]]:
+    def _scanned(self, prefix: bytes, revision: int, leased: LeasedKeys | None) -> Iterator[tuple[bytes, bytes]]:
         _, end = prefix_range(prefix)
         revisions = decode_revisions(self._view.get(APPLIED_KEY))
         if revision:
@@ -76,10 +76,11 @@ class Values(Iterator[tuple[bytes, bytes]]):
             return
         view = UnconvertedView(self._view)
         for key, record in versions(view, prefix, end, revision):
-            if on_leased is not None and lease_of(record):
-                on_leased()
-            else:
-                yield key, value_of(view, key, record)
+            if leased is not None and lease_of(record):
+                leased.count += 1
+                if not leased.are_included:
+                    continue
+            yield key, value_of(view, key, record)
 
     def __next__(self) -> tuple[bytes, bytes]:
         return next(self._pairs)

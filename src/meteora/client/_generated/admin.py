@@ -23,6 +23,7 @@ from meteora.client.core.etcd_methods import (
     LEASE_TIME_TO_LIVE,
     LEASES,
 )
+from meteora.client.core.exports import ensure_heeded, included_leased, warn_of_leased
 from meteora.client.core.methods import (
     AUTH_DISABLE,
     AUTH_ENABLE,
@@ -52,7 +53,6 @@ from meteora.client.core.methods import (
 from meteora.client.core.moments import Time
 from meteora.client.core.removal import Removal
 from meteora.client.entries import LeaseStatus, lease_status
-from meteora.client.errors import NotSupported
 from meteora.client.inspection import (
     Activity,
     Usage,
@@ -253,25 +253,37 @@ class Administration:
         revision: int | None = None,
         at: Time | None = None,
         on_leased: Callable[[int], object] | None = None,
+        without_leased: bool = False,
+        on_leased_included: Callable[[int | None], object] | None = None,
     ) -> Generator[tuple[bytes, bytes], None, None]:
         """Yield all keys that begin with `prefix` and their values, in order, as they were at one instant.
 
         None is the same as an empty prefix. Errors, time and `serializable` are as for `backup`; `revision` and `at` as
-        for `get`. An export of the past leaves out the keys that had a lease, because a copy of a lock's key would hold
-        the lock forever. If there are any, it calls `on_leased` with their number at its end.
+        for `get`.
+
+        A copy of a key has no lease, so a copy of a lock's key holds the lock forever. An export of the past, or with
+        `without_leased`, leaves out the keys with a lease, and passes their number to `on_leased`. Any other export
+        includes them, and passes their number to `on_leased_included`, which logs a warning by default. The call comes
+        at the end, and only if there are such keys. A node of release 0.5.0 or earlier can't count them: the number is
+        None then, and `without_leased` raises `NotSupported`.
         """
         revision = past_revision(self._calls, revision, at)
         request = maintenance_pb2.ExportReq(
             prefix=as_bytes(b"" if prefix is None else prefix), serializable=serializable, revision=revision
         )
-        confirmed = 0
+        if not revision:
+            request.without_leased = without_leased
+        # An empty part stands for the answer of an earlier release without keys.
+        part, has_keys = maintenance_pb2.ExportPart(), False
         with closing(self._calls.stream(EXPORT, request)) as parts:
             for part in parts:
-                if (confirmed := part.revision) != revision:
-                    break
+                ensure_heeded(request, part)
                 for pair in part.pairs:
                     yield pair.key, pair.value
-                if part.leased_keys and on_leased is not None:
-                    on_leased(part.leased_keys)
-        if confirmed != revision:
-            raise NotSupported("the node runs an earlier release, which exports only the present: ask another node")
+                has_keys = has_keys or bool(part.pairs)
+        ensure_heeded(request, part)
+        if part.leased_keys and on_leased is not None:
+            on_leased(part.leased_keys)
+        included = included_leased(request, part)
+        if has_keys and included != 0:
+            (on_leased_included or warn_of_leased)(included)

@@ -10,11 +10,12 @@ from functools import partial
 from typing import TypeVar
 
 from meteora.errors import NotApplied, Overloaded
+from meteora.state.keyspace.lease_reads import LeasedKeys
 from meteora.state.keyspace.reader import ABANDONED
 from meteora.state.keyspace.reads import View
 from meteora.state.keyspace.store import Revisions
 from meteora.state.machine import StateMachine
-from meteora.state.scan import Derive, OnLeased, StateScan
+from meteora.state.scan import Derive, StateScan
 from meteora.storage.throttle import Abandoned
 
 _T = TypeVar("_T")
@@ -50,10 +51,10 @@ class Scans:
         *,
         serializable: bool,
         revision: int = 0,
-        on_leased: OnLeased | None = None,
+        leased: LeasedKeys | None = None,
     ) -> AbstractAsyncContextManager[StateScan]:
         """Scan the keys that begin with `prefix`, and their values, as `Values` does. Else as `everything`."""
-        scan = partial(self._state_machine.database.scan_values, prefix, revision, on_leased)
+        scan = partial(self._state_machine.database.scan_values, prefix, revision, leased)
         return self._opened(scan, deadline, serializable=serializable)
 
     def derived(self, derive: Derive) -> AbstractAsyncContextManager[StateScan]:

@@ -12,6 +12,7 @@ from meteora.offline.etcd.bolt import Bolt
 from meteora.offline.etcd.origin import Origin
 from meteora.offline.etcd.snapshot import Snapshot, check_hash
 from meteora.state.backup import Header
+from meteora.state.keyspace.lease_reads import LeasedKeys
 from meteora.state.keyspace.past import ensure_readable
 from meteora.state.keyspace.store import Revisions
 from meteora.state.keyspace.transaction import prefix_range
@@ -62,7 +63,7 @@ def verify_snapshot(file: BinaryIO, tell: Callable[[int], object]) -> Checked:
 
 
 def values_in_snapshot(
-    file: BinaryIO, scratch: Path, prefix: bytes, revision: int, on_leased: Callable[[], object]
+    file: BinaryIO, scratch: Path, prefix: bytes, revision: int, leased: LeasedKeys
 ) -> Generator[tuple[bytes, bytes], None, None]:
     """Yield the keys and values of a snapshot as `meteora.state.scan.Values` does. `scratch` is a new directory."""
     with seekable(file, scratch) as source, closing(Rocks(scratch, SCRATCH)) as database:
@@ -75,7 +76,7 @@ def values_in_snapshot(
         for key, record in database.scan(*prefix_range(_KIND)):
             offset, size_bytes, has_lease = _PLACE.unpack(record)
             if has_lease:
-                on_leased()
+                leased.count += 1
             else:
                 yield key[1:], snapshot.value_at(offset, size_bytes)
 

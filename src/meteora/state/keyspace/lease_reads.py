@@ -1,6 +1,7 @@
 """Leases as one view of the state has them."""
 
 from collections.abc import Iterator
+from dataclasses import dataclass
 
 from meteora.state.keyspace.reads import View
 from meteora.state.keyspace.records import (
@@ -36,3 +37,12 @@ def read_leases(view: View) -> Iterator[tuple[int, Lease]]:
     """Return all leases with their ids."""
     records = view.scan(LEASES, bytes([LEASES[0] + 1]))
     return ((decode_lease_key(record_key), decode_lease(record)) for record_key, record in records)
+
+
+@dataclass(slots=True)
+class LeasedKeys:
+    """The keys with a lease that a scan has met."""
+
+    are_included: bool = False
+    """Whether the scan yields them."""
+    count: int = 0

@@ -3,7 +3,6 @@
 import asyncio
 import time
 from contextlib import aclosing
-from itertools import count
 from typing import Any, Final
 
 from meteora.config import MAX_KEY_BYTES
@@ -12,6 +11,7 @@ from meteora.node.node import Node
 from meteora.node.requests.backup import backup_pieces
 from meteora.pb import maintenance_pb2
 from meteora.server.requests.request import Request
+from meteora.state.keyspace.lease_reads import LeasedKeys
 
 PART_TIMEOUT_SECONDS: Final = 60.0
 """How long a client may take none of what is sent before it is given up: until then RocksDB keeps what it replaces."""
@@ -68,23 +68,30 @@ class MaintenanceService:
         self._node.counts.backup_sent_at = time.time()
 
     async def Export(self, message: maintenance_pb2.ExportReq, request: Request) -> None:  # noqa: N802  the name in the proto
-        """Send all keys with a prefix; of the past, only those without a lease."""
+        """Send all keys with a prefix; of the past, or on request, only those without a lease."""
         if len(message.prefix) > MAX_KEY_BYTES:
             raise InvalidRequest(f"a prefix has at most {MAX_KEY_BYTES} bytes, as a key has")
         scans, revision = self._node.scans, message.revision
-        leased = count()
-        on_leased = leased.__next__ if revision else None
+        leased = LeasedKeys(are_included=not (revision or message.without_leased))
+        is_asked = message.HasField("without_leased")
+
+        def new_part() -> maintenance_pb2.ExportPart:
+            included = leased.count if leased.are_included else 0
+            return maintenance_pb2.ExportPart(revision=revision, included_leased_keys=included if is_asked else None)
+
         async with scans.keys(
-            message.prefix, request.deadline, serializable=message.serializable, revision=revision, on_leased=on_leased
+            message.prefix, request.deadline, serializable=message.serializable, revision=revision, leased=leased
         ) as scan:
             request.ensure_allowed()
             while pairs := await scan.page(list, EXPORT_RECORDS):
-                part = maintenance_pb2.ExportPart(revision=revision)
+                part = new_part()
                 for key, value in pairs:
                     part.pairs.add(key=key, value=value)
                 await _send(request, part)
-        if revision:
-            await _send(request, maintenance_pb2.ExportPart(revision=revision, leased_keys=next(leased)))
+        if revision or is_asked:
+            last = new_part()
+            last.leased_keys = 0 if leased.are_included else leased.count
+            await _send(request, last)
 
 
 async def _send(request: Request, part: Any) -> None:

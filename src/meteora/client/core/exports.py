@@ -1,0 +1,32 @@
+"""Checks of the answer to an export. A node of an earlier release ignores the options that it does not know."""
+
+from meteora.client.errors import NotSupported
+from meteora.observability.logs import get_logger
+from meteora.pb.maintenance_pb2 import ExportPart, ExportReq
+
+_log = get_logger("client")
+
+
+def ensure_heeded(request: ExportReq, part: ExportPart) -> None:
+    """Raise `NotSupported` if a part shows that the node exports other keys than were asked for."""
+    if part.revision != request.revision:
+        raise NotSupported("the node runs an earlier release, which exports only the present: ask another node")
+    if request.without_leased and not part.HasField("included_leased_keys"):
+        raise NotSupported(
+            "the node runs an earlier release, which leaves out keys with a lease only at a revision: name the "
+            "present one, or ask another node"
+        )
+
+
+def included_leased(request: ExportReq, last: ExportPart) -> int | None:
+    """Return the number of exported keys with a lease; None if the node does not count them."""
+    return last.included_leased_keys if request.revision or last.HasField("included_leased_keys") else None
+
+
+def warn_of_leased(keys: int | None) -> None:
+    """Log that an export has keys with a lease; None: it may have some."""
+    _log.warning(
+        "the export may have keys with a lease" if keys is None else "the export has keys with a lease",
+        keys="unknown" if keys is None else keys,
+        remedy="a copy of such a key is permanent: leave them out by without_leased=True",
+    )
