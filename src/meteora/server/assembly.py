@@ -20,10 +20,6 @@ from dataclasses import replace
 from functools import cached_property, partial
 from typing import Any
 
-from grpc_health.v1 import health
-from grpc_health.v1.health_pb2_grpc import add_HealthServicer_to_server
-from grpc_reflection.v1alpha.reflection_pb2_grpc import add_ServerReflectionServicer_to_server
-
 from meteora.addresses import Url
 from meteora.clocks import seconds_awake_or_not
 from meteora.config import ANY_NODE_ID, MAX_KEY_BYTES, NodeConfig
@@ -33,25 +29,7 @@ from meteora.node import Node, NodeSettings, Removal
 from meteora.node.disk.recovery import replay
 from meteora.node.disk.snapshots import Snapshots
 from meteora.observability.logs import get_logger
-from meteora.pb.auth_pb2_grpc import add_AuthServiceServicer_to_server
-from meteora.pb.etcd.copy_pb2_grpc import add_CopyServiceServicer_to_server
-from meteora.pb.etcd.election_pb2_grpc import add_ElectionServicer_to_server
-from meteora.pb.etcd.lock_pb2_grpc import add_LockServicer_to_server
-from meteora.pb.etcd.round_pb2_grpc import add_RoundServiceServicer_to_server
-from meteora.pb.etcd.rpc_pb2_grpc import (
-    add_AuthServicer_to_server,
-    add_ClusterServicer_to_server,
-    add_KVServicer_to_server,
-    add_LeaseServicer_to_server,
-    add_MaintenanceServicer_to_server,
-    add_WatchServicer_to_server,
-)
-from meteora.pb.history_pb2_grpc import add_HistoryServiceServicer_to_server
-from meteora.pb.inspection_pb2_grpc import add_InspectionServiceServicer_to_server
-from meteora.pb.kv_pb2_grpc import add_KvServiceServicer_to_server
-from meteora.pb.maintenance_pb2_grpc import add_MaintenanceServiceServicer_to_server
 from meteora.pb.peer_pb2_grpc import add_PeerServiceServicer_to_server
-from meteora.pb.raft_pb2_grpc import add_RaftServiceServicer_to_server
 from meteora.retention import parse_retention
 from meteora.rpc.host import Bounds, RpcServer, longest_body_bytes
 from meteora.server.access.administration import Administration
@@ -61,7 +39,7 @@ from meteora.server.background_errors import monitor_background_errors
 from meteora.server.directory_notes import PromiseNotes, keep_level_noted, note_failure, note_removal
 from meteora.server.exposure import warn_of_open_ports
 from meteora.server.greeting import greet
-from meteora.server.leases import LeaderLine, LeaseRequests
+from meteora.server.leases import LeaderLine
 from meteora.server.membership.cluster import Cluster, member_of
 from meteora.server.membership.finding import PeerSearch, asking_by
 from meteora.server.membership.founding import Newcomer
@@ -77,34 +55,10 @@ from meteora.server.membership.shutdown import leave_or_transfer, transfer
 from meteora.server.process import file_handles
 from meteora.server.requests.errors import NOT_APPLIED_METADATA
 from meteora.server.requests.gate import Gate
-from meteora.server.requests.limits import Limits
-from meteora.server.requests.long_calls import LongCalls
-from meteora.server.requests.policy import Policy
-from meteora.server.requests.server import PolicyServer
-from meteora.server.services.etcd.auth import AuthService as EtcdAuthService
-from meteora.server.services.etcd.claims import Claims
-from meteora.server.services.etcd.cluster import ClusterService
-from meteora.server.services.etcd.election import ElectionService
-from meteora.server.services.etcd.kv import KvService as EtcdKvService
-from meteora.server.services.etcd.lease import LeaseService
-from meteora.server.services.etcd.lock import LockService
-from meteora.server.services.etcd.maintenance import MaintenanceService as EtcdMaintenanceService
-from meteora.server.services.etcd.members import Schemes
+from meteora.server.requests.methods import Trait, services_with
 from meteora.server.services.etcd.routes import ROUTES
-from meteora.server.services.etcd.snapshots import EtcdSnapshots
-from meteora.server.services.etcd.watch import WatchService
-from meteora.server.services.meteora.auth_service import AuthService
-from meteora.server.services.meteora.copy_service import CopyService
-from meteora.server.services.meteora.health import HealthReporter
-from meteora.server.services.meteora.history_service import HistoryService
-from meteora.server.services.meteora.inspection_service import InspectionService
-from meteora.server.services.meteora.kv_service import KvService
-from meteora.server.services.meteora.maintenance_service import MaintenanceService
 from meteora.server.services.meteora.peer_service import PeerService
-from meteora.server.services.meteora.raft_service import RaftService
-from meteora.server.services.meteora.reflection import reflection_of
-from meteora.server.services.meteora.replies import Replies
-from meteora.server.services.meteora.round_service import RoundService
+from meteora.server.services.registration import Backend, Port, Services
 from meteora.server.startup import (
     confirm_membership,
     ensure_member,
@@ -165,33 +119,6 @@ LAST_ANSWERS_SECONDS = 0.5
 STREAM_GRACE_SECONDS = 0.1
 """The same on the Raft port, where the peers' streams don't end by themselves."""
 
-_OF_MAJORITY = (
-    "meteora.kv.KvService",
-    "meteora.auth.AuthService",
-    *(f"etcdserverpb.{name}" for name in ("KV", "Watch", "Lease", "Auth")),
-    "v3lockpb.Lock",
-    "v3electionpb.Election",
-    "meteora.history.HistoryService",
-    "meteora.round.RoundService",
-)
-"""Services that a node without a majority can't serve. Each of the others has a method that any node answers."""
-
-_OF_RAFT_PORT = ("meteora.peer.PeerService",)
-_OF_KV_PORT = (
-    *_OF_MAJORITY,
-    "meteora.maintenance.MaintenanceService",
-    "meteora.copy.CopyService",
-    "meteora.inspection.InspectionService",
-    "etcdserverpb.Cluster",
-    "etcdserverpb.Maintenance",
-)
-
-_SHARED_SERVICE = "meteora.raft.RaftService"
-"""On both: clients know KV addresses only, and ask for the members there."""
-
-_RESERVED_SERVICES = (_SHARED_SERVICE, health.SERVICE_NAME)
-"""On the KV port: they tell what is going on when there is too much of it."""
-
 STANDARD_ERROR = 2
 """Its descriptor: a node replaces `sys.stderr` by a stream that is never a terminal."""
 
@@ -223,7 +150,6 @@ class Server:
         self._on_started = on_started
         self._on_ready = on_ready
         self._parts = AsyncExitStack()
-        self._health: HealthReporter
         self._directory: DataDirectory
         self._swap: Swap
         self._promise_notes: PromiseNotes
@@ -243,7 +169,7 @@ class Server:
         self._cluster: Cluster
         self._gate: Gate
         self._audit_log: AuditLog | None = None
-        self._lease_service: LeaseService
+        self._services: Services
 
     async def start(self) -> None:
         """Start all parts. Raises a `MeteoraError` if one can't be; then, as when cancelled, none is left running."""
@@ -275,7 +201,7 @@ class Server:
         self.node.set_withheld(is_withheld=self._swap.is_under_way)
         self._start_node(search)
         self._register(raft_server, kv_server)
-        self._run_beside(self._health.run())
+        self._run_beside(self._services.health.run())
         await raft_server.start()
         self._parts.push_async_callback(raft_server.stop, STREAM_GRACE_SECONDS)
         await self._swap.wait_for_majority(self.node)
@@ -469,7 +395,7 @@ class Server:
             http_only=[url.address for url in config.http_listeners],
             max_message_bytes=self._kv_message_bytes,
             bounds=self._kv_bounds,
-            reserved_services=_RESERVED_SERVICES,
+            reserved_services=services_with(Trait.RESERVED),
             refusal_metadata=NOT_APPLIED_METADATA,
         )
         self._metrics_server = self._create_metrics_server()
@@ -538,58 +464,44 @@ class Server:
         )
 
     def _register(self, raft_server: RpcServer, kv_server: RpcServer) -> None:
-        config, node, cluster = self._config, self.node, self._cluster
-        replies, gate = Replies(node), self._gate
-        policy = Policy(
-            node,
-            gate,
-            Limits(config.max_request_bytes),
-            timeout_seconds=config.request_timeout_seconds,
-            forwards=not config.no_forward,
-            has_cert_users=config.cert_users,
-            cluster_id=cluster.cluster_id,
-        )
-        policy.journal.auditor = None if self._audit_log is None else self._audit_log.take
-        raft_port = PolicyServer(raft_server, policy, takes_members=True, long_calls=LongCalls(RAFT_BOUNDS))
-        kv_port = PolicyServer(kv_server, policy, takes_members=False, long_calls=LongCalls(self._kv_bounds))
+        config, node, gate = self._config, self.node, self._gate
         passwords = Passwords(config.bcrypt_cost)
         self._parts.push_async_callback(passwords.close)
         administration = Administration(
             node, passwords, token_ttl_seconds=config.auth_token_ttl_seconds, has_cert_users=config.cert_users
         )
-        peer_service = PeerService(self._identity, node.inbox, cluster, node.leases)
-        raft_port.serve(add_PeerServiceServicer_to_server, peer_service)
-        kv_port.serve(add_KvServiceServicer_to_server, KvService(node, replies))
-        self._register_etcd(kv_port, administration)
-        probes = Probes(node, cluster.cluster_id, has_etcd_names=config.etcd_metrics)
-        self._parts.push_async_callback(probes.stop)
-        others = {_SHARED_SERVICE, *_OF_RAFT_PORT, *_OF_KV_PORT}.difference(_OF_MAJORITY)
-        self._health = HealthReporter(node, probes, of_cluster=_OF_MAJORITY, of_node=others)
-        kv_port.serve(add_AuthServiceServicer_to_server, AuthService(node, administration, replies))
-        kv_port.serve(add_MaintenanceServiceServicer_to_server, MaintenanceService(node, cluster.cluster_id))
-        kv_port.serve(add_HistoryServiceServicer_to_server, HistoryService(node))
-        kv_port.serve(add_CopyServiceServicer_to_server, CopyService(node, cluster.cluster_id))
-        raft_service = RaftService(node, cluster, replies)
-        for port, own_services in ((raft_port, _OF_RAFT_PORT), (kv_port, _OF_KV_PORT)):
-            port.serve(add_RaftServiceServicer_to_server, raft_service)
-            port.serve(add_HealthServicer_to_server, self._health.servicer)
-            reflection = reflection_of((*own_services, _SHARED_SERVICE))
-            port.serve(add_ServerReflectionServicer_to_server, reflection)
+        line = LeaderLine(self._dialler, lambda: gate.member_authorization)
+        self._parts.push_async_callback(line.close)
+        backend = Backend(
+            config=config,
+            identity=self._identity,
+            node=node,
+            cluster=self._cluster,
+            gate=gate,
+            administration=administration,
+            ask_leader=line.ask,
+            disconnected=self._transport.disconnected,
+            directory=self._directory.path,
+            auditor=None if self._audit_log is None else self._audit_log.take,
+        )
+        services = Services(backend, kv=Port(kv_server, self._kv_bounds), raft=Port(raft_server, RAFT_BOUNDS))
+        self._services = services
+        self._parts.push_async_callback(services.close)
         servers: dict[str, RpcServer] = {"kv": kv_server, "raft": raft_server}
         if self._metrics_server is not None:
             servers["metrics"] = self._metrics_server
         node_metrics = NodeMetrics(
             node=node,
             transport=self._transport,
-            receiver=peer_service,
+            receiver=services.peers,
             servers=servers,
             tls=self.tls,
             gate=gate,
             logins=administration.logins,
             audit_log=self._audit_log,
-            of_etcd=self._etcd_metrics(peer_service),
+            of_etcd=self._etcd_metrics(services.peers),
         )
-        self._serve_web(kv_server, node_metrics, probes)
+        self._serve_web(kv_server, node_metrics, services.probes)
 
     def _etcd_metrics(self, peer_service: PeerService) -> EtcdMetrics | None:
         if not self._config.etcd_metrics:
@@ -597,35 +509,6 @@ class Server:
         metrics = EtcdMetrics(self.node, self._transport, peer_service, self.kv_server)
         self._run_beside(metrics.ping_peers())
         return metrics
-
-    def _register_etcd(self, port: PolicyServer, administration: Administration) -> None:
-        node, cluster, cluster_id = self.node, self._cluster, self._cluster.cluster_id
-        sizes = self._config.max_request_bytes, self._config.max_buffered_bytes
-        kv = EtcdKvService(node, cluster_id, *sizes, self._config.max_txn_ops)
-        port.serve(add_KVServicer_to_server, kv)
-        port.serve(add_RoundServiceServicer_to_server, RoundService(kv))
-        self._lease_service = LeaseService(node, cluster_id, self._lease_requests(), self._config.max_buffered_bytes)
-        port.serve(add_LeaseServicer_to_server, self._lease_service)
-        watch_service = WatchService(node, cluster_id)
-        port.serve(add_WatchServicer_to_server, watch_service)
-        port.serve(add_InspectionServiceServicer_to_server, InspectionService(node, watch_service.watchers))
-        own_urls = self._config.client_urls[0], self._config.peer_url
-        schemes = Schemes(*("https://" if url.is_tls else "http://" for url in own_urls))
-        port.serve(add_ClusterServicer_to_server, ClusterService(node, cluster, schemes, self._transport.disconnected))
-        port.serve(add_AuthServicer_to_server, EtcdAuthService(node, cluster_id, administration))
-        claims = Claims(node)
-        self._parts.push_async_callback(claims.close)
-        port.serve(add_LockServicer_to_server, LockService(node, cluster_id, claims))
-        port.serve(add_ElectionServicer_to_server, ElectionService(node, cluster_id, claims))
-        snapshots = EtcdSnapshots(node, cluster_id, self._directory.path) if self._config.etcd_snapshots else None
-        port.serve(add_MaintenanceServicer_to_server, EtcdMaintenanceService(node, cluster, snapshots))
-
-    def _lease_requests(self) -> LeaseRequests:
-        line = LeaderLine(self._dialler, lambda: self._gate.member_authorization)
-        self._parts.push_async_callback(line.close)
-        requests = LeaseRequests(self.node, line.ask)
-        self._parts.push_async_callback(requests.close)
-        return requests
 
     def _serve_web(self, kv_server: RpcServer, node_metrics: NodeMetrics, probes: Probes) -> None:
         """Plain HTTP, on the KV port and not on the Raft port, which is for nodes."""
@@ -660,7 +543,7 @@ class Server:
         while it was down and was not told whom to join.
         """
         self._stopping_term = self.node.term
-        await self._health.stop()
+        await self._services.health.stop()
         # At once: clients go to the other nodes while this one hands leadership over.
         self.kv_server.drain()
         try:
@@ -688,7 +571,7 @@ class Server:
         """
         # Watches and streams of keepalives end when they are told to, and never by themselves.
         self.node.watches.end()
-        self._lease_service.end_streams()
+        self._services.leases.end_streams()
         stopping = asyncio.create_task(kv_server.stop(GRACE_SECONDS + LAST_ANSWERS_SECONDS))
         await asyncio.wait([stopping], timeout=GRACE_SECONDS)
         if self._stopping_term not in (None, self.node.term) and self._failure is None:

@@ -9,44 +9,18 @@ from weakref import WeakKeyDictionary
 
 from argon2 import PasswordHasher
 
-from meteora.config import DEFAULT_MAX_REQUEST_BYTES
+from meteora.config import NodeConfig
 from meteora.errors import NotApplied
 from meteora.node import Node
 from meteora.pb import peer_pb2
-from meteora.pb.auth_pb2_grpc import add_AuthServiceServicer_to_server
-from meteora.pb.etcd.lock_pb2_grpc import add_LockServicer_to_server
-from meteora.pb.etcd.round_pb2_grpc import add_RoundServiceServicer_to_server
-from meteora.pb.etcd.rpc_pb2_grpc import (
-    add_AuthServicer_to_server,
-    add_KVServicer_to_server,
-    add_LeaseServicer_to_server,
-    add_WatchServicer_to_server,
-)
-from meteora.pb.history_pb2_grpc import add_HistoryServiceServicer_to_server
-from meteora.pb.kv_pb2_grpc import add_KvServiceServicer_to_server
-from meteora.pb.raft_pb2_grpc import add_RaftServiceServicer_to_server
 from meteora.rpc.host import Driver, FastHandler, Parts, each_message
 from meteora.server.access.administration import Administration
 from meteora.server.access.passwords import Logins, Passwords
-from meteora.server.leases import LeaseRequests
 from meteora.server.requests.gate import Gate
-from meteora.server.requests.limits import Limits
-from meteora.server.requests.policy import Policy
-from meteora.server.requests.server import PolicyServer
-from meteora.server.services.etcd.auth import AuthService as EtcdAuthService
-from meteora.server.services.etcd.claims import Claims
-from meteora.server.services.etcd.kv import KvService as EtcdKvService
-from meteora.server.services.etcd.lease import LeaseService
-from meteora.server.services.etcd.lock import LockService
-from meteora.server.services.etcd.watch import WatchService
-from meteora.server.services.meteora.auth_service import AuthService
-from meteora.server.services.meteora.history_service import HistoryService
-from meteora.server.services.meteora.kv_service import KvService
-from meteora.server.services.meteora.raft_service import RaftService
-from meteora.server.services.meteora.replies import Replies
-from meteora.server.services.meteora.round_service import RoundService
+from meteora.server.services.registration import Backend, Port, Services
 from meteora.testing.cluster import Cluster, Machine
 from meteora.testing.network import ConnectionRefused
+from meteora.transport.interface import Identity
 
 REQUEST_SECONDS: Final = 7.0
 """Longest time for a request, the default of a node."""
@@ -108,30 +82,19 @@ class Api:
     def __init__(self, machine: Machine, node: Node, cluster: Cluster) -> None:
         self._handlers: dict[str, Any] = {}
         self._fast: dict[str, FastHandler] = {}
-        self.leases = LeaseRequests(node, _asking_leader(machine, cluster))
-        replies = Replies(node)
-        limits = Limits(DEFAULT_MAX_REQUEST_BYTES)
-        policy = Policy(
-            node,
-            Gate(node, cluster.loop.wall_clock),
-            limits,
-            timeout_seconds=REQUEST_SECONDS,
-            forwards=True,
-            cluster_id=cluster.cluster_id,
+        backend = Backend(
+            config=NodeConfig(node_id=node.node_id, request_timeout_seconds=REQUEST_SECONDS),
+            identity=Identity(cluster.cluster_id, node.node_id, machine.directory.instance_id, machine.raft_address),
+            node=node,
+            cluster=machine.membership(),
+            gate=Gate(node, cluster.loop.wall_clock),
+            administration=_administration(node, cluster),
+            ask_leader=_asking_leader(machine, cluster),
+            disconnected=frozenset,
+            directory=cluster.files,
         )
-        port = PolicyServer(self, policy, takes_members=False)  # type: ignore[arg-type]  # it registers handlers alone
-        port.serve(add_RaftServiceServicer_to_server, RaftService(node, machine.membership(), replies))
-        port.serve(add_KvServiceServicer_to_server, KvService(node, replies))
-        kv = EtcdKvService(node, cluster.cluster_id, DEFAULT_MAX_REQUEST_BYTES)
-        port.serve(add_KVServicer_to_server, kv)
-        port.serve(add_RoundServiceServicer_to_server, RoundService(kv))
-        port.serve(add_HistoryServiceServicer_to_server, HistoryService(node))
-        port.serve(add_LeaseServicer_to_server, LeaseService(node, cluster.cluster_id, self.leases))
-        port.serve(add_WatchServicer_to_server, WatchService(node, cluster.cluster_id))
-        port.serve(add_LockServicer_to_server, LockService(node, cluster.cluster_id, Claims(node)))
-        administration = _administration(node, cluster)
-        port.serve(add_AuthServiceServicer_to_server, AuthService(node, administration, replies))
-        port.serve(add_AuthServicer_to_server, EtcdAuthService(node, cluster.cluster_id, administration))
+        services = Services(backend, kv=Port(self))  # type: ignore[arg-type]  # it registers handlers alone
+        self.leases = services.lease_requests
 
     def add_registered_method_handlers(self, service_name: str, method_handlers: Mapping[str, Any]) -> None:
         """Take the handlers of a service."""

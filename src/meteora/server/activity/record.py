@@ -17,6 +17,7 @@ from meteora.errors import OutcomeUnknown, PermissionDenied, RequestError, Unaut
 from meteora.escapes import readable
 from meteora.observability.logs import get_logger
 from meteora.rpc.host import Remote
+from meteora.server.requests.methods import Rpc
 from meteora.state.keyspace.effects import Effect
 from meteora.state.keyspace.query import Query
 from meteora.state.keyspace.transaction import Delete, Put, Read, Transaction, parts_of, taken
@@ -39,21 +40,6 @@ SHOWN_KEY_BYTES: Final = 256
 """Bytes of a key in the ordinary log."""
 
 _log = get_logger("requests")
-
-
-class Rpc:
-    """A method, as records know it."""
-
-    def __init__(self, service: str, method: str, *, is_of_etcd: bool, is_audited: bool, is_brief: bool) -> None:
-        self.service = service
-        self.method = method
-        self.name = f"{service}/{method}"
-        self.is_of_etcd = is_of_etcd
-        """See `Service`."""
-        self.is_audited = is_audited
-        """Whether it is a write or an administrative call."""
-        self.is_brief = is_brief
-        """Whether it waits for nothing but the cluster, so that a long call is a slow one."""
 
 
 class Named:

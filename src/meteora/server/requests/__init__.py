@@ -2,7 +2,7 @@
 
 A request passes these steps, whichever way it comes:
 
-1. `methods` says what each method of each service needs. A method that it does not name is served to nobody.
+1. `methods` has a row for each method of each service. A node does not start with a method that has none.
 2. `server` stands between the services and the host, and makes a `Request` of each call; `fast_entry` does so for the
    handlers that run without a task.
 3. `request` answers the questions of a service: its deadline, access to keys, and whether this node may serve it.

@@ -6,8 +6,7 @@ from collections.abc import Awaitable, Callable
 from meteora.raft.errors import ensure
 from meteora.rpc.host import Parts, Remote
 from meteora.rpc.host.fast_path import size_of
-from meteora.server.activity.record import Rpc
-from meteora.server.requests.methods import SERVICES
+from meteora.server.requests.methods import Rpc
 from meteora.server.requests.policy import Policy
 from meteora.server.requests.request import Request
 
@@ -31,7 +30,7 @@ class FastEntry:
             ensure(request.is_identified, "a handler answers without asking who calls")
         except (Exception, asyncio.CancelledError) as error:
             request.end(error, 0)
-            SERVICES[self._rpc.service].raise_status(error, metadata)
+            self._rpc.raise_status(error, metadata)
             raise
         request.end(None, size_of(response))
         return response

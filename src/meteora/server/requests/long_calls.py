@@ -19,18 +19,9 @@ from meteora.server.requests.errors import NOT_APPLIED_METADATA
 WATCHING: Final = 28 / 32
 LOCKING: Final = 29 / 32
 RENEWING: Final = 30 / 32
-RESERVE: Final = 1 / 64
+"""Shares of the slots that long calls have taken when the node refuses another call of that kind."""
 
-SHARES: Final = {
-    "Watch": WATCHING,
-    "Observe": WATCHING,
-    "RangeStream": WATCHING,
-    "ServerReflectionInfo": WATCHING,
-    "Lock": LOCKING,
-    "Campaign": LOCKING,
-    "LeaseKeepAlive": RENEWING,
-}
-"""By method: the share of the slots that long calls have taken when the node refuses another call."""
+RESERVE: Final = 1 / 64
 
 
 class LongCalls:

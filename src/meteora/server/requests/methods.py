@@ -1,15 +1,14 @@
-"""The permission that each method of a node requires. All services are here, so that one page shows them all.
+"""The table of all methods of a node: the caller that each requires, its ports, its limits and its records.
 
-Rule: a service or a method that is missing here can't be registered, and so is served to nobody.
+Rule: a node does not start with a method that has no row here.
 """
 
-from collections.abc import Callable, Mapping
-from enum import Enum
-from typing import Final, NamedTuple
+from collections.abc import Iterator, Mapping
+from enum import Enum, Flag, auto
+from typing import Final
 
-from meteora.server.activity.record import Rpc
-from meteora.server.requests import errors, etcd_errors
-from meteora.server.requests.long_calls import SHARES
+from meteora.raft.errors import ensure
+from meteora.server.requests import errors, etcd_errors, long_calls
 
 
 class Needs(Enum):
@@ -21,166 +20,243 @@ class Needs(Enum):
     ROOT = "the role root"
 
 
-class Service(NamedTuple):
-    """The requirements of a service's methods."""
+class Trait(Flag):
+    """A fact about a method, or about all methods of a service."""
 
-    methods: Mapping[str, Needs]
-    is_of_users: bool = False
-    """Whether the node catches up before it takes auth for disabled: it may have yet to hear that it was enabled."""
-    while_closed: frozenset[str] = frozenset()
-    """Methods that a new member serves before it has caught up. They show clients no keys, members or users."""
-    without_leader: frozenset[str] = frozenset()
-    """Methods for root that are admitted with a login alone. The handler catches up if it can, and checks the role."""
-    with_context: frozenset[str] = frozenset()
-    """Methods whose handlers take the `ServerCall` and no `Request`: those of other projects, and streams of peers."""
-    fast: frozenset[str] = frozenset()
-    """Methods whose handlers run without a task: see `meteora.rpc.host.driver`. Their messages are encoded."""
-    raise_status: Callable[[BaseException, Mapping[bytes, bytes]], None] = errors.raise_status
-    """Raises the status and the words that clients of this API expect for an error."""
-    is_of_etcd: bool = False
-    """Whether metadata mean what they mean to etcd: `token` has the caller's token, `hasleader` asks for a leader."""
+    NONE = 0
+    KV_PORT = auto()
+    RAFT_PORT = auto()
+    MAJORITY = auto()
+    """The health service reports the service as serving only while the node reaches a majority."""
+    RESERVED = auto()
+    """The service has slots of its own on the KV port, so that it answers under overload."""
+    ETCD = auto()
+    """Errors and metadata are etcd's: `token` has the caller's token, and `hasleader` asks for a leader."""
+    USERS = auto()
+    """The node catches up before it treats auth as disabled: the cluster may have just enabled it."""
+    WHILE_CLOSED = auto()
+    """A new member serves the method before it has caught up. The method shows clients no keys, members or users."""
+    WITHOUT_LEADER = auto()
+    """The policy admits a login to this method for root. The handler catches up if it can, and checks the role."""
+    CONTEXT = auto()
+    """The handler takes the `ServerCall` and no `Request`: it belongs to another project, or to the transport."""
+    FAST = auto()
+    """The handler runs without a task, and its messages are encoded: see `meteora.rpc.host.driver`."""
+    UNAUDITED = auto()
+    """The method only reads, or renews a lease, and is no administration. The audit log has all others."""
+    COUNTED = auto()
+    """The status page counts and times the method's calls as requests of clients."""
+    LASTS = auto()
+    """The call is a stream, or waits for other clients, so a long call is not a slow one."""
+    WATCHING = auto()
+    LOCKING = auto()
+    RENEWING = auto()
+    """The call takes a slot from the share of this name: see `long_calls`."""
 
 
-def _of_others(methods: Mapping[str, Needs]) -> Service:
-    return Service(methods, while_closed=frozenset(methods), with_context=frozenset(methods))
+_SHARES: Final = {
+    Trait.WATCHING: long_calls.WATCHING,
+    Trait.LOCKING: long_calls.LOCKING,
+    Trait.RENEWING: long_calls.RENEWING,
+}
 
 
-def _of_etcd(methods: Mapping[str, Needs], *, is_of_users: bool = False) -> Service:
-    return Service(methods, is_of_users=is_of_users, raise_status=etcd_errors.raise_status, is_of_etcd=True)
+class Rpc:
+    """The row of one method. The attributes hold the traits that each request needs, because a `Flag` is slow."""
 
+    def __init__(self, service: str, method: str, needs: Needs, traits: Trait) -> None:
+        self.service = service
+        self.method = method
+        self.name = f"{service}/{method}"
+        self.needs = needs
+        self.traits = traits
+        self.is_of_etcd = Trait.ETCD in traits
+        self.is_of_users = Trait.USERS in traits
+        self.is_served_while_closed = Trait.WHILE_CLOSED in traits
+        self.is_audited = Trait.UNAUDITED not in traits
+        self.is_brief = needs in (Needs.KEYS, Needs.LOGIN) and Trait.LASTS not in traits
+        """Whether the method waits only for the cluster, so that a long call is a slow one."""
+        self.share = next((share for trait, share in _SHARES.items() if trait in traits), None)
+        """Share of the slots that long calls have taken when the node refuses this one; None for a short call."""
+        self.raise_status = etcd_errors.raise_status if self.is_of_etcd else errors.raise_status
+        """Raises the status and the words that clients of this API expect for an error."""
+
+
+def _service(name: str, common: Trait, **methods: tuple[Needs, Trait]) -> Iterator[Rpc]:
+    return (Rpc(name, method, needs, common | traits) for method, (needs, traits) in methods.items())
+
+
+_BOTH_PORTS: Final = Trait.KV_PORT | Trait.RAFT_PORT
+_OF_CLUSTER: Final = Trait.KV_PORT | Trait.MAJORITY
 
 _OF_AUTH: Final = {
-    "Authenticate": Needs.NOTHING,
-    "AuthStatus": Needs.NOTHING,
-    "AuthEnable": Needs.ROOT,
-    "AuthDisable": Needs.ROOT,
-    "UserAdd": Needs.ROOT,
+    "Authenticate": (Needs.NOTHING, Trait.NONE),
+    "AuthStatus": (Needs.NOTHING, Trait.UNAUDITED),
+    "AuthEnable": (Needs.ROOT, Trait.NONE),
+    "AuthDisable": (Needs.ROOT, Trait.NONE),
+    "UserAdd": (Needs.ROOT, Trait.NONE),
     # Users may look at themselves and at their own roles: see `Request.ensure_own`.
-    "UserGet": Needs.LOGIN,
-    "UserList": Needs.ROOT,
-    "UserDelete": Needs.ROOT,
-    "UserChangePassword": Needs.ROOT,
-    "UserGrantRole": Needs.ROOT,
-    "UserRevokeRole": Needs.ROOT,
-    "RoleAdd": Needs.ROOT,
-    "RoleGet": Needs.LOGIN,
-    "RoleList": Needs.ROOT,
-    "RoleDelete": Needs.ROOT,
-    "RoleGrantPermission": Needs.ROOT,
-    "RoleRevokePermission": Needs.ROOT,
+    "UserGet": (Needs.LOGIN, Trait.NONE),
+    "UserList": (Needs.ROOT, Trait.NONE),
+    "UserDelete": (Needs.ROOT, Trait.NONE),
+    "UserChangePassword": (Needs.ROOT, Trait.NONE),
+    "UserGrantRole": (Needs.ROOT, Trait.NONE),
+    "UserRevokeRole": (Needs.ROOT, Trait.NONE),
+    "RoleAdd": (Needs.ROOT, Trait.NONE),
+    "RoleGet": (Needs.LOGIN, Trait.NONE),
+    "RoleList": (Needs.ROOT, Trait.NONE),
+    "RoleDelete": (Needs.ROOT, Trait.NONE),
+    "RoleGrantPermission": (Needs.ROOT, Trait.NONE),
+    "RoleRevokePermission": (Needs.ROOT, Trait.NONE),
 }
 """The methods of both services of users and roles."""
 
-_OF_ROUNDS: Final = frozenset({"Enter", "Commit", "Leave"})
-
-SERVICES: Final[Mapping[str, Service]] = {
-    "meteora.kv.KvService": Service(
-        {"Get": Needs.KEYS, "Put": Needs.KEYS, "Delete": Needs.KEYS, "Batch": Needs.KEYS},
-        fast=frozenset({"Get", "Put", "Delete"}),
+_ROWS: Final = (
+    *_service(
+        "meteora.kv.KvService",
+        _OF_CLUSTER | Trait.COUNTED,
+        Get=(Needs.KEYS, Trait.FAST | Trait.UNAUDITED),
+        Put=(Needs.KEYS, Trait.FAST),
+        Delete=(Needs.KEYS, Trait.FAST),
+        Batch=(Needs.KEYS, Trait.NONE),
     ),
-    "meteora.raft.RaftService": Service(
-        {
-            "Status": Needs.LOGIN,
-            "NodeStatus": Needs.LOGIN,
-            "ChangeConfig": Needs.ROOT,
-            "TransferLeadership": Needs.ROOT,
-        },
-        while_closed=frozenset({"NodeStatus"}),
+    *_service("meteora.auth.AuthService", _OF_CLUSTER | Trait.USERS, **_OF_AUTH),
+    *_service(
+        "meteora.history.HistoryService",
+        _OF_CLUSTER,
+        History=(Needs.KEYS, Trait.UNAUDITED),
+        PlanUndo=(Needs.KEYS, Trait.UNAUDITED),
+        Undo=(Needs.KEYS, Trait.NONE),
+        Revert=(Needs.KEYS, Trait.LASTS),
     ),
-    "meteora.auth.AuthService": Service(
-        _OF_AUTH,
-        is_of_users=True,
+    *_service(
+        "meteora.round.RoundService",
+        _OF_CLUSTER | Trait.ETCD | Trait.FAST,
+        Enter=(Needs.KEYS, Trait.UNAUDITED | Trait.LASTS),
+        Commit=(Needs.KEYS, Trait.COUNTED),
+        Leave=(Needs.KEYS, Trait.UNAUDITED),
     ),
-    "meteora.maintenance.MaintenanceService": Service(
-        {"Backup": Needs.ROOT, "Export": Needs.ROOT, "RevisionTimes": Needs.LOGIN}
+    *_service(
+        "meteora.maintenance.MaintenanceService",
+        Trait.KV_PORT,
+        Backup=(Needs.ROOT, Trait.LASTS),
+        Export=(Needs.ROOT, Trait.LASTS),
+        RevisionTimes=(Needs.LOGIN, Trait.UNAUDITED),
     ),
-    "meteora.inspection.InspectionService": Service({"Usage": Needs.KEYS, "Top": Needs.ROOT}),
-    "meteora.history.HistoryService": Service(dict.fromkeys(("History", "PlanUndo", "Undo", "Revert"), Needs.KEYS)),
-    "meteora.copy.CopyService": Service({"Copy": Needs.ROOT}),
+    *_service("meteora.copy.CopyService", Trait.KV_PORT, Copy=(Needs.ROOT, Trait.COUNTED)),
+    *_service(
+        "meteora.inspection.InspectionService",
+        Trait.KV_PORT,
+        Usage=(Needs.KEYS, Trait.UNAUDITED | Trait.LASTS),
+        Top=(Needs.ROOT, Trait.NONE),
+    ),
+    # Clients know only KV addresses, and ask for the members there.
+    *_service(
+        "meteora.raft.RaftService",
+        _BOTH_PORTS | Trait.RESERVED,
+        Status=(Needs.LOGIN, Trait.UNAUDITED),
+        NodeStatus=(Needs.LOGIN, Trait.UNAUDITED | Trait.WHILE_CLOSED),
+        ChangeConfig=(Needs.ROOT, Trait.NONE),
+        TransferLeadership=(Needs.ROOT, Trait.NONE),
+    ),
     # Users do not say which node is a member: docs/auth.md has what protects the Raft port.
-    "meteora.peer.PeerService": Service(
-        {
-            "Exchange": Needs.NOTHING,
-            "SendSnapshot": Needs.NOTHING,
-            "Join": Needs.NOTHING,
-            "Meet": Needs.NOTHING,
-            # The other members prove themselves. A user could pass by the check of a lease's keys here.
-            "Leases": Needs.ROOT,
-        },
-        while_closed=frozenset({"Exchange", "SendSnapshot", "Join", "Meet"}),
-        with_context=frozenset({"Exchange", "SendSnapshot"}),
+    *_service(
+        "meteora.peer.PeerService",
+        Trait.RAFT_PORT,
+        Exchange=(Needs.NOTHING, Trait.WHILE_CLOSED | Trait.CONTEXT | Trait.LASTS),
+        SendSnapshot=(Needs.NOTHING, Trait.WHILE_CLOSED | Trait.CONTEXT | Trait.LASTS),
+        Join=(Needs.NOTHING, Trait.WHILE_CLOSED),
+        Meet=(Needs.NOTHING, Trait.WHILE_CLOSED | Trait.UNAUDITED),
+        # The other members prove themselves. A user could bypass the check of a lease's keys here.
+        Leases=(Needs.ROOT, Trait.UNAUDITED),
     ),
-    "etcdserverpb.KV": _of_etcd(
-        {
-            "Range": Needs.KEYS,
-            "RangeStream": Needs.KEYS,
-            "Put": Needs.KEYS,
-            "DeleteRange": Needs.KEYS,
-            "Txn": Needs.KEYS,
-            "Compact": Needs.ROOT,
-        },
-    )._replace(fast=frozenset({"Range", "Put", "DeleteRange", "Txn"})),
-    "meteora.round.RoundService": _of_etcd(dict.fromkeys(_OF_ROUNDS, Needs.KEYS))._replace(fast=_OF_ROUNDS),
-    "etcdserverpb.Lease": _of_etcd(
-        {
-            "LeaseGrant": Needs.LOGIN,
-            "LeaseRevoke": Needs.KEYS,
-            "LeaseKeepAlive": Needs.LOGIN,
-            "LeaseTimeToLive": Needs.KEYS,
-            "LeaseLeases": Needs.LOGIN,
-        },
+    *_service(
+        "etcdserverpb.KV",
+        _OF_CLUSTER | Trait.ETCD | Trait.COUNTED,
+        Range=(Needs.KEYS, Trait.FAST | Trait.UNAUDITED),
+        RangeStream=(Needs.KEYS, Trait.UNAUDITED | Trait.LASTS | Trait.WATCHING),
+        Put=(Needs.KEYS, Trait.FAST),
+        DeleteRange=(Needs.KEYS, Trait.FAST),
+        Txn=(Needs.KEYS, Trait.FAST),
+        Compact=(Needs.ROOT, Trait.NONE),
     ),
-    "etcdserverpb.Auth": _of_etcd(_OF_AUTH, is_of_users=True),
-    "etcdserverpb.Cluster": _of_etcd(
-        {
-            "MemberAdd": Needs.ROOT,
-            "MemberRemove": Needs.ROOT,
-            "MemberUpdate": Needs.ROOT,
-            "MemberList": Needs.LOGIN,
-            "MemberPromote": Needs.ROOT,
-        },
+    *_service(
+        "etcdserverpb.Watch",
+        _OF_CLUSTER | Trait.ETCD,
+        Watch=(Needs.KEYS, Trait.UNAUDITED | Trait.LASTS | Trait.WATCHING),
     ),
-    "etcdserverpb.Maintenance": _of_etcd(
-        {
-            # Only root may change an alarm: see `Request.ensure_root`.
-            "Alarm": Needs.LOGIN,
-            "Status": Needs.LOGIN,
-            "Defragment": Needs.ROOT,
-            "Hash": Needs.ROOT,
-            "HashKV": Needs.ROOT,
-            "Snapshot": Needs.ROOT,
-            "MoveLeader": Needs.ROOT,
-            "Downgrade": Needs.ROOT,
-        },
-    )._replace(without_leader=frozenset({"Snapshot"})),
-    "etcdserverpb.Watch": _of_etcd({"Watch": Needs.KEYS}),
-    "v3lockpb.Lock": _of_etcd({"Lock": Needs.KEYS, "Unlock": Needs.KEYS})._replace(fast=frozenset({"Unlock"})),
-    "v3electionpb.Election": _of_etcd(
-        dict.fromkeys(("Campaign", "Proclaim", "Leader", "Observe", "Resign"), Needs.KEYS)
+    *_service(
+        "etcdserverpb.Lease",
+        _OF_CLUSTER | Trait.ETCD,
+        LeaseGrant=(Needs.LOGIN, Trait.COUNTED),
+        LeaseRevoke=(Needs.KEYS, Trait.COUNTED),
+        LeaseKeepAlive=(Needs.LOGIN, Trait.UNAUDITED | Trait.LASTS | Trait.RENEWING),
+        LeaseTimeToLive=(Needs.KEYS, Trait.UNAUDITED | Trait.COUNTED),
+        LeaseLeases=(Needs.LOGIN, Trait.UNAUDITED | Trait.COUNTED),
     ),
-    "grpc.health.v1.Health": _of_others({"Check": Needs.NOTHING, "List": Needs.NOTHING, "Watch": Needs.NOTHING}),
-    "grpc.reflection.v1alpha.ServerReflection": _of_others({"ServerReflectionInfo": Needs.LOGIN}),
-}
-
-_UNAUDITED: Final = frozenset(
-    {"Get", "Range", "RangeStream", "Watch", "Leader", "Observe", "LeaseKeepAlive", "LeaseTimeToLive", "LeaseLeases"}
-    | {"Status", "NodeStatus", "AuthStatus", "MemberList", "Meet", "Leases", "ServerReflectionInfo"}
-    | {"History", "PlanUndo", "RevisionTimes", "Usage", "Enter", "Leave"}
+    *_service("etcdserverpb.Auth", _OF_CLUSTER | Trait.ETCD | Trait.USERS, **_OF_AUTH),
+    *_service(
+        "etcdserverpb.Cluster",
+        Trait.KV_PORT | Trait.ETCD,
+        MemberAdd=(Needs.ROOT, Trait.NONE),
+        MemberRemove=(Needs.ROOT, Trait.NONE),
+        MemberUpdate=(Needs.ROOT, Trait.NONE),
+        MemberList=(Needs.LOGIN, Trait.UNAUDITED),
+        MemberPromote=(Needs.ROOT, Trait.NONE),
+    ),
+    *_service(
+        "etcdserverpb.Maintenance",
+        Trait.KV_PORT | Trait.ETCD,
+        # Only root may change an alarm: see `Request.ensure_root`.
+        Alarm=(Needs.LOGIN, Trait.NONE),
+        Status=(Needs.LOGIN, Trait.UNAUDITED),
+        Defragment=(Needs.ROOT, Trait.NONE),
+        Hash=(Needs.ROOT, Trait.NONE),
+        HashKV=(Needs.ROOT, Trait.NONE),
+        Snapshot=(Needs.ROOT, Trait.WITHOUT_LEADER | Trait.LASTS),
+        MoveLeader=(Needs.ROOT, Trait.NONE),
+        Downgrade=(Needs.ROOT, Trait.NONE),
+    ),
+    *_service(
+        "v3lockpb.Lock",
+        _OF_CLUSTER | Trait.ETCD,
+        Lock=(Needs.KEYS, Trait.LASTS | Trait.LOCKING),
+        Unlock=(Needs.KEYS, Trait.FAST | Trait.COUNTED),
+    ),
+    *_service(
+        "v3electionpb.Election",
+        _OF_CLUSTER | Trait.ETCD,
+        Campaign=(Needs.KEYS, Trait.LASTS | Trait.LOCKING),
+        Proclaim=(Needs.KEYS, Trait.COUNTED),
+        Leader=(Needs.KEYS, Trait.UNAUDITED | Trait.COUNTED),
+        Observe=(Needs.KEYS, Trait.UNAUDITED | Trait.LASTS | Trait.WATCHING),
+        Resign=(Needs.KEYS, Trait.COUNTED),
+    ),
+    *_service(
+        "grpc.health.v1.Health",
+        _BOTH_PORTS | Trait.RESERVED | Trait.WHILE_CLOSED | Trait.CONTEXT | Trait.UNAUDITED,
+        Check=(Needs.NOTHING, Trait.NONE),
+        List=(Needs.NOTHING, Trait.NONE),
+        Watch=(Needs.NOTHING, Trait.LASTS | Trait.WATCHING),
+    ),
+    *_service(
+        "grpc.reflection.v1alpha.ServerReflection",
+        _BOTH_PORTS | Trait.WHILE_CLOSED | Trait.CONTEXT,
+        ServerReflectionInfo=(Needs.LOGIN, Trait.UNAUDITED | Trait.LASTS | Trait.WATCHING),
+    ),
 )
-"""Methods that only read, or renew a lease, and are no administration. The audit log has all others."""
 
-_WAITING: Final = frozenset({*SHARES, "Enter"})
-"""Methods that wait on purpose."""
+METHODS: Final[Mapping[str, Rpc]] = {f"/{rpc.name}": rpc for rpc in _ROWS}
+"""The row of each method, by its path: `/SERVICE/METHOD`."""
 
 
-def rpc_of(service_name: str, method: str, *, is_stream: bool = False) -> Rpc:
-    """Return what the records of a method's requests know of it."""
-    service = SERVICES[service_name]
-    is_brief = service.methods[method] in (Needs.KEYS, Needs.LOGIN) and not is_stream and method not in _WAITING
-    return Rpc(
-        service_name,
-        method,
-        is_of_etcd=service.is_of_etcd,
-        is_audited=method not in _UNAUDITED,
-        is_brief=is_brief,
-    )
+def rpc_of(service: str, method: str) -> Rpc:
+    """Return the row of a method. Raises `InvariantViolation` if it has none."""
+    path = f"/{service}/{method}"
+    ensure(path in METHODS, f"no rule says what {path} needs of its callers")
+    return METHODS[path]
+
+
+def services_with(traits: Trait) -> tuple[str, ...]:
+    """Return the names of the services whose methods have all of these traits."""
+    return tuple(dict.fromkeys(rpc.service for rpc in _ROWS if traits in rpc.traits))

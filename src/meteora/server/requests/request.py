@@ -19,12 +19,12 @@ from meteora.addresses import Address, is_wildcard
 from meteora.errors import NotApplied, OutcomeUnknown, Overloaded, PermissionDenied, RequestError, Unauthenticated
 from meteora.fairness import Client
 from meteora.rpc.host import Remote, ServerCall, aborted
-from meteora.server.activity.record import Record, Rpc
+from meteora.server.activity.record import Record
 from meteora.server.requests.call import FORWARDED_KEY
 from meteora.server.requests.caller import NOBODY, Caller, Kind
 from meteora.server.requests.errors import OTHER_CLUSTER_METADATA
 from meteora.server.requests.gate import AUTHORIZATION_KEY, TOKEN_KEY, CertificateName, Credential
-from meteora.server.requests.methods import SERVICES, Needs
+from meteora.server.requests.methods import Needs, Rpc, Trait
 from meteora.server.requests.policy import Policy, deadline_after
 from meteora.server.requests.request_ids import REQUEST_ID_KEY, parse_request_id
 from meteora.server.requests.stream_permissions import StreamPermissions
@@ -177,7 +177,7 @@ class Request(Record):
 
     def ensure_allowed(self) -> None:
         """Raise `Unauthenticated` or `PermissionDenied` unless the caller is still what the method needs."""
-        needs = SERVICES[self.rpc.service].methods[self.rpc.method]
+        needs = self.rpc.needs
         if needs is Needs.ROOT:
             self._policy.gate.ensure_root(self.caller(), self._credential)
         elif needs is Needs.LOGIN and self.caller().kind is Kind.NOBODY:
@@ -255,20 +255,19 @@ class Request(Record):
         self.awaits_admission = False
 
     async def _admit(self) -> None:
-        policy, service = self._policy, SERVICES[self.rpc.service]
-        needs = service.methods[self.rpc.method]
+        policy, rpc, needs = self._policy, self.rpc, self.rpc.needs
         await self.wait_for_wanted_leader()
-        if self.rpc.method not in service.while_closed:
+        if not rpc.is_served_while_closed:
             await policy.node.opening.wait(self.deadline)
         if needs in (Needs.NOTHING, Needs.KEYS):
             return
-        if service.is_of_users and needs is Needs.LOGIN:
+        if rpc.is_of_users and needs is Needs.LOGIN:
             await policy.node.catch_up(self.deadline)
-        if not policy.node.users.is_enabled and not service.is_of_users:
+        if not policy.node.users.is_enabled and not rpc.is_of_users:
             # Auth may be enabled without this node knowing it. Requests that change data catch up, and are checked
             # again.
             return
-        is_root_needed = needs is Needs.ROOT and self.rpc.method not in service.without_leader
+        is_root_needed = needs is Needs.ROOT and Trait.WITHOUT_LEADER not in rpc.traits
         caller = await policy.gate.admit(
             self._credential, self.deadline, is_root_needed=is_root_needed, takes_members=self.is_of_peer
         )

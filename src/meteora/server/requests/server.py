@@ -17,10 +17,9 @@ import grpc
 
 from meteora.raft.errors import ensure
 from meteora.rpc.host import FastHandler, Messages, Parts, RpcServer, ServerCall
-from meteora.server.activity.record import Rpc
 from meteora.server.requests.fast_entry import FastEntry
-from meteora.server.requests.long_calls import SHARES, LongCalls
-from meteora.server.requests.methods import SERVICES, Needs, Service, rpc_of
+from meteora.server.requests.long_calls import LongCalls
+from meteora.server.requests.methods import Needs, Rpc, Trait, rpc_of
 from meteora.server.requests.policy import Policy
 from meteora.server.requests.request import Request
 
@@ -46,16 +45,14 @@ class PolicyServer:
 
     def add_registered_method_handlers(self, service_name: str, method_handlers: Mapping[str, Any]) -> None:
         """Serve these methods to callers that are what the methods need."""
-        service = SERVICES.get(service_name, Service({}))
-        for name in method_handlers:
-            ensure(name in service.methods, f"no rule says what /{service_name}/{name} needs of its callers")
+        rpcs = {name: rpc_of(service_name, name) for name in method_handlers}
         fast = {
-            name: FastEntry(self._policy, rpc_of(service_name, name), handler.unary_unary).serve
+            name: FastEntry(self._policy, rpcs[name], handler.unary_unary).serve
             for name, handler in method_handlers.items()
-            if name in service.fast
+            if Trait.FAST in rpcs[name].traits
         }
         handlers = {
-            name: _in_task(fast[name]) if name in fast else self._judged(service_name, name, handler)
+            name: _in_task(fast[name]) if name in fast else self._judged(rpcs[name], handler)
             for name, handler in method_handlers.items()
         }
         self._server.add_registered_method_handlers(service_name, handlers)
@@ -67,28 +64,24 @@ class PolicyServer:
         request = Request(self._policy, rpc, call.metadata, call.time_remaining(), call.stream)
         request.attach(call, takes_members=self._takes_members)
         request.message = message
-        share, long_calls = SHARES.get(rpc.method), self._long_calls
+        share, long_calls = rpc.share, self._long_calls
         try:
             with nullcontext() if share is None or long_calls is None else long_calls.counting(share, call):
                 yield request
         except BaseException as error:
             request.end(error, 0)
-            SERVICES[rpc.service].raise_status(error, call.metadata)
+            rpc.raise_status(error, call.metadata)
             raise
         request.end(None, 0)
 
-    def _judged(self, service_name: str, method: str, handler: Any) -> Any:
-        service = SERVICES[service_name]
-        needs = service.methods[method]
-        takes_context = method in service.with_context
-        if takes_context and needs is Needs.NOTHING and method not in SHARES:
+    def _judged(self, rpc: Rpc, handler: Any) -> Any:
+        needs, takes_context = rpc.needs, Trait.CONTEXT in rpc.traits
+        if takes_context and needs is Needs.NOTHING and rpc.share is None:
             return handler
         behaviour: Any = handler.unary_unary or handler.unary_stream or handler.stream_unary or handler.stream_stream
 
-        rpc = rpc_of(service_name, method, is_stream=handler.request_streaming or handler.response_streaming)
-
         def ensure_asked(request: Request) -> None:
-            ensure(needs is not Needs.KEYS or request.is_identified, f"{method} answers without asking who calls")
+            ensure(needs is not Needs.KEYS or request.is_identified, f"{rpc.method} answers without asking who calls")
 
         async def answer(message: Any, call: ServerCall) -> Any:
             with self._request(rpc, message, call) as request:
@@ -113,6 +106,26 @@ class PolicyServer:
             handler.request_deserializer,
             _kept_encoded(handler.response_serializer),
         )
+
+
+class Ports:
+    """Takes services for all ports of a node, and serves each on the ports that its rows name."""
+
+    def __init__(self, servers: Mapping[Trait, PolicyServer]) -> None:
+        self._servers = servers
+
+    def serve(self, add: Callable[[Any, Any], None], service: object) -> None:
+        """Serve a service by the function that is generated for it."""
+        add(service, self)
+
+    def add_generic_rpc_handlers(self, generic_rpc_handlers: Iterable[grpc.GenericRpcHandler]) -> None:
+        """Do nothing, as `PolicyServer`."""
+
+    def add_registered_method_handlers(self, service_name: str, method_handlers: Mapping[str, Any]) -> None:
+        """Pass these methods to the servers of their ports."""
+        for port, server in self._servers.items():
+            served = {name: each for name, each in method_handlers.items() if port in rpc_of(service_name, name).traits}
+            server.add_registered_method_handlers(service_name, served)
 
 
 def _in_task(serve: FastHandler) -> Any:

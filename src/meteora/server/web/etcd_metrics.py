@@ -11,6 +11,7 @@ from meteora.observability import etcd_metrics as metrics
 from meteora.observability.histogram import CallCounts
 from meteora.observability.metrics import Sample
 from meteora.rpc.host import RpcServer, described
+from meteora.server.requests.methods import METHODS, Trait
 from meteora.server.services.etcd.version import VERSION
 from meteora.transport.incoming import PeerReceiver
 from meteora.transport.outgoing import GrpcTransport
@@ -29,9 +30,6 @@ _TYPES: Final = {
     (True, False): "client_stream",
     (True, True): "bidi_stream",
 }
-
-_WAITING: Final = frozenset({"Lock", "Campaign", "Enter"})
-"""Unary methods that wait for other clients: their time would raise the alert for slow requests."""
 
 
 class EtcdMetrics:
@@ -109,5 +107,6 @@ def _calls(path: str, counts: CallCounts) -> Iterator[Sample]:
     # A rate misses the first failures unless their series was there before.
     for code, count in ((_NO_FAILURES if counts.seen else {}) | counts.failed).items():
         yield metrics.CALLS_HANDLED, (*labels, _CODES[code]), count
-    if any(counts.seconds.counts) and method.name not in _WAITING:
+    # The time of a call that waits for other clients would raise the alert for slow requests.
+    if any(counts.seconds.counts) and Trait.LASTS not in METHODS[path].traits:
         yield metrics.CALL_SECONDS, labels, counts.seconds

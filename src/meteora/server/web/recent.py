@@ -13,22 +13,12 @@ from typing import Final
 from meteora.node import Node
 from meteora.observability.histogram import DISK_SECONDS, REQUEST_SECONDS
 from meteora.rpc.host import RpcServer
+from meteora.server.requests.methods import METHODS, Trait
 
 SAMPLE_SECONDS: Final = 2.0
 
 MAX_SAMPLES: Final = 150
 """Five minutes."""
-
-_REQUESTS: Final = (
-    "/meteora.kv.KvService/",
-    "/etcdserverpb.KV/",
-    *(f"/etcdserverpb.Lease/Lease{each}" for each in ("Grant", "Revoke", "TimeToLive", "Leases")),
-    "/v3lockpb.Lock/Unlock",
-    *(f"/v3electionpb.Election/{each}" for each in ("Proclaim", "Leader", "Resign")),
-    "/meteora.copy.CopyService/",
-    "/meteora.round.RoundService/Commit",
-)
-"""Beginnings of the paths of clients' requests. Calls that last or wait on purpose would distort the request time."""
 
 _BATCHES: Final = "/meteora.kv.KvService/Batch"
 """Calls that count as the operations in them."""
@@ -95,7 +85,7 @@ class RecentWork:
         self.samples.append(sample)
 
     def _counts(self) -> _Counts:
-        methods = [each for path, each in self._kv_server.call_counts.items() if path.startswith(_REQUESTS)]
+        methods = [each for path, each in self._kv_server.call_counts.items() if Trait.COUNTED in METHODS[path].traits]
         times = [each.seconds.counts for each in methods] or [[0] * (len(REQUEST_SECONDS) + 1)]
         counts = self._node.counts
         batches = self._kv_server.call_counts.get(_BATCHES)

@@ -10,7 +10,6 @@ from meteora.features import OWN_RELEASE, SUPPORTED_LEVEL
 from meteora.node.node import Node
 from meteora.pb import kv_pb2
 from meteora.server.requests.gate import Gate, digest_of
-from meteora.server.requests.methods import SERVICES
 from meteora.server.services.meteora.kv_service import KvService
 from meteora.server.services.meteora.replies import Replies
 from meteora.state.users import ROOT, Access, Change, Permission, Role, Token, User
@@ -18,7 +17,6 @@ from tests.unit.node.nodes import Network, running, soon, until
 from tests.unit.server.strangers import begin
 
 NOW = 1_000.0
-KV_SERVICE = SERVICES["meteora.kv.KvService"]
 
 
 def with_gate(folder: Path, story: Callable[[Gate, Node], Coroutine[Any, Any, None]]) -> None:

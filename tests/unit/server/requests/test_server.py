@@ -13,7 +13,7 @@ from meteora.features import OWN_RELEASE, SUPPORTED_LEVEL
 from meteora.raft.errors import InvariantViolation
 from meteora.rpc.host import RpcServer
 from meteora.rpc.wire.status import CallFailed, StatusCode
-from meteora.server.requests.methods import SERVICES, Needs
+from meteora.server.requests.methods import METHODS, Needs, Trait
 from meteora.server.requests.request import Request
 from meteora.server.requests.server import PolicyServer
 from meteora.state.users import Access, Change
@@ -57,9 +57,8 @@ LOGIN = {
 
 def test_every_method_needs_what_is_documented() -> None:
     needs: dict[Needs, set[str]] = {each: set() for each in Needs}
-    for name, service in SERVICES.items():
-        for method, need in service.methods.items():
-            needs[need].add(f"/{name}/{method}")
+    for path, rpc in METHODS.items():
+        needs[rpc.needs].add(path)
     assert needs[Needs.NOTHING] == OPEN
     assert needs[Needs.KEYS] == KEYS
     assert needs[Needs.LOGIN] == LOGIN
@@ -70,7 +69,10 @@ def test_every_method_of_our_protos_has_a_rule() -> None:
     services = [each for file in PROTOS for each in file.DESCRIPTOR.services_by_name.values()]
     assert len(services) >= 5
     for service in services:
-        assert SERVICES[service.full_name].methods.keys() == {each.name for each in service.methods}
+        rows = {rpc.method: rpc for rpc in METHODS.values() if rpc.service == service.full_name}
+        assert rows.keys() == {each.name for each in service.methods}
+        streams = [each.name for each in service.methods if each.client_streaming or each.server_streaming]
+        assert all(Trait.LASTS in rows[name].traits for name in streams)
 
 
 async def refuse_to_serve(request: object, call: object) -> bytes:
