@@ -5,7 +5,8 @@
     ├── StartupError            the node can't start; no data was changed
     │   ├── AddressInUse        another process listens there
     │   ├── DataDirectoryError  not writable, in use, foreign, newer, or of a removed node
-    │   │   └── DirectoryDamaged  incomplete, or older than what its member has acknowledged
+    │   │   ├── DirectoryDamaged  incomplete, or older than what its member has acknowledged
+    │   │   └── DirectoryMoved    its path leads elsewhere now: the node stops
     │   └── JoinRefused         the cluster rejects this node; the message says why
     ├── InternalError           a bug: an invariant is broken; the node stops
     ├── StorageError            the disk, or its data
@@ -40,6 +41,8 @@ The core has its own small tree in `meteora.raft.errors`, because it imports not
 cause, then the remedy.
 """
 
+from meteora.directory_names import with_names
+
 
 def lacking_module(name: str | None) -> str:
     """Return the message for a Python that can't run a node."""
@@ -58,7 +61,14 @@ class MeteoraError(Exception):
     """Base of all errors of Meteora outside the core."""
 
 
-class ConfigurationError(MeteoraError):
+class _AboutFiles(MeteoraError):
+    """An error whose message names files, by the paths that the user knows."""
+
+    def __init__(self, *arguments: object) -> None:
+        super().__init__(*(with_names(each) if isinstance(each, str) else each for each in arguments))
+
+
+class ConfigurationError(_AboutFiles):
     """An option, or a combination of options, that can't be used."""
 
 
@@ -70,7 +80,7 @@ class AddressInUse(StartupError):
     """The address to listen on can't be bound."""
 
 
-class DataDirectoryError(StartupError):
+class DataDirectoryError(StartupError, _AboutFiles):
     """The data directory can't be used by this node."""
 
 
@@ -78,11 +88,15 @@ class DirectoryDamaged(DataDirectoryError):
     """The data directory lacks a part of what its member has promised. A running node may find that out, too."""
 
 
+class DirectoryMoved(DataDirectoryError):
+    """The path of the data directory no longer leads to the directory that this process has locked."""
+
+
 class JoinRefused(StartupError):
     """The cluster rejects this node for good: another attempt won't help."""
 
 
-class StorageError(MeteoraError):
+class StorageError(_AboutFiles):
     """The disk, or its data, can't be trusted. The process must stop."""
 
 
@@ -105,7 +119,7 @@ MAJORITY_ADVICE = (
 """The way out where no leader can replace a member."""
 
 
-class ReleaseTooOld(MeteoraError):
+class ReleaseTooOld(_AboutFiles):
     """Data on this disk, or in the cluster's log, are of a later release than this one. The process must stop."""
 
 
@@ -117,15 +131,15 @@ class ClaimedByOtherCluster(MeteoraError):
     """This node has founded a cluster at the address of another cluster's member. The process must stop."""
 
 
-class SnapshotDamaged(MeteoraError):
+class SnapshotDamaged(_AboutFiles):
     """A snapshot from another node can't be used. Nothing was changed, and the node can request another one."""
 
 
-class BackupDamaged(MeteoraError):
+class BackupDamaged(_AboutFiles):
     """A file is not a backup, or not a complete one. Nothing was restored."""
 
 
-class ArchiveError(MeteoraError):
+class ArchiveError(_AboutFiles):
     """An archive can't be used. Nothing was restored."""
 
 
@@ -141,7 +155,7 @@ class ArchiveRefused(ArchiveError):
     """An archive is of another cluster or a later release, or does not cover a moment."""
 
 
-class InternalError(MeteoraError):
+class InternalError(_AboutFiles):
     """An invariant is broken. The process must stop, so that replicas don't diverge."""
 
 

@@ -29,6 +29,7 @@ from datetime import UTC, datetime
 from typing import TextIO
 
 from meteora.config import LogFormat, LogLevel
+from meteora.directory_names import with_names
 from meteora.errors import printable
 from meteora.observability.etcd_words import with_etcd_words
 
@@ -265,5 +266,6 @@ def _text(value: object) -> str:
         text = f"{type(value).__name__}: {value}" if isinstance(value, BaseException) else str(value)
     except Exception:  # noqa: BLE001  the value's own code can raise any error
         return f"<{type(value).__name__} that can't be shown>"
+    text = with_names(text)
     left_out = len(text) - MAX_VALUE_CHARACTERS
     return f"{text[:MAX_VALUE_CHARACTERS]}... and {left_out} more characters" if left_out > 0 else text

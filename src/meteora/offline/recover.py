@@ -24,6 +24,7 @@ from typing import NamedTuple
 
 from meteora.errors import DataDirectoryError
 from meteora.node.cluster.members import Member, Members
+from meteora.node.disk.belonging import ensure_own_state
 from meteora.node.disk.new_history import begin_history, first_revision
 from meteora.node.disk.recovery import members_at_end, replay
 from meteora.state.installation import current_state_path
@@ -104,6 +105,7 @@ class NewCluster:
 
     def make(self) -> int:
         """Do it; blocks. The id of the new cluster. Raises `DataDirectoryError` or `StorageError`."""
+        self._directory.lock.ensure_in_place()
         for step in self.steps:
             step()
         return self._identity.cluster_id
@@ -158,12 +160,13 @@ def opened(root: Path, bump_revision: int | None = None) -> Iterator[NewCluster]
         parts.callback(directory.close)
         identity = _usable(root, directory.identity)
         migrate_log(directory)
-        state_machine = StateMachine.open(current_state_path(root))
+        state_machine = StateMachine.open(current_state_path(directory.path))
         parts.callback(state_machine.close)
         disk = DiskThread("raft log")
         parts.callback(disk.close)
         log = RaftLog.open(directory.raft_path, disk, applied_index=state_machine.applied_index)
         parts.callback(log.close)
+        ensure_own_state(directory, log, state_machine)
         replay(log, state_machine)
         yield NewCluster(directory, identity, log, state_machine, bump_revision)
 

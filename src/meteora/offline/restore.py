@@ -43,19 +43,13 @@ from meteora.state.records import (
 from meteora.state.renewal import Bump, successor_id
 from meteora.state.snapshots import build_state
 from meteora.state.users import META_KEY, SECRET_BYTES, with_secret
-from meteora.storage.data_directory import (
-    LOCK,
-    UNFINISHED_RESTORE,
-    DataDirectory,
-    contents,
-    held_anew,
-    refuse_etcd,
-    unusable,
-)
+from meteora.storage.data_directory import UNFINISHED_RESTORE, DataDirectory, contents, give_to_owner, refuse_etcd
+from meteora.storage.directory_lock import LOCK, DirectoryLock, held_anew, unusable
 from meteora.storage.disk_errors import disk_errors
 from meteora.storage.disk_thread import DiskThread
 from meteora.storage.durable_files import OWNER_ONLY, make_directory, move, sync_directory
 from meteora.storage.modes import close_to_others
+from meteora.storage.owners import give_to_owner_of
 from meteora.storage.raft_log import RaftLog
 from meteora.storage.rocks import without_advice
 from meteora.storage.snapshot_files import Manifest, TablesWriter, make_empty, remove
@@ -190,37 +184,48 @@ def restore_records(
 
 
 @contextmanager
-def _workshop(root: Path) -> Iterator[Path]:
-    """Yield a directory to work in, and move its node up to `root`. That must be empty, and is again after an error."""
+def _workshop(name: Path) -> Iterator[Path]:
+    """Yield a directory to work in, and move its node up to `name`. That must be empty, and is again after an error."""
     try:
-        refuse_etcd(root)
-        if contents(root):
-            raise DataDirectoryError(
-                f"{root} is not empty: a backup is restored into an empty directory; choose another one with -d"
-            )
-        existed = root.is_dir()
-        make_directory(root, OWNER_ONLY)
+        _ensure_empty(name)
+        missing = [each for each in (name, *name.parents) if not each.exists()]
+        make_directory(name, OWNER_ONLY)
     except OSError as error:
-        raise unusable(root, error) from error
-    with held_anew(root):
-        work = root / UNFINISHED_RESTORE
+        raise unusable(name, error) from error
+    if missing:
+        give_to_owner_of(missing[-1].parent, missing[-1:])
+    with held_anew(name, _ensure_empty) as lock:
+        root, work = lock.path, lock.path / UNFINISHED_RESTORE
         try:
             make_empty(work)
             with disk_errors(root):
                 yield work
+                lock.ensure_in_place()
                 close_to_others(root)
+                give_to_owner(root)
                 for path in (work / "raft", *work.glob("kv-*"), work / "identity"):
                     move(path, root / path.name)
         except BaseException:
-            _make_as_it_was(root, existed=existed)
+            _make_as_it_was(lock, existed=not missing)
             raise
         remove(work)
         with disk_errors(root):
             sync_directory(root)
 
 
-def _make_as_it_was(root: Path, *, existed: bool) -> None:
+def _ensure_empty(root: Path) -> None:
+    refuse_etcd(root)
+    if contents(root):
+        raise DataDirectoryError(
+            f"{root} is not empty: a backup is restored into an empty directory; choose another one with -d"
+        )
+
+
+def _make_as_it_was(lock: DirectoryLock, *, existed: bool) -> None:
     """Remove all that is in the directory, in which nothing was, and the directory if it was not there."""
+    root = lock.path
+    if lock.is_lost():
+        return
     with disk_errors(root):
         # Without it the rest is of no node, should this not come to its end.
         (root / "identity").unlink(missing_ok=True)
@@ -229,9 +234,9 @@ def _make_as_it_was(root: Path, *, existed: bool) -> None:
                 remove(path)
         # From here on it may be somebody else's.
         (root / LOCK).unlink()
-        if not existed:
-            with suppress(OSError):
-                root.rmdir()
+        with suppress(OSError):
+            if not existed and root.samefile(lock.name):
+                lock.name.rmdir()
 
 
 def _bump(header: Header | None, distance: int | None) -> Bump:

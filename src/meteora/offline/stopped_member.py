@@ -13,11 +13,13 @@ from typing import NamedTuple
 
 from meteora.errors import DataDirectoryError
 from meteora.node.cluster.members import Members
+from meteora.node.disk.belonging import FOREIGN, is_foreign
 from meteora.node.disk.recovery import apply_entries, members_after
 from meteora.state.installation import current_state_path
 from meteora.state.machine import StateMachine
 from meteora.state.records import APPLIED_KEY, MEMBERSHIP_KEY, decode_position
-from meteora.storage.data_directory import Identity, held_still, read_identity
+from meteora.storage.data_directory import Identity, is_catching_up, read_identity
+from meteora.storage.directory_lock import held_still
 from meteora.storage.rocks import KEY_VALUE, Rocks
 from meteora.storage.segment_files import has_segments
 from meteora.storage.stopped_log import StoppedLog
@@ -62,9 +64,10 @@ class StoppedMember(NamedTuple):
 
 
 @contextmanager
-def stopped_member(root: Path) -> Iterator[StoppedMember]:
-    """Yield the member in `root`, and keep every node out of it. Raises `DataDirectoryError` or `StorageError`."""
-    with held_still(root):
+def stopped_member(name: Path) -> Iterator[StoppedMember]:
+    """Yield the member in `name`, and keep every node out of it. Raises `DataDirectoryError` or `StorageError`."""
+    with held_still(name) as lock:
+        root = lock.path
         identity = _usable(root, read_identity(root))
         state_path = current_state_path(root)
         with closing(Rocks(state_path, KEY_VALUE, read_only=True)) as database:
@@ -73,8 +76,11 @@ def stopped_member(root: Path) -> Iterator[StoppedMember]:
         with closing(StoppedLog(root / "raft")) as log:
             if not log.last_index:
                 raise DataDirectoryError(f"{root} is of a node that has received no data: take another member")
+            is_new = is_catching_up(root)
+            if is_foreign(stored, applied_index, log.first_index, log.entries(), identity, is_catching_up=is_new):
+                raise DataDirectoryError(f"{state_path}: {FOREIGN}: take another member")
             members = members_after(log.entries_after(applied_index), stored)
-            yield StoppedMember(root, identity, log, state_path, stored, members)
+            yield StoppedMember(name, identity, log, state_path, stored, members)
 
 
 def _is_majority(identities: Collection[Identity], members: Members) -> bool:

@@ -4,16 +4,22 @@ Nothing is written into the directory, and no node can start in it meanwhile. Da
 from being read.
 """
 
+from contextlib import closing
 from pathlib import Path
 from typing import NamedTuple
 
+from meteora.directory_names import with_names
 from meteora.errors import Corruption, DataDirectoryError
 from meteora.node.cluster.members import Members
+from meteora.node.disk.belonging import FOREIGN, is_foreign
 from meteora.state.check import FoundState, check_state
-from meteora.storage.data_directory import held_still, read_identity, refuse_unfinished_restore
+from meteora.storage.data_directory import is_catching_up, read_identity, refuse_unfinished_restore
+from meteora.storage.directory_lock import held_still
 from meteora.storage.found_log import FoundLog
 from meteora.storage.raft_log_check import check_raft_log
 from meteora.storage.salvage import Tell
+from meteora.storage.segment_files import has_segments
+from meteora.storage.stopped_log import StoppedLog
 
 _FIRST_STATE = "kv"
 
@@ -27,8 +33,8 @@ class Verified(NamedTuple):
     damages: int
 
 
-def verify(root: Path, tell: Tell) -> Verified:
-    """Read everything in the data directory `root`, and tell what is wrong, a line each; blocks, long.
+def verify(name: Path, tell: Tell) -> Verified:
+    """Read everything in the data directory `name`, and tell what is wrong, a line each; blocks, long.
 
     Raises `DataDirectoryError` if a node is using it, or it is none.
     """
@@ -36,9 +42,10 @@ def verify(root: Path, tell: Tell) -> Verified:
 
     def note(damage: str) -> None:
         damages.append(damage)
-        tell(damage)
+        tell(with_names(damage))
 
-    with held_still(root):
+    with held_still(name) as lock:
+        root = lock.path
         if not _has_begun(root, note):
             return Verified(0, 0, 0, len(damages))
         log = check_raft_log(root / "raft", note)
@@ -46,6 +53,8 @@ def verify(root: Path, tell: Tell) -> Verified:
         state = check_state(state_path, note)
         _check_membership(state_path, state, note)
         _check_fit(state_path, log, state, note)
+        if not damages and has_segments(root / "raft") and _is_foreign(root, state):
+            note(f"{state_path}: {FOREIGN}")
     return Verified(len(log.terms), state.keys, state.sessions, len(damages))
 
 
@@ -84,3 +93,13 @@ def _check_fit(path: Path, log: FoundLog, state: FoundState, tell: Tell) -> None
         tell(f"{path}: entry {index} was applied last, but the log begins after {log.state.base.index}")
     elif (expected := log.term(index)) not in (None, term) and index:
         tell(f"{path}: the entry that was applied last is {index}@{term}, and {index}@{expected} in the log")
+
+
+def _is_foreign(root: Path, state: FoundState) -> bool:
+    identity = read_identity(root)
+    assert identity is not None
+    assert state.position is not None
+    members, applied_index = Members.decode(state.membership), state.position[0]
+    with closing(StoppedLog(root / "raft")) as log:
+        is_new = is_catching_up(root)
+        return is_foreign(members, applied_index, log.first_index, log.entries(), identity, is_catching_up=is_new)

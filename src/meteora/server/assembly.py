@@ -26,6 +26,7 @@ from meteora.config import ANY_NODE_ID, MAX_KEY_BYTES, NodeConfig
 from meteora.errors import MeteoraError
 from meteora.features import OWN_RELEASE
 from meteora.node import Node, NodeSettings, Removal
+from meteora.node.disk.belonging import ensure_own_state
 from meteora.node.disk.recovery import replay
 from meteora.node.disk.snapshots import Snapshots
 from meteora.observability.logs import get_logger
@@ -280,6 +281,7 @@ class Server:
         self._parts.callback(state_machine.close)
         log = RaftLog.open(self._directory.raft_path, disk, applied_index=state_machine.applied_index)
         self._parts.callback(log.close)
+        ensure_own_state(self._directory, log, state_machine)
         replayed = await asyncio.to_thread(replay, log, state_machine)
         log.release(state_machine.applied_index)
         _log.info("disk opened", applied=state_machine.applied_index, last=log.last_index(), replayed=replayed)

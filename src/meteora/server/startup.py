@@ -321,7 +321,7 @@ async def ensure_no_copy(config: NodeConfig, directory: DataDirectory, node: Nod
     # With etcd's flags, `ensure_only_cluster` has the better advice.
     is_meant_to_join = config.node_id == ANY_NODE_ID and config.initial_cluster_state is None
     if places and (is_meant_to_join or not is_alone):
-        recovery = f"first run: meteora recover --force-new-cluster -d {shlex.quote(str(directory.path))}"
+        recovery = f"first run: meteora recover --force-new-cluster -d {shlex.quote(str(directory.name))}"
         remedy = "start it without -p and --initial-cluster" if is_alone else recovery
         raise DataDirectoryError(
             f"data directory {directory.path} is a copy of that of node {node.node_id}, which runs at {places[0]}. To "

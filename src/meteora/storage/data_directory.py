@@ -1,6 +1,6 @@
 """The directory that a node's state lives in: whose it is, and that only one process uses it.
 
-    LOCK                        held while a process uses the directory; says which
+    LOCK                        held while a process uses the directory (see `meteora.storage.directory_lock`)
     identity                    whose state this is, as JSON with a checksum
     catching-up                 the node has a place in a cluster, and has never caught up with it. The file is empty,
                                 or has the role of the member that the node is about to replace: voter or replica
@@ -21,7 +21,6 @@ Every change is one atomic rename, fsynced, and a crash between two of them leav
 """
 
 import errno
-import fcntl
 import itertools
 import json
 import os
@@ -30,20 +29,22 @@ import shlex
 import shutil
 import threading
 import zlib
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
 from datetime import datetime
 from pathlib import Path
 from typing import Any, Final
 
+from meteora.directory_names import with_names
 from meteora.errors import DataDirectoryError, DirectoryDamaged
 from meteora.features import ensure_supported
 from meteora.raft.errors import ensure
 from meteora.storage import etcd_files
-from meteora.storage.disk_errors import is_full
-from meteora.storage.durable_files import OWNER_ONLY, make_directory, move, replace_file, sync_directory
+from meteora.storage.directory_lock import LOCK, DirectoryLock, held_anew, held_still, may_write, unusable
+from meteora.storage.durable_files import make_directory, move, replace_file, sync_directory
 from meteora.storage.modes import close_to_others
+from meteora.storage.owners import give_to_owner_of
 
 FORMAT_VERSION: Final = 3
 """Earlier formats have the log in a database (`meteora.storage.legacy.log_migration`)."""
@@ -51,8 +52,6 @@ FORMAT_VERSION: Final = 3
 FIRST_FORMAT: Final = 1
 FORMAT_WITH_LEVELS: Final = 2
 """Releases that know no feature level refuse this format, and say why."""
-
-LOCK: Final = "LOCK"
 
 _HIDDEN_ETCD: Final = ".member"
 
@@ -92,6 +91,9 @@ _MAY_BE_THERE: Final = re.compile(
 )
 """Names that a directory may have before a node takes it: hidden files, those of file systems, and Meteora's own."""
 
+_MADE_HERE: Final = re.compile(rf"{_OF_MEMBER.pattern}|LOCK|auto-tls|(has-)?member|(reset|etcd)-[0-9]{{8}}-[0-9-]+")
+"""Names of all that a node or a command makes."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Identity:
@@ -129,10 +131,10 @@ _UNKNOWN: Final = Identity(node_id=0, instance_id=0)
 class DataDirectory:
     """A directory that this process holds the lock of."""
 
-    def __init__(self, path: Path, lock: int, identity: Identity | None) -> None:
+    def __init__(self, lock: DirectoryLock, identity: Identity | None) -> None:
         """Use `open`."""
-        self._path = path
-        self._lock = lock
+        self._path = lock.path
+        self.lock = lock
         self._identity = identity
         self._changing = threading.Lock()
 
@@ -144,28 +146,27 @@ class DataDirectory:
         may have etcd's data in place of a state, and the files of etcd's installer. Raises `DataDirectoryError` if it
         is in use, can't be written, or holds anything but this node's state.
         """
-        if not is_etcds:
-            _refuse_strangers(path)
-        lock = _lock(path)
+        lock = DirectoryLock.for_writing(path) if is_etcds else DirectoryLock.for_writing(path, _refuse_strangers)
         try:
-            refuse_unfinished_restore(path)
-            identity = read_identity(path)
-            _refuse_two_stores(path, identity, is_etcds=is_etcds)
-            _refuse_foreign(path, identity, node_id)
-            close_to_others(path)
+            _refuse_closed_parts(lock.path)
+            refuse_unfinished_restore(lock.path)
+            identity = read_identity(lock.path)
+            _refuse_two_stores(lock.path, identity, is_etcds=is_etcds)
+            _refuse_foreign(lock, identity, node_id)
+            close_to_others(lock.path)
         except BaseException:
-            os.close(lock)
+            _release(lock)
             raise
-        return cls(path, lock, identity)
+        return cls(lock, identity)
 
     @classmethod
     def open_damaged(cls, path: Path) -> "DataDirectory":
         """Lock a directory that was found damaged, to set its state aside. A lost identity has the ids 0."""
-        lock = _lock(path)
+        lock = DirectoryLock.for_writing(path)
         try:
-            return cls(path, lock, _identity_or_unknown(path))
+            return cls(lock, _identity_or_unknown(lock.path))
         except BaseException:
-            os.close(lock)
+            _release(lock)
             raise
 
     @property
@@ -185,8 +186,13 @@ class DataDirectory:
 
     @property
     def path(self) -> Path:
-        """Where all of it is."""
+        """The path for all access, until `close`. It leads to this directory, wherever `name` leads by now."""
         return self._path
+
+    @property
+    def name(self) -> Path:
+        """The path that the user gave."""
+        return self.lock.name
 
     @property
     def former(self) -> Identity | None:
@@ -248,7 +254,7 @@ class DataDirectory:
     @property
     def is_catching_up(self) -> bool:
         """Whether the node has a place in a cluster, and has never caught up with it."""
-        return (self._path / _CATCHING_UP).exists()
+        return is_catching_up(self._path)
 
     @property
     def replaces_replica(self) -> bool | None:
@@ -327,6 +333,7 @@ class DataDirectory:
         return self._set_aside(_DAMAGED, now)
 
     def _set_aside(self, prefix: str, now: datetime) -> Path:
+        self.lock.ensure_held()
         try:
             if not (self._path / "identity").exists():
                 replace_file(self._path / "identity", b"")  # Its move marks the end.
@@ -336,14 +343,14 @@ class DataDirectory:
         except OSError as error:
             raise unusable(self._path, error) from error
         self._identity = None
-        return aside
+        return self.name / aside.name
 
     def close(self) -> None:
         """Let another process use the directory. A directory that is still etcd's keeps no file of this node."""
         with suppress(OSError):
             if self._identity is None and etcd_files.has_etcd_data(self._path):
                 (self._path / LOCK).unlink()
-        os.close(self._lock)
+        _release(self.lock)
 
     def _known_identity(self) -> Identity:
         ensure(self._identity is not None, f"{self._path} has no identity yet")
@@ -355,6 +362,7 @@ class DataDirectory:
             return self._store(replace(self._known_identity(), **changes))
 
     def _store(self, identity: Identity, version: int = FORMAT_VERSION) -> Identity:
+        self.lock.ensure_held()
         try:
             replace_file(self._path / "identity", _encode(identity, version))
         except OSError as error:
@@ -380,114 +388,37 @@ def finish_reset(path: Path, now: datetime) -> Path | None:
     try:
         if not etcd_files.was_reset(path):
             return None
-        with held_still(path) if (path / LOCK).exists() else held_anew(path):
-            begun = (each for each in path.glob(f"{_RESET}{_STAMP}") if not (each / etcd_files.HAS_MEMBER).exists())
-            aside = next(begun, None) or _new_aside(path, _RESET, now)
-            own = [each for each in path.iterdir() if _OF_MEMBER.fullmatch(each.name)]
-            for source in (*own, path / etcd_files.HAS_MEMBER):
+        with held_still(path) if (path / LOCK).exists() else held_anew(path) as lock:
+            root = lock.path
+            if not etcd_files.was_reset(root):
+                return None
+            begun = (each for each in root.glob(f"{_RESET}{_STAMP}") if not (each / etcd_files.HAS_MEMBER).exists())
+            aside = next(begun, None) or _new_aside(root, _RESET, now)
+            own = [each for each in root.iterdir() if _OF_MEMBER.fullmatch(each.name)]
+            for source in (*own, root / etcd_files.HAS_MEMBER):
                 move(source, aside / source.name)
     except OSError as error:
         raise unusable(path, error) from error
-    return aside
+    return path / aside.name
 
 
-def _lock(path: Path) -> int:
-    try:
-        make_directory(path, OWNER_ONLY)
-        if not os.access(path, os.W_OK | os.X_OK, effective_ids=os.access in os.supports_effective_ids):
-            raise PermissionError(errno.EACCES, os.strerror(errno.EACCES))
-        lock = os.open(path / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
-    except OSError as error:
-        raise unusable(path, error) from error
-    try:
-        _flock(lock, path)
-        _refuse_if_removed(lock, path)
-        _sign(lock, path)
-    except BaseException:
-        os.close(lock)
-        raise
-    return lock
+def give_to_owner(path: Path) -> None:
+    """Give the files that root has made in a data directory to the directory's owner."""
+    give_to_owner_of(path, (each for each in path.glob("*") if _MADE_HERE.fullmatch(each.name)))
 
 
-@contextmanager
-def held_anew(path: Path) -> Iterator[None]:
-    """Be the first to have the directory at `path`, which is there, and keep all others out of it.
-
-    Raises `DataDirectoryError` if another process was first.
-    """
-    try:
-        lock = os.open(path / LOCK, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o644)
-    except FileExistsError as error:
-        raise DataDirectoryError(f"data directory {path} is no longer empty: another process was faster") from error
-    except OSError as error:
-        raise unusable(path, error) from error
-    try:
-        _flock(lock, path)
-        try:
-            _sign(lock, path)
-        except DataDirectoryError:
-            (path / LOCK).unlink()
-            raise
-        yield
-    finally:
-        os.close(lock)
+def _release(lock: DirectoryLock) -> None:
+    """Leave a directory that this process may have written."""
+    if not lock.is_lost():
+        give_to_owner(lock.path)
+    lock.close()
 
 
-@contextmanager
-def held_still(path: Path) -> Iterator[None]:
-    """Keep every node out of the directory at `path` without writing anything there.
-
-    Raises `DataDirectoryError` if one is using it, or none ever has.
-    """
-    try:
-        lock = os.open(path / LOCK, os.O_RDONLY | os.O_CLOEXEC)
-    except FileNotFoundError as error:
-        raise DataDirectoryError(f"{path} is not the data directory of a node: there is no LOCK in it") from error
-    except OSError as error:
-        raise unusable(path, error) from error
-    try:
-        _flock(lock, path)
-        yield
-    finally:
-        os.close(lock)
-
-
-def _sign(lock: int, path: Path) -> None:
-    """Write into the file which process has locked it."""
-    try:
-        os.ftruncate(lock, 0)
-        os.pwrite(lock, f"{os.getpid()}\n".encode(), 0)
-    except OSError as error:
-        raise unusable(path, error) from error
-
-
-def _refuse_if_removed(lock: int, path: Path) -> None:
-    """Raise `DataDirectoryError` if what is locked is not what others would find: it would keep nobody out."""
-    try:
-        is_there = os.path.samestat(os.fstat(lock), (path / LOCK).stat())
-    except FileNotFoundError:
-        is_there = False
-    except OSError as error:
-        raise unusable(path, error) from error
-    if not is_there:
-        raise DataDirectoryError(
-            f"data directory {path} was emptied just now, as by a restore into it that failed: start the node again"
-        )
-
-
-def _flock(lock: int, path: Path) -> None:
-    try:
-        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError as error:
-        holder = os.pread(lock, 20, 0).decode("ascii", "replace").strip()
-        raise DataDirectoryError(
-            f"data directory {path} is in use by another process{f' (pid {holder})' if holder else ''}: stop that one, "
-            "or choose another directory with -d"
-        ) from error
-    except OSError as error:
-        raise DataDirectoryError(
-            f"data directory {path} can't be locked ({error.strerror}): choose one on a local disk with -d"
-        ) from error
+def _refuse_closed_parts(path: Path) -> None:
+    """Raise `DataDirectoryError` if log or state are another user's: they must not count as lost."""
+    for part in _databases(path):
+        if part.is_dir() and not may_write(part):
+            raise unusable(path, PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(part)))
 
 
 def read_identity(path: Path) -> Identity | None:
@@ -505,6 +436,11 @@ def read_identity(path: Path) -> Identity | None:
             f"data directory {path}: the file identity is damaged ({error!r}): restore it from a copy, or remove this "
             "node from the cluster and let it join anew with an empty directory"
         ) from error
+
+
+def is_catching_up(path: Path) -> bool:
+    """Return whether the directory's node has a place in a cluster, and has never caught up with it."""
+    return (path / _CATCHING_UP).exists()
 
 
 def _identity_or_unknown(path: Path) -> Identity:
@@ -538,13 +474,17 @@ def refuse_etcd(path: Path) -> None:
             f"data directory {path} has the data of etcd; nothing was changed. To go on with that data, run meteora "
             "etcd with etcd's flags on every member. To go on with a snapshot instead, save it while etcd runs: "
             f"`etcdctl snapshot save etcd.db`. Stop etcd, and on every member run `{_hiding(path)}`. Then, on one "
-            f"member only, run `meteora restore etcd.db -d {shlex.quote(str(path))}`, and start that member first"
+            f"member only, run `meteora restore etcd.db -d {_quoted(path)}`, and start that member first"
         )
 
 
 def _hiding(path: Path) -> str:
     """Return the command that hides etcd's data. It then counts as nothing here, and stays on its volume."""
-    return shlex.join(["mv", str(path / etcd_files.MEMBER), str(path / _HIDDEN_ETCD)])
+    return f"mv {_quoted(path / etcd_files.MEMBER)} {_quoted(path / _HIDDEN_ETCD)}"
+
+
+def _quoted(path: Path) -> str:
+    return shlex.quote(with_names(str(path)))
 
 
 def _refuse_two_stores(path: Path, identity: Identity | None, *, is_etcds: bool) -> None:
@@ -590,11 +530,12 @@ def _databases(path: Path) -> list[Path]:
     return [*path.glob("raft"), *sorted(each for each in path.glob("kv*") if _DATABASES.fullmatch(each.name))]
 
 
-def _refuse_foreign(path: Path, identity: Identity | None, node_id: int) -> None:
+def _refuse_foreign(lock: DirectoryLock, identity: Identity | None, node_id: int) -> None:
+    path = lock.path
     if identity is None:
         databases = [each.name for each in _databases(path)]
         # A restore builds the state before the identity.
-        if databases and path.name != UNFINISHED_RESTORE:
+        if databases and lock.name.name != UNFINISHED_RESTORE:
             raise DirectoryDamaged(
                 f"data directory {path} has {' and '.join(databases)} but no identity, so it is not Meteora's, or not "
                 "whole: restore identity from a copy, or choose another directory with -d"
@@ -636,11 +577,3 @@ def _decode(path: Path, content: bytes) -> Identity:
 def checksum_of(fields: dict[str, Any]) -> str:
     """Return the checksum of the other fields of a JSON file."""
     return f"{zlib.crc32(json.dumps(fields, sort_keys=True).encode()):08x}"
-
-
-def unusable(path: Path, error: OSError) -> DataDirectoryError:
-    """Return the error for a directory that the system refuses to open or to make, with a remedy."""
-    remedy = "make room there" if is_full(error) else "make it a directory that this user may write"
-    return DataDirectoryError(
-        f"data directory {path} can't be used ({error.strerror}): {remedy}, or choose another with -d"
-    )

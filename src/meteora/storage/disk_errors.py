@@ -31,6 +31,8 @@ def classified(error: Exception, path: Path) -> StorageError:
         return DiskFull(
             f"{path}: {error}. Nothing that was acknowledged is lost: make room, then start the node again."
         )
+    if os.strerror(errno.EACCES) in str(error):
+        return DiskFailure(f"{path}: {error}. Give the data directory's files to this user, by chown -R as root.")
     return failure(error, path)
 
 

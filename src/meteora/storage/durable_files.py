@@ -28,11 +28,11 @@ def make_directory(path: Path, mode: int = 0o770) -> None:
 
 
 def _sync_name(directory: Path) -> None:
-    directory = directory.resolve()
+    above = directory / ".."
     # The name of a mounted file system is not on a disk, and who may not read the directory above has not made this.
     with suppress(PermissionError):
-        if directory.parent.stat().st_dev == directory.stat().st_dev:
-            sync_directory(directory.parent)
+        if above.stat().st_dev == directory.stat().st_dev:
+            sync_directory(above)
 
 
 def replace_file(path: Path, content: bytes) -> None:

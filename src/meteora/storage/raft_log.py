@@ -25,12 +25,15 @@ from meteora.errors import Corruption, DiskFailure, StorageError
 from meteora.raft.entry import Entry, decode_entry, entries_bytes, entry_bytes
 from meteora.raft.errors import Compacted, CorruptEntry, InvariantViolation, ensure
 from meteora.raft.message import HardState
+from meteora.storage.disk_errors import disk_errors
 from meteora.storage.disk_thread import DiskThread
+from meteora.storage.durable_files import make_directory
 from meteora.storage.entry_cache import EntryCache
 from meteora.storage.fsyncs import Ended, Fsyncs, aio_for
 from meteora.storage.log_frames import Base, Malformed
 from meteora.storage.log_writer import BATCH_BYTES, LogWriter
 from meteora.storage.mutex import Mutex
+from meteora.storage.open_directory import OpenDirectory
 from meteora.storage.rocks import CORRUPTION_ADVICE
 from meteora.storage.segment_files import SegmentFolder, has_segments
 from meteora.storage.segments import Segments, read_last_state
@@ -58,6 +61,7 @@ class RaftLog:
         self._terms = TermRuns()
         self._cache = EntryCache(0, 0, 0)
         self._failure: StorageError | None = None
+        self._directory: OpenDirectory | None = None
         # First come, first served: a fetch gets in between two appends, and sees the log as the one before left it.
         self._mutex = Mutex()
 
@@ -71,6 +75,11 @@ class RaftLog:
         below what was acknowledged or applied; `DiskFull` or `DiskFailure`.
         """
         with ExitStack() as parts:
+            with disk_errors(path):
+                make_directory(path)
+                directory = OpenDirectory(path)
+            parts.callback(directory.close)
+            path = directory.path
             watermark = Watermark(path / "watermark")
             parts.callback(watermark.close)
             segments = Segments(SegmentFolder(path), opening=secrets.randbits(32))
@@ -81,6 +90,7 @@ class RaftLog:
             parts.callback(fsyncs.close)
             log = cls(path, disk, segments, LogWriter(segments, disk, file_thread, fsyncs, watermark))
             log.load(applied_index, cache_bytes)
+            log._directory = directory
             parts.pop_all()
         return log
 
@@ -274,6 +284,9 @@ class RaftLog:
     def _close(self) -> None:
         self._writer.close()
         self._segments.close()
+        if self._directory is not None:
+            self._directory.close()
+            self._directory = None
 
     # Before the disk: what may be asked.
 

@@ -13,6 +13,8 @@ knows them, and a test for each (tests/unit/storage/test_rocks.py) tells when a 
   them): they are given by the column family's name;
 - a table is written, and at its end fsynced, with the GIL held: `TableWriter` lets it be written to memory;
 - a certain flipped bit makes opening hang: `meteora.storage.endless_records` looks for it first;
+- it opens each file by its path, so a mount over its directory would get the next tables: `Rocks` gives it the path of
+  an open directory;
 - every failure is a plain `Exception` with a text: `_classified` reads it, once.
 
 `Rocks.write`, `get`, `ingest`, the opening and all of `TableWriter` hold the GIL while RocksDB works; `flush`,
@@ -56,9 +58,10 @@ from rocksdict import WriteBatch as RawWriteBatch
 
 from meteora.errors import Corruption, StorageError
 from meteora.raft.errors import InvariantViolation, ensure
-from meteora.storage.disk_errors import classified
+from meteora.storage.disk_errors import classified, disk_errors
 from meteora.storage.durable_files import make_directory
 from meteora.storage.endless_records import refuse_endless_records
+from meteora.storage.open_directory import OpenDirectory
 
 MEBIBYTE: Final = 1024 * 1024
 
@@ -454,20 +457,15 @@ class Rocks:
         """
         self._path = path
         self._readers: WeakSet[Scan | View] = WeakSet()
-        options = _options(profile)
-        access = AccessType.read_only(error_if_log_file_exist=False) if read_only else AccessType.read_write()
-        try:
+        with disk_errors(path):
             if not read_only:
                 make_directory(path)
-            refuse_endless_records(path)
-            self._database = Rdict(str(path), options, column_families={"default": options}, access_type=access)
-        except Corruption as error:
-            raise Corruption(f"{error}. {CORRUPTION_ADVICE}") from error
-        except Exception as error:
-            # RocksDB takes a missing manifest for an I/O error.
-            if os.strerror(errno.ENOENT) in str(error) and "MANIFEST" in str(error):
-                raise Corruption(f"{path}: {error}. {CORRUPTION_ADVICE}") from error
-            raise _classified(error, path) from error
+            self._directory = OpenDirectory(path)
+        try:
+            self._database = _opened(self._directory.path, profile, read_only=read_only)
+        except BaseException:
+            self._directory.close()
+            raise
         write_options = WriteOptions()
         # Its stub says that this is a method.
         write_options.disable_wal = not profile.write_ahead_log  # type: ignore[method-assign, assignment]
@@ -652,6 +650,23 @@ class Rocks:
             self._database.close()
         except Exception as error:
             raise _classified(error, self._path) from error
+        finally:
+            self._directory.close()
+
+
+def _opened(path: Path, profile: Profile, *, read_only: bool) -> Rdict:
+    options = _options(profile)
+    access = AccessType.read_only(error_if_log_file_exist=False) if read_only else AccessType.read_write()
+    try:
+        refuse_endless_records(path)
+        return Rdict(str(path), options, column_families={"default": options}, access_type=access)
+    except Corruption as error:
+        raise Corruption(f"{error}. {CORRUPTION_ADVICE}") from error
+    except Exception as error:
+        # RocksDB takes a missing manifest for an I/O error.
+        if os.strerror(errno.ENOENT) in str(error) and "MANIFEST" in str(error):
+            raise Corruption(f"{path}: {error}. {CORRUPTION_ADVICE}") from error
+        raise _classified(error, path) from error
 
 
 def without_advice(error: Exception) -> str:

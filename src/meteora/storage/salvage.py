@@ -17,6 +17,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
+from meteora.directory_names import with_names
 from meteora.errors import ConfigurationError, StorageError
 from meteora.storage.rocks import Profile, Rocks, without_advice
 
@@ -86,7 +87,7 @@ def salvaged(path: Path, profile: Profile, tell: Tell) -> Iterator[Salvage | Non
         try:
             for file in path.iterdir():
                 if not file.name.startswith(_NOT_LINKED):
-                    (links / file.name).symlink_to(file.resolve())
+                    (links / file.name).symlink_to(file.absolute())
             database = Rocks(links, profile, read_only=True)
         except (StorageError, OSError) as error:
             tell(_plain(error, links, path))
@@ -110,4 +111,4 @@ def _temporary_folder() -> "tempfile.TemporaryDirectory[str]":
 
 def _plain(error: Exception, links: Path, path: Path) -> str:
     """Return an error about files in one line, without the advice for a starting node."""
-    return " ".join(without_advice(error).replace(str(links), str(path)).split())
+    return " ".join(with_names(without_advice(error).replace(str(links), str(path))).split())

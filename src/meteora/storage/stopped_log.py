@@ -23,8 +23,13 @@ class StoppedLog:
             self.close()
             raise
         state, runs = self._segments.state, self._segments.term_runs
+        self.first_index = state.base.index + 1
         self.last_index = state.last_index
         self.last_term = runs[-1][0] if state.last_index > state.base.index else state.base.term
+
+    def entries(self) -> Iterator[Entry]:
+        """Yield all entries."""
+        return self.entries_after(self.first_index - 1)
 
     def entries_after(self, index: int) -> Iterator[Entry]:
         """Yield all entries after `index`, committed or not. Raises `Corruption` unless the log goes on from there."""

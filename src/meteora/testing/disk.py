@@ -33,6 +33,7 @@ from meteora.raft.entry import Entry, decode_entry
 from meteora.raft.message import HardState
 from meteora.state.installation import INCOMING, OUTGOING
 from meteora.state.records import APPLIED_KEY, decode_position
+from meteora.storage.directory_lock import DirectoryLock
 from meteora.storage.disk_thread import DiskThread
 from meteora.storage.log_frames import Base, LogState
 from meteora.storage.segments import Segments
@@ -57,6 +58,20 @@ POWER_LOSS_RATE = 0.7
 
 class PowerLost(BaseException):
     """The machine is off: what was being done ends in the middle."""
+
+
+class NoLock(DirectoryLock):
+    """Stands for the lock of a directory: a killed process would keep a real one."""
+
+    def __init__(self, name: Path) -> None:
+        self.name = self.path = self._absolute_name = name
+        self.is_pinned = True
+
+    def close(self) -> None:
+        """As `DirectoryLock`."""
+
+    def _is_in(self, directory: Path) -> bool:  # noqa: ARG002  no directory moves
+        return True
 
 
 class LogWrite(NamedTuple):

@@ -30,7 +30,7 @@ from meteora.storage.raft_log import RaftLog
 from meteora.storage.segments import read_last_state
 from meteora.testing.checked_disk import CheckedLogWriter, CheckedStateMachine
 from meteora.testing.databases import SimulatedReceiver, open_simulated_log
-from meteora.testing.disk import FIRST_STATE, PowerLost, SimulatedThread
+from meteora.testing.disk import FIRST_STATE, NoLock, PowerLost, SimulatedThread
 from meteora.testing.loop import Process
 from meteora.testing.network import ConnectionRefused, SimulatedTransport
 from meteora.transport.interface import Identity
@@ -60,8 +60,7 @@ class NodeProcess:
         self._machine = machine
         self._cluster = cluster
         self._process = process
-        # A killed process would keep a real lock.
-        self._stored = DataDirectory(machine.disk.root, lock=-1, identity=read_identity(machine.disk.root))
+        self._stored = DataDirectory(NoLock(machine.disk.root), identity=read_identity(machine.disk.root))
         self._promise_notes = PromiseNotes(self._stored)
         self._run_id = cluster.random.getrandbits(63) + 1
 

@@ -17,6 +17,7 @@ from meteora.state.records import new_database, new_table
 from meteora.state.result import Applied
 from meteora.storage.disk_thread import DiskThread
 from meteora.storage.durable_files import make_directory
+from meteora.storage.open_directory import DESCRIPTORS
 from meteora.storage.raft_log import RaftLog
 from meteora.storage.segment_files import SegmentFolder, has_segments
 from meteora.testing.cluster import Cluster, Machine
@@ -91,6 +92,7 @@ def _on_disk_of(cluster: Cluster, machine: Machine) -> Iterator[None]:
             (has_segments, lambda path: path.is_dir() and bool(disk.log_files.numbers())),
             (SegmentFolder, lambda *_, **__: disk.log_files),
             (DiskThread, lambda _: thread),
+            (DESCRIPTORS, disk.root / "no descriptors"),  # The models find their files by their real paths.
         ),
         patch.object(RaftLog, "open", open_log),
         patch.object(StateMachine, "open", open_state),

@@ -3,6 +3,7 @@
 The product calls these directly, so the simulation replaces them in the product's modules while a run lasts.
 """
 
+import os
 import secrets
 import sys
 import time
@@ -44,6 +45,7 @@ def simulated_system(cluster: Cluster) -> Iterator[None]:
         disk_of(target).renames.rename(source, target)
 
     def sync(directory: Path) -> None:
+        directory = Path(os.path.normpath(directory))
         if cluster.files in directory.parents:
             disk_of(directory).renames.sync(directory)
 

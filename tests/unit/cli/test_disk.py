@@ -32,7 +32,7 @@ def root(tmp_path: Path) -> Path:
     asyncio.run(log.append([*entries, Entry(1, 3)], HardState(1, 1, 2)))
     for part in (log, disk, directory):
         part.close()
-    return directory.path
+    return directory.name
 
 
 def cluster_id(root: Path) -> int:

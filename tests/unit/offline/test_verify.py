@@ -66,7 +66,7 @@ def root(tmp_path: Path) -> Path:
     log.close()
     disk.close()
     directory.close()
-    return directory.path
+    return directory.name
 
 
 def told(root: Path) -> list[str]:

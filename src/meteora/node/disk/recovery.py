@@ -47,7 +47,7 @@ def replay(log: RaftLog, state_machine: StateMachine) -> int:
         f"entry {state_machine.applied_index} was applied, but the log ends at {log.last_index()}",
     )
     began_at = state_machine.applied_index
-    apply_entries(_entries(log, began_at + 1, committed + 1), state_machine)
+    apply_entries(entries_between(log, began_at + 1, committed + 1), state_machine)
     return state_machine.applied_index - began_at
 
 
@@ -62,7 +62,7 @@ def members_at_end(log: RaftLog, members: Members, applied_index: int) -> Member
 
     Raises `Corruption`.
     """
-    return members_after(_entries(log, applied_index + 1, log.last_index() + 1), members)
+    return members_after(entries_between(log, applied_index + 1, log.last_index() + 1), members)
 
 
 def members_after(entries: Iterable[Entry], members: Members) -> Members:
@@ -73,7 +73,8 @@ def members_after(entries: Iterable[Entry], members: Members) -> Members:
     return members
 
 
-def _entries(log: RaftLog, low: int, high: int) -> Iterator[Entry]:
+def entries_between(log: RaftLog, low: int, high: int) -> Iterator[Entry]:
+    """Yield the entries low <= index < high; blocks."""
     while low < high:
         entries = log.read(low, high, REPLAY_BATCH_BYTES)
         yield from entries

@@ -26,7 +26,8 @@ from meteora.server.startup import Reception
 from meteora.server.swap.moving import PAUSE_SECONDS, PROGRESS_SECONDS, Move, placed
 from meteora.server.swap.note import read_note, write_note
 from meteora.storage import etcd_files
-from meteora.storage.data_directory import DataDirectory, unusable
+from meteora.storage.data_directory import DataDirectory
+from meteora.storage.directory_lock import unusable
 from meteora.transport.dialler import Dialler
 
 _log = get_logger("swap")

@@ -50,7 +50,7 @@ def root(tmp_path: Path) -> Path:
         directory.set_cluster(77)
         directory.note_level(1)
     write_earlier_log(directory.raft_path, ENTRIES, STATE, base=Base(7, 1), continues="kv-7")
-    return directory.path
+    return directory.name
 
 
 def migrated(root: Path) -> bool:

@@ -1,0 +1,69 @@
+"""Whether a state belongs to the log beside it.
+
+Each file of a state can be intact while the state is that of another cluster: people copy `kv/`, and restore parts of a
+directory. Index and term tell little, because all clusters count from 1. Instance ids are random, and a state has
+those of its members. So a state that names this directory's instance is of its history.
+"""
+
+from collections.abc import Iterable
+from itertools import dropwhile, takewhile
+from typing import Final
+
+from meteora.errors import Corruption
+from meteora.node.cluster.members import Members
+from meteora.node.disk.recovery import entries_between, members_after
+from meteora.raft import Entry
+from meteora.state.machine import StateMachine
+from meteora.storage.data_directory import DataDirectory, Identity
+from meteora.storage.raft_log import RaftLog
+from meteora.storage.rocks import CORRUPTION_ADVICE
+
+FOREIGN: Final = "this state does not belong to the log beside it: it has the members of another cluster"
+
+
+def ensure_own_state(directory: DataDirectory, log: RaftLog, state_machine: StateMachine) -> None:
+    """Raise `Corruption` unless the state is one that the log leads to. Blocks."""
+    path, index, term = state_machine.database.path, state_machine.applied_index, state_machine.applied_term
+    if index and log.term(index) != term:
+        raise Corruption(
+            f"{path}: this state does not belong to the log beside it: its last entry is {index}@{term}, and "
+            f"{index}@{log.term(index)} in the log. {CORRUPTION_ADVICE}"
+        )
+    assert directory.identity is not None
+    members, first_index = Members.decode(state_machine.membership), log.first_index()
+    entries = entries_between(log, first_index, log.last_index() + 1)
+    if is_foreign(members, index, first_index, entries, directory.identity, is_catching_up=directory.is_catching_up):
+        raise Corruption(f"{path}: {FOREIGN}. {CORRUPTION_ADVICE}")
+
+
+def is_foreign(
+    members: Members,
+    applied_index: int,
+    first_index: int,
+    entries: Iterable[Entry],
+    identity: Identity,
+    *,
+    is_catching_up: bool,
+) -> bool:
+    """Return whether a state with these members is of another history than a log, which begins at `first_index`.
+
+    The log's `entries` are read only if the state does not name the directory's instance.
+    """
+    if _has_instance(members, identity):
+        return False
+    if first_index == 1:
+        applied = takewhile(lambda entry: entry.index <= applied_index, entries)
+        return _instances(members_after(applied, Members())) != _instances(members)
+    # A new member's admission may be beyond the end of its log, and a recovery draws a new instance id first.
+    if is_catching_up or identity.recovering:
+        return False
+    later = dropwhile(lambda entry: entry.index <= applied_index, entries)
+    return not _has_instance(members_after(later, members), identity)
+
+
+def _has_instance(members: Members, identity: Identity) -> bool:
+    return (identity.node_id, identity.instance_id) in (*_instances(members), *members.removed)
+
+
+def _instances(members: Members) -> set[tuple[int, int]]:
+    return {(node_id, member.instance_id) for node_id, member in members.by_id.items()}

@@ -1,0 +1,52 @@
+"""The owners of the files in a data directory.
+
+Rule: the files that root makes in a directory belong to the directory's owner. Operators run commands as root, and the
+service must still start afterwards.
+"""
+
+import os
+import shlex
+import stat
+from collections.abc import Iterable
+from pathlib import Path
+
+from meteora.directory_names import with_names
+from meteora.observability.logs import get_logger
+
+_ROOT = 0
+
+_log = get_logger("storage")
+
+
+def give_to_owner_of(directory: Path, paths: Iterable[Path]) -> None:
+    """If this process is root's, give root's files at and below `paths` to the owner of `directory`.
+
+    Log a warning if that fails. Links are never followed: the owner could point them at any file.
+    """
+    if os.geteuid() != _ROOT:
+        return
+    try:
+        owner = directory.stat()
+        for path in paths if owner.st_uid != _ROOT else ():
+            _give(path, None, owner)
+            for _, folders, files, descriptor in os.fwalk(path) if path.is_dir() else ():
+                for name in (*folders, *files):
+                    _give(name, descriptor, owner)
+    except OSError as error:
+        _log.warning("files stay root's: give them to the node's user by chown -R", path=directory, cause=error)
+
+
+def _give(name: Path | str, folder: int | None, owner: os.stat_result) -> None:
+    found = os.stat(name, dir_fd=folder, follow_symlinks=False)
+    has_other_names = found.st_nlink > 1 and not stat.S_ISDIR(found.st_mode)
+    if found.st_uid == _ROOT and not has_other_names:
+        os.chown(name, owner.st_uid, owner.st_gid, dir_fd=folder, follow_symlinks=False)
+
+
+def remedy_for_denial(error: OSError, directory: Path) -> str:
+    """Return the remedy if a file in a data directory is another user's; else an empty text."""
+    name = with_names(str(directory))
+    if not isinstance(error, PermissionError) or not with_names(str(error.filename)).startswith(f"{name}/"):
+        return ""
+    command = f"chown -R {os.geteuid()}:{os.getegid()} {shlex.quote(name + '/')}"
+    return f"this user may not use {error.filename}. If another user has made it, run `{command}` as root"
