@@ -71,7 +71,7 @@ class Timing(NamedTuple):
 class NodeConfig:
     """The settings of one node.
 
-    Users can set the fields that `setting` declares. `meteora.server.assembly` passes the values to the parts.
+    Users can set the fields that `setting` declares. `meteora.server` passes the values to the parts.
     """
 
     node_id: int = setting(1, "-i", "--id", kind=NODE_ID, meaning="Number of this node, unique in the cluster.")

@@ -1,6 +1,7 @@
 """Entries with revisions, conditional writes, updates and transactions."""
 
 import asyncio
+from functools import partial
 
 import pytest
 
@@ -9,7 +10,8 @@ from meteora.client.aio.reader import FIRST_PAGE_ENTRIES
 from meteora.config import DEFAULT_MAX_REQUEST_BYTES, MAX_KEY_BYTES
 from meteora.errors import ConfigurationError, InvalidRequest
 from meteora.features import LEVEL_OF_USERS, Release
-from meteora.server import assembly, startup
+from meteora.server import assembly
+from meteora.server.start.host import Host
 from tests.server.served import served_cluster
 
 
@@ -143,8 +145,7 @@ def test_blocking_client_does_the_same(endpoints):
 
 
 def test_cluster_without_revisions_says_what_is_missing(tmp_path, free_port, monkeypatch):
-    monkeypatch.setattr(startup, "SUPPORTED_LEVEL", LEVEL_OF_USERS)
-    monkeypatch.setattr(assembly, "OWN_RELEASE", Release(LEVEL_OF_USERS, "0.2.0"))
+    monkeypatch.setattr(assembly, "Host", partial(Host, release=Release(LEVEL_OF_USERS, "0.2.0")))
     with served_cluster(tmp_path, free_port, 1) as cluster, Client(cluster.nodes[0].config.kv_address) as old:
         assert old.put("a", "1") == 0
         with pytest.raises(NotSupported, match="does not have: all members must run release 0"):

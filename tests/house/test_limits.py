@@ -26,7 +26,7 @@ from meteora.node.requests import forwarded, reads, writes
 from meteora.node.watch import stream as watch_stream
 from meteora.node.watch import watches
 from meteora.rpc.host import admission
-from meteora.server import assembly
+from meteora.server import local_member, ports
 from meteora.server.access import passwords
 from meteora.server.requests import limits, long_calls
 from meteora.server.services.etcd import answers, lease, long_events, maintenance, watch
@@ -119,15 +119,15 @@ ROWS: Final[dict[str, list[str]]] = {
     "unread answers of TLS itself": [size(layer.MAX_UNREAD_BYTES)],
     "time until the client speaks HTTP/2": [f"{server.OPENING_SECONDS:g} s"],
     "connections to the KV port": [f"({number(DEFAULTS.max_connections)})"],
-    "connections to the Raft port": [number(assembly.RAFT_BOUNDS.max_connections)],
-    "connections to the metrics port": [number(assembly.METRICS_BOUNDS.max_connections)],
+    "connections to the Raft port": [number(ports.RAFT_BOUNDS.max_connections)],
+    "connections to the metrics port": [number(ports.METRICS_BOUNDS.max_connections)],
     "requests on the KV port": [f"({number(DEFAULTS.max_concurrent_requests)})"],
     "health and status requests on the KV port": [number(endpoint_state.RESERVED_REQUESTS)],
-    "requests on the Raft port": [number(assembly.RAFT_BOUNDS.max_requests)],
+    "requests on the Raft port": [number(ports.RAFT_BOUNDS.max_requests)],
     "memory for incomplete requests and unread answers": [
         f"({size(DEFAULTS.max_buffered_bytes)})",
-        f"Raft port {size(assembly.RAFT_BOUNDS.max_held_bytes)}",
-        f"metrics port {size(assembly.METRICS_BOUNDS.max_held_bytes)}",
+        f"Raft port {size(ports.RAFT_BOUNDS.max_held_bytes)}",
+        f"metrics port {size(ports.METRICS_BOUNDS.max_held_bytes)}",
     ],
     f"requests above {size(admission.LONG_BYTES)} in progress": [size(admission.MAX_BYTES)],
     "writes that wait for a majority": [number(writes.MAX_PENDING_WRITES), size(writes.MAX_PENDING_BYTES)],
@@ -136,7 +136,7 @@ ROWS: Final[dict[str, list[str]]] = {
         size(reads.MAX_LONG_KEYS_BYTES),
         f"{number(reads.LONG_KEY_BYTES)} bytes",
     ],
-    "values that are read from the disk together": [size(assembly.READ_BYTES)],
+    "values that are read from the disk together": [size(local_member.READ_BYTES)],
     f"watch events above {size(watch.LONG_BYTES)} that are being sent": [size(long_events.MAX_BYTES)],
     "TLS handshakes": [number(incoming.MAX_HANDSHAKES), f"{layer.HANDSHAKE_SECONDS:g} s"],
     "logins that wait for a password check": [number(passwords.MAX_WAITING)],
@@ -158,12 +158,12 @@ MEMORY_BYTES: Final = {
     "newest log entries": raft_log.DEFAULT_CACHE_BYTES,
     "writes in progress": writes.MAX_PENDING_BYTES + forwarded.MAX_FORWARDED_BYTES + loop.MAX_UNAPPLIED_BYTES,
     "keys that wait to be read": reads.MAX_LONG_KEYS_BYTES + SHORT_KEYS,
-    "values that are being answered": 2 * assembly.READ_BYTES,
+    "values that are being answered": 2 * local_member.READ_BYTES,
     "cached ranges": runs.MAX_BYTES + runs.MAX_RANGES * runs.MAX_BOUNDS_BYTES,
     "latest changes to cached ranges": runs.MAX_PARTS // 3 * (MAX_KEY_BYTES + 2 * records.INLINE_BYTES),
     "messages to two peers": 2 * queue.MAX_QUEUED_BYTES,
     "incomplete requests and unread answers": (
-        DEFAULTS.max_buffered_bytes + assembly.RAFT_BOUNDS.max_held_bytes + assembly.METRICS_BOUNDS.max_held_bytes
+        DEFAULTS.max_buffered_bytes + ports.RAFT_BOUNDS.max_held_bytes + ports.METRICS_BOUNDS.max_held_bytes
     ),
     "long requests, encoded and decoded": 2 * admission.MAX_BYTES,
     "cached headers and routes": (known_headers.MAX_KNOWN + known_headers.MAX_ROUTES) * KNOWN_BYTES,
@@ -171,7 +171,7 @@ MEMORY_BYTES: Final = {
     "results that are kept for retries": kept_results.MAX_RESULTS * RESULT_BYTES,
     "plain HTTP": (
         application.MAX_BODIES_BYTES
-        + (http1.MAX_CONNECTIONS + assembly.METRICS_BOUNDS.max_connections) * http1.MAX_AHEAD_BYTES
+        + (http1.MAX_CONNECTIONS + ports.METRICS_BOUNDS.max_connections) * http1.MAX_AHEAD_BYTES
     ),
     "connections": DEFAULTS.max_connections * CONNECTION_BYTES,
     "requests": DEFAULTS.max_concurrent_requests * REQUEST_BYTES,

@@ -58,4 +58,4 @@ def test_only_a_node_without_a_cluster_serves_past_the_policy() -> None:
         for node in ast.walk(ast.parse(path.read_text()))
         if isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.func.id.endswith("_to_server")
     ]
-    assert calls == [("assembly.py", "add_PeerServiceServicer_to_server")]
+    assert calls == [("ports.py", "add_PeerServiceServicer_to_server")]

@@ -152,7 +152,7 @@ class ServedNode:
     @property
     def pressure(self) -> Pressure:
         """On the KV port."""
-        return self._server.kv_server.pressure
+        return self._server.ports.kv.pressure
 
     def run(self, work: Callable[[Server], Coroutine[Any, Any, _T]]) -> _T:
         """Return the result of `work` with this node, run in its thread."""

@@ -46,7 +46,7 @@ def test_unix_socket_serves_also_after_a_restart(free_port: Callable[[], int]) -
 
 def test_port_0_is_advertised_as_the_real_one(free_port: Callable[[], int]) -> None:
     with serving(free_port, "http://127.0.0.1:0") as server:
-        address = f"127.0.0.1:{server.kv_server.port}"
+        address = f"127.0.0.1:{server.ports.kv.port}"
         assert client_urls(address) == [f"http://{address}"]
 
 

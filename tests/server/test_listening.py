@@ -19,7 +19,8 @@ from meteora.config import NodeConfig
 from meteora.errors import AddressInUse
 from meteora.pb import common_pb2
 from meteora.pb.raft_pb2_grpc import RaftServiceStub
-from meteora.server.assembly import METRICS_BOUNDS, Server
+from meteora.server.assembly import Server
+from meteora.server.ports import METRICS_BOUNDS
 from tests.certificates import Authority
 from tests.ipv6 import needs_ipv6
 from tests.server.served import (

@@ -54,7 +54,7 @@ def served_by(node: ServedNode) -> Counter[str]:
     """Return the number of answered calls by method."""
 
     async def count(server: Server) -> Counter[str]:
-        calls = server.kv_server.call_counts
+        calls = server.ports.kv.call_counts
         return Counter({path.rpartition("/")[2]: each.ok for path, each in calls.items() if each.ok})
 
     return node.run(count)

@@ -144,7 +144,7 @@ def test_batch_counts_as_its_operations(nodes: ServedCluster) -> None:
 
 def test_requests_of_etcd_are_counted_and_timed(nodes: ServedCluster) -> None:
     served = nodes.followers[0]
-    recent = RecentWork(served.node, served._server.kv_server)
+    recent = RecentWork(served.node, served._server.ports.kv)
     for _ in range(32):
         Store(served.channel).put(b"key")
 

@@ -10,7 +10,7 @@ import pytest
 from meteora.config import DEFAULT_MAX_REQUEST_BYTES, MAX_KEY_BYTES
 from meteora.pb import common_pb2, kv_pb2, peer_pb2
 from meteora.pb.kv_pb2_grpc import KvServiceStub
-from meteora.server.assembly import MESSAGE_OVERHEAD_BYTES
+from meteora.server.ports import MESSAGE_OVERHEAD_BYTES
 from tests.server.served import (
     CALL_SECONDS,
     CHANNEL_OPTIONS,

@@ -146,7 +146,7 @@ class Node:
             election_seconds=settings.election_seconds,
         )
         """Answers for the leases of the cluster while this node leads."""
-        self.scans = Scans(self._state_machine, self.catch_up)
+        self.scans = Scans(self._state_machine, self.catch_up, self.fail)
         """For backups and exports."""
         self.watches = Watches(
             self._state_machine,
@@ -282,6 +282,10 @@ class Node:
         await self._main_loop.join()
         self.failed.cancel()
         self.removed.cancel()
+
+    def fail(self, error: Exception) -> None:
+        """End the node: it can't go on after `error`."""
+        self._lifecycle.fail(error)
 
     def _give_up(self, why: str) -> None:
         """Take in nothing more, and answer all that waits."""

@@ -7,11 +7,13 @@
 """
 
 import asyncio
+from collections.abc import Mapping
 from typing import Final
 
 from meteora.errors import ClaimedByOtherCluster, DataDirectoryError, DirectoryDamaged, StateDiverged
 from meteora.node import Node, Removal
 from meteora.observability.logs import get_logger
+from meteora.server.start.disk import NodeDisk
 from meteora.storage.data_directory import DataDirectory
 from meteora.storage.promises_file import read_promises, write_promises
 from meteora.transport.interface import Promises
@@ -22,40 +24,46 @@ NOTE_PROMISES_SECONDS: Final = 1.0
 _log = get_logger("server")
 
 
-async def keep_level_noted(node: Node, directory: DataDirectory) -> None:
-    """Note each feature level that the cluster reaches; ends only when cancelled."""
+async def keep_level_noted(node: Node, disk: NodeDisk) -> None:
+    """Note each feature level that the cluster reaches, until cancelled. Raises `DataDirectoryError`."""
+    directory = disk.directory
     while True:
         node.feature_level.raised.clear()
         if directory.identity is not None and node.feature_level.current > directory.identity.level:
-            noting = asyncio.ensure_future(asyncio.to_thread(directory.note_level, node.feature_level.current))
-            # A write that has begun must be over before the directory is closed.
-            await asyncio.wait([noting])
-            _log.info("the feature level was raised", level=noting.result().level)
+            identity = await disk.run(directory.note_level, node.feature_level.current)
+            _log.info("the feature level was raised", level=identity.level)
         await node.feature_level.raised.wait()
 
 
 class PromiseNotes:
     """The promises of a node's peers in its data directory, by their instance ids."""
 
-    def __init__(self, directory: DataDirectory) -> None:
-        self._path = directory.path
-        self.noted = {instance_id: Promises(*numbers) for instance_id, numbers in read_promises(self._path).items()}
-        self._writing: asyncio.Future[None] | None = None
+    def __init__(self, disk: NodeDisk) -> None:
+        self._disk = disk
+        stored = read_promises(disk.directory.path)
+        self.noted = {instance_id: Promises(*numbers) for instance_id, numbers in stored.items()}
 
     async def keep_current(self, node: Node) -> None:
-        """Note the promises as they grow; ends only when cancelled."""
+        """Note the promises as they grow, until cancelled. Raises `OSError`."""
         while True:
             await asyncio.sleep(NOTE_PROMISES_SECONDS)
-            await self.note(node)
+            await self._note(node)
 
-    async def note(self, node: Node) -> None:
-        """Note what the node knows now, after a write whose caller was cancelled."""
-        if self._writing is not None:
-            await asyncio.wait([self._writing])
+    async def note_last(self, node: Node) -> None:
+        """Note the promises that a stopping node knows. Log a warning if the disk refuses that."""
+        try:
+            await self._note(node)
+        except OSError as error:
+            _log.warning("the peers' promises can't be noted", cause=error)
+
+    async def _note(self, node: Node) -> None:
         if (known := node.promises.by_instance()) != self.noted:
+            await self._disk.run(self._write, known)
             self.noted = known
-            self._writing = asyncio.ensure_future(asyncio.to_thread(write_promises, self._path, known))
-            await asyncio.wait([self._writing])
+
+    def _write(self, known: Mapping[int, Promises]) -> None:
+        if not self._disk.directory.lock.is_lost():
+            write_promises(self._disk.directory.path, known)
 
 
 def note_failure(directory: DataDirectory, failed: "asyncio.Future[None]") -> None:

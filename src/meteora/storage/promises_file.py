@@ -30,9 +30,9 @@ def read_promises(directory: Path) -> dict[int, Numbers]:
 
 
 def write_promises(directory: Path, by_instance: Mapping[int, Numbers]) -> None:
-    """Store the promises of each peer, unless the disk refuses that. The node's log reports a failing disk."""
+    """Store the promises of each peer. Raises `OSError`."""
     fields = {"format_version": _FORMAT_VERSION, "by_instance": {str(key): each for key, each in by_instance.items()}}
     content = json.dumps({**fields, "checksum": checksum_of(fields)}).encode() + b"\n"
-    with suppress(OSError), os.fdopen(os.open(directory / PROMISES, os.O_WRONLY | os.O_CREAT, 0o660), "wb") as file:
+    with os.fdopen(os.open(directory / PROMISES, os.O_WRONLY | os.O_CREAT, 0o660), "wb") as file:
         file.write(content)
         file.truncate()

@@ -13,15 +13,15 @@ from copy import copy
 from math import inf
 from pathlib import Path
 from random import Random
-from typing import Any, TypeVar
+from typing import TypeVar
 
+from meteora.config import NodeConfig
 from meteora.errors import (
     ClaimedByOtherCluster,
     DataDirectoryError,
     DirectoryDamaged,
     JoinRefused,
     NotApplied,
-    OutcomeUnknown,
     RequestError,
     StorageError,
 )
@@ -35,12 +35,15 @@ from meteora.raft.log import Log
 from meteora.raft.membership import ConfChange, Configuration
 from meteora.raft.message import Message
 from meteora.raft.text import configuration_text, entry_text, message_text
+from meteora.server.local_member import LocalMember
 from meteora.server.membership.cluster import Cluster as Membership
-from meteora.server.requests.call import Asked, OwnCall
+from meteora.server.membership.founding import Newcomer
+from meteora.server.requests.call import OwnCall
 from meteora.state.command import Command, CommandKind
 from meteora.state.records import State
 from meteora.state.result import Applied
 from meteora.state.sessions import MAX_SESSIONS
+from meteora.storage.data_directory import Identity, read_identity
 from meteora.storage.log_frames import BLOCK_BYTES
 from meteora.testing.checked_disk import CheckedStateMachine
 from meteora.testing.conditions import Conditions
@@ -48,12 +51,14 @@ from meteora.testing.disk import Disk
 from meteora.testing.invariants import Invariants
 from meteora.testing.loop import Process, SimulatedLoop
 from meteora.testing.network import ConnectionRefused, Network, SimulatedTransport
-from meteora.testing.node_process import ELECTION_TICKS, HEARTBEAT_TICKS, JOIN_ATTEMPT_SECONDS, NodeProcess
+from meteora.testing.node_process import NodeProcess
 from meteora.testing.replay import Replay
-from meteora.transport.dialler import Dialler
 
 UPGRADE_RATE = 0.5
 """Of the starts of a machine, how many are with the last release, and not with the one that it ran before."""
+
+CHANGE_SECONDS = 5.0
+"""Seconds for a change of the members."""
 
 T = TypeVar("T")
 
@@ -65,13 +70,16 @@ class Directory:
         """Its files are in the directory `root`."""
         self.name = name
         self.disk = Disk(random, root)
-        self.instance_id = random.getrandbits(63) + 1
+        self.instance_id = 0
+        """0 until it has an identity."""
         self.cluster_id = 0
         """0 until it has founded or joined a cluster."""
         self.is_removed = False
         self.is_copy = False
-        self.former_instance_id: int | None = None
-        """The instance that its node asks to replace; 0: the one at its address. None: it has no `--auto-replace`."""
+        self.is_of_new_cluster = False
+        """Whether its node has `--initial-cluster-state new`."""
+        self.auto_replace = False
+        """Whether its node has `--auto-replace`. The option ends once the node has replaced its former self."""
         self.successor: Directory | None = None
         """The directory that has asked to replace this one. The machine goes on with it once this one is removed."""
 
@@ -93,6 +101,9 @@ class Machine:
         self.process: Process | None = None
         self._is_told_to_stop = False
         self.node: Node | None = None
+        self.newcomer: Newcomer | None = None
+        """The service of its Raft port while its node is in no cluster, and asks the others whether they are."""
+        self._membership: Membership
         self.log: Log
         self._core: Raft
         self._looked_at: tuple[object, ...] = ()
@@ -114,10 +125,10 @@ class Machine:
 
     def _draw_limits(self) -> Settings:
         """Some of them so low that what they bound happens all the time."""
-        choose = self._cluster.random.choice
+        choose, timing = self._cluster.random.choice, NodeConfig().timing
         return Settings(
-            election_ticks=ELECTION_TICKS,
-            heartbeat_ticks=HEARTBEAT_TICKS,
+            election_ticks=timing.election_ticks,
+            heartbeat_ticks=timing.heartbeat_ticks,
             max_append_bytes=choose([1, 300, 1 << 20]),
             max_inflight_messages=choose([1, 4, 256]),
             max_inflight_bytes=choose([1_000, 16 << 20]),
@@ -201,6 +212,11 @@ class Machine:
         return self.process is not None
 
     @property
+    def is_newcomer(self) -> bool:
+        """Whether its node has to join, or to found a cluster."""
+        return not self.directory.cluster_id or self.directory.is_removed or self.directory.auto_replace
+
+    @property
     def is_stopping(self) -> bool:
         """Whether its process was told to stop, and has not ended."""
         return self.is_up and self._is_told_to_stop
@@ -226,10 +242,13 @@ class Machine:
         if self.directory.is_removed and self.directory.successor is not None:
             self.use(self.directory.successor)
         if self.directory.is_removed:
-            # As `meteora start -p` after a removal: the old state is set aside.
-            self.replace_disk()
+            self.directory.is_of_new_cluster = False
+            identity = read_identity(self.disk.root)
+            # The node itself sets aside a state that it knows to be removed.
+            if identity is None or not identity.removed:
+                self.replace_disk()
         # A node that joins with an older release than the others may be refused for good, and that is no fault.
-        is_newcomer = joins and not self.directory.cluster_id
+        is_newcomer = joins and self.is_newcomer
         has_new = any(machine.release == OWN_RELEASE for machine in cluster.machines.values())
         if cluster.upgrades.random() < cluster.upgrade_rate or (is_newcomer and has_new):
             self.release = OWN_RELEASE
@@ -237,6 +256,22 @@ class Machine:
         self.process = cluster.loop.new_process(self.name, cluster.random.uniform(0, 1e6), cluster.new_clock_rate())
         cluster.trace(f"{self.name} starts")
         cluster.loop.call_in(self.process, 0.0, NodeProcess(self, cluster, self.process).begin, joins, self._ended)
+
+    def restart(self) -> None:
+        """Kill the process, and start another one."""
+        self.kill()
+        self.start()
+
+    def identify(self, identity: Identity) -> None:
+        """Note the durable identity of its directory, and check that there is one cluster."""
+        cluster, directory = self._cluster, self.directory
+        if directory.cluster_id not in (0, identity.cluster_id):
+            cluster.invariants.fail("a member keeps its identity", f"{self.name} has {identity}")
+        if identity.cluster_id and cluster.cluster_id not in (0, identity.cluster_id):
+            cluster.invariants.fail("one cluster, one history", f"{self.name} has founded a second cluster")
+        directory.instance_id, directory.cluster_id = identity.instance_id, identity.cluster_id
+        cluster.cluster_id = cluster.cluster_id or identity.cluster_id
+        directory.auto_replace &= not identity.cluster_id
 
     def upgrade(self) -> None:
         """Run this release from now on."""
@@ -267,10 +302,10 @@ class Machine:
         self.kill()
         self.directory.is_removed, self.directory.successor = True, None
 
-    def replace_disk(self, former_instance_id: int | None = None) -> None:
-        """Give a machine that is down an empty disk. The argument is as in `Directory`."""
+    def replace_disk(self, *, auto_replace: bool = False) -> None:
+        """Give the machine an empty disk. The argument is as in `Directory`."""
         self.use(self._new_directory())
-        self.directory.former_instance_id = former_instance_id
+        self.directory.auto_replace = auto_replace
 
     def use(self, directory: Directory, successor: Directory | None = None) -> None:
         """Give a machine that is down a directory that no other machine uses."""
@@ -290,7 +325,7 @@ class Machine:
         assert self.process is not None
         self.process.kill()
         self.process.after_step = None
-        self.process = self.node = None
+        self.process = self.node = self.newcomer = None
         self._cluster.network.endpoints.pop(self.raft_address, None)
         self.crash_disk()
 
@@ -320,9 +355,10 @@ class Machine:
         if self.directory.is_removed and self.directory.successor is not None:
             self.start()
 
-    def show(self, node: Node) -> "asyncio.Future[None]":
+    def show(self, member: LocalMember) -> "asyncio.Future[None]":
         """Have a node checked and used from now on. Return the future that is done once the node is told to stop."""
         assert self.process is not None
+        node, self._membership = member.node, member.cluster
         self._stop = asyncio.get_running_loop().create_future()
         self._core = node._raw._raft  # noqa: SLF001  what is checked is what nobody else may see
         self._core.settings = self._limits
@@ -342,20 +378,16 @@ class Machine:
 
     def membership(self) -> Membership:
         """Return what answers for the members. Raises `NotApplied` while the node is starting."""
-        return _Membership(self, self._cluster, self._serving())
+        self._serving()
+        return self._membership
 
-    def meet(self, request: peer_pb2.MeetReq) -> peer_pb2.MeetReply:
-        """PeerService.Meet."""
-        return self.membership().introduction(request, self.directory.instance_id)
-
-    async def admit(self, request: peer_pb2.JoinReq) -> int:
+    async def admit(self, request: peer_pb2.JoinReq) -> None:
         """PeerService.Join."""
-        deadline = asyncio.get_running_loop().time() + JOIN_ATTEMPT_SECONDS
+        deadline = asyncio.get_running_loop().time() + CHANGE_SECONDS
         await self.membership().join(request, OwnCall(deadline, was_forwarded=True))
-        return self.directory.cluster_id
 
     async def change_membership(
-        self, request: raft_pb2.ConfChange, timeout_seconds: float = JOIN_ATTEMPT_SECONDS
+        self, request: raft_pb2.ConfChange, timeout_seconds: float = CHANGE_SECONDS
     ) -> common_pb2.State:
         """RaftService.ChangeConfig."""
         deadline = asyncio.get_running_loop().time() + timeout_seconds
@@ -363,7 +395,7 @@ class Machine:
 
     async def change_roles(self, change: ConfChange) -> None:
         """Make several changes at once, which no service offers. Do nothing if one of the members was removed."""
-        node, deadline = self._serving(), asyncio.get_running_loop().time() + JOIN_ATTEMPT_SECONDS
+        node, deadline = self._serving(), asyncio.get_running_loop().time() + CHANGE_SECONDS
         await node.membership_changes.wait_for_others(deadline)
         if all(each.node_id in node.members.by_id for each in change.changes):
             await node.membership_changes.make(change, deadline)
@@ -403,50 +435,6 @@ class Machine:
         return self.node
 
 
-class _Membership(Membership):
-    """The real one; what a leader that is to be removed asks its successor goes over the simulated network."""
-
-    def __init__(self, machine: Machine, cluster: "Cluster", node: Node) -> None:
-        # As with peer certificates: with auth enabled, a node can join without an announcement.
-        super().__init__(node, cluster.cluster_id, Dialler(), has_proven_peers=True)
-        self._machine = machine
-        self._cluster = cluster
-
-    async def _pass_on(self, call: Callable[[Any], Awaitable[T]], asked: Asked, *, is_first: bool = False) -> T:
-        leader = self._node.members.by_id.get(self._node.leader_id)
-        if (asked.was_forwarded and not is_first) or leader is None:
-            return await super()._pass_on(call, asked, is_first=is_first)
-        return await call(_Channel(self._cluster, self._machine, leader.raft_address))
-
-
-class _Channel:
-    """As much of a gRPC channel as the stub of `RaftService` needs; only changes of the membership go by it."""
-
-    def __init__(self, cluster: "Cluster", machine: Machine, address: str) -> None:
-        self._cluster = cluster
-        self._machine = machine
-        self._address = address
-
-    def unary_unary(self, _path: str, **_options: object) -> Callable[..., Awaitable[raft_pb2.ChangeReply]]:
-        async def change(request: raft_pb2.ConfChange, **options: Any) -> raft_pb2.ChangeReply:
-            return raft_pb2.ChangeReply(state=await self._change(request, options["timeout"]))
-
-        return change
-
-    async def _change(self, request: raft_pb2.ConfChange, timeout_seconds: float) -> common_pb2.State:
-        async def change(there: Machine) -> common_pb2.State:
-            return await there.change_membership(request, timeout_seconds)
-
-        machine, address = self._machine, self._address
-        assert machine.process is not None
-        try:
-            return await self._cluster.call(machine.process, machine.raft_address, address, change, timeout_seconds)
-        except ConnectionRefused as error:
-            raise NotApplied(f"nobody listens at {address}") from error
-        except TimeoutError as error:
-            raise OutcomeUnknown(f"no answer from {address}") from error
-
-
 class Cluster:
     """All machines, and what they share: time, chance, the network, and the eyes of the observer."""
 
@@ -464,7 +452,8 @@ class Cluster:
         self.network = Network(loop, random, self.faults)
         self.network.on_delivery = self._delivered
         self.machines: dict[int, Machine] = {}
-        self.cluster_id = random.getrandbits(63) + 1
+        self.cluster_id = 0
+        """0 until a node has founded it."""
         self.clock_skew = 0.0
         """How much faster or slower than true time clocks may run."""
         self.timeout_likeness = 1
@@ -499,7 +488,7 @@ class Cluster:
         other = copy(self)
         other.invariants = Invariants()
         other.keyspace = Replay(other.invariants.fail)
-        other.cluster_id = self.random.getrandbits(63) + 1
+        other.cluster_id = 0
         other.first_release, other.installed_snapshots, other.machines = OWN_RELEASE, 0, {}
         for machine in self.machines.values():
             twin = other.add_machine()
@@ -564,7 +553,7 @@ class Cluster:
         respond: Callable[[Callable[..., None], object], None],
     ) -> None:
         machine = next((each for each in self.machines.values() if each.raft_address == address), None)
-        if machine is None or machine.process is None or machine.node is None:
+        if machine is None or machine.process is None or (machine.node or machine.newcomer) is None:
             respond(answer.set_exception, ConnectionRefused(address))
             return
 

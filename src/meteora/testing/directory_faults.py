@@ -5,10 +5,12 @@ only once all peers know better, and a lost directory is found again if the clus
 """
 
 import asyncio
+import shutil
 from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import asynccontextmanager
 from typing import Final
 
+from meteora.storage.data_directory import read_identity
 from meteora.storage.promises_file import read_promises
 from meteora.testing.cluster import Cluster, Directory, Machine
 from meteora.testing.invariants import Violation
@@ -59,14 +61,14 @@ class DirectoryFaults:
             machine.kill()
             machine.use(own)
             if self._random.random() < 0.5 and not own.is_removed:
-                await self._replace(machine, former_instance_id=own.instance_id)
+                await self._replace(machine, _damaged(copy, machine))
             self._start(machine)
 
     async def wipe(self) -> None:
         """A member loses its directory, and replaces its former self. The old directory may turn up again."""
         async with self._chosen() as machine:
             if machine is not None:
-                await self._replace(machine, former_instance_id=0)
+                await self._replace(machine, None)
 
     @asynccontextmanager
     async def _chosen(self) -> AsyncIterator[Machine | None]:
@@ -105,13 +107,18 @@ class DirectoryFaults:
             await asyncio.sleep(POLL_SECONDS)
         self._cluster.faults["old copy stopped"] += not machine.is_up
 
-    async def _replace(self, machine: Machine, *, former_instance_id: int) -> None:
-        """Start a member with an empty directory and `--auto-replace`."""
+    async def _replace(self, machine: Machine, damaged: Directory | None) -> None:
+        """Start a member with `--auto-replace`, on a damaged directory or on an empty one."""
         old = machine.directory
         machine.kill()
-        machine.replace_disk(former_instance_id=former_instance_id)
+        if damaged is None:
+            machine.replace_disk()
+        else:
+            machine.use(damaged)
+        machine.directory.auto_replace = True
         machine.start()
-        is_replaced = await self._until(lambda: machine.directory.cluster_id != 0, REPLACE_SECONDS)
+        is_replaced = await self._until(lambda: not machine.is_newcomer, REPLACE_SECONDS)
+        self._cluster.faults["damaged state set aside"] += damaged is not None and machine.directory is not damaged
         self._cluster.faults["replaced"] += is_replaced
         if is_replaced and self._random.random() < 0.5:
             return
@@ -137,3 +144,13 @@ class DirectoryFaults:
         while not holds() and self._cluster.loop.now < ends_at:  # noqa: ASYNC110  time is simulated
             await asyncio.sleep(10 * POLL_SECONDS)
         return holds()
+
+
+def _damaged(copy: Directory, machine: Machine) -> Directory:
+    """Return an old copy that its node has recognised. Otherwise return a copy of the member that lacks its log."""
+    identity = read_identity(copy.disk.root)
+    if identity is not None and identity.claimed and not copy.is_removed:
+        return copy
+    copy = machine.copy_directory()
+    shutil.rmtree(copy.disk.root / "raft")
+    return copy

@@ -78,7 +78,7 @@ class MembershipFaults:
 
     async def _let_replace(self, machine: Machine) -> None:
         """Start a machine with an empty disk and `--auto-replace`, and wait until it is a member: no operator helps."""
-        machine.replace_disk(former_instance_id=0)
+        machine.replace_disk(auto_replace=True)
         machine.start()
         while not machine.directory.cluster_id:  # noqa: ASYNC110  time is simulated
             await asyncio.sleep(ASK_AGAIN_SECONDS)

@@ -1,6 +1,6 @@
 """One run: a cluster, its clients and its faults, from one seed.
 
-1. Machines start; the first founds a cluster, the others join it.
+1. Machines start; the first founds a cluster and the others join it, or all found it by `--initial-cluster`.
 2. Clients work and things break, for as long as the run is to last. A disaster may replace the cluster.
 3. Everything is mended, but for less than half of the voters, which may be lost for good, and are removed. Within a
    bounded time a write must succeed, and all must come to hold the same bytes.
@@ -32,6 +32,7 @@ from meteora.testing.conditions import Conditions, Disaster
 from meteora.testing.disasters import Disasters
 from meteora.testing.etcd_users import EtcdUsers
 from meteora.testing.faults import Nemesis
+from meteora.testing.founding import found_together
 from meteora.testing.history import History, OperationKind
 from meteora.testing.invariants import Violation
 from meteora.testing.linearizability import check_history
@@ -207,9 +208,13 @@ class Simulation:
         machines = random.choice([1, 3, 3, 3, 5])
         if self._story is not None:
             machines, cluster.snapshot_catchup_entries = self._story.machines, self._story.snapshot_catchup_entries
-        for number in range(machines):
-            machine = cluster.add_machine()
-            machine.start(joins=number > 0)
+        for _ in range(machines):
+            cluster.add_machine()
+        if self._story is None and random.random() < 0.5:
+            await finish(cluster, found_together(cluster), "founding")
+        else:
+            for machine in cluster.machines.values():
+                machine.start(joins=machine.node_id > 1)
         await until(cluster, lambda: cluster.leader() is not None, "first leader")
         cluster.trace(str(cluster.conditions))
 

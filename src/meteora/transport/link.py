@@ -143,7 +143,11 @@ class PeerLink:
     async def _run(self) -> None:
         while True:
             self.outbox.expect_stream()
-            ending = await self._attempt()
+            try:
+                ending = await self._attempt()
+            except Exception as error:  # noqa: BLE001  without a link, the peer would never hear this node again
+                _log.exception("a link failed, and starts again", address=self.address)
+                ending = Ending(f"INTERNAL: {error!r}")
             self.outbox.pause()
             self._tell_ending(ending)
             seconds = self._back_off.next_seconds()

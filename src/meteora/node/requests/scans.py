@@ -1,15 +1,16 @@
 """Scans of the whole state, for backups and exports: one at a time.
 
 A scan keeps RocksDB from removing old data, and takes half a core. Two scans would take twice of both.
+Damage that a scan finds stops the node, as in any other read.
 """
 
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from functools import partial
 from typing import TypeVar
 
-from meteora.errors import NotApplied, Overloaded
+from meteora.errors import Corruption, NotApplied, Overloaded
 from meteora.state.keyspace.lease_reads import LeasedKeys
 from meteora.state.keyspace.reader import ABANDONED
 from meteora.state.keyspace.reads import View
@@ -24,8 +25,14 @@ _T = TypeVar("_T")
 class Scans:
     """Allows one scan at a time, and begins it once the state is new enough."""
 
-    def __init__(self, state_machine: StateMachine, catch_up: Callable[[float], Awaitable[None]]) -> None:
-        """`catch_up`: see `Node.catch_up`."""
+    def __init__(
+        self,
+        state_machine: StateMachine,
+        catch_up: Callable[[float], Awaitable[None]],
+        fail: Callable[[Exception], None],
+    ) -> None:
+        """`catch_up` and `fail` are those of the `Node`."""
+        self._fail = fail
         self._state_machine = state_machine
         self._catch_up = catch_up
         self.is_busy = False
@@ -66,7 +73,8 @@ class Scans:
 
         `read` calls its last argument after each record. Raises `NotApplied` as `everything`.
         """
-        result = await self._state_machine.database.read_history(read)
+        with self._stopping_at_damage():
+            result = await self._state_machine.database.read_history(read)
         if result is None:
             raise NotApplied(ABANDONED)
         return result
@@ -83,12 +91,21 @@ class Scans:
                 await self._catch_up(deadline)
             if not self._state_machine.applied_index:
                 raise NotApplied("this node has no state yet: ask another one")
-            scan = await begin()
-            try:
-                yield scan
-            finally:
-                await scan.close()
+            with self._stopping_at_damage():
+                scan = await begin()
+                try:
+                    yield scan
+                finally:
+                    await scan.close()
         except Abandoned:
             raise NotApplied(ABANDONED) from None
         finally:
             self.is_busy = False
+
+    @contextmanager
+    def _stopping_at_damage(self) -> Iterator[None]:
+        try:
+            yield
+        except Corruption as error:
+            self._fail(error)
+            raise

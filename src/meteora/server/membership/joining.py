@@ -11,7 +11,7 @@ import grpc
 
 from meteora.config import NodeConfig
 from meteora.errors import ChangeRefused, InvalidRequest, JoinRefused, NotApplied, OutcomeUnknown, Overloaded
-from meteora.features import OWN_RELEASE
+from meteora.features import OWN_RELEASE, Release
 from meteora.node import Member, Node
 from meteora.observability.logs import Logger, get_logger
 from meteora.pb import common_pb2, peer_pb2
@@ -256,7 +256,9 @@ async def _tell_peers(dialler: Dialler, peers: Sequence[str], request: peer_pb2.
     return False
 
 
-def join_request(config: NodeConfig, instance_id: int, *, needs_announcement: bool = False) -> peer_pb2.JoinReq:
+def join_request(
+    config: NodeConfig, instance_id: int, release: Release = OWN_RELEASE, *, needs_announcement: bool = False
+) -> peer_pb2.JoinReq:
     """Return the request of a node that asks to join."""
     has_urls = config.listen_client_urls or config.advertise_client_urls
     address = common_pb2.NodeAddress(kv_address=config.kv_address, raft_address=config.raft_address)
@@ -264,8 +266,8 @@ def join_request(config: NodeConfig, instance_id: int, *, needs_announcement: bo
         node_id=config.node_id,
         address=address,
         instance_id=instance_id,
-        level=OWN_RELEASE.level,
-        version=OWN_RELEASE.version,
+        level=release.level,
+        version=release.version,
         learner=config.learner,
         name=config.name,
         client_urls=map(str, config.client_urls) if has_urls else (),

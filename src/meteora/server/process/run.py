@@ -5,15 +5,18 @@ import gc
 import signal
 import sys
 from collections.abc import Callable, Sequence
+from contextlib import AsyncExitStack
 
 import uvloop
 
 from meteora.config import NodeConfig
-from meteora.errors import Corruption, DirectoryDamaged, InternalError, MeteoraError, StateDiverged
+from meteora.errors import InternalError, MeteoraError
 from meteora.observability.logs import configure, get_logger
 from meteora.observability.standard_streams import unblock_stderr
 from meteora.raft.errors import RaftError
 from meteora.server.assembly import Server
+from meteora.server.background import BackgroundTasks
+from meteora.server.local_member import DAMAGES, damage_to_repair
 from meteora.server.process import core_files, file_handles, long_buffers
 from meteora.server.process.service_manager import READY, STOPPING, ServiceManager
 
@@ -64,13 +67,10 @@ async def _serve(config: NodeConfig, on_started: Callable[[], None]) -> None:
     for each in (signal.SIGINT, signal.SIGTERM):
         loop.add_signal_handler(each, stop.set)
     manager = ServiceManager()
-    pings = asyncio.create_task(manager.stay_alive())
-    try:
+    async with AsyncExitStack() as parts:
+        parts.callback(manager.finish)
+        BackgroundTasks(parts).run("ping the service manager", manager.stay_alive)
         await _serve_anew(config, on_started, stop, manager)
-    finally:
-        pings.cancel()
-        await asyncio.wait((pings,))
-        manager.finish()
 
 
 async def _serve_anew(
@@ -83,13 +83,12 @@ async def _serve_anew(
         try:
             if not await _serve_once(server, config, stop, manager):
                 return
-        except (Corruption, DirectoryDamaged, StateDiverged) as error:
-            if not (config.auto_replace and config.peers_to_ask) or stop.is_set():
+        except DAMAGES as error:
+            damage = None if stop.is_set() else damage_to_repair(config, error)
+            if damage is None:
                 if config.has_etcd_flags:
                     get_logger("server").error("the data is damaged: the node stops", cause=error)
                 raise
-            # The traceback would keep all of the last run in memory.
-            damage = type(error)(str(error))
 
 
 async def _serve_once(server: Server, config: NodeConfig, stop: asyncio.Event, manager: ServiceManager) -> bool:

@@ -66,7 +66,6 @@ def raise_status(error: BaseException, _metadata: Mapping[bytes, bytes]) -> None
     if isinstance(error, DecodeError):
         raise aborted(grpc.StatusCode.INTERNAL, f"Exception deserializing request! {error}")
     if isinstance(error, StorageError):
-        # The node goes on: it stops by itself if it needs the same bytes to serve.
         _log.error("the state could not be read for a request", cause=str(error))
         raise aborted(grpc.StatusCode.DATA_LOSS, str(error))
 

@@ -28,13 +28,14 @@ from meteora.offline.restore import convert_etcd
 from meteora.pb.swap_pb2 import Note, Report
 from meteora.server.membership.cluster import member_of
 from meteora.server.membership.joining import ATTEMPT_SECONDS, Troubles, join, join_request
-from meteora.server.startup import Reception, make_log
+from meteora.server.start.disk import NodeDisk
+from meteora.server.start.host import Reception
 from meteora.server.swap.agreement import CURE, Act, Agreement, Join, Pledge, Wait
 from meteora.server.swap.asking import Swapper, ask_all
 from meteora.server.swap.note import read_note, write_note
 from meteora.server.swap.rule import has_log, name_of
 from meteora.storage import etcd_files
-from meteora.storage.data_directory import SWAP, DataDirectory
+from meteora.storage.data_directory import SWAP
 from meteora.storage.durable_files import sync_directory
 from meteora.storage.throttle import Abandoned
 from meteora.transport.dialler import Dialler
@@ -62,11 +63,12 @@ _log = get_logger("swap")
 class Move:
     """One attempt of one node."""
 
-    def __init__(self, config: NodeConfig, directory: DataDirectory, database: BinaryIO, dialler: Dialler) -> None:
+    def __init__(self, config: NodeConfig, disk: NodeDisk, database: BinaryIO, dialler: Dialler) -> None:
         """`database` is etcd's, and locked."""
         self._config = config
-        self._directory = directory
-        self._root = directory.path
+        self._disk = disk
+        self._directory = disk.directory
+        self._root = disk.directory.path
         self._database = database
         self._dialler = dialler
         self._note = read_note(self._root)
@@ -195,7 +197,7 @@ class Move:
         """Try to join for a while. The nodes at those addresses may be replaced, as by a restore."""
         address = _address_in(found.origin, report.member_id)
         self._directory.discard_state()
-        make_log(self._config, self._directory, self._config.node_id)
+        self._disk.make_log(self._config.node_id)
         self._note.origin.CopyFrom(found.origin)
         self._store(cluster_id=found.cluster_id, address=address, is_joining=True)
         _log.info("copying the data of another member", source=name_of(found.origin))

@@ -22,13 +22,12 @@ from meteora.node import Node
 from meteora.observability.logs import get_logger
 from meteora.pb.swap_pb2 import Report
 from meteora.server.membership.joining import Troubles
-from meteora.server.startup import Reception
+from meteora.server.start.disk import NodeDisk
+from meteora.server.start.host import Host
 from meteora.server.swap.moving import PAUSE_SECONDS, PROGRESS_SECONDS, Move, placed
 from meteora.server.swap.note import read_note, write_note
 from meteora.storage import etcd_files
-from meteora.storage.data_directory import DataDirectory
 from meteora.storage.directory_lock import unusable
-from meteora.transport.dialler import Dialler
 
 _log = get_logger("swap")
 
@@ -36,8 +35,9 @@ _log = get_logger("swap")
 class Swap:
     """The swap of one data directory: to come, under way, over, or never. Methods raise `DataDirectoryError`."""
 
-    def __init__(self, directory: DataDirectory) -> None:
-        self._directory = directory
+    def __init__(self, disk: NodeDisk) -> None:
+        self._disk = disk
+        directory = self._directory = disk.directory
         self._root = directory.path
         with self._directory_errors():
             self._note = read_note(self._root)
@@ -70,11 +70,11 @@ class Swap:
         """Return the settings with the addresses in etcd's data, until the node has its own record of them."""
         return placed(config, self._note.origin, self._note.address) if self.is_under_way else config
 
-    async def run(self, config: NodeConfig, dialler: Dialler, reception: Reception) -> None:
+    async def run(self, config: NodeConfig, host: Host) -> None:
         """Give the node its place in the new cluster. Raises any `MeteoraError`."""
         assert self._database is not None
         with self._directory_errors():
-            self._note = await Move(config, self._directory, self._database, dialler).run(reception)
+            self._note = await Move(config, self._disk, self._database, host.dialler).run(host.reception)
 
     def keep_etcd_out(self, config: NodeConfig) -> None:
         """Set etcd's files aside, and give a member's directory a member/ in which etcd can't start; blocks."""
@@ -101,7 +101,7 @@ class Swap:
             await asyncio.sleep(PAUSE_SECONDS)
         self._note.is_complete = True
         with self._directory_errors():
-            await asyncio.to_thread(write_note, self._root, self._note)
+            await self._disk.run(write_note, self._root, self._note)
         node.set_withheld(is_withheld=False)
 
     @contextmanager

@@ -5,12 +5,12 @@ clients. Under writes, a number is therefore not that of one instant.
 """
 
 import asyncio
-from contextlib import suppress
 from functools import partial
 from typing import Final
 
 from meteora.errors import RequestError
 from meteora.node import Node
+from meteora.observability.logs import get_logger
 from meteora.state.keyspace.reads import View
 from meteora.state.keyspace.records import LATEST, LEASES
 from meteora.state.keyspace.store import Revisions
@@ -23,6 +23,8 @@ REST_FACTOR: Final = 20
 
 WAIT_SECONDS: Final = 0.2
 """Longest wait of the page for a count. After that, it shows the previous numbers."""
+
+_log = get_logger("server")
 
 
 class Census:
@@ -54,11 +56,14 @@ class Census:
     async def _count_all(self, index: int) -> None:
         loop = asyncio.get_running_loop()
         began_at = loop.time()
-        # The node is overloaded, or has no revisions. The next look tries again.
-        with suppress(RequestError):
+        try:
             self.leases = await self._count(LEASES)
             self.keys = await self._count(LATEST)
             self._counted_index = index
+        except RequestError:
+            pass  # The node is overloaded, or has no revisions. The next look tries again.
+        except Exception:  # noqa: BLE001  nobody reads this task's result
+            _log.exception("the count of the keys failed")
         self._rests_until = loop.time() + REST_FACTOR * (loop.time() - began_at)
 
     async def _count(self, kind: bytes) -> int:

@@ -66,7 +66,6 @@ class StatusPage:
         self._looked_at = 0.0
         self._watch = MemberWatch(node, transport)
         self._census = Census(node)
-        self._sampling = asyncio.create_task(self._sample())
 
     def add_to(self, application: WebApplication) -> None:
         """Serves the page and what it needs."""
@@ -76,14 +75,14 @@ class StatusPage:
 
     async def stop(self) -> None:
         """Leaves nothing behind."""
-        tasks = [self._sampling, *([self._looking] if self._looking is not None else [])]
-        for task in tasks:
-            task.cancel()
-        await asyncio.wait(tasks)
+        if self._looking is not None:
+            self._looking.cancel()
+            await asyncio.wait([self._looking])
         await self._census.stop()
         await self._peers.close()
 
-    async def _sample(self) -> None:
+    async def sample(self) -> None:
+        """Take the samples of the page's plots, until cancelled."""
         while True:
             await asyncio.sleep(SAMPLE_SECONDS)
             self._recent.take()

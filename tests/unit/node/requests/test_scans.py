@@ -33,7 +33,7 @@ def filled(machine: StateMachine) -> StateMachine:
 
 def test_keys_are_those_with_the_prefix(tmp_path: Path) -> None:
     with opened(tmp_path) as machine:
-        scans = Scans(filled(machine), at_once)
+        scans = Scans(filled(machine), at_once, pytest.fail)
         assert asyncio.run(keys(scans)) == [b"a", b"a\xff", b"b", b"\xff"]
         assert asyncio.run(keys(scans, b"a")) == [b"a", b"a\xff"]
         assert asyncio.run(keys(scans, b"a\xff")) == [b"a\xff"]
@@ -48,7 +48,7 @@ def test_there_is_one_at_a_time(tmp_path: Path) -> None:
         assert await keys(scans, b"b") == [b"b"]
 
     with opened(tmp_path) as machine:
-        scans = Scans(filled(machine), at_once)
+        scans = Scans(filled(machine), at_once, pytest.fail)
         asyncio.run(two())
 
 
@@ -61,13 +61,13 @@ def test_one_that_may_be_old_asks_nobody(tmp_path: Path) -> None:
         assert not scans.is_busy
 
     with opened(tmp_path) as machine:
-        scans = Scans(filled(machine), never)
+        scans = Scans(filled(machine), never, pytest.fail)
         asyncio.run(both())
 
 
 def test_a_node_that_has_nothing_yet_says_so(tmp_path: Path) -> None:
     with opened(tmp_path) as machine, pytest.raises(NotApplied, match="no state yet"):
-        asyncio.run(keys(Scans(machine, at_once)))
+        asyncio.run(keys(Scans(machine, at_once, pytest.fail)))
 
 
 def test_one_that_is_called_off_was_not_done(tmp_path: Path) -> None:
@@ -77,7 +77,7 @@ def test_one_that_is_called_off_was_not_done(tmp_path: Path) -> None:
             await scan.page(list)
 
     with opened(tmp_path) as machine:
-        scans = Scans(filled(machine), at_once)
+        scans = Scans(filled(machine), at_once, pytest.fail)
         with pytest.raises(NotApplied, match="try again, or ask another"):
             asyncio.run(called_off())
         assert not scans.is_busy
@@ -85,6 +85,6 @@ def test_one_that_is_called_off_was_not_done(tmp_path: Path) -> None:
 
 def test_how_much_there_is_is_known_about(tmp_path: Path) -> None:
     with opened(tmp_path) as machine:
-        scans = Scans(filled(machine), at_once)
+        scans = Scans(filled(machine), at_once, pytest.fail)
         # Four keys, the applied index, the rolling hash; or what RocksDB takes that for.
         assert 4 <= scans.estimated_records() <= 8

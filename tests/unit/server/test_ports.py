@@ -1,7 +1,7 @@
 from meteora.config import HIGHEST_MAX_REQUEST_BYTES, MAX_KEY_BYTES
 from meteora.node.requests.writes import MAX_PENDING_BYTES
 from meteora.raft import Entry, Message, MessageKind
-from meteora.server.assembly import MAX_PEER_MESSAGE_BYTES
+from meteora.server.ports import MAX_PEER_MESSAGE_BYTES
 from meteora.state.command import Command, CommandKind
 from meteora.state.command import encode_batch as encode_commands
 from meteora.transport.codec import encode_batch

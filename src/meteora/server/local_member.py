@@ -1,0 +1,184 @@
+"""This process's member of the cluster: its start, its `Node`, and the tasks beside that. It has no ports or services.
+
+The product (`meteora.server.assembly`) and the simulation both call these steps, in this order:
+
+1. `open`: the directory gets a place in a cluster, and the disk is opened. The Raft port must be closed.
+2. `begin`: the node takes part. The caller opens the Raft port next.
+3. `wait_until_it_may_serve`. The caller opens the KV port next.
+4. `step_back`: the node leaves the cluster, or transfers its role. The caller then closes the parts.
+"""
+
+import asyncio
+import secrets
+from contextlib import AsyncExitStack
+from dataclasses import replace
+from functools import partial
+from typing import Any, Final
+
+from meteora.config import ANY_NODE_ID, NodeConfig
+from meteora.errors import Corruption, DirectoryDamaged, MeteoraError, StateDiverged
+from meteora.node import Node, NodeSettings, Removal
+from meteora.pb import peer_pb2
+from meteora.retention import parse_retention
+from meteora.server.background import BackgroundTasks
+from meteora.server.background_errors import monitor_background_errors
+from meteora.server.directory_notes import PromiseNotes, keep_level_noted, note_failure, note_removal
+from meteora.server.membership.cluster import Cluster, member_of
+from meteora.server.membership.finding import PeerSearch, asking_by
+from meteora.server.membership.joining import join_request, own_address, wait_for_own_record, warn_of_vote
+from meteora.server.membership.shutdown import leave_or_transfer
+from meteora.server.requests.gate import Gate
+from meteora.server.start.checks import confirm_membership, ensure_no_copy, ensure_only_cluster
+from meteora.server.start.host import Host
+from meteora.server.start.steps import Start
+from meteora.transport.interface import Identity, Transport
+
+READ_BYTES: Final = 128 << 20
+"""Bytes of the values that are read from the disk together, if all of them are as long as they may be."""
+
+
+class LocalMember:
+    """One run of a member. Its attributes exist once `open` has returned."""
+
+    identity: Identity
+    """The member, as it introduces itself to its peers."""
+    node: Node
+    gate: Gate
+    cluster: Cluster
+    _transport: Transport
+    _search: PeerSearch
+    _promise_notes: PromiseNotes
+
+    def __init__(
+        self, config: NodeConfig, start: Start, host: Host, parts: AsyncExitStack, tasks: BackgroundTasks
+    ) -> None:
+        """`parts` stops all that this member starts."""
+        self.config = config
+        """After `open`, the settings have the node's id."""
+        self._start = start
+        self._disk = start.disk
+        self._directory = start.disk.directory
+        self._host = host
+        self._parts = parts
+        self.tasks = tasks
+
+    async def open(self) -> None:
+        """Become a member if the directory is none, and make the node, which does nothing yet."""
+        given, host, swap = self.config, self._host, self._start.swap
+        stored = await self._start.run(given, host)
+        config = self.config = replace(swap.amended(given), node_id=stored.node_id)
+        run_id = secrets.randbits(63) + 1
+        self.identity = Identity(
+            stored.cluster_id, stored.node_id, stored.instance_id, config.raft_address, host.release, run_id
+        )
+        self._promise_notes = PromiseNotes(self._disk)
+        settings = self._settings(is_founder=stored.founder, is_id_given=given.node_id != ANY_NODE_ID)
+        node = self.node = Node(settings, *await self._disk.open(self._parts))
+        address = partial(own_address, config, node, stored.instance_id)
+        transport = self._transport = host.new_transport(self.identity, node.inbox, address)
+        self._parts.push_async_callback(transport.close)
+        self._parts.push_async_callback(node.stop)
+        ask = asking_by(host.dialler)
+        self._search = PeerSearch(node, stored.cluster_id, config.peers_to_ask, transport.disconnected, ask)
+        if not self._start.has_joined:
+            await ensure_no_copy(swap.amended(given), self._directory, node, self._search)
+        node.set_withheld(is_withheld=swap.is_under_way)
+        self.gate = Gate(node, host.wall_clock)
+        self.cluster = Cluster(
+            node,
+            stored.cluster_id,
+            host.dialler,
+            lambda: self.gate.member_authorization,
+            has_proven_peers=host.has_proven_peers,
+            origin=swap.origin,
+        )
+
+    def _settings(self, *, is_founder: bool, is_id_given: bool) -> NodeSettings:
+        config, host, directory = self.config, self._host, self._directory
+        return NodeSettings(
+            node_id=config.node_id,
+            instance_id=self.identity.instance_id,
+            session_id=self.identity.run_id,
+            tick_seconds=config.timing.tick_seconds,
+            election_ticks=config.timing.election_ticks,
+            heartbeat_ticks=config.timing.heartbeat_ticks,
+            snapshot_catchup_entries=config.snapshot_catchup_entries,
+            is_founder=is_founder,
+            note_caught_up=partial(self._disk.run, directory.end_catch_up) if directory.is_catching_up else None,
+            is_id_given=is_id_given,
+            known_promises=self._promise_notes.noted,
+            lease_reads=config.lease_reads,
+            release=host.release,
+            clock=host.clock,
+            wall_clock=host.wall_clock,
+            random_below=host.random_below,
+            reads_at_once=max(READ_BYTES // config.max_request_bytes, 1),
+            history=parse_retention(config.history),
+            quota_bytes=config.quota_bytes,
+            min_free_bytes=config.min_free_bytes,
+            watch_progress_seconds=config.watch_progress_seconds,
+            disk_space=self._disk.space,
+        )
+
+    def begin(self) -> None:
+        """Let the node take part, and start the tasks beside it."""
+        node, tasks = self.node, self.tasks
+        node.failed.add_done_callback(partial(note_failure, self._directory))
+        tasks.failure.add_done_callback(lambda failure: node.fail(failure.result()))
+        node.start(self._transport)
+        tasks.run("note the feature level", partial(keep_level_noted, node, self._disk))
+        self._parts.push_async_callback(self._promise_notes.note_last, node)
+        tasks.run("note the peers' promises", partial(self._promise_notes.keep_current, node))
+        tasks.run("monitor RocksDB", partial(monitor_background_errors, node.database_property))
+        tasks.run("confirm the membership", self._confirm_membership)
+        tasks.run("search for peers", self._search.run)
+        if self.config.learner:
+            tasks.run("check the role", partial(warn_of_vote, node, self.identity.instance_id))
+
+    async def _confirm_membership(self) -> None:
+        await confirm_membership(
+            self.config,
+            self.node,
+            self.cluster,
+            self._host,
+            has_just_joined=self._start.has_joined,
+            disconnected=self._transport.disconnected,
+        )
+
+    @property
+    def join_request(self) -> peer_pb2.JoinReq:
+        """The member's name and addresses, as its settings have them."""
+        return join_request(self.config, self.identity.instance_id, self._host.release)
+
+    async def wait_until_it_may_serve(self) -> None:
+        """Wait for the end of a swap, and for the member's record. Raise `DataDirectoryError` for a second cluster."""
+        await self._start.swap.wait_for_majority(self.node)
+        await ensure_only_cluster(self.config, self.node, self._host.dialler)
+        await wait_for_own_record(self.node, member_of(self.join_request))
+
+    async def run_until(self, stopped: asyncio.Future[Any]) -> None:
+        """Wait until `stopped` is done, or the node was removed, or has failed."""
+        await asyncio.wait((stopped, self.node.failed, self.node.removed), return_when=asyncio.FIRST_COMPLETED)
+
+    async def step_back(self) -> Removal | None:
+        """Leave the cluster, or transfer the leader's role. Return how the node was removed; None if it is a member."""
+        await leave_or_transfer(self.node, self.cluster, leaves=self.config.enable_auto_leaving)
+        return note_removal(self.node, self._directory)
+
+    @property
+    def failure(self) -> BaseException | None:
+        """The error that has stopped the node."""
+        failed = self.node.failed
+        return failed.exception() if failed.done() and not failed.cancelled() else None
+
+
+DAMAGES: Final = (Corruption, DirectoryDamaged, StateDiverged)
+"""The errors after which a data directory is of no more use to its cluster."""
+
+
+def damage_to_repair(config: NodeConfig, error: BaseException) -> MeteoraError | None:
+    """Return the damage with which the node starts again to replace itself; None if it stops after this error."""
+    if isinstance(error, DAMAGES) and config.auto_replace and config.peers_to_ask:
+        # The traceback would keep all of the last run in memory.
+        return type(error)(str(error))
+    return None

@@ -1,0 +1,127 @@
+"""The servers of a node's ports, with their limits: for clients, for peers, and for metrics."""
+
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
+from typing import Any
+
+from meteora.addresses import Url
+from meteora.config import MAX_KEY_BYTES, NodeConfig
+from meteora.observability.logs import get_logger
+from meteora.pb.peer_pb2_grpc import add_PeerServiceServicer_to_server
+from meteora.rpc.host import Bounds, RpcServer
+from meteora.server.membership.founding import Newcomer
+from meteora.server.process import file_handles
+from meteora.server.requests.errors import NOT_APPLIED_METADATA
+from meteora.server.requests.methods import Trait, services_with
+from meteora.server.tls import NodeTls
+from meteora.tls import IncomingTls
+
+MESSAGE_OVERHEAD_BYTES = 448 * 1024
+"""Beside key and value in a request: generous, so that what is a little too long gets our error and not the host's."""
+
+MAX_PEER_MESSAGE_BYTES = 64 << 20
+"""A batch between peers: several appends, of which one may hold a single entry of the largest size."""
+
+RAFT_BOUNDS = Bounds(max_connections=256, max_requests=4_096, max_held_bytes=4 * MAX_PEER_MESSAGE_BYTES)
+"""Limits of the Raft port: each peer has a connection or two, and other programs have few. Clients of the KV port don't
+count for them."""
+
+METRICS_BOUNDS = Bounds(max_connections=128, max_requests=128, max_held_bytes=16 << 20)
+"""Of the port of `--metrics-address`: a few scrapers and probes, each with a connection or two."""
+
+STREAM_GRACE_SECONDS = 0.1
+"""For the requests on the Raft port when the node stops. The peers' streams don't end by themselves."""
+
+_log = get_logger("server")
+
+
+class Ports:
+    """The bound ports of one node. No server answers before it is started."""
+
+    def __init__(self, config: NodeConfig, tls: NodeTls, parts: AsyncExitStack) -> None:
+        """Bind all ports; `parts` frees them. Raises `AddressInUse`."""
+        self._config = config
+        self._tls = tls
+        if config.rpc_server == "grpcio":
+            _log.warning("--rpc-server grpcio has no effect: the node uses its own gRPC server")
+        self.kv_bounds = _kv_bounds(config)
+        self.kv_message_bytes = config.max_request_bytes + MAX_KEY_BYTES + MESSAGE_OVERHEAD_BYTES
+        self.raft = self._raft_server()
+        self.kv = self._server_at(
+            (*config.client_listeners, *config.http_listeners),
+            tls.kv,
+            http_only=[url.address for url in config.http_listeners],
+            max_message_bytes=self.kv_message_bytes,
+            bounds=self.kv_bounds,
+            reserved_services=services_with(Trait.RESERVED),
+            refusal_metadata=NOT_APPLIED_METADATA,
+        )
+        self.metrics = self._metrics_server()
+        """The server for scrapers and probes without a certificate; None if there is none."""
+        for server in (self.raft, self.kv, self.metrics):
+            if server is not None:
+                parts.push_async_callback(server.stop, 0.0)
+                server.bind()
+
+    @property
+    def client_port(self) -> int:
+        """The port that the system has chosen for clients, or else one that they use; 0 without any."""
+        addresses = [url.address for url in self._config.client_listeners if not url.address.is_unix]
+        return self.kv.ports[min(addresses, key=lambda address: address.port)] if addresses else 0
+
+    @asynccontextmanager
+    async def reception(self, newcomer: Newcomer) -> AsyncIterator[None]:
+        """Let a node that is in no cluster answer others at the Raft port."""
+        await self.raft.stop(0.0)
+        reception = self._raft_server()
+        add_PeerServiceServicer_to_server(newcomer, reception)  # type: ignore[arg-type]  # it registers handlers alone
+        try:
+            await reception.start()
+            yield
+        finally:
+            await reception.stop(STREAM_GRACE_SECONDS)
+        self.raft.bind()
+
+    def _raft_server(self) -> RpcServer:
+        return self._server_at(
+            self._config.peer_listeners,
+            self._tls.raft,
+            max_message_bytes=MAX_PEER_MESSAGE_BYTES,
+            bounds=RAFT_BOUNDS,
+            refusal_metadata=NOT_APPLIED_METADATA,
+        )
+
+    def _metrics_server(self) -> RpcServer | None:
+        urls, of_clients = self._config.metrics_listeners, self._tls.kv
+        if not urls:
+            return None
+        # The handshakes of each server count for its own limits.
+        tls = of_clients and IncomingTls(
+            of_clients.certificates, service="metrics", allowed_names=of_clients.allowed_names
+        )
+        return self._server_at(urls, tls, max_message_bytes=0, bounds=METRICS_BOUNDS)
+
+    def _server_at(self, urls: Sequence[Url], tls: IncomingTls | None, **options: Any) -> RpcServer:
+        """Return one server for all of `urls`. The options are those of `RpcServer`."""
+        first, *more = sorted(urls, key=lambda url: not url.is_tls)
+        tls = tls if first.is_tls else None
+        return RpcServer(*first.address, tls=tls, more=more, is_dual_stack=self._config.has_etcd_flags, **options)
+
+
+def _kv_bounds(config: NodeConfig) -> Bounds:
+    handles = file_handles.limit()
+    connections = file_handles.connections_within(handles, config.max_connections)
+    if connections < config.max_connections:
+        _log.warning(
+            "fewer connections are taken than --max-connections says: this process may not open more files "
+            "(ulimit -n, LimitNOFILE=)",
+            max_connections=config.max_connections,
+            taken=connections,
+            files=handles,
+        )
+    return Bounds(
+        max_connections=connections,
+        max_requests=config.max_concurrent_requests,
+        max_held_bytes=config.max_buffered_bytes,
+        has_turns=True,
+    )

@@ -1,0 +1,100 @@
+"""The questions of a member to its peers: whether its directory is a copy, and whether they know it and its address."""
+
+import shlex
+from collections.abc import Callable, Collection, Sequence
+from functools import partial
+
+from meteora.config import ANY_NODE_ID, NodeConfig
+from meteora.errors import DataDirectoryError
+from meteora.node import Node, Removal
+from meteora.server.directory_notes import note_failure
+from meteora.server.membership.cluster import Cluster, member_of
+from meteora.server.membership.finding import PeerSearch
+from meteora.server.membership.founding import members_at
+from meteora.server.membership.joining import announce, ask_until_heard, join_request, keep_address_recorded, statement
+from meteora.server.start.host import Host
+from meteora.server.start.plan import ensure_usable
+from meteora.storage.data_directory import DataDirectory
+from meteora.transport.dialler import Dialler
+
+
+async def ensure_no_copy(config: NodeConfig, directory: DataDirectory, node: Node, search: PeerSearch) -> None:
+    """Raise `DataDirectoryError` if this directory's member runs elsewhere, or a peer knows of a newer directory.
+
+    The node must not have started, and the Raft port must not be open yet: an answer at its own address then comes
+    from another process. A copy of a cluster's only member is a cluster of its own, unless it is meant to join.
+    """
+    is_alone = node.members.by_id.keys() == {node.node_id}
+    places = await search.look() if config.peers_to_ask or not is_alone else []
+    # With etcd's flags, `ensure_only_cluster` has the better advice.
+    is_meant_to_join = config.node_id == ANY_NODE_ID and config.initial_cluster_state is None
+    if places and (is_meant_to_join or not is_alone):
+        recovery = f"first run: meteora recover --force-new-cluster -d {shlex.quote(str(directory.name))}"
+        remedy = "start it without -p and --initial-cluster" if is_alone else recovery
+        raise DataDirectoryError(
+            f"data directory {directory.path} is a copy of that of node {node.node_id}, which runs at {places[0]}. To "
+            f"open the copy by itself, {remedy}. To add a member, start it with an empty directory. To move this "
+            "member, stop it before you copy its directory"
+        )
+    if node.failed.done():
+        note_failure(directory, node.failed)
+        assert directory.identity is not None
+        ensure_usable(config, directory.identity)
+        node.failed.result()
+
+
+async def ensure_only_cluster(config: NodeConfig, node: Node, dialler: Dialler) -> None:
+    """Raise `DataDirectoryError` if a lone member with etcd's flags finds another cluster on its list.
+
+    etcd's runbook restores a snapshot on every member, and here each restore makes a cluster. So does each copy of a
+    restored directory, under one cluster id. The Raft port must be open, and the KV port not yet: then of two nodes
+    that start together, one at least finds the other.
+    """
+    instance_id = node.settings.instance_id
+    is_alone = [member.instance_id for member in node.members.by_id.values()] == [instance_id]
+    if config.initial_cluster_state is None or not is_alone or not config.peers_to_ask:
+        return
+    replies = await members_at(dialler, config.initial_cluster)
+    replies.pop(config.raft_address, None)
+    # A node may have joined meanwhile, and a removed one may not know it yet.
+    members = node.members
+    known = {member.instance_id for member in members.by_id.values()} | {instance for _, instance in members.removed}
+    if config.raft_address in config.initial_cluster:
+        known.discard(instance_id)  # Otherwise the list may have this node under another address.
+    if others := [address for address, reply in replies.items() if reply.instance_id not in known]:
+        raise DataDirectoryError(
+            f"data directory {config.data_directory} is a cluster of its own, and --initial-cluster names members of "
+            f"another one: {', '.join(others)}. Restore on one member only, and start the others with empty directories"
+        )
+
+
+async def confirm_membership(
+    config: NodeConfig,
+    node: Node,
+    cluster: Cluster,
+    host: Host,
+    *,
+    has_just_joined: bool,
+    disconnected: Callable[[], Collection[int]],
+) -> None:
+    """Ask the other members again to admit this node if none has spoken to it; then tell them each new address of it.
+
+    `disconnected` gives the peers without a stream. A node that the cluster does not admit after all notes its removal,
+    and so stops.
+    """
+    dialler, must_be_added = host.dialler, config.initial_cluster_state is not None
+    request = join_request(config, node.settings.instance_id, host.release, needs_announcement=must_be_added)
+    request.run_id = node.settings.session_id
+    is_unknown = config.peers_to_ask and not node.members.by_id
+    if is_unknown and not await ask_until_heard(dialler, node, config.peers_to_ask, request):
+        node.removal.note(Removal.WHILE_RUNNING if has_just_joined else Removal.WHILE_DOWN)
+        return
+
+    def reachable() -> Sequence[str]:
+        missing = disconnected()
+        return [address for peer, address in node.peer_addresses.items() if peer not in missing]
+
+    stated = partial(statement, config, node, request)
+    await keep_address_recorded(
+        node, lambda: member_of(stated()), lambda: announce(dialler, reachable, stated(), cluster)
+    )

@@ -1,0 +1,108 @@
+"""The log, the state and the snapshots in a locked data directory. A simulation overrides how each is opened."""
+
+import asyncio
+from collections.abc import Callable, Iterator
+from contextlib import AsyncExitStack, closing, contextmanager
+from datetime import UTC, datetime
+from typing import TypeVar, TypeVarTuple
+
+from meteora.config import NodeConfig
+from meteora.errors import DataDirectoryError
+from meteora.node.disk.belonging import ensure_own_state
+from meteora.node.disk.recovery import replay
+from meteora.node.disk.snapshots import Snapshots
+from meteora.observability.logs import get_logger
+from meteora.server.start.plan import beside_etcd_error
+from meteora.state.installation import current_state_path, remove_leftovers
+from meteora.state.machine import StateMachine
+from meteora.storage.data_directory import DataDirectory, finish_reset, has_hidden_etcd, read_identity
+from meteora.storage.disk_space import DiskSpace, disk_space
+from meteora.storage.disk_thread import DiskThread
+from meteora.storage.etcd_files import has_etcd_data
+from meteora.storage.legacy.log_migration import has_log, migrate_log
+from meteora.storage.raft_log import RaftLog
+
+Arguments = TypeVarTuple("Arguments")
+T = TypeVar("T")
+
+_log = get_logger("server")
+
+
+def lock_directory(config: NodeConfig, *, is_damaged: bool) -> DataDirectory:
+    """Carry out a reset, and lock the data directory. Raises `DataDirectoryError`."""
+    path = config.data_directory
+    if aside := finish_reset(path, datetime.now(UTC)):
+        _log.warning("member/ was deleted: old state set aside", moved_to=aside)
+    # This refusal comes before the lock, whose file would keep a restore out of the directory.
+    if not config.peers_to_ask and has_hidden_etcd(path) and not has_etcd_data(path) and read_identity(path) is None:
+        raise beside_etcd_error(config)
+    if is_damaged:
+        return DataDirectory.open_damaged(path)
+    return DataDirectory.open(path, config.node_id, is_etcds=config.has_etcd_flags)
+
+
+class NodeDisk:
+    """The disk of one run of a node."""
+
+    def __init__(self, directory: DataDirectory) -> None:
+        self.directory = directory
+
+    async def open(self, parts: AsyncExitStack) -> tuple[RaftLog, StateMachine, Snapshots]:
+        """Open log and state, and apply all committed entries. `parts` closes them. Raises `StorageError`."""
+        state_machine = parts.enter_context(closing(self.open_state()))
+        log = parts.enter_context(self.opened_log(state_machine.applied_index))
+        await self.run(ensure_own_state, self.directory, log, state_machine)
+        replayed = await self.run(replay, log, state_machine)
+        log.release(state_machine.applied_index)
+        _log.info("disk opened", applied=state_machine.applied_index, last=log.last_index(), replayed=replayed)
+        await self.run(remove_leftovers, self.directory.path, state_machine.database.path)
+        return log, state_machine, self.new_snapshots(parts, log, state_machine)
+
+    def make_log(self, node_id: int) -> None:
+        """Make the log before there is a cluster: a member without a log is then known to have lost it."""
+        with self.opened_log() as log:
+            last_index = log.last_index()
+        if last_index:
+            raise DataDirectoryError(
+                f"data directory {self.directory.name} is of node {node_id}, which was stopped while it "
+                f"created a cluster of its own: start it with -i {node_id} and without -p or --initial-cluster to go "
+                "on with that, or choose another directory with -d"
+            )
+
+    async def run(self, function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
+        """Run work on the directory in a thread. After a cancellation, wait for its end: the directory closes next."""
+        working = asyncio.ensure_future(asyncio.to_thread(function, *arguments))
+        try:
+            return await asyncio.shield(working)
+        finally:
+            await asyncio.gather(working, return_exceptions=True)
+
+    def has_log(self) -> bool:
+        """Return whether a log was ever made, in any format."""
+        return has_log(self.directory.raft_path)
+
+    def migrate_log(self) -> None:
+        """Bring the log to the format of this release. Blocks."""
+        if migrate_log(self.directory):
+            _log.info("moved the log to the format of this release: earlier ones can't use the directory any more")
+
+    @contextmanager
+    def opened_log(self, applied_index: int = 0) -> Iterator[RaftLog]:
+        """Yield the log, made if it is missing."""
+        with (
+            closing(DiskThread("raft log")) as thread,
+            closing(RaftLog.open(self.directory.raft_path, thread, applied_index)) as log,
+        ):
+            yield log
+
+    def open_state(self) -> StateMachine:
+        """Open the state that the log continues."""
+        return StateMachine.open(current_state_path(self.directory.path))
+
+    def new_snapshots(self, parts: AsyncExitStack, log: RaftLog, state_machine: StateMachine) -> Snapshots:
+        """Return the node's snapshots. `parts` ends their thread."""
+        return Snapshots(self.directory.path, log, state_machine, parts.enter_context(closing(DiskThread("snapshots"))))
+
+    def space(self) -> DiskSpace:
+        """Measure the disk. Blocks."""
+        return disk_space(self.directory.path)

@@ -1,0 +1,160 @@
+"""Decide whether a node goes on in its cluster, joins one, founds one, or must not start.
+
+Rule: this module does no I/O. It has every refusal that the settings and the data directory alone justify.
+"""
+
+import shlex
+from collections.abc import Sequence
+from enum import Enum, auto
+from typing import Final, NamedTuple
+
+from meteora.config import NodeConfig
+from meteora.errors import ConfigurationError, DataDirectoryError, DirectoryDamaged, MeteoraError
+from meteora.storage.data_directory import Identity
+
+MAX_DAMAGED_STATES: Final = 3
+"""Damaged states in one data directory. More would fill a disk that keeps damaging them."""
+
+
+class Findings(NamedTuple):
+    """The facts about a data directory that decide a start."""
+
+    identity: Identity | None = None
+    former: Identity | None = None
+    """The identity of the state that was set aside last. Only a directory without a cluster has it read."""
+    has_log: bool = False
+    has_only_etcd: bool = False
+    """Whether the directory has etcd's data, and no member's."""
+    has_hidden_etcd: bool = False
+    """Whether etcd's data are in `.member`."""
+    damage: MeteoraError | None = None
+    """The damage that has ended the last run of a node with `--auto-replace`."""
+    damaged_states: Sequence[str] = ()
+    """The names of the states that were set aside as damaged."""
+
+
+class Plan(Enum):
+    """The next step of a start."""
+
+    GO_ON = auto()
+    """The directory is a member's."""
+    REPLACE = auto()
+    """Set the damaged state aside, once the cluster can do without it. Then plan again."""
+    LEAVE_BEHIND = auto()
+    """Set the state of a removed member aside. Then plan again."""
+    SWAP = auto()
+    """Make a cluster of etcd's data, with the other members of etcd."""
+    JOIN = auto()
+    """Ask the given peers for admission."""
+    MEET = auto()
+    """Ask all nodes of `--initial-cluster`: join their cluster, or found it if they have none."""
+    FOUND = auto()
+    """Found a cluster of one."""
+
+
+def plan_start(config: NodeConfig, found: Findings) -> Plan:
+    """Return the next step. Raise `DataDirectoryError` or `ConfigurationError` if the node must not start."""
+    identity = found.identity
+    if found.damage is not None:
+        _ensure_room_for_damage(found.damage, found.damaged_states)
+        return Plan.REPLACE
+    if identity is not None:
+        ensure_usable(config, identity)
+    if found.has_only_etcd:
+        return Plan.SWAP
+    if identity is None or not identity.cluster_id:
+        return _plan_of_newcomer(config, found)
+    if identity.removed:
+        return Plan.LEAVE_BEHIND
+    if not found.has_log:
+        # Without its log, this node could vote twice, and deny what it has acknowledged.
+        raise DirectoryDamaged(
+            f"data directory {config.data_directory} is of a member, but its log, raft/, is gone, and "
+            "with it what the node has promised: let it join anew: meteora leave -i "
+            f"{identity.node_id} at another member, then start it with -p and an empty directory"
+        )
+    return Plan.GO_ON
+
+
+def _plan_of_newcomer(config: NodeConfig, found: Findings) -> Plan:
+    former = found.former
+    if former is not None and not former.removed:
+        if not config.peers_to_ask:
+            raise DataDirectoryError(
+                f"data directory {config.data_directory} has set a damaged state aside, and its node has yet to join "
+                "anew: start it with -p and the Raft address of a member"
+            )
+        return Plan.JOIN
+    if former is not None and not config.peers_to_ask:
+        raise removed_error(config, former)
+    if config.initial_cluster_state and config.initial_cluster and config.raft_address not in config.initial_cluster:
+        raise ConfigurationError(
+            f"--initial-cluster lacks {config.raft_address}, the address that this node advertises to its peers"
+        )
+    if config.initial_cluster_state == "existing" and not config.peers_to_ask:
+        raise ConfigurationError("--initial-cluster-state existing needs the other members in --initial-cluster")
+    if config.initial_cluster and not needs_announcement(config, former):
+        return Plan.MEET
+    if config.peers_to_ask:
+        return Plan.JOIN
+    ensure_may_found(config, found)
+    return Plan.FOUND
+
+
+def needs_announcement(config: NodeConfig, former: Identity | None) -> bool:
+    """Return whether the node must have been added. A service manager restarts one that was removed on purpose."""
+    state = config.initial_cluster_state
+    return state == "existing" if former is None else state is not None and former.removed
+
+
+def ensure_may_found(config: NodeConfig, found: Findings) -> None:
+    """Raise `DataDirectoryError` or `ConfigurationError` if this node must found no cluster."""
+    if found.has_hidden_etcd:
+        raise beside_etcd_error(config)
+    if config.learner:
+        raise ConfigurationError("a node with --learner can't found a cluster: give -p the Raft address of a member")
+
+
+def ensure_usable(config: NodeConfig, identity: Identity) -> None:
+    """Raise `DataDirectoryError` if a mark in the identity keeps the node from starting."""
+    path = config.data_directory
+    if identity.recovering:
+        raise DataDirectoryError(
+            f"data directory {path} was being made a new cluster, and that is not done: go on with it by meteora "
+            f"recover --force-new-cluster -d {path}"
+        )
+    if failure := identity.diverged or identity.claimed:
+        raise DirectoryDamaged(f"data directory {path}: {failure}")
+    if identity.removed and not config.peers_to_ask:
+        raise removed_error(config, identity)
+
+
+def _ensure_room_for_damage(damage: MeteoraError, earlier: Sequence[str]) -> None:
+    if len(earlier) >= MAX_DAMAGED_STATES:
+        raise not_replaced_error(damage, f"the data is damaged again: check the disk, and remove {', '.join(earlier)}")
+
+
+def not_replaced_error(damage: MeteoraError, cause: str) -> DataDirectoryError:
+    """Return the error of a node that keeps its damaged state."""
+    return DataDirectoryError(f"{str(damage).removesuffix('.')}. --auto-replace has changed nothing, because {cause}")
+
+
+def removed_error(config: NodeConfig, identity: Identity) -> DataDirectoryError:
+    """Return the error of a node that was removed from its cluster, and is not told which one to join."""
+    known = f" (last known: {', '.join(identity.peers)})" if identity.peers else ""
+    return DataDirectoryError(
+        f"node {identity.node_id} was removed from cluster {identity.cluster_id:016x}; to join it anew, start it "
+        f"with -p and the Raft address of a member{known}: its old state is then set aside, nothing is deleted; to "
+        f"start a new cluster, choose another data directory than {config.data_directory}"
+    )
+
+
+def beside_etcd_error(config: NodeConfig) -> DataDirectoryError:
+    """Return the error of a node that would found an empty cluster beside etcd's data."""
+    path = config.data_directory
+    return DataDirectoryError(
+        f"data directory {path} has the data of etcd in .member, so this node founds no empty cluster there. If "
+        "another member was restored, name it and this one in --initial-cluster. If none was, leave only .member in "
+        f"the directory, and run `meteora restore etcd.db -d {shlex.quote(str(path))}`. For an empty cluster, move "
+        ".member away"
+    )

@@ -1,0 +1,198 @@
+"""Carry out the plan of a start, until the data directory is that of a cluster's member.
+
+Rule: each step notes its result in the data directory only when it is final. So after a crash, the next start makes the
+same plan, and repeats the step.
+"""
+
+import secrets
+from collections.abc import Sequence
+from contextlib import suppress
+from datetime import UTC, datetime
+
+from meteora.config import ANY_NODE_ID, NodeConfig
+from meteora.errors import MAJORITY_ADVICE, JoinRefused, MeteoraError
+from meteora.node.disk.recovery import create_cluster
+from meteora.observability.logs import get_logger
+from meteora.pb import peer_pb2
+from meteora.server.membership.cluster import member_of
+from meteora.server.membership.founding import Former, Newcomer, meet
+from meteora.server.membership.joining import join, join_request
+from meteora.server.start.disk import NodeDisk
+from meteora.server.start.host import Host
+from meteora.server.start.plan import (
+    Findings,
+    Plan,
+    ensure_may_found,
+    needs_announcement,
+    not_replaced_error,
+    plan_start,
+)
+from meteora.server.swap.start import Swap
+from meteora.storage.data_directory import Identity, has_hidden_etcd
+
+_log = get_logger("server")
+
+
+class Start:
+    """One start of a node. The caller closes `swap`."""
+
+    def __init__(self, config: NodeConfig, disk: NodeDisk, damage: MeteoraError | None = None) -> None:
+        """Make the first plan, and write nothing. Raises as `plan_start`.
+
+        With the `damage` that has ended its last run, the node sets its state aside and replaces its former self.
+        """
+        self.disk = disk
+        self._directory = disk.directory
+        self._damage = damage
+        self.swap = Swap(disk)
+        try:
+            self._plan = plan_start(config, self._findings())
+        except BaseException:
+            self.swap.close()
+            raise
+        self.has_joined = False
+        """Whether the node has joined its cluster in this start."""
+
+    @property
+    def waits_for_peers(self) -> bool:
+        """Whether the node needs other nodes before it can serve."""
+        return self._plan not in (Plan.GO_ON, Plan.FOUND) or self.swap.is_under_way
+
+    async def run(self, config: NodeConfig, host: Host) -> Identity:
+        """Wait until the node is a member, and return its identity. `config` has the ports that were bound.
+
+        Raises `ConfigurationError`, `DataDirectoryError`, `StorageError` or `JoinRefused`.
+        """
+        while self._plan in (Plan.REPLACE, Plan.LEAVE_BEHIND):
+            await self._set_aside(config, host)
+            self._plan = plan_start(config, self._findings())
+        if self._plan is Plan.SWAP:
+            await self.swap.run(config, host)
+            self.has_joined = True
+        else:
+            await self.disk.run(self.disk.migrate_log)
+            if self._plan is Plan.GO_ON:
+                self._go_on(config)
+            else:
+                await self._begin(config, host)
+        self.swap.keep_etcd_out(config)
+        assert self._directory.identity is not None
+        return self._directory.identity
+
+    def _findings(self) -> Findings:
+        directory = self._directory
+        return Findings(
+            identity=directory.identity,
+            former=None if directory.cluster_id or self._damage else directory.former,
+            has_log=self.disk.has_log(),
+            has_only_etcd=self.swap.is_due,
+            has_hidden_etcd=has_hidden_etcd(directory.path),
+            damage=self._damage,
+            damaged_states=[each.name for each in directory.damaged_states],
+        )
+
+    async def _set_aside(self, config: NodeConfig, host: Host) -> None:
+        """Set the state aside; a damaged one only once the cluster can do without this directory's member.
+
+        Until then that state stays in place: if more members are lost, it may be the best that is left.
+        """
+        if self._damage is None:
+            aside = self._directory.set_aside(datetime.now(UTC))
+            _log.info("this node was removed from its cluster before: old state set aside", moved_to=aside)
+            return
+        _log.error("the data is damaged: asking to replace this member", cause=self._damage, remedy=MAJORITY_ADVICE)
+        try:
+            await join(host.dialler, config.peers_to_ask, _trial(config, host, self._directory.instance_id))
+        except JoinRefused as error:
+            raise not_replaced_error(self._damage, str(error)) from None
+        _log.warning("damaged state set aside", moved_to=self._directory.set_damaged_aside(datetime.now(UTC)))
+        self._damage = None
+
+    def _go_on(self, config: NodeConfig) -> None:
+        if config.peer_raft_address is not None or config.initial_cluster:
+            option = "--initial-cluster" if config.initial_cluster else "-p"
+            _log.info(
+                f"already a member: {option} only says where else to look for the others",
+                cluster=f"{self._directory.cluster_id:016x}",
+            )
+
+    async def _begin(self, config: NodeConfig, host: Host) -> None:
+        """Give a directory without a cluster an identity, and join or found a cluster."""
+        directory, found = self._directory, self._findings()
+        identity = directory.identity or directory.create_identity(config.node_id, _new_id())
+        # Absolute, because a relative path from the wrong working directory is a common mistake.
+        _log.info("no member's data in the data directory", directory=str(config.data_directory.absolute()))
+        if config.node_id not in (ANY_NODE_ID, identity.node_id):
+            # No cluster has admitted it under the old id. The node with the new id needs an instance id of its own.
+            self.disk.make_log(identity.node_id)
+            identity = directory.create_identity(config.node_id, _new_id())
+        if found.former is not None and found.former.removed:
+            _log.info("this node was removed, and joins again")
+        members = await _meet(config, host, identity, found) if self._plan is Plan.MEET else config.peers_to_ask
+        if members:
+            await self._join(config, host, identity, members)
+        else:
+            ensure_may_found(config, found)
+            await self._found(config, host, identity)
+
+    async def _join(self, config: NodeConfig, host: Host, identity: Identity, members: Sequence[str]) -> None:
+        directory, former = self._directory, self._directory.former
+        self.disk.make_log(identity.node_id)
+        must_be_added = needs_announcement(config, former)
+        request = join_request(config, identity.instance_id, host.release, needs_announcement=must_be_added)
+        # The directory of a member that was removed never removes that member's successor.
+        request.replaces = config.auto_replace and not (former and former.removed)
+        request.former_instance_id = former.instance_id if former and request.replaces else 0
+        if request.replaces and await self._has_former_self(config, host, members, request.former_instance_id):
+            request.needs_announcement = False
+            request.learner = config.learner if directory.replaces_replica is None else directory.replaces_replica
+        reply = await join(host.dialler, members, request)
+        directory.begin_catch_up()
+        directory.set_cluster(reply.cluster_id, node_id=reply.node_id)
+        self.has_joined = True
+
+    async def _has_former_self(
+        self, config: NodeConfig, host: Host, members: Sequence[str], former_instance_id: int
+    ) -> bool:
+        """Return whether the node takes a member's place, and so has that member's role and needs no announcement.
+
+        The mark of a new member keeps both: once the leader has removed the former self, no record has them.
+        """
+        if self._directory.replaces_replica is None:
+            with suppress(JoinRefused):
+                reply = await join(host.dialler, members, _trial(config, host, former_instance_id))
+                is_known = reply.HasField("replaces_replica")
+                self._directory.begin_catch_up(replaces_replica=reply.replaces_replica if is_known else None)
+        return self._directory.is_catching_up
+
+    async def _found(self, config: NodeConfig, host: Host, identity: Identity) -> None:
+        if identity.node_id == ANY_NODE_ID:
+            identity = self._directory.create_identity(1, identity.instance_id)
+        member = member_of(join_request(config, identity.instance_id, host.release))._replace(promote=False)
+        with self.disk.opened_log() as log:
+            await create_cluster(log, identity.node_id, member, host.release.level)
+        # The identity comes last: until it names a cluster there is none, and the next start repeats all of this.
+        cluster_id = _new_id()
+        self._directory.set_cluster(cluster_id, founder=True)
+        _log.info("created a cluster", cluster=f"{cluster_id:016x}")
+
+
+async def _meet(config: NodeConfig, host: Host, identity: Identity, found: Findings) -> Sequence[str]:
+    """Return the Raft addresses of members; none if this node is to found a cluster."""
+    left = None if found.former is None else Former(found.former.cluster_id, found.former.peers)
+    # The other nodes of the list ask this one the same question at the same time.
+    newcomer = Newcomer(identity.instance_id, config.initial_cluster, left, has_etcd_data=found.has_hidden_etcd)
+    async with host.reception(newcomer):
+        return await meet(host.dialler, config.initial_cluster, config.raft_address, identity.instance_id, left)
+
+
+def _trial(config: NodeConfig, host: Host, former_instance_id: int) -> peer_pb2.JoinReq:
+    """Return the request that asks whether the node could replace its former self, and changes nothing."""
+    request = join_request(config, 0, host.release)
+    request.replaces = request.is_trial = True
+    request.former_instance_id = former_instance_id
+    return request
+
+
+def _new_id() -> int:
+    return secrets.randbits(63) + 1
