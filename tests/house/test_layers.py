@@ -128,7 +128,7 @@ LIBRARIES: dict[str, set[str]] = {
     "click": {"cli", "embedded"},
     "cryptography": {"pem", "tls"},
     "google": {"client", "descriptors", "migrate", "offline", "rpc", "server", "transport"},
-    "grpc": {"rpc", "server", "transport"},
+    "grpc": {"rpc", "server", "testing", "transport"},
     "grpc_health": {"server"},
     "grpc_reflection": {"server"},
     "h11": {"http1"},

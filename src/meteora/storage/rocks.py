@@ -61,7 +61,7 @@ from meteora.raft.errors import InvariantViolation, ensure
 from meteora.storage.disk_errors import classified, disk_errors
 from meteora.storage.durable_files import make_directory
 from meteora.storage.endless_records import refuse_endless_records
-from meteora.storage.open_directory import OpenDirectory
+from meteora.storage.open_directory import DESCRIPTORS, OpenDirectory
 
 MEBIBYTE: Final = 1024 * 1024
 
@@ -393,18 +393,18 @@ class View:
 class TableWriter:
     """Writes one table, a file of pairs that `Rocks.ingest` takes in whole.
 
-    To memory, where Python can make files there (on Linux, but for conda-forge's builds), because RocksDB holds the GIL
-    while it writes and fsyncs it; elsewhere to a file beside `path`, that is gone in the end. `contents` then has what
-    is to become the file `path`.
+    To memory, where Python can make files there (on Linux with /proc, but for conda-forge's builds), because RocksDB
+    holds the GIL while it writes and fsyncs it; elsewhere to a file beside `path`, that is gone in the end. `contents`
+    then has what is to become the file `path`.
     """
 
     def __init__(self, path: Path, profile: Profile) -> None:
         """Begin a table for databases of this profile. Raises `DiskFull` or `DiskFailure`."""
         self._path = path
         self._scratch: Path | None = None
-        if sys.platform == "linux" and hasattr(os, "memfd_create"):
+        if sys.platform == "linux" and hasattr(os, "memfd_create") and DESCRIPTORS.is_dir():
             self._descriptor = os.memfd_create(path.name)
-            target = f"/proc/self/fd/{self._descriptor}"
+            target = f"{DESCRIPTORS}/{self._descriptor}"
         else:
             self._scratch = path.with_suffix(".scratch")
             self._descriptor = os.open(self._scratch, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC)

@@ -49,7 +49,7 @@ def root(tmp_path: Path) -> Path:
         directory.create_identity(1, 5)
         directory.set_cluster(77)
         directory.note_level(1)
-    write_earlier_log(directory.raft_path, ENTRIES, STATE, base=Base(7, 1), continues="kv-7")
+    write_earlier_log(directory.name / "raft", ENTRIES, STATE, base=Base(7, 1), continues="kv-7")
     return directory.name
 
 
