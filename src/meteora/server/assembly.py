@@ -97,7 +97,7 @@ class Server:
         self._stopping_term: int | None = None
         """The term in which the node was told to stop."""
         self._moved: DirectoryMoved | None = None
-        """The error if the path led elsewhere when the directory was closed: no other run may follow there."""
+        """The error if the path led elsewhere when the directory was closed."""
 
     @property
     def node(self) -> Node:
@@ -117,9 +117,9 @@ class Server:
             starting.result()
         except BaseException as error:
             await cancel(starting)
-            await self._parts.aclose()
-            if self._moved is not None and isinstance(error, MeteoraError):
-                raise self._moved from None
+            await self._close()
+            if isinstance(error, MeteoraError):
+                self._ensure_unmoved()
             raise
 
     async def _start(self) -> None:
@@ -275,16 +275,28 @@ class Server:
         try:
             removal = await self.member.step_back()
         finally:
-            await self._parts.aclose()
+            await self._close()
         failure, starts_again = self.member.failure, removal is Removal.WHILE_DOWN
-        if self._moved is not None and (failure or starts_again):
-            raise self._moved
+        if failure or starts_again:
+            self._ensure_unmoved()
         if failure is not None:
             raise failure
         if starts_again and not self._config.peers_to_ask:
             raise removed_error(self._config, self._stored)
         _log.info("stopped")
         return starts_again
+
+    async def _close(self) -> None:
+        try:
+            await self._parts.aclose()
+        except MeteoraError:
+            self._ensure_unmoved()
+            raise
+
+    def _ensure_unmoved(self) -> None:
+        """Raise `DirectoryMoved` in the place of another error, after which the node might set a volume aside."""
+        if self._moved is not None:
+            raise self._moved from None
 
     async def _stop_answering(self) -> None:
         """Take no more requests, and answer those that there are: at last, that they can't be finished.

@@ -286,7 +286,7 @@ def test_of_two_restores_that_both_found_it_empty_one_is_refused_and_disturbs_no
         restore(content, path)
 
     monkeypatch.setattr(restoration, "make_directory", late)
-    with pytest.raises(DataDirectoryError, match="no longer empty"):
+    with pytest.raises(DataDirectoryError, match="is not empty"):
         restore(content, root)
     with state_in(root) as machine:
         assert asyncio.run(machine.reader.get_many([b"a"])) == [b"1"]
