@@ -15,6 +15,7 @@ RELEASE_0_1_0 = "f76cb78"
 RELEASE_0_2_0 = "7797510"
 RELEASE_0_3_0 = "f2abdc0"
 RELEASE_0_4_0 = "ffa6d223"
+RELEASE_0_5_0 = "3dd7d4da"
 """Commits: to be the tags of the releases once they have one."""
 
 
