@@ -45,6 +45,7 @@ from meteora.node.lifecycle import Lifecycle
 from meteora.node.pause_detector import PauseDetector
 from meteora.node.requests.forwarded import ForwardedProposals
 from meteora.node.requests.reads import ReadRounds
+from meteora.node.requests.rights import Rights
 from meteora.node.requests.writes import PendingWrites
 from meteora.node.settings import NodeSettings
 from meteora.node.watch.precedence import Precedence
@@ -80,6 +81,7 @@ class MainLoop:
     lifecycle: Lifecycle
     writes: PendingWrites
     reads: ReadRounds
+    rights: Rights
     changes: PendingChanges
     membership: Membership
     promises: PromiseRecord
@@ -166,6 +168,7 @@ class MainLoop:
                 self.promises.reject_heartbeat(message)
             elif not (is_stalled and message.kind is MessageKind.APPEND):
                 self.raw.step(message)
+        self.rights.check_leadership()
         if not self.log_write.is_under_way and not is_stalled:
             self.leases.propose()
             if not self.precedence.holds_writes:
@@ -206,7 +209,7 @@ class MainLoop:
         forwarded = self._forwarded.take() if self._forwarded.waiting else []
         # Forwarded proposals go one hop: if this node has ceased to lead, their sender sends them again.
         payloads = forwarded if self.raw.leads else []
-        if self.writes.has_queued and self.raw.leader_id and not self.raw.transferee:
+        if self.writes.has_queued and self.raw.leader_id and not self.raw.transferee and not self.rights.holds_writes:
             commands = self.writes.take_batch(self._loop.time())
             payloads += [self.state_machine.batches.encode(commands)] if commands else []
         if not payloads and self.state_machine.has_work and self._is_idle_leader():

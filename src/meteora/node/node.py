@@ -38,6 +38,7 @@ from meteora.node.pause_detector import PauseDetector
 from meteora.node.requests.keyspace_changes import KeyspaceChanges
 from meteora.node.requests.raised_alarms import RaisedAlarms
 from meteora.node.requests.reads import ReadRounds
+from meteora.node.requests.rights import Rights
 from meteora.node.requests.scans import Scans
 from meteora.node.requests.staleness import StaleReads
 from meteora.node.requests.writes import PendingWrites, unanswered
@@ -131,6 +132,7 @@ class Node:
         self._reads = ReadRounds(self._loop, settings.node_id, settings.session_id, self._state_machine.reader.running)
         self.stale_reads = StaleReads(self._reads, self._state_machine, self._lifecycle, clock=settings.clock)
         self.staleness = self.stale_reads.staleness
+        self.rights = Rights(self._raw, self._state_machine, self._lifecycle, self._reads, self._writes)
         self._space = SpaceMonitor(settings.node_id, settings.quota_bytes, settings.min_free_bytes)
         read = partial(self.read_keyspace, serializable=True)
         self.keyspace = KeyspaceChanges(
@@ -191,6 +193,7 @@ class Node:
             precedence=self.watches.precedence,
             writes=self._writes,
             reads=self._reads,
+            rights=self.rights,
             changes=self._pending_changes,
             membership=self._membership,
             promises=self.promises,

@@ -313,6 +313,26 @@ class RawNode:
         return self._raft.log.last_index
 
     @property
+    def commit_index(self) -> int:
+        """Return the index of the last entry that this node knows to be committed."""
+        return self._raft.log.committed
+
+    def committed_entries(self, low: int) -> Sequence[Entry]:
+        """Return the next committed entries from an unapplied index on; none if the first is not in memory."""
+        log = self._raft.log
+        if log.is_restoring or low > log.committed:
+            return ()
+        return log.entries(low, log.committed + 1, self._raft.settings.max_apply_bytes) or ()
+
+    @property
+    def is_in_touch(self) -> bool:
+        """Return whether a majority answers this leader, or this follower has heard its leader in the last tick."""
+        raft = self._raft
+        if isinstance(raft.role, Leader):
+            return raft.configuration.has_majority(raft.role.responsive | {raft.node_id})
+        return raft.leader_id != 0 and raft.silence_ticks <= 1
+
+    @property
     def leads(self) -> bool:
         """Return whether this node leads the current term, as far as it knows."""
         return isinstance(self._raft.role, Leader)

@@ -2,7 +2,7 @@
 
 There is one message under way at a time, in which clients take turns. A request whose answer is not decided, or got
 lost, goes again until its deadline: renewing a lease twice does no harm. So no lease that is about to end holds up the
-others.
+others. A message goes again as soon as the leader changes: a silent one would keep it until its timeout.
 """
 
 import asyncio
@@ -33,6 +33,12 @@ PAUSE_SECONDS: Final = 0.02
 ATTEMPT_SECONDS: Final = 2.0
 """For an answer of the leader. After that, another node may lead."""
 
+LOOK_SECONDS: Final = 0.05
+"""Between two looks for a new leader, while an answer is due."""
+
+USERS_CHANGED: Final = -3
+"""In place of a time: the lease was not renewed, because its caller may have lost a right."""
+
 Ask = Callable[[str, peer_pb2.LeasesReq, float], Awaitable[peer_pb2.LeasesReply]]
 """Sends a request to the leader at a Raft address, with a timeout in seconds. Raises `RequestError`."""
 
@@ -45,6 +51,8 @@ class _Waiting(NamedTuple):
     deadline: float
     answer: asyncio.Future[int]
     client: Client
+    users_revision: int | None
+    """The revision of users at which alone the request may go to the leader; None: at any."""
 
 
 class LeaseRequests:
@@ -68,6 +76,10 @@ class LeaseRequests:
         """
         return self._add(lease, deadline, client, is_renewed=True)
 
+    def renew_unchecked(self, lease: int, deadline: float, client: Client) -> asyncio.Future[int]:
+        """Do the same for a caller that only this node's present users allow it. The result may be `USERS_CHANGED`."""
+        return self._add(lease, deadline, client, is_renewed=True, users_revision=self._node.users.revision)
+
     def remaining(self, lease: int, deadline: float, client: Client = None) -> asyncio.Future[int]:
         """Return the remaining time of a lease; -1 if there is no such lease. Raises as `renew`."""
         return self._add(lease, deadline, client, is_renewed=False)
@@ -80,14 +92,16 @@ class LeaseRequests:
             await asyncio.wait([self._task])
         self._try_again(self._take(self._waiting.count), _stopping())
 
-    def _add(self, lease: int, deadline: float, client: Client, *, is_renewed: bool) -> asyncio.Future[int]:
+    def _add(
+        self, lease: int, deadline: float, client: Client, *, is_renewed: bool, users_revision: int | None = None
+    ) -> asyncio.Future[int]:
         if self._is_closed:
             raise _stopping()
         count = self._waiting.count + self._later + 1
         if count > MAX_WAITING and not self._held.admit(client, 1, MAX_WAITING, count):
             raise Overloaded(f"{MAX_WAITING} requests about leases are pending already: try again later")
         answer: asyncio.Future[int] = self._loop.create_future()
-        self._send([_Waiting(lease, is_renewed, deadline, answer, client)])
+        self._send([_Waiting(lease, is_renewed, deadline, answer, client, users_revision)])
         return answer
 
     def _send(self, requests: list[_Waiting]) -> None:
@@ -109,9 +123,10 @@ class LeaseRequests:
         return taken
 
     async def _send_one(self, asked: list[_Waiting]) -> None:
-        renewed = [each for each in asked if each.is_renewed]
-        others = [each for each in asked if not each.is_renewed]
         try:
+            asked = await self._still_allowed(asked)
+            renewed = [each for each in asked if each.is_renewed]
+            others = [each for each in asked if not each.is_renewed]
             answers = await self._answers([each.lease for each in renewed], [each.lease for each in others])
         except RequestError as error:
             self._try_again(asked, error)
@@ -128,6 +143,17 @@ class LeaseRequests:
         if undecided:
             self._try_again(undecided, NotApplied("whether the lease has ended was not decided in time: try again"))
 
+    async def _still_allowed(self, asked: list[_Waiting]) -> list[_Waiting]:
+        """Answer the requests that were judged by old users, and return the others. Raises `RequestError`."""
+        if all(each.users_revision is None for each in asked):
+            return asked
+        await self._node.rights.confirm_for_renewals(self._loop.time() + ATTEMPT_SECONDS)
+        current = (None, self._node.users.revision)
+        for each in asked:
+            if each.users_revision not in current and not each.answer.done():
+                each.answer.set_result(USERS_CHANGED)
+        return [each for each in asked if each.users_revision in current]
+
     async def _answers(self, renewed: list[int], others: list[int]) -> list[int]:
         """Return the answers of the leader. Raises `RequestError`."""
         node, deadline = self._node, self._loop.time() + ATTEMPT_SECONDS
@@ -138,10 +164,25 @@ class LeaseRequests:
         if leader is None:
             raise NotApplied(node.leadership.why_unanswered())
         request = peer_pb2.LeasesReq(renewed=renewed, asked=others)
-        reply = await self._ask(leader, request, ATTEMPT_SECONDS)
+        reply = await self._ask_while_it_leads(leader, request)
         if (len(reply.ttl_seconds), len(reply.remaining_seconds)) != (len(renewed), len(others)):
             raise NotApplied("the leader has not answered for all leases")
         return [*reply.ttl_seconds, *reply.remaining_seconds]
+
+    async def _ask_while_it_leads(self, leader: str, request: peer_pb2.LeasesReq) -> peer_pb2.LeasesReply:
+        node = self._node
+        asked_of = node.leader_id, node.term
+        asking = asyncio.ensure_future(self._ask(leader, request, ATTEMPT_SECONDS))
+        try:
+            while not asking.done():
+                if (node.leader_id, node.term) != asked_of:
+                    raise NotApplied("the leader has not answered, and leads no more: try again")
+                await asyncio.wait([asking], timeout=LOOK_SECONDS)
+            return asking.result()
+        finally:
+            if not asking.done():
+                asking.cancel()
+                await asyncio.gather(asking, return_exceptions=True)
 
     def _try_again(self, asked: Sequence[_Waiting], error: RequestError) -> None:
         """Send requests again after a pause; answer those with `error` whose deadline is over."""

@@ -155,7 +155,6 @@ class _Applicant:
     async def lock(self, lease: AsyncLease) -> AsyncLock:
         """Return the lock once it is free. Raises `LockBusy`, or `LeaseLost` if the place in the queue is lost."""
         lock: AsyncLock | None = None
-        revision = 0
         while True:
             try:
                 if self._is_try:
@@ -165,7 +164,7 @@ class _Applicant:
                 if lock is None:
                     lock, blockers, revision = await self._queue(lease)
                 else:
-                    blockers, revision = await self._blockers(lock, after=revision)
+                    blockers, revision = await self._blockers(lock)
                 if not blockers:
                     # The process may have stood still since the cluster answered.
                     lease.check()
@@ -232,17 +231,14 @@ class _Applicant:
             raise LockBusy(await self._describe_holder())
         return response.header.revision
 
-    async def _blockers(self, lock: AsyncLock, after: int = 0) -> tuple[list[str], int]:
+    async def _blockers(self, lock: AsyncLock) -> tuple[list[str], int]:
         """Return the keys of which one must go before this client holds, and the revision that this was true at.
 
-        Raises `LeaseLost` if this client is not in the queue. Earlier keys only vanish, so any state will do that is
-        later than the revision `after`, at which this client was in the queue. That saves a round of reads.
+        Raises `LeaseLost` if this client is not in the queue. The read is linearizable: a member that is behind may
+        know the end of an earlier key, and not yet the end of this client's.
         """
         request = rpc_pb2.TxnRequest(compare=[lock.held.to_message()], success=[self._read_last(lock.fence - 1)])
-        request.success[0].request_range.serializable = after > 0
         response = await self._calls.ask(READ_TRANSACTION, request)
-        if after and response.header.revision <= after:
-            return await self._blockers(lock)
         if not response.succeeded:
             raise LeaseLost(f"the place in the queue of lock {self._name} is lost")
         return self._blockers_in(response), response.header.revision

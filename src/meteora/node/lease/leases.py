@@ -13,6 +13,8 @@ Rules:
 - Every node counts a recorded time down from when it applies the record, so a change of the leader does not extend it.
   That is safe, because no leader answers a renewal while the record stands.
 - Time stands still while this node does, knows no leader, or has paused it: owners can't renew then.
+- A term counts only up to the leader's last message, and on the leader while a majority answers. A node learns of the
+  silence afterwards, so it sets the time back when the term ends.
 
 All work is done in parts, since there may be many thousands of leases.
 """
@@ -77,6 +79,9 @@ class Leases:
         """Whether the cluster serves no clients so far, although it has a leader."""
         self._time = 0.0
         """The time of leases at the last tick."""
+        self._leadership = (raw.term, raw.leader_id)
+        self._in_touch_until = 0.0
+        """The time of leases up to which owners could certainly renew under `_leadership`."""
         self._term = 0
         """The term that this node has taken the leases over in."""
         self._times = LeaseTimes(0.0)
@@ -105,8 +110,12 @@ class Leases:
 
     def check(self) -> None:
         """Find the leases that are due. Called at each tick."""
+        self._take_back_silence()
+        last_tick = self._time
         if self._raw.leader_id and not self.are_paused:
             self._time = self._now()
+        if self._raw.is_in_touch:
+            self._in_touch_until = self._time if self._raw.leads else last_tick
         self._ticked_at = self._clock()
         applied = self._state_machine.applied_index
         self._revoked_by = {lease: index for lease, index in self._revoked_by.items() if index > applied}
@@ -114,6 +123,12 @@ class Leases:
             self._begin_term(0)
         if self._leads():
             self._find_due()
+
+    def _take_back_silence(self) -> None:
+        """Set the time back to the last contact, if the leader has changed or is lost."""
+        leadership = (self._raw.term, self._raw.leader_id)
+        if leadership != self._leadership:
+            self._leadership, self._time = leadership, self._in_touch_until
 
     def _find_due(self) -> None:
         """Look at the next part of the leases. If there are more, the next pass goes on."""
@@ -135,6 +150,7 @@ class Leases:
 
     def _leads(self) -> bool:
         """Return whether this node may answer for leases, and take them over if it has just begun to."""
+        self._take_back_silence()
         if self._applied_term != self._state_machine.applied_term:
             self._applied_term = self._state_machine.applied_term
             self._last_term_seconds, self._term_began_at = self._time - self._term_began_at, self._time

@@ -85,11 +85,19 @@ class ReadRounds:
         """Queue a query, as `add` does."""
         return self._queue(b"", query, deadline, serializable, client)
 
-    def add_confirmation(self, deadline: float) -> asyncio.Future[int]:
-        """Return the future of the next round's read index. It waits neither for that index, nor for other reads."""
-        index: asyncio.Future[int] = self._loop.create_future()
-        self._waiting.append(PendingRead(b"", None, deadline, index))
+    def add_own(self, deadline: float) -> asyncio.Future[Any]:
+        """Queue a read of no key that the node itself needs, however many are pending."""
+        result = self._loop.create_future()
+        self._waiting.append(PendingRead(b"", None, deadline, result))
         self._count += 1
+        return result
+
+    def add_confirmation(self, deadline: float, client: Client = None) -> asyncio.Future[int]:
+        """Return the future of the next round's read index. It waits neither for that index, nor for other reads.
+
+        Raises `Overloaded` as `add` does, but only for a client.
+        """
+        index = self.add_own(deadline) if client is None else self._queue(b"", None, deadline, False, client)
         self._confirmations.append((self.rounds + 1, index))
         return index
 

@@ -22,7 +22,7 @@ PROBE_SECONDS, BUSY_PROBE_SECONDS = 1.0, 0.02
 """Seconds between two probes, without and with stale reads. Each costs the leader a round of heartbeats."""
 
 BEHIND_SECONDS = 3.0
-"""The age at which a state decides on nobody's permissions: it allows for one lost probe, and a late one."""
+"""The age from which a node catches up before it refuses a caller: it allows for one lost probe, and a late one."""
 
 
 class AppliedState:
@@ -44,7 +44,8 @@ class Staleness:
         """The state has all writes that were acknowledged before this time. None: not known."""
         self.is_behind = True
         """Whether the state may lack writes that were acknowledged longer than `BEHIND_SECONDS` ago: after a start, and
-        while the node has no contact with the leader, or catches up."""
+        while the node has no contact with the leader, or catches up. After a pause it is false for a moment, so nothing
+        may be granted because of it."""
         self._probed_at = float("-inf")
         self._probe: asyncio.Future[bytes | None] | None = None
 

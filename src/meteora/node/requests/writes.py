@@ -135,8 +135,8 @@ class PendingWrites:
         self._queue = FairQueue(_claim_of)
         """A write that was answered meanwhile stays until its turn, or until the next `expire`."""
         self._count = self._bytes = self._handed_on_bytes = 0
-        self._held_writes = Holdings(lambda: [(write.client, 1) for write in self._all()])
-        self._held_bytes = Holdings(lambda: [(write.client, write.size_bytes) for write in self._all()])
+        self._held_writes = Holdings(lambda: [(write.client, 1) for write in self.pending()])
+        self._held_bytes = Holdings(lambda: [(write.client, write.size_bytes) for write in self.pending()])
         self.refusal = ""
         """Why puts are refused; empty if they are accepted."""
         self.failed = 0
@@ -308,7 +308,7 @@ class PendingWrites:
         hold up itself. Infinity for `not_since` means that all writes may be lost.
         """
         late = []
-        for write in self._all():
+        for write in self.pending():
             if write.is_queued or write.handed_on_at is None:
                 continue
             if write.handed_on_at + write.size_bytes // PATIENT_BYTES_PER_SECOND <= not_since:
@@ -325,19 +325,27 @@ class PendingWrites:
         self._held_bytes.forget()
         for write in self._others.values():
             write.forget_gone()
-        expired = [write for write in self._all() if write.deadline <= now or not write.is_awaited]
-        for write in expired:
+        self._fail([write for write in self.pending() if write.deadline <= now or not write.is_awaited], why)
+
+    def give_up(self, writes: Iterable[PendingWrite], why: str) -> None:
+        """Answer those of these writes that are still pending, and hand them on no more."""
+        chosen = set(writes)
+        self._fail([write for write in self.pending() if write in chosen], why)
+
+    def _fail(self, writes: list[PendingWrite], why: str) -> None:
+        for write in writes:
             self._forget(write)
             self.failed += write.is_awaited
             write.fail(_final_error(write, why))
-        if expired:
+        if writes:
             self._queue.keep(lambda write: write.is_awaited)
 
     def give_up_all(self, why: str) -> None:
         """Answer all writes: the node stops."""
         self.expire(float("inf"), why)
 
-    def _all(self) -> list[PendingWrite]:
+    def pending(self) -> list[PendingWrite]:
+        """Return all writes that have no answer."""
         unnumbered = [write for write in self._queue.items() if not write.is_numbered]
         return [*self._own.values(), *unnumbered, *self._others.values()]
 

@@ -407,6 +407,7 @@ class Cluster:
             await self._pass_on(lambda channel: _transfer_there(channel, node_id, remaining, self._metadata), asked)
             await self._hear_of_successor(before, node_id, deadline)
         elif node_id != self._node.node_id:
+            await self._node.rights.confirm(deadline, None)
             await self._find_ready(node_id, deadline)
             asked.ensure_allowed()
             await self._node.leadership.hand_over_to(node_id, deadline)

@@ -4,7 +4,7 @@ Rules:
 
 - A right counts by the state that the request is served from. So a handler calls `recheck` after it has waited.
 - A new member judges no caller until it has caught up: its state may be from before auth was enabled.
-- A write is not judged by a state that is known to be old: the node catches up first.
+- A write is judged by users that have all changes acknowledged before it began (`meteora.node.requests.rights`).
 """
 
 import asyncio
@@ -79,6 +79,9 @@ class Request(Record):
         self._obstacle: NotApplied | Overloaded | None = None
         """The reason why `wait` found no leader, or could not catch up."""
         self._is_here = True
+        self._are_rights_confirmed = False
+        self.has_current_keys = False
+        """Whether the admission has shown that this node has all writes that were acknowledged before the request."""
 
     def attach(self, call: ServerCall, *, takes_members: bool) -> None:
         """Note the call of a request with a task. `takes_members`: it came by the port on which members prove it."""
@@ -183,12 +186,6 @@ class Request(Record):
         elif needs is Needs.LOGIN and self.caller().kind is Kind.NOBODY:
             raise self.refusal("is not logged in")
 
-    @property
-    def may_have_lost_rights(self) -> bool:
-        """Whether this node is so far behind that the caller's rights count only after a linearizable read."""
-        node = self._policy.node
-        return node.users.is_enabled and node.staleness.is_behind
-
     def ensure_own(self, is_own: Callable[[Caller], bool]) -> None:
         """Raise the same unless the caller may do everything, or asks about what is its own."""
         caller = self.caller()
@@ -238,16 +235,6 @@ class Request(Record):
 
     # Admission
 
-    @property
-    def is_at_leader(self) -> bool:
-        """Whether this node believes that it leads."""
-        return self._policy.node.leads
-
-    @property
-    def is_at_current_node(self) -> bool:
-        """Whether this node has lately shown that its state is up to date."""
-        return not self._policy.node.staleness.is_behind
-
     async def admit(self) -> None:
         """Let only a caller pass that is what the method needs. Raises as `Gate.admit`."""
         self.awaits_admission = True
@@ -279,19 +266,40 @@ class Request(Record):
             await self.wait(not serializable)
         return self.reads_here(serializable)
 
-    async def admit_write(self, *, is_retry: bool = False) -> bool:
-        """Do the same for a write. Returns and raises as `writes_here`."""
+    async def admit_write(self, *, is_retry: bool = False, at_once: bool = False) -> bool:
+        """Do the same for a write, and wait until the node may judge it. Returns and raises as `writes_here`.
+
+        `at_once`: the handler queues the write before its next `await`. That saves a leader a round of heartbeats.
+        """
         if self._must_wait(True):
             await self.wait(True)
+        if not (at_once and self._policy.node.rights.are_known_as_leader()):
+            await self._confirm_rights()
         return self.writes_here(is_retry)
 
-    async def take_write(self) -> RequestId | None:
+    async def admit_writes(self) -> None:
+        """After `wait`, do the same for the writes of a batch, which are queued at once. `writes_here` raises."""
+        if not self._policy.node.rights.are_known_as_leader():
+            await self._confirm_rights()
+
+    async def _confirm_rights(self) -> None:
+        if self._are_rights_confirmed or self._obstacle is not None or not self._is_here:
+            return
+        self.awaits_admission = True
+        try:
+            self.has_current_keys = await self._policy.node.rights.confirm(self.deadline, self.client)
+            self._are_rights_confirmed = True
+        except (NotApplied, Overloaded) as cause:
+            self._obstacle = cause.with_traceback(None)
+        self.awaits_admission = False
+
+    async def take_write(self, *, at_once: bool = False) -> RequestId | None:
         """Wait until this node may take a write that names itself in the metadata, if at all. Return that name.
 
         Raises as `admit_write` and `ensure_allowed`, and `InvalidRequest`.
         """
         request_id = self.request_id()
-        await self.admit_write(is_retry=request_id is not None and request_id.retry)
+        await self.admit_write(is_retry=request_id is not None and request_id.retry, at_once=at_once)
         self.ensure_allowed()
         return request_id
 

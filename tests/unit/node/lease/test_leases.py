@@ -23,6 +23,7 @@ class Cluster:
         self.term = self.applied_term = 1
         self.leads = True
         self.leader_id = 1
+        self.is_in_touch = True
         self.takes_proposals = True
         self.leases = {}
         self.log = []
@@ -236,6 +237,37 @@ def test_follower_counts_a_record_down_under_a_leader(cluster, leader_id, left):
     cluster.pass_time(1.5)
     cluster.elect()
     assert cluster.remaining(1, 2) == [left, 10]
+
+
+@pytest.mark.parametrize("leads", [False, True])
+def test_silence_at_the_end_of_a_term_does_not_count(cluster, leads):
+    cluster.leads = leads
+    cluster.set(1, Lease(10, 5))
+    cluster.pass_time(1.5)
+    cluster.is_in_touch = False
+    cluster.pass_time(2)
+    cluster.elect()
+    assert cluster.remaining(1) == [3]
+
+
+def test_silence_counts_if_the_leader_is_heard_again(cluster):
+    cluster.leads = cluster.is_in_touch = False
+    cluster.set(1, Lease(10, 5))
+    cluster.pass_time(1)
+    cluster.is_in_touch = True
+    cluster.pass_time(0.5)
+    cluster.elect()
+    assert cluster.remaining(1) == [3]
+
+
+def test_pause_of_a_follower_does_not_count_if_its_leader_is_gone(cluster):
+    cluster.leads = False
+    cluster.set(1, Lease(10, 5))
+    cluster.pass_time(0.5)
+    cluster.now += 60
+    cluster.node.check()
+    cluster.elect()
+    assert cluster.remaining(1) == [4]
 
 
 @pytest.mark.parametrize("by_snapshot", [False, True])

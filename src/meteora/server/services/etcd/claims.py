@@ -5,8 +5,8 @@ use it and programs that call the Lock and Election services keep one another ou
 
 A claim waits for the one before it alone. So the end of a claim wakes one waiter, however many there are.
 
-Rule: older claims only vanish. So once a node has applied a claim, its own state shows when the claim has the name,
-without a round of reads. The waiter gets the name in the revision that ends the last older claim.
+Rule: a waiter gets the name only from a linearizable read after its wait. A node that is behind may see the end of the
+older claim, and not yet the end of the waiter's own.
 
 Rule: a failed call takes the name from no other call. Calls with one lease share a claim, as a retry does with its
 first attempt, and each of them puts the key. A call leaves the claim to a later call that has put it. And unless a call
@@ -17,7 +17,7 @@ import asyncio
 import secrets
 from collections.abc import Coroutine
 from contextlib import closing, suppress
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from meteora.errors import NotApplied, OutcomeUnknown, Overloaded, RequestError
 from meteora.node.node import Node
@@ -27,7 +27,7 @@ from meteora.server.requests.etcd_errors import REASONS, EtcdError, Reason
 from meteora.server.requests.request import Request
 from meteora.server.requests.stream_permissions import StreamPermissions
 from meteora.server.services.etcd.answers import effect_of
-from meteora.server.services.etcd.lease_access import ensure_may_write_keys_of, leader_allows
+from meteora.server.services.etcd.lease_access import ensure_may_write_keys_of
 from meteora.state.keyspace.effects import Effect, Refusal
 from meteora.state.keyspace.events import Event, Selection
 from meteora.state.keyspace.query import Order, Query
@@ -45,8 +45,6 @@ LEASE_SECONDS: Final = 60
 
 _REASONS: Final = {**REASONS, Refusal.NO_LEASE: Reason.LEASE_NOT_FOUND_BY_CLAIM}
 
-_T = TypeVar("_T")
-
 
 class Name(NamedTuple):
     """The name of a lock or an election, as the range of its claims' keys."""
@@ -59,6 +57,14 @@ class Claim(NamedTuple):
     """A claim by its key, and the revision that made it."""
 
     key: bytes
+    revision: int
+
+
+class _Queue(NamedTuple):
+    """A claim, the one before it if there is one, and the revision of the state."""
+
+    claim: Claim
+    older: list[KeyValue]
     revision: int
 
 
@@ -112,14 +118,18 @@ class Claims:
 
         The claim is withdrawn if the caller goes, or if anything fails.
         """
-        await request.admit_write()
-        lease = lease or await self._new_lease(request)
+        await request.admit_write(at_once=lease != 0)
+        needs_lease, lease = not lease, lease or secrets.randbelow(2**63 - 1) + 1
         key = name.start + b"%x" % lease
         request.ensure_may(Access.READ, *name)
         request.ensure_may(Access.READWRITE, key)
         permissions = request.permissions()
-        if not (request.caller().may_everything or leader_allows(self._node, request, [lease])):
+        if needs_lease:
+            await self._node.keyspace.grant_lease(lease, LEASE_SECONDS, request.next_deadline(), client=request.client)
+        else:
             await ensure_may_write_keys_of(self._node, request, (lease,))
+        if request.have_users_changed:
+            request.ensure_may(Access.READWRITE, key)
         put = if_made_in(Claim(key, 0), Put(key, value, lease))._replace(failure=(Put(key, value, keeps_lease=True),))
         request.subject = put
         written = self._node.keyspace.transact(put, request.next_deadline(), client=request.client)
@@ -136,24 +146,19 @@ class Claims:
                 raise OutcomeUnknown(f"the claim was made, and is being withdrawn: {error}") from None
             raise
 
-    async def _new_lease(self, request: Request) -> int:
-        lease = secrets.randbelow(2**63 - 1) + 1
-        await self._node.keyspace.grant_lease(lease, LEASE_SECONDS, request.next_deadline(), client=request.client)
-        return lease
-
     async def _wait(
         self, name: Name, key: bytes, put_in: int, request: Request, permissions: StreamPermissions
     ) -> tuple[Claim, int]:
         """Wait until no claim is older than the one put in a revision. Return it, and the revision that says so."""
 
-        def read(view: QueryView, revisions: Revisions) -> tuple[Claim, list[KeyValue], int]:
+        def read(view: QueryView, revisions: Revisions) -> _Queue:
             cache_if_small(_last_before(name, put_in), view, revisions)
             own = read_range(view, Query(key, keys_only=True)).pairs
             claim = Claim(key, own[0].version.create_revision if own else 0)
-            return claim, read_range(view, _last_before(name, claim.revision or put_in)).pairs, revisions.latest
+            return _Queue(claim, read_range(view, _last_before(name, claim.revision or put_in)).pairs, revisions.latest)
 
         while True:
-            claim, older, revision = await self._read_own_state(read, request)
+            claim, older, revision = await self._look(read, request)
             permissions.ensure_may(Access.READ, *name)
             if not 0 < claim.revision <= put_in:
                 raise EtcdError(Reason.SESSION_EXPIRED)
@@ -164,15 +169,12 @@ class Claims:
                     stream.watch(Selection(_nothing, each, has_puts=False), revision + 1)
                 await next_item(stream)
 
-    async def _read_own_state(self, query: KeyspaceQuery[_T], request: Request) -> _T:
-        """Run a query on this node's state. A node that is far behind catches up: the claim may have ended long ago."""
-        node, is_current = self._node, request.is_at_current_node
-        found = node.report_now(query) if is_current else None
-        if found is None:
-            return await node.read_keyspace(
-                query, request.next_deadline(), serializable=is_current, client=request.client
-            )
-        return found
+    async def _look(self, query: KeyspaceQuery[_Queue], request: Request) -> _Queue:
+        """Run a query for a claim's place. This node's own state is enough to go on waiting, but for nothing else."""
+        found = self._node.report_now(query)
+        if found is not None and found.older:
+            return found
+        return await self._node.read_keyspace(query, request.next_deadline(), client=request.client)
 
     def watching(self, *, needs_leader: bool = False) -> closing[WatchStream]:
         """Open a stream of watches for a block."""

@@ -55,7 +55,7 @@ class ElectionService:
         """Do this if the leader in the request still leads. Return whether it did, and the revision."""
         if not message.HasField("leader"):
             raise EtcdError(Reason.LEADER_MISSING)
-        await request.admit_write()
+        await request.admit_write(at_once=True)
         leader = message.leader
         request.ensure_may(Access.READWRITE, leader.key)
         effect = await self._claims.change(if_made_in(Claim(leader.key, leader.rev), operation), request)

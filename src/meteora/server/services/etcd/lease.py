@@ -15,7 +15,7 @@ from meteora.features import LEVEL_OF_REVISIONS
 from meteora.node.lease.leases import GONE
 from meteora.node.node import Node
 from meteora.pb.etcd import rpc_pb2
-from meteora.server.leases import MAX_IN_MESSAGE, LeaseRequests
+from meteora.server.leases import MAX_IN_MESSAGE, USERS_CHANGED, LeaseRequests
 from meteora.server.requests.caller import Caller
 from meteora.server.requests.etcd_errors import REASONS, EtcdError, Reason
 from meteora.server.requests.request import Request
@@ -81,7 +81,7 @@ class LeaseService:
         """Begin a lease."""
         if message.TTL > MAX_TTL_SECONDS:
             raise EtcdError(Reason.TTL_TOO_LARGE)
-        request_id = await request.take_write()
+        request_id = await request.take_write(at_once=True)
         ttl_seconds = max(message.TTL, self._node.min_lease_seconds)
         lease = message.ID or secrets.randbelow(2**63 - 1) + 1
         result = await self._node.keyspace.grant_lease(lease, ttl_seconds, request.deadline, request_id, request.client)
@@ -96,7 +96,7 @@ class LeaseService:
         self, message: rpc_pb2.LeaseRevokeRequest, request: Request
     ) -> rpc_pb2.LeaseRevokeResponse:
         """End a lease and delete its keys."""
-        request_id = await request.take_write()
+        request_id = await request.take_write(at_once=True)
         await ensure_may_write_keys_of(self._node, request, (message.ID,))
         result = await self._node.keyspace.revoke_lease(message.ID, request.deadline, request_id, request.client)
         if isinstance(result.effect, Refusal):
@@ -112,7 +112,9 @@ class LeaseService:
         self._node.feature_level.ensure(LEVEL_OF_REVISIONS)
         renewals, room = _Renewals(), asyncio.Semaphore(MAX_AHEAD)
         self._streams[renewals] = None
-        work: list[asyncio.Future[Any]] = [asyncio.create_task(self._renew_all(messages, request, renewals, room))]
+        permissions = request.permissions()
+        renewing = self._renew_all(messages, request, permissions, renewals, room)
+        work: list[asyncio.Future[Any]] = [asyncio.create_task(renewing)]
         if request.wants_leader:
             work.append(asyncio.create_task(self._end_without_leader(renewals)))
         try:
@@ -120,6 +122,10 @@ class LeaseService:
                 if isinstance(renewal, Exception):
                     raise renewal
                 ttl_seconds = await renewal.ttl_seconds
+                if ttl_seconds == USERS_CHANGED:
+                    ttl_seconds = await self._renew_checked(
+                        renewal.lease, permissions, request.next_deadline(), request.client
+                    )
                 room.release()
                 response = rpc_pb2.LeaseKeepAliveResponse(ID=renewal.lease, TTL=ttl_seconds)
                 yield self._headed(response, renewal.revision)
@@ -143,16 +149,16 @@ class LeaseService:
         self,
         messages: AsyncIterator[rpc_pb2.LeaseKeepAliveRequest],
         request: Request,
+        permissions: StreamPermissions,
         renewals: _Renewals,
         room: asyncio.Semaphore,
     ) -> None:
-        permissions = request.permissions()
         try:
             async for message in messages:
                 await room.acquire()
                 request.count_message(None)
-                if permissions.caller().may_everything and not request.may_have_lost_rights:
-                    ttl_seconds = self._leases.renew(message.ID, request.next_deadline(), request.client)
+                if permissions.caller().may_everything:
+                    ttl_seconds = self._leases.renew_unchecked(message.ID, request.next_deadline(), request.client)
                 else:
                     ttl_seconds = asyncio.create_task(
                         self._renew_checked(message.ID, permissions, request.next_deadline(), request.client)

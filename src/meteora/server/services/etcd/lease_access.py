@@ -84,22 +84,14 @@ def leases_of(transaction: Transaction) -> list[int]:
     return [part.lease for part in parts_of(transaction) if isinstance(part, Put) and part.lease]
 
 
-def leader_allows(node: Node, request: Request, leases: list[int]) -> bool:
-    """Return whether this node leads, and finds in memory that the caller may attach keys to these leases.
-
-    That saves a round of heartbeats. The caller's roles count by the same state.
-    """
-    caller = request.caller()
-    return request.is_at_leader and bool(node.report_now(lambda view, _: _may_write_all(leases, view, caller)))
-
-
 async def ensure_may_write_keys_of(node: Node, request: Request, leases: Collection[int]) -> None:
     """Raise `Unauthenticated` or `PermissionDenied` unless a write's caller may write every key of these leases."""
     request_id = request.request_id()
     while leases and not (caller := request.caller()).may_everything:
-        read = partial(
-            node.read_keyspace, partial(_read_as, caller, set(leases)), request.deadline, client=request.client
-        )
+        query = partial(_read_as, caller, set(leases))
+        if request.has_current_keys and node.report_now(query):
+            return
+        read = partial(node.read_keyspace, query, request.deadline, client=request.client)
         is_allowed = await (before_retry(read) if request_id is not None and request_id.retry else read())
         # The entries that the read has waited for may have changed the caller's roles.
         if request.caller() is caller:

@@ -17,7 +17,7 @@ from meteora.server.requests.etcd_errors import REASONS, REASONS_OF_PUT, EtcdErr
 from meteora.server.requests.request import Request
 from meteora.server.services.etcd.answers import Report, effect_of, ensure_effect_of, read_keys, read_transaction
 from meteora.server.services.etcd.headers import Headers
-from meteora.server.services.etcd.lease_access import ensure_may_write_keys_of, leader_allows, leases_of
+from meteora.server.services.etcd.lease_access import ensure_may_write_keys_of, leases_of
 from meteora.server.services.etcd.requests import delete_of, put_of, query_of, transaction_of
 from meteora.state.keyspace.effects import Effect
 from meteora.state.keyspace.lease_commands import MAX_TTL_SECONDS
@@ -94,10 +94,12 @@ class KvOperations:
     async def _write(self, request: Request, transaction: Transaction, single: Put | Delete | None) -> bytes | Parts:
         """Check, apply and answer a write. `single` is its operation, if the client has sent a put or a delete."""
         node, deadline, request_id = self.node, request.deadline, request.request_id()
-        await request.admit_write(is_retry=request_id is not None and request_id.retry)
+        # The node reads a range before it queues its delete.
+        at_once = isinstance(single, Put) or not _deletes_range(transaction)
+        await request.admit_write(is_retry=request_id is not None and request_id.retry, at_once=at_once)
         request.authorize()
         leases = [] if request.caller().may_everything else leases_of(transaction)
-        if leases and not leader_allows(node, request, leases):
+        if leases:
             await ensure_may_write_keys_of(node, request, leases)
             request.recheck()
 
@@ -156,13 +158,17 @@ class KvOperations:
 
 async def delete_key(node: Node, key: bytes, request: Request) -> Effect:
     """Check and apply the delete of one key, which is the request's subject."""
-    await request.admit_write()
+    await request.admit_write(at_once=True)
     request.authorize()
     node.feature_level.ensure(LEVEL_OF_REVISIONS)
     result = seen(await node.delete(key, request.deadline, request.client))
     effect = Effect(result.revision, (True,), 1 if result.replaced is None else 0, (0,))
     request.note_effect(effect)
     return effect
+
+
+def _deletes_range(transaction: Transaction) -> bool:
+    return any(isinstance(each, Delete) and each.end for each in parts_of(transaction))
 
 
 def _is_plain(put: Put) -> bool:

@@ -71,6 +71,8 @@ async def _admit(operations: Sequence[kv_pb2.Operation], request: Request) -> No
         is_retry = any(_is_retry(each) for each in operations)
         raise request.unserved(cause, may_be_applied=is_retry) from None
     await request.wait(not all(operation.get.serializable for operation in operations))
+    if not all(operation.HasField("get") for operation in operations):
+        await request.admit_writes()
 
 
 def _write_in(operation: kv_pb2.Operation) -> Put | Delete:

@@ -48,7 +48,7 @@ class KvService:
 
     async def _write(self, write: Write, request: Request) -> bytes:
         note_write(request, write)
-        await request.admit_write(is_retry=write.is_retry)
+        await request.admit_write(is_retry=write.is_retry, at_once=True)
         if not may_write(request, write):
             return self._replies.elsewhere(kv_pb2.PutReply())
         result = await queue_write(self._node, request, write)

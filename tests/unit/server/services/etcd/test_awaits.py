@@ -130,6 +130,9 @@ class Scene:
 
         def serve(*arguments: Any) -> Any:
             node.staleness.is_behind = at.awaited.startswith("admit")
+            if at.awaited == "ensure_may_write_keys_of":
+                # The check waits only if the lease's keys are not in memory.
+                node.report_now = lambda _: None
             return handler(*arguments)
 
         def on_wait(coroutine: Any, awaited: Any) -> None:

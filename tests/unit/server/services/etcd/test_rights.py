@@ -27,7 +27,9 @@ async def read(node, request=REQUEST, **metadata):
     return await begin(node, "etcdserverpb.KV", operation, request, **metadata)
 
 
-def read_while_auth_is_enabled(folder, way, **metadata):
+def read_while_auth_is_enabled(folder, way, *, is_committed=True, **metadata):
+    """`is_committed`: the request comes after the commit of the change. Else it comes just before."""
+
     async def run():
         async with running(folder, Network(), release=OWN_RELEASE) as one:
             node, database = one.node, one.state_machine.database
@@ -38,7 +40,8 @@ def read_while_auth_is_enabled(folder, way, **metadata):
             role, tokens = Role((Permission(Access.READWRITE, b"a"),)), {digest_of("alice"): Token("alice", 1 << 50)}
             users = {"alice": User("hash", ("hers",))}
             enabling = node.change_users(Change(0, users, {"hers": role}, tokens, True, b"secret"), soon())
-            await until(lambda: node.status().commit_index > node.status().applied_index)
+            if is_committed:
+                await until(lambda: node.status().commit_index > node.status().applied_index)
             reading = asyncio.ensure_future(way(node, **metadata))
             for _ in range(2):
                 await asyncio.sleep(0)
@@ -69,12 +72,18 @@ COMPARE = partial(read, request=rpc_pb2.TxnRequest(compare=[rpc_pb2.Compare(key=
 @pytest.mark.parametrize("way", [*WRITES, COMPARE])
 def test_waiting_write_shows_nothing_without_a_login(tmp_path, way):
     with pytest.raises(OutcomeUnknown, match="lost the right"):
+        read_while_auth_is_enabled(tmp_path, way, is_committed=False)
+
+
+@pytest.mark.parametrize("way", [*WRITES, COMPARE])
+def test_leader_judges_no_write_before_it_has_applied_a_committed_change(tmp_path, way):
+    with pytest.raises(Unauthenticated):
         read_while_auth_is_enabled(tmp_path, way)
 
 
 @pytest.mark.parametrize("way", WRITES)
 def test_waiting_write_shows_keys_to_their_user(tmp_path, way):
-    assert b"secret" in read_while_auth_is_enabled(tmp_path, way, authorization="Bearer alice")
+    assert b"secret" in read_while_auth_is_enabled(tmp_path, way, is_committed=False, authorization="Bearer alice")
 
 
 def compact(node):

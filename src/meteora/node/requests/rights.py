@@ -1,0 +1,129 @@
+"""The moment at which a node's copy of the users may judge a write: it has all changes acknowledged before the write.
+
+A round of ReadIndex proves that. It needs only those entries applied that change a right, so a long delete holds up
+no renewal of a lease.
+
+A leader needs no round for a write that it queues at once. It knows all changes up to its own term, and an entry that
+it appends after a later leader's change is never committed. Only the node's own retry could bring such a write to the
+later leader. So a node that ceases to lead hands on no write until it has caught up, and gives up the writes of its
+term if a right has changed since.
+"""
+
+import asyncio
+import math
+from functools import partial
+from typing import Final
+
+from meteora.errors import NotApplied
+from meteora.fairness import Client
+from meteora.node.lifecycle import Lifecycle
+from meteora.node.requests.reads import ReadRounds
+from meteora.node.requests.writes import PendingWrite, PendingWrites
+from meteora.raft import Entry, EntryKind, RawNode
+from meteora.state.command import CommandKind, decode_batch
+from meteora.state.machine import StateMachine
+from meteora.state.users import CHANGE_MARK, Change
+
+_OUTDATED: Final = "this node has ceased to lead, and users or roles have changed since"
+
+
+class Rights:
+    """Tells whether the users of one node are recent enough. Deadlines are in the event loop's time, in seconds."""
+
+    def __init__(
+        self, raw: RawNode, state_machine: StateMachine, lifecycle: Lifecycle, reads: ReadRounds, writes: PendingWrites
+    ) -> None:
+        self._raw = raw
+        self._state_machine = state_machine
+        self._lifecycle = lifecycle
+        self._reads = reads
+        self._writes = writes
+        self._loop = asyncio.get_running_loop()
+        self._searched_index = 0
+        self._change_index = 0
+        """The last entry up to `_searched_index` that is known to change a right."""
+        self._term = 0
+        """The term that this node leads, once it has judged a write without a round; else 0."""
+        self.holds_writes = False
+        """Whether no write may be handed on, because this node has led and not yet caught up."""
+
+    def are_known_as_leader(self) -> bool:
+        """Return whether this node may judge a write without a round. Queue the write before any `await`."""
+        if self.holds_writes or not self._knows_its_term():
+            return False
+        self._term = self._raw.term
+        return True
+
+    def _knows_its_term(self) -> bool:
+        """Return whether this node leads, and has applied all committed changes of rights up to its term."""
+        raw = self._raw
+        return raw.leads and self._state_machine.applied_term == raw.term and self._are_applied(raw.commit_index)
+
+    async def confirm(self, deadline: float, client: Client) -> bool:
+        """Wait until the users have all changes that were acknowledged before the call. Raises as `Node.get`.
+
+        Return whether the keys have all such changes, too.
+        """
+        index = await self._read_index(deadline, client)
+        if not self._are_applied(index):
+            self._lifecycle.ensure_goes_on()
+            self._lifecycle.wake()
+            await self._reads.add(b"", deadline, client=client)
+        return self._state_machine.applied_index >= index
+
+    async def confirm_for_renewals(self, deadline: float) -> None:
+        """Do the same before a node renews leases, but never wait for other entries to be applied.
+
+        A leader that renews them itself, at once, needs no round: if it was deposed, its renewals have no effect.
+        """
+        if self._knows_its_term():
+            return
+        index = await self._read_index(deadline, None)
+        while not self._are_applied(index):
+            self._lifecycle.ensure_goes_on()
+            if self._loop.time() >= deadline:
+                raise NotApplied("this node has not caught up in time: try another one")
+            await self._lifecycle.next_tick()
+
+    def _read_index(self, deadline: float, client: Client) -> asyncio.Future[int]:
+        self._lifecycle.ensure_goes_on()
+        self._lifecycle.wake()
+        return self._reads.add_confirmation(deadline, client)
+
+    def _are_applied(self, index: int) -> bool:
+        """Return whether all changes of rights up to a committed index are known to be applied."""
+        applied = self._state_machine.applied_index
+        if applied >= index:
+            return True
+        self._searched_index = max(self._searched_index, applied)
+        while self._change_index <= applied and self._searched_index < index:
+            entries = self._raw.committed_entries(self._searched_index + 1)
+            if not entries:
+                return False
+            self._searched_index = entries[-1].index
+            self._change_index = max([self._change_index, *[each.index for each in entries if _changes_rights(each)]])
+        return self._change_index <= applied
+
+    def check_leadership(self) -> None:
+        """Hold the writes if this node has just ceased to lead. Call it in each pass, before proposing and applying."""
+        if not self._term or (self._raw.leads and self._raw.term == self._term):
+            return
+        self._term = 0
+        if judged := self._writes.pending():
+            self.holds_writes = True
+            caught_up = self._reads.add_own(math.inf)
+            caught_up.add_done_callback(partial(self._decide, judged, self._state_machine.users.revision))
+
+    def _decide(self, judged: list[PendingWrite], revision: int, caught_up: asyncio.Future[bytes | None]) -> None:
+        if caught_up.exception() is not None or self._state_machine.users.revision != revision:
+            self._writes.give_up(judged, _OUTDATED)
+        self.holds_writes = False
+        self._lifecycle.wake()
+
+
+def _changes_rights(entry: Entry) -> bool:
+    """Return whether an entry changes more of the users than their tokens. Most entries need no decoding."""
+    if entry.kind is not EntryKind.COMMAND or CHANGE_MARK not in entry.data:
+        return False
+    changes = [Change.decode(each.value) for each in decode_batch(entry.data) if each.kind is CommandKind.CHANGE_USERS]
+    return not all(each.is_of_tokens_alone for each in changes)
