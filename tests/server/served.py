@@ -205,18 +205,6 @@ class ServedNode:
         return self.raft.ChangeConfig(request, timeout=CALL_SECONDS)
 
 
-@contextmanager
-def just_in_touch(served: ServedNode) -> Iterator[None]:
-    """The node takes writes as one that has lost its leader just now: it doesn't catch up before it looks at them."""
-    staleness = served.node.staleness
-    staleness.whole_until = float("inf")
-    wait_until(lambda: not staleness.is_behind, "it has noticed")
-    try:
-        yield
-    finally:
-        staleness.whole_until = None
-
-
 class ServedCluster:
     """Nodes 1 to n, all of them voters."""
 

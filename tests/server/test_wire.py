@@ -16,7 +16,6 @@ from tests.server.served import (
     CHANNEL_OPTIONS,
     LoopThread,
     ServedNode,
-    just_in_touch,
     refusal_of,
     wait_until,
 )
@@ -109,9 +108,9 @@ def test_a_client_that_goes_leaves_nothing_behind(leaderless: ServedNode, loop_t
     wait_until(lambda: not len(writes) and len(reads) <= 1, "nothing is pending from before")
     tasks_before = loop_thread.task_count()
     client = ServedNode(loop_thread, leaderless.config)
-    with just_in_touch(leaderless):
-        calls = [call for number in range(1, IN_FLIGHT + 1) for call in requests_of(client, number)]
-        wait_until(lambda: len(writes) == 3 * IN_FLIGHT and len(reads) >= IN_FLIGHT, "all requests are pending")
+    calls = [call for number in range(1, IN_FLIGHT + 1) for call in requests_of(client, number)]
+    # Without a leader, writes wait for a round of reads, too.
+    wait_until(lambda: len(reads) >= len(calls), "all requests are pending")
     if going == "cancels":
         for call in calls:
             call.cancel()
