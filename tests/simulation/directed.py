@@ -16,6 +16,7 @@ from meteora.testing.api import Apis
 from meteora.testing.api_clients import SimulatedClient, run_in
 from meteora.testing.cluster import Cluster, Machine
 from tests.simulation.keyspace_directed import KEYSPACE_DIRECTED
+from tests.simulation.late_directed import LATE_DIRECTED
 from tests.simulation.telling import (
     Story,
     another_leads,
@@ -327,5 +328,6 @@ DIRECTED: dict[str, Story] = {
     "forgets in a restart what it has promised a leader": restarted_followers_keep_their_promise,
     "retries a write of a batch under a new request id": batch_without_an_answer_is_applied_once,
     **KEYSPACE_DIRECTED,
+    **LATE_DIRECTED,
 }
 """By the mistake that each shows."""

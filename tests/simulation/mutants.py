@@ -61,6 +61,7 @@ from tests.simulation.bad_day_mutants import BAD_DAY_MUTANTS
 from tests.simulation.directed import DIRECTED
 from tests.simulation.directory_mutants import DIRECTORY_MUTANTS
 from tests.simulation.keyspace_mutants import KEYSPACE_MUTANTS
+from tests.simulation.late_mutants import LATE_MUTANTS
 from tests.simulation.patches import Mutant, instead
 from tests.simulation.recipe_mutants import RECIPE_MUTANTS, RECIPE_STORIES
 from tests.simulation.request_mutants import REQUEST_MUTANTS
@@ -492,6 +493,7 @@ MUTANTS: dict[str, Mutant] = {
     "gives the results of a batch to the wrong callers": instead(Batch, "settle", _settles_in_reverse),
     "retries a write of a batch under a new request id": instead(Batch, "_unserved", _without_the_request_id),
     **KEYSPACE_MUTANTS,
+    **LATE_MUTANTS,
     **REQUEST_MUTANTS,
     **BAD_DAY_MUTANTS,
     **DIRECTORY_MUTANTS,

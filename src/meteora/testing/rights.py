@@ -1,0 +1,185 @@
+"""A story about rights: they end while a member is late, and no write that begins afterwards is applied.
+
+Each turn gives a new user a right, cuts one member off, and ends the right at another one. Then the user sends every
+kind of write to every member, and the late one returns.
+"""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import Any, Final
+
+from meteora.client.core.etcd_methods import DELETE_RANGE, ETCD_PUT, LEASE_KEEP_ALIVE, LEASE_REVOKE, TRANSACTION
+from meteora.client.core.methods import BATCH, DELETE, PUT, Method
+from meteora.client.core.outcome import Failure
+from meteora.pb import kv_pb2
+from meteora.pb.etcd import lock_pb2, rpc_pb2
+from meteora.state.users import ROOT
+from meteora.testing.api import Apis
+from meteora.testing.api_clients import SimulatedPool
+from meteora.testing.cluster import Cluster, Machine
+from meteora.testing.invariants import Violation
+from meteora.testing.leases import all_vote
+from meteora.testing.locks import LOCK
+from meteora.testing.logins import PASSWORD, EtcdLogin
+from meteora.testing.outages import Outages
+from meteora.testing.simulation import Story
+
+RULE: Final = "a right that has ended permits no write"
+
+ENDS: Final = ("revoke role", "revoke permission", "delete user", "change password", "enable auth")
+
+LIFE_SECONDS: Final = 3_600
+"""Of tokens and leases: none ends in a story."""
+
+CALL_SECONDS: Final = 10.0
+SETTLE_SECONDS: Final = 2.0
+"""For all members to learn what is acknowledged."""
+
+SLOW_RATE: Final = 0.01
+"""The clock of a late member: it goes on believing that it leads, or that it is in touch."""
+
+
+def rights_story(turns: int) -> Story:
+    """Return a story in which so many rights end."""
+
+    async def tell(cluster: Cluster) -> None:
+        await all_vote(cluster)
+        rights = Rights(cluster)
+        await rights.begin()
+        for _ in range(turns):
+            await rights.end_one(Outages(cluster).any_machine, cluster.random.choice(ENDS))
+
+    return Story(tell, machines=3)
+
+
+class Rights:
+    """Root, who gives rights and ends them, and the users who write too late. Auth is disabled between two turns."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        cluster.conditions = replace(cluster.conditions, token_seconds=LIFE_SECONDS)
+        self._cluster = cluster
+        self._pool = SimulatedPool(Apis(cluster), cluster.loop.outside)
+        self._root = EtcdLogin(self._pool, ROOT)
+        self._near = cluster.running()[0]
+        """The machine that root asks."""
+        self._turn = 0
+
+    async def begin(self) -> None:
+        """Add root."""
+        await self._as_root("Auth/UserAdd", name=ROOT, password=PASSWORD)
+        await self._as_root("Auth/UserGrantRole", user=ROOT, role=ROOT)
+
+    async def end_one(self, choose_late: Callable[[], Machine], end: str) -> None:
+        """End a new user's right in one of the `ENDS`. Raise `Violation` if the user can write afterwards."""
+        cluster = self._cluster
+        self._turn += 1
+        name, lease = f"user{self._turn}", self._turn
+        user = EtcdLogin(self._pool, name)
+        await self._give_right(name, lease)
+        if end != "enable auth":
+            await self._enable_auth()
+            await user.log_in(self._near)
+        before = await self._as_root("KV/Range", **_keys_of(name))
+        await asyncio.sleep(SETTLE_SECONDS)
+        late = choose_late()
+        self._near = cluster.random.choice([each for each in cluster.running() if each is not late])
+        let_return = self._make_late(late)
+        await self._end(end, name)
+        cluster.loop.call_later(cluster.random.uniform(0.1, 0.5), let_return)
+        results = await asyncio.gather(
+            *(
+                self._pool.send(machine.kv_address, method, partial(_same, request), CALL_SECONDS, lambda: user.headers)
+                for machine in cluster.running()
+                for method, request in _writes(name, lease)
+            )
+        )
+        await asyncio.sleep(SETTLE_SECONDS)
+        if (await self._as_root("KV/Range", **_keys_of(name))).kvs != before.kvs:
+            raise Violation(f"{RULE}: keys have changed after '{end}', with {late.name} late")
+        if any(isinstance(each, rpc_pb2.LeaseKeepAliveResponse) for each in results):
+            raise Violation(f"{RULE}: a lease was renewed after '{end}', with {late.name} late")
+        await self._as_root("Auth/AuthDisable")
+
+    async def _give_right(self, name: str, lease: int) -> None:
+        await self._as_root("Auth/RoleAdd", name=name)
+        await self._as_root("Auth/RoleGrantPermission", name=name, perm={"permType": "READWRITE", **_keys_of(name)})
+        await self._as_root("Auth/UserAdd", name=name, password=PASSWORD)
+        await self._as_root("Auth/UserGrantRole", user=name, role=name)
+        await self._as_root("Lease/LeaseGrant", ID=lease, TTL=LIFE_SECONDS)
+        await self._as_root("KV/Put", key=f"{name}/old".encode(), lease=lease)
+
+    async def _enable_auth(self) -> None:
+        await self._as_root("Auth/AuthEnable")
+        await self._root.log_in(self._near)
+
+    async def _end(self, end: str, name: str) -> None:
+        match end:
+            case "revoke role":
+                await self._as_root("Auth/UserRevokeRole", name=name, role=name)
+            case "revoke permission":
+                await self._as_root("Auth/RoleRevokePermission", role=name, **_keys_of(name))
+            case "delete user":
+                await self._as_root("Auth/UserDelete", name=name)
+            case "change password":
+                await self._as_root("Auth/UserChangePassword", name=name, password=f"not {PASSWORD}")
+            case _:
+                await self._enable_auth()
+
+    def _make_late(self, machine: Machine) -> Callable[[], None]:
+        """Cut a machine off, and nearly stop its clock. Return the function that ends this."""
+        process, network = machine.process, self._cluster.network
+        assert process is not None
+        out, back = Outages(self._cluster).ways(machine)
+        network.cut |= out | back
+        # Reads by the leader's lease rely on clocks that differ less.
+        process.set_clock_rate(1.0 if self._cluster.lease_reads else SLOW_RATE)
+        self._cluster.faults["late member"] += 1
+
+        def let_return() -> None:
+            network.cut -= out | back
+            process.set_clock_rate(1.0)
+
+        return let_return
+
+    async def _as_root(self, call: str, **fields: Any) -> Any:
+        """Return the response to a call of etcd's API, named `SERVICE/METHOD`."""
+        service, name = call.split("/")
+        described = rpc_pb2.DESCRIPTOR.services_by_name[service].methods_by_name[name]
+        request_type, response_type = (
+            getattr(rpc_pb2, each.name) for each in (described.input_type, described.output_type)
+        )
+        method: Method[Any, Any] = Method(f"/etcdserverpb.{call}", name, request_type, response_type)
+        response = await self._pool.send(
+            self._near.kv_address, method, partial(request_type, **fields), CALL_SECONDS, lambda: self._root.headers
+        )
+        if isinstance(response, Failure):
+            raise Violation(f"progress: root's {call} has failed: {response}")
+        return response
+
+
+def _same(request: Any) -> Any:
+    return request
+
+
+def _keys_of(name: str) -> dict[str, bytes]:
+    return {"key": f"{name}/".encode(), "range_end": f"{name}0".encode()}
+
+
+def _writes(name: str, lease: int) -> Sequence[tuple[Method[Any, Any], Any]]:
+    """Return one write of each kind."""
+    old, new = f"{name}/old".encode(), f"{name}/new".encode()
+    return [
+        (PUT, kv_pb2.PutReq(key=new)),
+        (DELETE, kv_pb2.DeleteReq(key=old)),
+        (BATCH, kv_pb2.BatchReq(operations=[{"put": {"key": new}}])),
+        (ETCD_PUT, rpc_pb2.PutRequest(key=new)),
+        (ETCD_PUT, rpc_pb2.PutRequest(key=new, lease=lease)),
+        (DELETE_RANGE, rpc_pb2.DeleteRangeRequest(key=old)),
+        (DELETE_RANGE, rpc_pb2.DeleteRangeRequest(key=old, range_end=old + b"0")),
+        (TRANSACTION, rpc_pb2.TxnRequest(success=[{"request_put": {"key": new}}])),
+        (LOCK, lock_pb2.LockRequest(name=new, lease=lease)),
+        (LEASE_KEEP_ALIVE, rpc_pb2.LeaseKeepAliveRequest(ID=lease)),
+        (LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=lease)),
+    ]

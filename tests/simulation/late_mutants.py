@@ -1,0 +1,54 @@
+"""Mistakes that show only at a member that is late, or when a leader falls silent."""
+
+from typing import Any
+
+from meteora.client.recipes.lock import _Applicant
+from meteora.node.lease.leases import Leases
+from meteora.node.requests.rights import Rights
+from meteora.raft import RawNode
+from meteora.server.leases import ATTEMPT_SECONDS, LeaseRequests
+from meteora.server.requests.request import Request
+from meteora.server.services.etcd.claims import Claims
+from tests.simulation.patches import Mutant, instead
+
+
+async def _looks_at_its_own_state(claims: Claims, query: Any, request: Request) -> Any:
+    return await claims._node.read_keyspace(query, request.next_deadline(), serializable=True)
+
+
+async def _confirms_nothing(*_: Any) -> bool:
+    return False
+
+
+async def _allows_all(_: LeaseRequests, asked: Any) -> Any:
+    return asked
+
+
+def _reads_any_state(applicant: _Applicant, max_created: int = 0) -> Any:
+    read = _read_last(applicant, max_created)
+    read.request_range.serializable = True
+    return read
+
+
+_read_last = _Applicant._read_last
+
+
+async def _waits_for_its_timeout(requests: LeaseRequests, leader: str, request: Any) -> Any:
+    return await requests._ask(leader, request, ATTEMPT_SECONDS)
+
+
+def _nothing(*_: Any) -> None:
+    pass
+
+
+LATE_MUTANTS: dict[str, Mutant] = {
+    "grants a lock from its own state": instead(Claims, "_look", _looks_at_its_own_state),
+    "takes a lock after a serializable read": instead(_Applicant, "_read_last", _reads_any_state),
+    "judges a write by its own copy of the users": instead(Rights, "confirm", _confirms_nothing),
+    "renews a lease by its own copy of the users": instead(LeaseRequests, "_still_allowed", _allows_all),
+    "forwards the writes that it has judged as a deposed leader": instead(Rights, "check_leadership", _nothing),
+    "counts the time of a silent leader": instead(Leases, "_take_back_silence", _nothing),
+    "keeps a renewal at a silent leader": instead(LeaseRequests, "_ask_while_it_leads", _waits_for_its_timeout),
+    "counts no time of a term whose leader falls silent": instead(RawNode, "is_in_touch", False),
+}
+"""Each by what it does wrong."""
