@@ -1,4 +1,4 @@
-"""Programs with the client of release 0.4.0, beside programs with this one."""
+"""Programs with the client of an earlier release, beside programs with this one."""
 
 import os
 import subprocess
@@ -9,7 +9,7 @@ from contextlib import ExitStack, suppress
 import pytest
 
 from meteora import Node
-from tests.cluster.earlier_release import RELEASE_0_4_0, unpacked
+from tests.cluster.earlier_release import RELEASE_0_4_0, RELEASE_0_5_0, unpacked
 
 ROUNDS = 10
 PATIENT_SECONDS = 120
@@ -49,10 +49,10 @@ asyncio.run(main())
 """
 
 
-@pytest.fixture(scope="module")
-def client(tmp_path_factory):
+@pytest.fixture(scope="module", params=[RELEASE_0_4_0, RELEASE_0_5_0])
+def client(request, tmp_path_factory):
     """A client of a node on which one worker of each release has run, after a job was set aside and another paused."""
-    earlier = unpacked(tmp_path_factory.mktemp("earlier"), RELEASE_0_4_0)
+    earlier = unpacked(tmp_path_factory.mktemp("earlier"), request.param)
     with Node() as node, ExitStack() as running:
         client = node.client(timeout_seconds=PATIENT_SECONDS)
         for value, max_attempts in (("set aside", 1), ("0", 2)):

@@ -39,13 +39,14 @@ from tests.cluster.earlier_data import (
 from tests.cluster.processes import CHANNEL_OPTIONS, NodeProcess, meteora
 from tests.etcd.conftest import Store
 
-RESTORED = SAMPLES / "0.4.0-restored.tar.xz"
-DIRECTORIES = sorted(set(SAMPLES.glob("[0-9]*.tar.xz")) - {RESTORED})
+RESTORED = sorted(SAMPLES.glob("*-restored.tar.xz"))
+DIRECTORIES = sorted(set(SAMPLES.glob("[0-9]*.tar.xz")) - set(RESTORED))
+OF_LEVEL_3 = [path for path in DIRECTORIES if path.name >= "0.4.0"]
 BACKUPS = sorted(SAMPLES.glob("*.backup.xz"))
 EXPORTS = sorted(SAMPLES.glob("*.jsonl.xz"))
 
-STORED_BY = datetime(2026, 12, 26, 16, 7, tzinfo=UTC)
-"""The samples of 0.4.0 are older. A revision that has lost its time gets a later one."""
+STORED_BY = datetime(2026, 12, 28, 1, 20, tzinfo=UTC)
+"""All samples are older. A revision that has lost its time gets a later one."""
 
 ROOT_USER = {"username": "root", "password": PASSWORDS["root"]}
 
@@ -133,7 +134,8 @@ def assert_undo_and_times_are_kept(endpoint: str) -> None:
 
 
 def test_there_is_a_sample_of_each_kind() -> None:
-    assert [path.name for path in DIRECTORIES] == ["0.1.0.tar.xz", "0.2.0.tar.xz", "0.3.0.tar.xz", "0.4.0.tar.xz"]
+    assert [path.name for path in DIRECTORIES] == [f"0.{minor}.0.tar.xz" for minor in range(1, 6)]
+    assert RESTORED
     assert BACKUPS
     assert EXPORTS
 
@@ -156,8 +158,9 @@ def test_data_directory_opens_whole(sample: Path, tmp_path: Path, free_port: Cal
                 assert_lease_is_kept(Store(channel))
 
 
-def test_member_of_0_4_0_keeps_its_name_urls_and_move(tmp_path: Path) -> None:
-    data = extracted(SAMPLES / "0.4.0.tar.xz", tmp_path)
+@pytest.mark.parametrize("sample", OF_LEVEL_3, ids=lambda path: path.name)
+def test_member_keeps_its_name_urls_and_move(sample: Path, tmp_path: Path) -> None:
+    data = extracted(sample, tmp_path)
     with (
         closing(StateMachine.open(current_state_path(data))) as state,
         closing(DiskThread("raft log")) as disk,
@@ -168,19 +171,25 @@ def test_member_of_0_4_0_keeps_its_name_urls_and_move(tmp_path: Path) -> None:
     assert member.moved_from
 
 
-def test_timeline_of_0_4_0_knows_the_revisions_before_it(tmp_path: Path) -> None:
-    with closing(StateMachine.open(current_state_path(extracted(RESTORED, tmp_path)))) as state:
+@pytest.mark.parametrize("sample", RESTORED, ids=lambda path: path.name)
+def test_timeline_knows_the_revisions_before_it(sample: Path, tmp_path: Path) -> None:
+    with closing(StateMachine.open(current_state_path(extracted(sample, tmp_path)))) as state:
         assert 1 < state.timeline.untimed < 1_000
 
 
-def test_long_revisions_of_0_4_0_open_whole_and_go_on_rising(tmp_path: Path, free_port: Callable[[], int]) -> None:
-    with served(extracted(RESTORED, tmp_path), 2, free_port) as endpoint, Client(endpoint, **ROOT_USER) as client:
+@pytest.mark.parametrize(
+    ("sample", "least"), list(zip(RESTORED, (10**14, 10**12), strict=True)), ids=("0.4.0", "0.5.0")
+)
+def test_long_revisions_open_whole_and_go_on_rising(
+    sample: Path, least: int, tmp_path: Path, free_port: Callable[[], int]
+) -> None:
+    with served(extracted(sample, tmp_path), 2, free_port) as endpoint, Client(endpoint, **ROOT_USER) as client:
         assert_users_are_kept(endpoint)
         assert_no_write_comes_twice(endpoint)
         (last,) = client.history(UNDONE)
         revision = client.put(UNDONE, CONTENT[UNDONE])
         (tmp_path / "backup").write_bytes(b"".join(part.data for part in client.backup()))
-    assert 10**14 < last.revision < revision < restore(tmp_path / "backup", tmp_path / "again")
+    assert least < last.revision < revision < restore(tmp_path / "backup", tmp_path / "again")
     with served(tmp_path / "again", 1, free_port) as endpoint:
         assert_whole(endpoint)
 

@@ -21,7 +21,14 @@ from meteora.features import SUPPORTED_LEVEL
 from meteora.pb.etcd import kv_pb2, rpc_pb2
 from meteora.pb.etcd.rpc_pb2_grpc import KVStub, WatchStub
 from tests.cluster.earlier_data import FILLER, FILLERS
-from tests.cluster.earlier_release import RELEASE_0_1_0, RELEASE_0_2_0, RELEASE_0_3_0, RELEASE_0_4_0, unpacked
+from tests.cluster.earlier_release import (
+    RELEASE_0_1_0,
+    RELEASE_0_2_0,
+    RELEASE_0_3_0,
+    RELEASE_0_4_0,
+    RELEASE_0_5_0,
+    unpacked,
+)
 from tests.cluster.load import PAUSE_SECONDS, Load, assert_kept
 from tests.cluster.processes import CHANNEL_OPTIONS, ClusterProcesses, NodeProcess, meteora, wait_until
 
@@ -201,8 +208,8 @@ def test_members_of_0_3_0_and_this_release_agree_under_load(
     assert all(node.is_running for node in cluster.nodes)
 
 
-@pytest.mark.parametrize("earlier", [RELEASE_0_4_0], indirect=True)
-def test_cluster_of_0_4_0_is_upgraded_under_load(old_cluster: ClusterProcesses, earlier: Path, present: str) -> None:
+@pytest.mark.parametrize("earlier", [RELEASE_0_4_0, RELEASE_0_5_0], indirect=True)
+def test_cluster_of_level_3_is_upgraded_under_load(old_cluster: ClusterProcesses, earlier: Path, present: str) -> None:
     cluster = old_cluster
     with Load(cluster) as load, unfailing_client(cluster), Client(cluster.endpoints, timeout_seconds=30) as client:
         with client.lock("held through the upgrade", ttl_seconds=60) as held:
@@ -218,8 +225,8 @@ def test_cluster_of_0_4_0_is_upgraded_under_load(old_cluster: ClusterProcesses, 
     assert all(node.is_running for node in cluster.nodes)
 
 
-@pytest.mark.parametrize("earlier", [RELEASE_0_4_0], indirect=True)
-def test_member_goes_back_to_0_4_0_under_load(old_cluster: ClusterProcesses, earlier: Path, present: str) -> None:
+@pytest.mark.parametrize("earlier", [RELEASE_0_4_0, RELEASE_0_5_0], indirect=True)
+def test_member_of_level_3_goes_back_under_load(old_cluster: ClusterProcesses, earlier: Path, present: str) -> None:
     cluster = old_cluster
     with Load(cluster) as load, unfailing_client(cluster), Client(cluster.endpoints, timeout_seconds=30) as client:
         assert_catches_up_by_snapshot(cluster, client, load, cluster.node(1), present)
