@@ -12,12 +12,12 @@ from contextlib import suppress
 from heapq import merge
 from itertools import accumulate, pairwise
 from pathlib import Path
-from tempfile import TemporaryFile
 from typing import BinaryIO, Final, NamedTuple
 
 from meteora.errors import DiskFull
 from meteora.storage.disk_errors import failure, is_full
 from meteora.storage.disk_space import disk_space
+from meteora.storage.open_directory import nameless_file
 
 RUN_BYTES: Final = 32 << 20
 """Memory for entries that are not in the file."""
@@ -89,8 +89,7 @@ class ExternalSort:
         directory, min_free_bytes, has_log = self._scratch
         if disk_space(directory).free_bytes - self._held_bytes < min_free_bytes:
             raise self._no_space()
-        # Where the system has no files without a name, a hidden one disturbs no start.
-        file = self._file = self._file or TemporaryFile(prefix=".sort-", dir=directory)  # noqa: SIM115  see `close`
+        file = self._file = self._file or nameless_file(directory)
         begin = synced = file.tell()
         for block in _blocks(self._held()):
             file.write(block)

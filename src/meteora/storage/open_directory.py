@@ -9,7 +9,8 @@ Rules: nothing resolves such a path, and all that uses it ends before `close`, b
 import os
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from tempfile import TemporaryFile
+from typing import BinaryIO, Final
 
 from meteora.directory_names import NAMES, with_names
 
@@ -37,3 +38,9 @@ class OpenDirectory:
         """Close the descriptor."""
         del NAMES[str(self._own_path)]
         os.close(self._descriptor)
+
+
+def nameless_file(directory: Path) -> BinaryIO:
+    """Return a new file without a name. Where the system has no such files, it has a hidden one for a moment."""
+    # The path of an open directory is a link, and `TemporaryFile` follows none at the end of a path.
+    return TemporaryFile(prefix=".scratch-", dir=f"{directory}/.")

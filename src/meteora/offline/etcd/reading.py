@@ -18,6 +18,7 @@ from meteora.state.keyspace.store import Revisions
 from meteora.state.keyspace.transaction import prefix_range
 from meteora.state.users import unknown_to_etcd
 from meteora.storage.bulk_writes import SCRATCH, Write, write_all
+from meteora.storage.open_directory import nameless_file
 from meteora.storage.rocks import Rocks
 
 _KIND: Final = b"k"
@@ -93,7 +94,7 @@ def seekable(file: BinaryIO, directory: Path | None) -> Iterator[BinaryIO]:
     if file.seekable():
         yield file
         return
-    with TemporaryFile(dir=directory) as copy:
+    with TemporaryFile() if directory is None else nameless_file(directory) as copy:
         shutil.copyfileobj(file, copy)
         copy.flush()
         yield copy
