@@ -95,6 +95,25 @@ async def membership_changes_wait_for_one_another(cluster: Cluster) -> None:
     await put(cluster, leader, 1)
 
 
+async def first_node_without_its_disk_founds_no_second_cluster(cluster: Cluster) -> None:
+    _, first, _ = await begin(cluster)
+    first.kill()
+    first.replace_disk()
+    first.directory.auto_replace = True
+    cut_off(cluster, first)
+    # With nobody running, it gets the whole list, and not `-p`.
+    others = cluster.running()
+    for each in others:
+        each.kill()
+    first.start()
+    await asyncio.sleep(10.0)
+    assert first.node is None
+    cluster.network.heal()
+    for each in others:
+        each.start()
+    await until(lambda: first.node is not None, "the first node has joined")
+
+
 # Entries and reads
 
 
@@ -315,6 +334,7 @@ DIRECTED: dict[str, Story] = {
     "takes any follower that reads for a majority": late_answers_confirm_no_later_read,
     "goes on counting a removed member": removed_members_do_not_count,
     "changes the membership before the last change is applied": membership_changes_wait_for_one_another,
+    "founds a cluster while others of its list are silent": first_node_without_its_disk_founds_no_second_cluster,
     "forgets its vote in a restart": restarted_voter_elects_no_second_leader,
     "takes entries from leaders of earlier terms": late_entry_of_a_deposed_leader_is_ignored,
     "cuts off entries that match": late_message_cuts_off_no_newer_entry,

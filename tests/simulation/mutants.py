@@ -26,7 +26,6 @@ from meteora.node.disk import snapshots as node_snapshots
 from meteora.node.disk.snapshots import Incoming, IncomingSnapshots
 from meteora.node.lease.leases import Leases
 from meteora.node.lease.times import LeaseTimes
-from meteora.observability.logs import configure
 from meteora.raft import RawNode, core, follower
 from meteora.raft.core import Raft
 from meteora.raft.entry import Entry
@@ -53,9 +52,12 @@ from meteora.storage.raft_log import RaftLog
 from meteora.storage.segment_files import SegmentFile
 from meteora.storage.snapshot_files import Manifest
 from meteora.testing import simulation
+from meteora.testing.history import History
 from meteora.testing.invariants import Invariants, Violation
+from meteora.testing.linearizability import check_history
 from meteora.testing.log_files import BlockFile
 from meteora.testing.replay import Replay
+from meteora.testing.runs import log_unexpected_errors
 from meteora.testing.simulation import Simulation
 from tests.simulation.bad_day_mutants import BAD_DAY_MUTANTS
 from tests.simulation.directed import DIRECTED
@@ -394,6 +396,7 @@ def _one_node_applies_otherwise() -> Iterator[None]:
         for check in ("has_state", "_note_results", "acknowledged"):
             patches.enter_context(patch.object(Invariants, check, lambda *_: None))
         patches.enter_context(patch.object(Replay, "follow", lambda *_: None))
+        patches.enter_context(patch.object(simulation, "check_history", lambda _: check_history(History())))
         yield
 
 
@@ -555,7 +558,7 @@ def main(names: Sequence[str]) -> int:
     began_at = time.monotonic()
     names = names or list(MUTANTS)
     missed = 0
-    with ProcessPoolExecutor(WORKERS, get_context("spawn"), configure, ("error", "text")) as pool:
+    with ProcessPoolExecutor(WORKERS, get_context("spawn"), log_unexpected_errors) as pool:
         for name, (catch, seconds) in zip(names, pool.map(_timed_hunt, names), strict=True):
             missed += catch is None
             found = f"{catch.found_by:8}  {catch.invariant}" if catch else f"NOT FOUND in {MAX_SEEDS} seeds"

@@ -8,7 +8,13 @@ from meteora.testing.simulation import Simulation, Story
 
 
 @pytest.mark.parametrize(
-    ("fault", "outcome"), [("copy directory", "copy refused"), ("roll back", "old copy stopped"), ("wipe", "replaced")]
+    ("fault", "outcome"),
+    [
+        ("copy directory", "copy refused"),
+        ("roll back", "old copy stopped"),
+        ("roll back", "damaged state set aside"),
+        ("wipe", "replaced"),
+    ],
 )
 def test_cluster_survives(fault: str, outcome: str) -> None:
     async def break_things(cluster: Cluster) -> None:

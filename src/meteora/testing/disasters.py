@@ -20,6 +20,7 @@ from meteora.testing.keyspace import Model
 from meteora.testing.offline_tools import recover, restore
 from meteora.testing.operators import CALL_SECONDS, Operator
 from meteora.testing.outages import Outages
+from meteora.testing.progress import until
 from meteora.testing.replay import Replay
 
 CALLED_SECONDS: Final = 5.0
@@ -70,6 +71,7 @@ class Disasters:
         if is_recovered:
             _check_kept_revisions(old.keyspace.model, new.keyspace.model)
         # The other members of the old cluster call it, which must not stop it.
+        await until(new, lambda: first.node is not None or not first.is_up, "start")
         await asyncio.sleep(old.random.uniform(0.5, 2.0))
         for machine in old.machines.values():
             machine.kill()

@@ -1,5 +1,6 @@
 """Many simulated runs, one by one or side by side in processes of their own, and what is to be said of each."""
 
+import logging
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import replace
@@ -38,7 +39,7 @@ def outcomes(
 
 def outcome_of(seconds: float, seed: int, trace: TextIO | None = None) -> Outcome:
     """One run, and if it fails all that can be said of it."""
-    configure("error", "text")
+    log_unexpected_errors()
     try:
         report = Simulation(seed, seconds, None if trace is None else lambda line: print(line, file=trace)).run()
     except BaseException as error:
@@ -46,6 +47,16 @@ def outcome_of(seconds: float, seed: int, trace: TextIO | None = None) -> Outcom
         raise
     text = "" if report.failure is None else _failure_text(report, seconds)
     return Outcome(replace(report, failure=None), text)
+
+
+def log_unexpected_errors() -> None:
+    """Log errors only, but for those about damaged data: the faults of a run cause that on purpose."""
+    configure("error", "text")
+    logging.getLogger("meteora.server").addFilter(_is_unexpected)
+
+
+def _is_unexpected(record: logging.LogRecord) -> bool:
+    return not record.getMessage().startswith("the data is damaged")
 
 
 def _failure_text(report: Report, seconds: float) -> str:
