@@ -133,7 +133,7 @@ LIBRARIES: dict[str, set[str]] = {
     "grpc_reflection": {"server"},
     "h11": {"http1"},
     "hpack": {"http2"},
-    "logging": {"observability"},
+    "logging": {"observability", "testing"},
     "obstore": {"archive"},
     "prometheus_client": {"observability"},
     "pytest": {"pytest_plugin"},
