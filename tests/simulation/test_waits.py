@@ -62,7 +62,7 @@ async def entries_of_a_lock(world, client, name):
 
 
 @pytest.mark.parametrize("leads", [True, False])
-def test_lock_service_passes_a_lock_in_the_releasing_revision(world, counts, leads):
+def test_lock_service_passes_a_lock_after_one_round(world, counts, leads):
     address, name = machine_that(world, leads=leads).kv_address, b"passed-%d" % leads
 
     async def use(client):
@@ -78,7 +78,7 @@ def test_lock_service_passes_a_lock_in_the_releasing_revision(world, counts, lea
             assert not waiting.done()
             released_in = await client.delete(held.key)
             assert (await waiting).header.revision == released_in
-            assert counts.total() == 0
+            assert counts == Counter(rounds=1)
 
     world.tell(world.run(use))
 
@@ -94,7 +94,7 @@ def test_watch_from_a_recent_revision_takes_no_thread(world, counts):
     world.tell(world.run(use))
 
 
-def test_lock_of_a_client_passes_without_a_round_or_a_thread(world, counts):
+def test_lock_of_a_client_passes_after_one_round_and_without_a_thread(world, counts):
     async def use(client):
         async def hold():
             async with client.lock("contended", ttl_seconds=UNRENEWED_TTL):
@@ -103,7 +103,7 @@ def test_lock_of_a_client_passes_without_a_round_or_a_thread(world, counts):
         await hold()
         counts.clear()
         await asyncio.gather(*[hold() for _ in range(4)])
-        assert counts.total() == 0
+        assert counts == Counter(rounds=3)
 
     world.tell(world.run(use))
 
