@@ -31,7 +31,7 @@ from meteora.server.access import passwords
 from meteora.server.requests import limits, long_calls
 from meteora.server.services.etcd import answers, lease, long_events, maintenance, watch
 from meteora.server.services.etcd import requests as etcd_requests
-from meteora.server.services.meteora import batch
+from meteora.server.services.meteora import batch, history_service, inspection_service
 from meteora.state import kept_results, sessions
 from meteora.state.keyspace import budget, compares, records, undo
 from meteora.state.keyspace.cache import ranges as runs
@@ -99,6 +99,8 @@ ROWS: Final[dict[str, list[str]]] = {
         size(compares.MAX_VALUES_BYTES)
     ],
     "[undo](inspect.md#undo)": [number(undo.MAX_KEYS), size(undo.MAX_BYTES)],
+    "undos from an archive at a node": [number(history_service.MAX_REVERTS)],
+    "calls of `du` or `top` at a node": [number(each * inspection_service.MAX_AT_ONCE) for each in (1, 2)],
     "alarms": [number(maintenance.MAX_ALARMS)],
     "`Watch`, `Observe`, `RangeStream`, reflection": places(long_calls.WATCHING),
     "`Lock`, `Campaign`": places(long_calls.LOCKING),

@@ -25,7 +25,7 @@ from meteora.http2 import connect
 from meteora.pb import common_pb2, kv_pb2
 from meteora.pb.kv_pb2_grpc import KvServiceServicer, add_KvServiceServicer_to_server
 from meteora.rpc.host import Parts, RpcServer, admission, longest_body_bytes
-from meteora.rpc.host.json.plain_call import MAX_OBJECTS, THREAD_BYTES
+from meteora.rpc.host.json.plain_call import MAX_FIELDS, MAX_OBJECTS, THREAD_BYTES, check_objects
 from meteora.tls import Certificates, IncomingTls, OutgoingTls, PeerCertificate
 from meteora.web import WebApplication
 from tests.certificates import Authority
@@ -274,6 +274,21 @@ def test_a_message_that_can_t_be_read_is_counted() -> None:
 def test_objects_without_number_are_not_read() -> None:
     answer = answer_to(json.dumps({"key": [{}] * MAX_OBJECTS}))
     assert (answer.status, "objects and lists" in answer.json["message"]) == (400, True)
+
+
+@pytest.mark.parametrize("item", [1, "", ":", '\\":'])
+def test_long_list_is_not_read(item: object) -> None:
+    answer = answer_to(json.dumps({"key": [item] * (MAX_OBJECTS + 3)}))
+    assert (answer.status, "items in lists" in answer.json["message"]) == (400, True)
+
+
+def test_too_many_fields_are_not_read() -> None:
+    with pytest.raises(ValueError, match="fields"):
+        check_objects(json.dumps(dict.fromkeys(range(MAX_FIELDS + 1), 0)).encode())
+
+
+def test_commas_in_strings_and_between_fields_are_no_items() -> None:
+    check_objects(json.dumps({"text": '",' * 2 * MAX_OBJECTS, **dict.fromkeys(range(2 * MAX_OBJECTS), "")}).encode())
 
 
 @pytest.mark.parametrize(

@@ -2,7 +2,7 @@
 
 import socket
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import grpc
@@ -10,7 +10,9 @@ import pytest
 
 from meteora.pb.etcd import rpc_pb2 as pb
 from meteora.pb.etcd.rpc_pb2_grpc import ClusterStub, KVStub
+from meteora.rpc.host import slots
 from meteora.server.assembly import Server
+from tests.etcd.conftest import Watcher
 from tests.ipv6 import needs_ipv6
 from tests.server.served import CALL_SECONDS, CHANNEL_OPTIONS, LoopThread, config_of
 
@@ -42,6 +44,16 @@ def test_unix_socket_serves_also_after_a_restart(free_port: Callable[[], int]) -
     for _ in range(2):
         with serving(free_port, "unix://clients:0"):
             assert client_urls("unix:clients:0") == ["unix://clients:0"]
+
+
+def test_each_unix_connection_has_its_own_limit(free_port: Callable[[], int], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(slots, "MAX_STREAMS", 2)
+    with serving(free_port, "unix://clients:0"), ExitStack() as stack:
+        for _ in range(2):
+            channel = stack.enter_context(grpc.insecure_channel("unix:clients:0", CHANNEL_OPTIONS))
+            assert all(stack.enter_context(Watcher(channel)).create(b"a").created for _ in range(2))
+        with pytest.raises(grpc.RpcError, match="on the connection from unix:"):
+            stack.enter_context(Watcher(channel)).next()
 
 
 def test_port_0_is_advertised_as_the_real_one(free_port: Callable[[], int]) -> None:

@@ -2,24 +2,18 @@
 
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from urllib.error import HTTPError
-from urllib.request import Request, urlopen
+from urllib.request import urlopen
 
 import grpc
 import pytest
-from google.protobuf.descriptor import MethodDescriptor
-from google.protobuf.json_format import MessageToJson
-from google.protobuf.message import Message
-from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 from prometheus_client.parser import text_string_to_metric_families
 
 from meteora.client import Client, Permission
-from meteora.descriptors import POOL
 from meteora.errors import ChangeRefused, JoinRefused, PermissionDenied, Unauthenticated
-from meteora.pb import auth_pb2, common_pb2, history_pb2, kv_pb2
+from meteora.pb import auth_pb2, common_pb2, kv_pb2
 from meteora.pb.auth_pb2_grpc import AuthServiceStub
-from meteora.pb.etcd import election_pb2, lock_pb2, round_pb2, rpc_pb2
+from meteora.pb.etcd import rpc_pb2
 from meteora.pb.etcd.rpc_pb2_grpc import KVStub, LeaseStub
 from tests.server.served import CALL_SECONDS, LoopThread, ServedNode, config_of, served_node, wait_until
 
@@ -84,146 +78,6 @@ def code_of(call: Callable[[], object]) -> grpc.StatusCode:
 
 def put(key: bytes) -> kv_pb2.PutReq:
     return kv_pb2.PutReq(key=key, value=b"value")
-
-
-OPEN = {
-    "meteora.auth.AuthService.Authenticate",
-    "meteora.auth.AuthService.AuthStatus",
-    "etcdserverpb.Auth.Authenticate",
-    "etcdserverpb.Auth.AuthStatus",
-}
-TO_WHOEVER_IS_LOGGED_IN = {
-    "meteora.auth.AuthService.UserGet",
-    "meteora.auth.AuthService.RoleGet",
-    "meteora.raft.RaftService.Status",
-    "meteora.raft.RaftService.NodeStatus",
-    "meteora.maintenance.MaintenanceService.RevisionTimes",
-    # Each of its operations is looked at.
-    "meteora.kv.KvService.Batch",
-    "etcdserverpb.Auth.UserGet",
-    "etcdserverpb.Auth.RoleGet",
-    "etcdserverpb.KV.Txn",
-    "etcdserverpb.Lease.LeaseGrant",
-    "etcdserverpb.Lease.LeaseKeepAlive",
-    "etcdserverpb.Lease.LeaseTimeToLive",
-    "etcdserverpb.Lease.LeaseLeases",
-    "etcdserverpb.Cluster.MemberList",
-    "etcdserverpb.Maintenance.Alarm",
-    "etcdserverpb.Maintenance.Status",
-}
-OF_NO_USER = ("grpc.health.v1.Health.", "meteora.peer.PeerService.")
-WATCH = "etcdserverpb.Watch."
-"""Each watch of its stream is refused by itself: see `tests/etcd/test_watch_users.py`."""
-REFLECTION = "grpc.reflection.v1alpha.ServerReflection."
-
-LEADER = election_pb2.LeaderKey(name=b"theirs", key=b"theirs", rev=1, lease=LEASE)
-
-REQUESTS: dict[str, Message] = {
-    "meteora.history.HistoryService.PlanUndo": history_pb2.UndoReq(prefix=b"theirs", to_revision=1),
-    "meteora.history.HistoryService.Undo": history_pb2.UndoReq(prefix=b"theirs", to_revision=1, planned_at=1),
-    "meteora.history.HistoryService.Revert": history_pb2.RevertReq(changes=[{"key": b"theirs"}], planned_at=1),
-    "meteora.round.RoundService.Enter": round_pb2.EnterReq(prefix=b"theirs"),
-    "meteora.kv.KvService.Get": kv_pb2.GetReq(key=b"theirs"),
-    "meteora.kv.KvService.Put": kv_pb2.PutReq(key=b"theirs"),
-    "meteora.kv.KvService.Delete": kv_pb2.DeleteReq(key=b"theirs"),
-    "etcdserverpb.KV.Range": rpc_pb2.RangeRequest(key=b"theirs"),
-    "etcdserverpb.KV.RangeStream": rpc_pb2.RangeRequest(key=b"theirs"),
-    "etcdserverpb.KV.Put": rpc_pb2.PutRequest(key=b"theirs"),
-    "etcdserverpb.KV.DeleteRange": rpc_pb2.DeleteRangeRequest(key=b"theirs"),
-    "etcdserverpb.Lease.LeaseGrant": rpc_pb2.LeaseGrantRequest(TTL=100),
-    "etcdserverpb.Lease.LeaseRevoke": rpc_pb2.LeaseRevokeRequest(ID=LEASE),
-    "etcdserverpb.Auth.UserGet": rpc_pb2.AuthUserGetRequest(name="alice"),
-    "etcdserverpb.Auth.RoleGet": rpc_pb2.AuthRoleGetRequest(role="hers"),
-    "v3lockpb.Lock.Lock": lock_pb2.LockRequest(name=b"theirs"),
-    "v3lockpb.Lock.Unlock": lock_pb2.UnlockRequest(key=b"theirs"),
-    "v3electionpb.Election.Campaign": election_pb2.CampaignRequest(name=b"theirs", lease=LEASE),
-    "v3electionpb.Election.Proclaim": election_pb2.ProclaimRequest(leader=LEADER),
-    "v3electionpb.Election.Leader": election_pb2.LeaderRequest(name=b"theirs"),
-    "v3electionpb.Election.Observe": election_pb2.LeaderRequest(name=b"theirs"),
-    "v3electionpb.Election.Resign": election_pb2.ResignRequest(leader=LEADER),
-    "meteora.auth.AuthService.UserGet": auth_pb2.UserReq(name="alice"),
-    "meteora.auth.AuthService.RoleGet": auth_pb2.RoleReq(role="hers"),
-}
-"""Of the others the empty one is asked."""
-
-
-def is_of_etcd(method: MethodDescriptor) -> bool:
-    """Whether the clients of a method expect etcd's status when they send no token."""
-    return method.full_name.startswith(("etcdserverpb.", "v3", "meteora.round."))
-
-
-@pytest.fixture(params=["kv", "raft"])
-def channel(request: pytest.FixtureRequest, secured: Secured) -> Iterator[grpc.Channel]:
-    """To either port."""
-    config = secured.node.config
-    with grpc.insecure_channel(config.kv_address if request.param == "kv" else config.raft_address) as channel:
-        yield channel
-
-
-def methods_of(channel: grpc.Channel, metadata: Metadata) -> list[MethodDescriptor]:
-    """All that a port serves, by what it says itself."""
-    return [each for name in services_of(channel, metadata) for each in POOL.FindServiceByName(name).methods]
-
-
-def code_of_method(channel: grpc.Channel, method: MethodDescriptor, metadata: Metadata) -> grpc.StatusCode:
-    """Return the status of a call to it."""
-    request = REQUESTS.get(method.full_name)
-    data = b"" if request is None else request.SerializeToString()
-    call = {
-        (False, False): channel.unary_unary,
-        (False, True): channel.unary_stream,
-        (True, False): channel.stream_unary,
-        (True, True): channel.stream_stream,
-    }[method.client_streaming, method.server_streaming](f"/{method.containing_service.full_name}/{method.name}")
-    argument = iter([data]) if method.client_streaming else data
-
-    def answer() -> object:
-        replies = call(argument, timeout=CALL_SECONDS, metadata=metadata)
-        return list(replies) if method.server_streaming else replies
-
-    return code_of(answer)
-
-
-def test_no_method_of_either_port_is_open_but_health_and_logins(secured: Secured, channel: grpc.Channel) -> None:
-    methods = methods_of(channel, secured.metadata("root"))
-    assert "meteora.raft.RaftService.ChangeConfig" in {each.full_name for each in methods}
-    for method in methods:
-        if method.full_name not in OPEN and not method.full_name.startswith((*OF_NO_USER, WATCH)):
-            refused = grpc.StatusCode.INVALID_ARGUMENT if is_of_etcd(method) else grpc.StatusCode.UNAUTHENTICATED
-            assert code_of_method(channel, method, ()) is refused, method.full_name
-            forged = (("authorization", f"Bearer {'x' * 43}"),)
-            assert code_of_method(channel, method, forged) is grpc.StatusCode.UNAUTHENTICATED, method.full_name
-    health = health_pb2_grpc.HealthStub(channel).Check(health_pb2.HealthCheckRequest(), timeout=CALL_SECONDS)
-    assert health.status == health_pb2.HealthCheckResponse.SERVING
-    assert secured.auth.AuthStatus(common_pb2.Null(), timeout=CALL_SECONDS).enabled
-
-
-def test_all_methods_of_either_port_but_a_few_are_denied_to_who_is_not_root(
-    secured: Secured, channel: grpc.Channel
-) -> None:
-    metadata = secured.metadata("alice")
-    for method in methods_of(channel, metadata):
-        if method.full_name in OPEN or method.full_name.startswith((*OF_NO_USER, WATCH, REFLECTION)):
-            continue
-        code = code_of_method(channel, method, metadata)
-        is_open = method.full_name in TO_WHOEVER_IS_LOGGED_IN
-        assert code is (grpc.StatusCode.OK if is_open else grpc.StatusCode.PERMISSION_DENIED), method.full_name
-
-
-def test_no_method_is_open_in_json_either(secured: Secured) -> None:
-    metadata = secured.metadata("root")
-    for method in methods_of(secured.node.channel, metadata):
-        if method.full_name in OPEN or method.full_name.startswith(OF_NO_USER):
-            continue
-        request = REQUESTS.get(method.full_name)
-        address = f"http://{secured.node.config.kv_address}/{method.containing_service.full_name}/{method.name}"
-        body = b"{}" if request is None else MessageToJson(request).encode()
-        with pytest.raises(HTTPError) as refusal:
-            urlopen(Request(address, body, {"content-type": "application/json"}), timeout=CALL_SECONDS)
-        is_unary = not (method.client_streaming or method.server_streaming)
-        refused = 400 if is_of_etcd(method) else 401
-        assert refusal.value.code == (refused if is_unary else 404), method.full_name
-        refusal.value.close()
 
 
 def services_of(channel: grpc.Channel, metadata: Metadata) -> list[str]:

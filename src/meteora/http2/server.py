@@ -17,6 +17,7 @@ from meteora.http2.endpoint_state import EndpointState, OtherConnection, Protoco
 from meteora.http2.frames import MAX_STREAM_ID, PING, PREFACE, ConnectionFault, ErrorCode, Setting, StreamFault
 from meteora.http2.headers import Field, check_trailers
 from meteora.http2.known_headers import KnownHeaders
+from meteora.http2.peers import peer_of
 from meteora.http2.server_stream import Responder, ServerStream, Taken
 from meteora.http2.stream import Stream, StreamEnded
 
@@ -96,8 +97,7 @@ class ServerConnection(Responder):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Register the connection."""
         super().connection_made(transport)
-        name = transport.get_extra_info("peername")
-        self.peer = tuple(name[:2]) if isinstance(name, tuple) else None
+        self.peer = peer_of(transport.get_extra_info("peername"))
         self.certificate = transport.get_extra_info("certificate")
         self._endpoint.connections.add(self)
         if self._endpoint.is_stopping:

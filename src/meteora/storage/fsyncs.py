@@ -43,6 +43,9 @@ class Fsyncs:
         self._disk_thread = thread
         self._aio = aio
         self._has_fallen_back = False
+        self._has_written_directly = False
+        self._logged_causes: set[str] = set()
+        """The reasons for writes through the cache that the node has logged."""
         self._loop: asyncio.AbstractEventLoop | None = None
         """The loop that hears of the ends."""
         self._file: SegmentFile
@@ -57,6 +60,8 @@ class Fsyncs:
         """
         if file.direct is not None and len(data) <= MAX_WRITE_BYTES and self._try_begin(ended, file, (offset, data)):
             return
+        if file.direct is None and not self._logged_causes and not self._has_written_directly:
+            self._log_cache("the segment is not open for direct writes")
         file.write(offset, data)
         if not self._try_begin(ended, file, None):
             self._disk_thread.begin(file.sync, ended)
@@ -78,11 +83,11 @@ class Fsyncs:
                 began_at = perf_counter()
                 aio.begin_write(file.direct, direct[0], direct[1])
                 if perf_counter() - began_at > SLOW_BEGIN_SECONDS:
-                    file.close_direct()
+                    self._leave_direct(file, "a direct write was slow to begin")
         except OSError as error:
             # Nothing was begun. If the file is the reason, the next way will find out.
             if direct is not None:
-                file.close_direct()
+                self._leave_direct(file, _declined(error.errno or errno.EIO))
             elif not self._has_fallen_back:
                 self._has_fallen_back = True
                 _log_fallback(str(error))
@@ -96,18 +101,31 @@ class Fsyncs:
             # It is not known whether the request has ended.
             self._ended(self._file.failed(error.errno or errno.EIO))
             return
-        if self._direct is not None and number in _DECLINED:
+        if self._direct is not None and number == 0 and not self._has_written_directly:
+            self._has_written_directly = True
+            _log.info("the node writes its log directly")
+        if self._direct is not None and number is not None and number in _DECLINED:
+            self._leave_direct(self._file, _declined(number))
             self._write_to_cache(self._direct[0], self._direct[1])
         elif number is not None:
             self._ended(self._file.failed(number) if number else None)
 
     def _write_to_cache(self, offset: int, data: bytes) -> None:
         """Repeat a direct write in the other way, which the rest of its segment takes too."""
-        self._file.close_direct()
         try:
             self.begin(self._ended, self._file, offset, data)
         except BaseException as error:  # noqa: BLE001  whatever it is, the caller waits for an end
             self._ended(error)
+
+    def _leave_direct(self, file: SegmentFile, cause: str) -> None:
+        file.close_direct()
+        self._log_cache(cause)
+
+    def _log_cache(self, cause: str) -> None:
+        """Log each cause once: every segment begins with direct writes again."""
+        if cause not in self._logged_causes:
+            self._logged_causes.add(cause)
+            _log.info("the node writes its log through the cache", cause=cause, until="the next segment")
 
     def _stop_listening(self) -> None:
         if self._aio is not None and self._loop is not None and not self._loop.is_closed():
@@ -139,6 +157,10 @@ def aio_for(path: Path) -> LinuxAio | None:
         with suppress(OSError):
             aio.close()
     return None
+
+
+def _declined(number: int) -> str:
+    return f"the file system declined a direct write: {errno.errorcode.get(number, number)}"
 
 
 def _log_fallback(cause: str) -> None:

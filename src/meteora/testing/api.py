@@ -104,6 +104,9 @@ class Api:
         """Take the handlers that run without a task."""
         self._fast.update({f"/{service_name}/{name}": each for name, each in methods.items()})
 
+    def screen_long_requests(self, screen: object) -> None:
+        """Do nothing: no simulated call comes by plain HTTP."""
+
     def add_generic_rpc_handlers(self, generic_rpc_handlers: Iterable[Any]) -> None:
         """Do nothing, as the real server."""
 

@@ -17,6 +17,7 @@ from urllib.parse import quote
 import grpc
 
 from meteora.http2 import Headers, ServerStream, StreamEnded, encode_headers
+from meteora.http2.peers import UNIX
 from meteora.observability.histogram import MEASURED_OF
 from meteora.observability.logs import get_logger
 from meteora.rpc.host.admission import Admission
@@ -122,11 +123,13 @@ class ServerCall:
         return decode_metadata(self._headers)
 
     def peer(self) -> str:
-        """Return the client's address as `ipv4:host:port` or `ipv6:%5Bhost%5D:port`."""
+        """Return the client's address as `ipv4:host:port`, `ipv6:%5Bhost%5D:port` or `unix:number`."""
         client = self.stream.peer
         if client is None:
             return "unknown:"
         host, port = client
+        if host == UNIX:
+            return f"{UNIX}:{port}"
         return f"ipv6:{quote(f'[{host}]', safe=':')}:{port}" if ":" in host else f"ipv4:{host}:{port}"
 
     def called_host(self) -> str:

@@ -4,7 +4,7 @@ Rule: after `stop`, no call begins. Calls that exceed their grace period end wit
 """
 
 import asyncio
-from collections.abc import Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -18,6 +18,9 @@ from meteora.rpc.wire.status import CallFailed, StatusCode
 if TYPE_CHECKING:
     from meteora.rpc.host.fast_path import FastCall
 
+Screen = Callable[[str, ServerCall], Awaitable[None]]
+"""Takes the path of a method and a call whose message is unread. Raises `CallFailed` to reject the call."""
+
 _log = get_logger("rpc")
 
 
@@ -29,6 +32,8 @@ class Running:
         self.admission = Admission(refusal_metadata)
         self.converted_bytes = 0
         """Bytes of the responses that wait for their conversion to plain HTTP."""
+        self.screen: Screen | None = None
+        """Judges the callers of long requests by plain HTTP."""
         self.is_stopping = False
         self.loop: asyncio.AbstractEventLoop
         """The event loop, set before the first request. Each call would otherwise look it up several times."""

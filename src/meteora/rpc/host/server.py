@@ -19,6 +19,7 @@ from meteora.rpc.host.fast_path import FastHandler
 from meteora.rpc.host.json.connect import add_connect_methods
 from meteora.rpc.host.json.gateway import add_gateway_methods
 from meteora.rpc.host.method import Handler
+from meteora.rpc.host.running import Screen
 from meteora.tls import IncomingTls
 from meteora.web import Http2Gateway, WebApplication
 
@@ -94,6 +95,10 @@ class RpcServer:
     def add_fast_methods(self, service_name: str, methods: Mapping[str, FastHandler]) -> None:
         """Give registered methods a fast path, before `start`."""
         self._application.add_fast_methods(service_name, methods)
+
+    def screen_long_requests(self, screen: Screen) -> None:
+        """Ask `screen` before a long request by plain HTTP is converted, because all such requests share one thread."""
+        self._application.running.screen = screen
 
     def serve_web(
         self, application: WebApplication, routes: Mapping[str, str] | None = None, *, serves_calls: bool = True

@@ -10,16 +10,17 @@ Rules:
 
 import inspect
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import aclosing, contextmanager, nullcontext
+from contextlib import aclosing, contextmanager, nullcontext, suppress
 from typing import Any, Final
 
 import grpc
 
+from meteora.errors import NotApplied, Overloaded
 from meteora.raft.errors import ensure
 from meteora.rpc.host import FastHandler, Messages, Parts, RpcServer, ServerCall
 from meteora.server.requests.fast_entry import FastEntry
 from meteora.server.requests.long_calls import LongCalls
-from meteora.server.requests.methods import Needs, Rpc, Trait, rpc_of
+from meteora.server.requests.methods import METHODS, Needs, Rpc, Trait, rpc_of
 from meteora.server.requests.policy import Policy
 from meteora.server.requests.request import Request
 
@@ -35,6 +36,7 @@ class PolicyServer:
         self._policy = policy
         self._takes_members = takes_members
         self._long_calls = long_calls
+        server.screen_long_requests(self._ensure_login)
 
     def serve(self, add: Callable[[Any, Any], None], service: object) -> None:
         """Serve a service by the function that is generated for it. Its handlers take what `methods` says of them."""
@@ -57,6 +59,22 @@ class PolicyServer:
         }
         self._server.add_registered_method_handlers(service_name, handlers)
         self._server.add_fast_methods(service_name, fast)
+
+    async def _ensure_login(self, path: str, call: ServerCall) -> None:
+        """Reject a call that lacks a needed login, before the host converts its message."""
+        rpc = METHODS[path]
+        if rpc.needs is Needs.NOTHING or not self._policy.users.is_enabled:
+            return
+        request = Request(self._policy, rpc, call.metadata, call.time_remaining(), call.stream)
+        request.attach(call, takes_members=self._takes_members)
+        try:
+            # Only the handler knows the outcome to report if this node can't catch up.
+            with suppress(NotApplied, Overloaded):
+                await request.identify()
+        except Exception as error:
+            request.end(error, 0)
+            rpc.raise_status(error, call.metadata)
+            raise
 
     @contextmanager
     def _request(self, rpc: Rpc, message: object, call: ServerCall) -> Iterator[Request]:

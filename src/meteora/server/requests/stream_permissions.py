@@ -38,12 +38,16 @@ class StreamPermissions:
         before, self._judged_at_revision = self._judged_at_revision, self._gate.users.revision
         return before != self._judged_at_revision
 
-    def caller(self) -> Caller:
-        """Return the caller: the same object until users or roles change. Raises `Unauthenticated`."""
+    def is_logged_in(self) -> bool:
+        """Return whether the caller is a user, or needs to be none."""
         revision = self._gate.users.revision
         if revision != self._found_at_revision:
             self._caller, self._found_at_revision = self._find(), revision
-        if self._caller is NOBODY:
+        return self._caller is not NOBODY
+
+    def caller(self) -> Caller:
+        """Return the caller: the same object until users or roles change. Raises `Unauthenticated`."""
+        if not self.is_logged_in():
             raise self.refusal("is not logged in")
         return self._caller
 

@@ -87,7 +87,7 @@ class ConnectMethod(PlainMethod):
         try:
             call.begin()
             call.admit(self._longest_bytes(request))
-            message = await self.apart(self._longest_bytes(request), self._read, request, kind)
+            message = await self.read(call, self._longest_bytes(request), self._read, request, kind)
             call.admit(max(len(request.body), message.ByteSize()))
             await self.answer(call, message, partial(_written, kind))
         except BaseException as error:

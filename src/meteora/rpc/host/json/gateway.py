@@ -117,7 +117,7 @@ class GatewayMethod(PlainMethod):
 
     async def _requests(self, call: PlainCall, request: Request) -> Any:
         """Return the argument of the handler: the message, or an iterator of all messages."""
-        messages = await self.apart(len(request.body), self._read, request.body)
+        messages = await self.read(call, len(request.body), self._read, request.body)
         call.admit(max(len(request.body), *(message.ByteSize() for message in messages), 0))
         if self.method.request_streaming:
             return _each(messages)

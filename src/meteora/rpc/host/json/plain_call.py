@@ -5,8 +5,10 @@ Rules:
 - A handler can't distinguish such a call from one by gRPC.
 - A thread converts long messages, because a mebibyte of JSON would block the event loop. There is only one such thread:
   each conversion of base64 blocks the loop, too, so several threads would delay other requests by as many times.
+- A long request reaches that thread only after the server's `screen` has passed its caller.
 """
 
+import re
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Executor
 from contextlib import suppress
@@ -36,6 +38,12 @@ THREAD_BYTES: Final = 4 * 1024
 MAX_OBJECTS: Final = 16_384
 """Objects and lists in a JSON body: several times as many as the largest batch has. Each takes some 6 us, however
 short."""
+
+MAX_FIELDS: Final = 8 * MAX_OBJECTS
+"""Fields of all objects in a JSON body. The items of its lists count towards a limit of `MAX_OBJECTS`."""
+
+_STRING: Final = re.compile(rb'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
+"""A string of JSON. One without an end matches too, so that no byte is read twice."""
 
 MAX_RESPONSE_BYTES: Final = 256 << 20
 """Bytes of one response in JSON, and of all responses of unary calls that wait for the thread."""
@@ -125,6 +133,12 @@ class PlainMethod:
             return function(*arguments)
         return await self.running.loop.run_in_executor(self._thread, partial(function, *arguments))
 
+    async def read(self, call: PlainCall, size_bytes: int, function: Callable[..., Any], *arguments: Any) -> Any:
+        """Return a request as a function converts it. Raise `CallFailed` for a long one whose caller is refused."""
+        if size_bytes > THREAD_BYTES and self.running.screen is not None:
+            await self.running.screen(self.method.path, call)
+        return await self.apart(size_bytes, function, *arguments)
+
     async def answer(self, call: PlainCall, request: Any, write: Write) -> None:
         """Run the handler of a unary call, and give the call its formatted response."""
         response = await self.method.behaviour(request, call)
@@ -189,9 +203,18 @@ def described(path: str) -> MethodDescriptor | None:
 
 
 def check_objects(body: bytes) -> None:
-    """Raise `ValueError` if the JSON in `body` has too many objects."""
+    """Raise `ValueError` if the JSON in `body` has too many objects, fields or items."""
     if body.count(b"{") + body.count(b"[") > MAX_OBJECTS:
         raise ValueError(f"it has more than {MAX_OBJECTS} objects and lists")
+    if body.count(b",") <= MAX_OBJECTS:
+        return
+    too_many = f"it has more than {MAX_FIELDS} fields, or more than {MAX_OBJECTS} items in lists"
+    # Each string is the name of a field, the value of one, or an item.
+    max_strings = 2 * MAX_FIELDS + MAX_OBJECTS
+    bare, strings = _STRING.subn(b"", body, max_strings + 1)
+    fields = bare.count(b":")
+    if strings > max_strings or fields > MAX_FIELDS or bare.count(b",") - fields > MAX_OBJECTS:
+        raise ValueError(too_many)
 
 
 def invalid(reason: str) -> CallFailed:

@@ -30,6 +30,7 @@ class ElectionService:
         self, message: election_pb2.CampaignRequest, request: Request
     ) -> election_pb2.CampaignResponse:
         """Wait until the caller leads."""
+        request.ensure_fits(message.value)
         claim, revision = await self._claims.claim(range_of(message.name), message.lease, message.value, request)
         lease = int(claim.key.rpartition(b"/")[2], 16)
         leader = election_pb2.LeaderKey(name=message.name, key=claim.key, rev=claim.revision, lease=lease)
@@ -39,6 +40,7 @@ class ElectionService:
         self, message: election_pb2.ProclaimRequest, request: Request
     ) -> election_pb2.ProclaimResponse:
         """Give the leader another value."""
+        request.ensure_fits(message.value)
         has_led, revision = await self._change(
             message, Put(message.leader.key, message.value, keeps_lease=True), request
         )

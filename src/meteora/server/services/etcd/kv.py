@@ -42,6 +42,7 @@ class KvService:
         operations = KvOperations(node, cluster_id, max_request_bytes, buffered_bytes, max_operations)
         self.Range, self.Put = operations.read, operations.put
         self.DeleteRange, self.Txn = operations.delete, operations.transact
+        self.operations = operations
         self._node = node
         self._buffered_bytes = buffered_bytes
         self._headers = operations.headers

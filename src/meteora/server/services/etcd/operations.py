@@ -74,11 +74,16 @@ class KvOperations:
         effect = await delete_key(self.node, delete.key, request)
         return self.headers.alone(effect.revision) + (_ONE_DELETED if effect.changes else b"")
 
-    async def transact(self, message: bytes, request: Request) -> bytes | Parts:
-        """Compare keys, and change or read others at the same instant."""
+    def checked(self, message: bytes, request: Request) -> Transaction:
+        """Return the transaction of an encoded `TxnRequest`, if it is within the limits."""
         transaction = request.subject = transaction_of(message, self._max_operations)
         if len(message) > self._max_request_bytes:
             self._ensure_conditional_put(transaction, len(message))
+        return transaction
+
+    async def transact(self, message: bytes | Transaction, request: Request) -> bytes | Parts:
+        """Compare keys, and change or read others at the same instant. It also takes the result of `checked`."""
+        transaction = self.checked(message, request) if isinstance(message, bytes) else message
         parts = parts_of(transaction)
         if any(isinstance(each, (Put, Delete)) for each in parts):
             return await self._write(request, transaction, None)
@@ -152,7 +157,9 @@ class KvOperations:
         put = transaction.success[0] if len(transaction.success) == 1 else None
         # A member must be able to forward it.
         max_bytes = min(self._max_request_bytes + CONDITION_BYTES, HIGHEST_MAX_REQUEST_BYTES + MAX_KEY_BYTES // 2)
-        if not (isinstance(put, Put) and 0 < len(put.value) <= self._max_request_bytes and size_bytes <= max_bytes):
+        if not (isinstance(put, Put) and put.value and size_bytes <= max_bytes):
+            raise EtcdError(Reason.REQUEST_TOO_LARGE)
+        if any(isinstance(each, Put) and len(each.value) > self._max_request_bytes for each in parts_of(transaction)):
             raise EtcdError(Reason.REQUEST_TOO_LARGE)
 
 

@@ -156,7 +156,11 @@ class _Client:
 
     def _refuse(self, reason: str) -> None:
         fields = {"watch_id": NO_WATCH, "created": True, "canceled": True, "cancel_reason": reason}
-        self.stream.answer(self._response(self.stream.revision, **fields))
+        self.stream.answer(self._response(self._shown_revision(), **fields))
+
+    def _shown_revision(self) -> int:
+        """Return the stream's revision; 0 for a caller without a login."""
+        return self.stream.revision if self._permissions.is_logged_in() else 0
 
     def _begin(self, request: rpc_pb2.WatchCreateRequest) -> Watch:
         """Begin a watch. Raises `_Refused` or a `RequestError`."""
@@ -221,7 +225,7 @@ class _Client:
             except RequestError as error:
                 reason = in_words(self._request.metadata, error)
                 self._forget(watch_id)
-                yield self._response(self.stream.revision, watch_id=watch_id, canceled=True, cancel_reason=reason)
+                yield self._response(self._shown_revision(), watch_id=watch_id, canceled=True, cancel_reason=reason)
 
     def _translated(self, item: bytes | Events | Progress | Compacted) -> Iterable[bytes | Parts | Messages]:
         if isinstance(item, bytes):
@@ -229,6 +233,8 @@ class _Client:
         if isinstance(item, Events):
             return self._of_events(item)
         if item.watch is None:
+            # The progress of a whole stream names no key, but it needs a login.
+            self._permissions.caller()
             return (self._response(item[1], watch_id=NO_WATCH),)
         known = self._known_by_watch.get(item.watch)
         if known is None:

@@ -2,16 +2,17 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
 from meteora.config import MAX_KEY_BYTES
-from meteora.errors import ChangeRefused, InvalidRequest, NotApplied, OutcomeUnknown, Overloaded, PermissionDenied
+from meteora.errors import ChangeRefused, InvalidRequest, NotApplied, OutcomeUnknown, PermissionDenied
 from meteora.features import LEVEL_OF_UNDO
 from meteora.node.node import Node
 from meteora.node.requests.keyspace_changes import before_retry
 from meteora.pb import history_pb2
+from meteora.server.requests.places import Places
 from meteora.server.requests.request import Request
 from meteora.server.requests.stream_permissions import StreamPermissions
 from meteora.state.command import CommandKind, RequestId, named
@@ -41,6 +42,9 @@ BYTE_SECONDS: Final = 1 / (1 << 20)
 
 RECEIVE_SECONDS: Final = 60.0
 """Seconds for a caller to send its plan."""
+
+MAX_REVERTS: Final = 4
+"""Plans that users without the role root may have in a node's memory. Each user has one at most."""
 
 _KIND: Final = CommandKind.RANGE_TRANSACTION
 """It has an entry of its own, which a thread applies if it is long."""
@@ -77,8 +81,7 @@ class HistoryService:
 
     def __init__(self, node: Node) -> None:
         self._node = node
-        self._reverting = asyncio.Lock()
-        """Held by the one call that may have a caller's plan in memory."""
+        self._reverting = Places("an undo from an archive", each=1, total=MAX_REVERTS)
 
     async def History(self, message: history_pb2.HistoryReq, request: Request) -> history_pb2.HistoryReply:  # noqa: N802  the name in the proto
         """List a page of changes."""
@@ -122,12 +125,14 @@ class HistoryService:
         """Apply a plan that the caller has made."""
         await request.take_write()
         permissions = request.permissions()
-        if self._reverting.locked():
-            raise Overloaded("another undo from an archive is under way at this node: wait for it")
-        async with self._reverting:
+        with ExitStack() as held:
+
+            def take_place() -> None:
+                held.enter_context(self._reverting.taken_by(permissions.caller()))
+
             try:
                 async with asyncio.timeout(RECEIVE_SECONDS):
-                    changes, planned_at = await _received(messages, permissions)
+                    changes, planned_at = await _received(messages, request, permissions, take_place)
             except TimeoutError:
                 raise NotApplied(f"the plan has not arrived within {RECEIVE_SECONDS:g} s") from None
             prepared = await self._node.read_keyspace(
@@ -239,9 +244,15 @@ def _prepare(  # noqa: PLR0917  the last two are those of every query
 
 
 async def _received(
-    messages: AsyncIterator[history_pb2.RevertReq], permissions: StreamPermissions
+    messages: AsyncIterator[history_pb2.RevertReq],
+    request: Request,
+    permissions: StreamPermissions,
+    take_place: Callable[[], None],
 ) -> tuple[list[_Given], int]:
-    """Return a caller's plan, and its `planned_at`. Stop at the first key that exceeds a limit or its rights."""
+    """Return a caller's plan, and its `planned_at`. Stop at the first key that exceeds a limit or its rights.
+
+    `take_place` is called at the first permitted key. So a caller without rights keeps no other one out.
+    """
     changes: list[_Given] = []
     size_bytes = 0
     async for message in messages:
@@ -250,6 +261,9 @@ async def _received(
                 raise InvalidRequest(f"the keys of a plan ascend, and have 1 to {MAX_KEY_BYTES} bytes")
             if not permissions.caller().may(Access.READWRITE, each.key):
                 raise permissions.refusal(_REFUSAL)
+            request.ensure_fits(each.value)
+            if not changes:
+                take_place()
             changes.append(_Given(each.key, None if each.deletes else each.value, each.mod_revision))
             size_bytes += 2 * len(each.key) + len(each.value)
             ensure_small(len(changes), size_bytes, 0)

@@ -2,17 +2,17 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator, Mapping
-from contextlib import contextmanager
 from heapq import nsmallest
 from typing import Final
 
-from meteora.errors import InvalidRequest, Overloaded
+from meteora.errors import InvalidRequest
 from meteora.node.node import Node
 from meteora.node.watch.stream import WatchStream
 from meteora.observability.tally import MAX_PREFIX_BYTES, Grouping
 from meteora.pb import inspection_pb2 as pb
 from meteora.server.activity.record import caller_fields
 from meteora.server.activity.sample import Client, Sample
+from meteora.server.requests.places import Places
 from meteora.server.requests.request import Request
 from meteora.state.keyspace.usage import Usage
 from meteora.state.users import Access
@@ -22,7 +22,7 @@ MAX_ROWS: Final = 1_000
 MAX_MILLISECONDS: Final = 60_000
 
 MAX_AT_ONCE: Final = 8
-"""Calls of each method at a time. A count of usage takes some megabytes, and a sample time from each request."""
+"""Calls of each method by one user. A count of usage takes some megabytes, and a sample time from each request."""
 
 
 class InspectionService:
@@ -32,7 +32,8 @@ class InspectionService:
         """`watchers` has the open streams of watches, with their calls."""
         self._node = node
         self._watchers = watchers
-        self._running = {"du": 0, "top": 0}
+        self._counting = Places("du", each=MAX_AT_ONCE, total=2 * MAX_AT_ONCE)
+        self._sampling = Places("top", each=MAX_AT_ONCE, total=0)
 
     async def Usage(self, message: pb.UsageReq, request: Request) -> AsyncIterator[pb.UsageReply]:  # noqa: N802  the name in the proto
         """Count keys and bytes by prefix."""
@@ -42,7 +43,7 @@ class InspectionService:
         await request.admit_read()
         request.ensure_may(Access.READ, *keys)
         permissions = request.permissions()
-        with self._place("du"):
+        with self._counting.taken_by(permissions.caller()):
             await self._node.catch_up(request.deadline)
             has_more = True
             while has_more:
@@ -61,7 +62,7 @@ class InspectionService:
             raise InvalidRequest(f"a sample takes {MAX_MILLISECONDS // 1000} seconds at most")
         sample, limit = Sample(_grouping(message.grouping), by_bytes=message.by_bytes), _limit(message.grouping)
         permissions, revision = request.permissions(), self._node.watches.revision
-        with self._place("top"):
+        with self._sampling.taken_by(permissions.caller()):
             request.journal.samplers.append(sample.take)
             try:
                 await asyncio.sleep(message.milliseconds / 1000)
@@ -88,16 +89,6 @@ class InspectionService:
                 key=watch.selection.key[:MAX_PREFIX_BYTES],
                 revisions=self._node.watches.revision - first_revision + 1,
             )
-
-    @contextmanager
-    def _place(self, command: str) -> Iterator[None]:
-        if self._running[command] >= MAX_AT_ONCE:
-            raise Overloaded(f"this node serves {command} to {MAX_AT_ONCE} callers already: end one, or wait")
-        self._running[command] += 1
-        try:
-            yield
-        finally:
-            self._running[command] -= 1
 
 
 def _grouping(given: pb.Grouping) -> Grouping:

@@ -5,18 +5,19 @@ from itertools import count
 
 from meteora.pb.etcd import round_pb2
 from meteora.rpc.host import Parts
+from meteora.server.requests.caller import Ranges
 from meteora.server.requests.request import Request
 from meteora.server.services.etcd.kv import KvService
-from meteora.server.services.meteora.rounds import Rounds
-from meteora.state.keyspace.transaction import prefix_range
-from meteora.state.users import Access
+from meteora.server.services.meteora.rounds import Keys, Rounds
+from meteora.state.keyspace.transaction import Compare, Delete, Put, Transaction, parts_of, prefix_range
+from meteora.state.users import Access, Permission
 
 
 class RoundService:
     """Serves the rounds of one node. Clients prefer the leader, and so meet there."""
 
     def __init__(self, kv: KvService) -> None:
-        self._transact = kv.Txn
+        self._operations = kv.operations
         self._rounds: dict[bytes, Rounds] = {}
         self._numbers = count(1)
 
@@ -28,7 +29,7 @@ class RoundService:
         _ensure_may(request, prefix)
         if prefix not in self._rounds:
             self._rounds[prefix] = Rounds(prefix, self._numbers, partial(self._rounds.pop, prefix))
-        reply = await self._rounds[prefix].enter(request.deadline, is_alone=asked.alone)
+        reply = await self._rounds[prefix].enter(request.deadline, partial(_may_read, request), is_alone=asked.alone)
         if request.have_users_changed and reply.HasField("ticket"):
             _ensure_may(request, prefix)
         return reply.SerializeToString()
@@ -43,12 +44,17 @@ class RoundService:
         if rounds is None or is_retry:
             if rounds is not None:
                 rounds.pass_on()
-            return await self._transact(asked.transaction.SerializeToString(), request)
+            return await self._operations.transact(asked.transaction.SerializeToString(), request)
+        try:
+            transaction = self._operations.checked(asked.transaction.SerializeToString(), request)
+        except Exception:
+            rounds.pass_on()
+            raise
         # The transactions of a round build on each other, so they keep their order.
         request.client = rounds
-        await rounds.hold(asked.transaction)
+        await rounds.hold(asked.transaction, _beyond(asked.ticket.prefix, transaction))
         try:
-            return await self._transact(asked.transaction.SerializeToString(), request)
+            return await self._operations.transact(transaction, request)
         finally:
             rounds.finish(0 if request.effect is None else request.effect.revision)
 
@@ -64,6 +70,24 @@ class RoundService:
         _ensure_may(request, ticket.prefix)
         rounds = self._rounds.get(ticket.prefix)
         return rounds if rounds is not None and rounds.is_held_by(ticket.number) else None
+
+
+def _beyond(prefix: bytes, transaction: Transaction) -> list[Keys]:
+    """Return the keys of a transaction that are not all within a prefix."""
+    named: list[Keys] = []
+    for part in parts_of(transaction):
+        if isinstance(part, Put):
+            named.append((part.key, b""))
+        elif isinstance(part, Compare | Delete):
+            named.append((part.key, part.end))
+        elif part.query is not None:
+            named.append((part.query.key, part.query.end))
+    within = Ranges([Permission(Access.READ, *prefix_range(prefix))])
+    return [keys for keys in named if not within.hold(*keys)]
+
+
+def _may_read(request: Request, keys: Keys) -> bool:
+    return request.caller().may(Access.READ, *keys)
 
 
 def _ensure_may(request: Request, prefix: bytes) -> None:

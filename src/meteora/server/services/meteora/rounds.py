@@ -5,11 +5,12 @@ Rules:
 - A round only orders attempts. The compares of its transactions keep the keys right, with or without it.
 - A round ends when nobody waits, so a lone program never waits for company.
 - A round begins when the one before is applied. So its programs know all other writes from their watches.
+- A program sees an earlier transaction only if it may read all keys that the transaction names.
 """
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from meteora.pb.etcd import round_pb2, rpc_pb2
@@ -23,14 +24,19 @@ ROUND_BYTES: Final = 64 << 10
 TICKET_SECONDS: Final = 0.2
 """Seconds after which a program loses the ticket, and after which a prefix without programs is forgotten."""
 
+Keys = tuple[bytes, bytes]
+"""A key, and the end of its range as in a request."""
+
 
 class _Waiter(NamedTuple):
     reply: "asyncio.Future[round_pb2.EnterReply]"
     is_alone: bool
+    may_read: Callable[[Keys], bool]
 
 
 class _Held(NamedTuple):
     transaction: rpc_pb2.TxnRequest
+    beyond: Sequence[Keys]
     released: "asyncio.Future[None]"
 
 
@@ -56,10 +62,12 @@ class Rounds:
         self._round_timer: asyncio.TimerHandle | None = None
         self._ticket_timer: asyncio.TimerHandle | None = None
 
-    def enter(self, deadline: float, *, is_alone: bool) -> "asyncio.Future[round_pb2.EnterReply]":
+    def enter(
+        self, deadline: float, may_read: Callable[[Keys], bool], *, is_alone: bool
+    ) -> "asyncio.Future[round_pb2.EnterReply]":
         """Queue a program for the ticket. At the deadline, in the loop's time, it gets a reply without one."""
         reply: asyncio.Future[round_pb2.EnterReply] = self._loop.create_future()
-        self._waiting.append(_Waiter(reply, is_alone))
+        self._waiting.append(_Waiter(reply, is_alone, may_read))
         self._advance()
         if not reply.done():
             timer = self._loop.call_at(deadline, _give_up, reply)
@@ -70,10 +78,13 @@ class Rounds:
         """Return whether a ticket is still valid."""
         return number == self._ticket != 0
 
-    async def hold(self, transaction: rpc_pb2.TxnRequest) -> None:
-        """Keep the transaction of the ticket's holder until the round ends. Then propose it, and call `finish`."""
+    async def hold(self, transaction: rpc_pb2.TxnRequest, beyond: Sequence[Keys]) -> None:
+        """Keep the transaction of the ticket's holder until the round ends. Then propose it, and call `finish`.
+
+        `beyond` has the keys that it names outside the prefix.
+        """
         released: asyncio.Future[None] = self._loop.create_future()
-        self._held.append(_Held(transaction, released))
+        self._held.append(_Held(transaction, beyond, released))
         self._held_bytes += transaction.ByteSize()
         self.pass_on()
         if self._held and self._round_timer is None:
@@ -107,10 +118,10 @@ class Rounds:
         if self._held and (not waiting or waiting[0].is_alone or self._is_alone or self._held_bytes >= ROUND_BYTES):
             self._end_round()
         if waiting and not self._unapplied:
-            reply, self._is_alone = waiting.popleft()
+            reply, self._is_alone, may_read = waiting.popleft()
             self._ticket = next(self._numbers)
             ticket = round_pb2.Ticket(prefix=self._prefix, number=self._ticket)
-            earlier = [each.transaction for each in self._held]
+            earlier = [each.transaction for each in self._held if all(map(may_read, each.beyond))]
             reply.set_result(round_pb2.EnterReply(ticket=ticket, revision=self._revision, earlier=earlier))
 
     def _time_ticket(self) -> None:
@@ -132,7 +143,7 @@ class Rounds:
         if self._round_timer is not None:
             self._round_timer.cancel()
         held, self._held, self._held_bytes, self._round_timer = self._held, [], 0, None
-        for _, released in held:
+        for _, _, released in held:
             if not released.cancelled():
                 self._unapplied += 1
                 released.set_result(None)
