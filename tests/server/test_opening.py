@@ -17,6 +17,7 @@ from meteora.errors import NotApplied
 from meteora.pb import kv_pb2
 from meteora.pb.etcd import rpc_pb2
 from meteora.pb.etcd.rpc_pb2_grpc import KVStub
+from meteora.server.requests.methods import Trait
 from meteora.storage.data_directory import DataDirectory
 from tests.server.served import (
     CALL_SECONDS,
@@ -28,13 +29,13 @@ from tests.server.served import (
     served_node,
     wait_until,
 )
-from tests.server.test_users import code_of_method, methods_of
+from tests.server.test_methods import by_grpc, rows
 
 UNAVAILABLE = grpc.StatusCode.UNAVAILABLE
 STALE_GET = kv_pb2.GetReq(key=b"key", serializable=True)
 STALE_RANGE = rpc_pb2.RangeRequest(key=b"key", serializable=True)
 
-WHILE_CLOSED = ("grpc.", "meteora.raft.RaftService.NodeStatus")
+WHILE_CLOSED = ("grpc.", "meteora.raft.RaftService/NodeStatus")
 
 Pair = tuple[NodeConfig, NodeConfig]
 
@@ -67,11 +68,12 @@ def by_http(node: ServedNode, method: str, path: str, body: str | None = None) -
 
 
 def test_closed_node_refuses_all_methods_of_clients(closed: ServedNode) -> None:
-    methods = [each for each in methods_of(closed.channel, ()) if not each.full_name.startswith(WHILE_CLOSED)]
+    methods = [each for each in rows(Trait.KV_PORT, "nobody") if not each.name.startswith(WHILE_CLOSED)]
     with ThreadPoolExecutor(16) as pool:
-        codes = list(pool.map(lambda method: code_of_method(closed.channel, method, ()), methods))
+        answers = pool.map(lambda rpc: by_grpc(closed.channel, rpc, {"timeout": CALL_SECONDS}), methods)
+    served = {rpc.name: each for rpc, each in zip(methods, answers, strict=True) if not each.startswith("UNAVAILABLE:")}
     assert len(methods) > 60
-    assert [method.full_name for method, code in zip(methods, codes, strict=True) if code != UNAVAILABLE] == []
+    assert served == {}
 
 
 def test_stale_read_is_refused_with_the_reason(closed: ServedNode) -> None:
