@@ -29,7 +29,8 @@ def test_damaged_file_counts_as_empty(tmp_path: Path, content: bytes) -> None:
     assert read_promises(tmp_path) == {}
 
 
-def test_failed_write_raises_nothing(tmp_path: Path) -> None:
+def test_failed_write_is_raised(tmp_path: Path) -> None:
     (tmp_path / "promises").mkdir()
-    write_promises(tmp_path, {10: (1, 2, 3)})
+    with pytest.raises(IsADirectoryError):
+        write_promises(tmp_path, {10: (1, 2, 3)})
     assert read_promises(tmp_path) == {}
