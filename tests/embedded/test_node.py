@@ -13,7 +13,7 @@ from meteora import Node
 from meteora.client import TlsConfig
 from meteora.embedded.process import wait_until
 from meteora.errors import AddressInUse, ConfigurationError, DataDirectoryError, JoinRefused, MeteoraError, StartupError
-from tests.embedded.waiting import PATIENT_SECONDS, is_alive, state_of, wait_for_end
+from tests.embedded.waiting import PATIENT_SECONDS, is_alive, is_paused, wait_for_end
 
 pytestmark = pytest.mark.usefixtures("no_leaks")
 
@@ -119,7 +119,7 @@ def test_killed_program_leaves_no_temporary_node(program):
     user = program(source)
     pid, directory = user.stdout.readline().split()
     os.kill(int(pid), signal.SIGSTOP)
-    wait_until(lambda: state_of(int(pid)) == "T", "the node is paused", PATIENT_SECONDS)
+    wait_until(lambda: is_paused(int(pid)), "the node is paused", PATIENT_SECONDS)
     user.kill()
     wait_for_end(int(pid))
     assert not os.path.lexists(directory)

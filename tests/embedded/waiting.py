@@ -15,6 +15,11 @@ def state_of(pid: int) -> str:
         return "Z"
 
 
+def is_paused(pid: int) -> bool:
+    """Return whether all threads have stopped. Only then does the kernel wake the process when it is orphaned."""
+    return all(state_of(int(thread.name)) in "TZ" for thread in Path(f"/proc/{pid}/task").iterdir())
+
+
 def is_alive(pid: int) -> bool:
     return state_of(pid) != "Z"
 
