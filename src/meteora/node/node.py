@@ -16,7 +16,7 @@ from meteora.features import LEVEL_OF_USERS
 from meteora.node.cluster.changes import MembershipChanges, PendingChanges
 from meteora.node.cluster.divergence import DivergenceAlarm
 from meteora.node.cluster.leadership import Leadership, LeadershipLog
-from meteora.node.cluster.lost_majority import LostMajority
+from meteora.node.cluster.lost_majority import LostMajority, report_broken_rule
 from meteora.node.cluster.members import Members
 from meteora.node.cluster.membership import Membership
 from meteora.node.cluster.opening import Opening
@@ -90,6 +90,7 @@ class Node:
         self._lifecycle = Lifecycle(self._loop, run_pass=self._run_pass, give_up=self._give_up)
         self.failed = self._lifecycle.failed
         """Gets the exception that the node can't go on after."""
+        self.failed.add_done_callback(partial(report_broken_rule, log))
         members = Members.decode(state_machine.membership)
         self._raw = _new_core(settings, log, state_machine, members)
         self._build_membership(members)

@@ -4,6 +4,7 @@ The member with the newest data has no reason to stop when the others refuse the
 tells the operator about it.
 """
 
+import asyncio
 from collections.abc import Callable, Collection, Iterable
 from typing import Final
 
@@ -11,6 +12,7 @@ from meteora.errors import MAJORITY_ADVICE
 from meteora.node.settings import NodeSettings
 from meteora.observability.logs import get_logger
 from meteora.raft import RawNode
+from meteora.raft.errors import InvariantViolation
 from meteora.storage.raft_log import RaftLog
 
 PATIENCE_TIMEOUTS: Final = 5
@@ -26,6 +28,12 @@ def end_of(log: RaftLog) -> str:
     """Return the position by which an operator compares members, in the words of `meteora recover`."""
     last_index = log.last_index()
     return f"its log ends at entry {last_index}, of term {log.term(last_index)}"
+
+
+def report_broken_rule(log: RaftLog, failed: "asyncio.Future[None]") -> None:
+    """Log the position of a node that has found a rule of Raft broken. Old copies of a majority can cause that."""
+    if not failed.cancelled() and isinstance(failed.exception(), InvariantViolation):
+        _log.error("a rule of Raft is broken", position=end_of(log))
 
 
 class LostMajority:
