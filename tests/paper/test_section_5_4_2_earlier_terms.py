@@ -73,3 +73,27 @@ def test_what_a_majority_has_is_safe_once_an_entry_of_the_leaders_term_is_commit
     network.tick(2 * ELECTION_TICKS, 2, 3, 4, 5)
     assert network.leaders()[-1] in (2, 3)
     assert network[5].terms()[:3] == [1, 2, 4]
+
+
+def test_a_deposed_leader_may_lack_what_a_later_term_has_committed() -> None:
+    """Figure 8: n2 hears from a pre-vote that 2@2 is committed, and is still in the term of a leader with 2@3."""
+    network = figure_8()
+    network.heal()
+    network.delay(lambda message: message.kind is MessageKind.APPEND and message.sender == 5)
+    network.campaign(5)
+    (late,) = (message for message in network.held_back if message.receiver == 2)
+    # n1 leads term 5 without n2, and commits. n5 gets 2@2, and no later entry.
+    network.isolate(2)
+    network.drop(lambda message: message.receiver == 5 and bool(message.entries) and network[5].terms() == [1, 2])
+    network.campaign(1)
+    network.tick(1, 1)
+    assert (network.leaders(), network[5].commit_index) == ([1], 2)
+    network.heal()
+    network.isolate(2, 5)
+    network.drop(lambda message: message.kind is MessageKind.PRE_VOTE_RESPONSE)
+    network.campaign(5)
+    assert (network[2].raw.term, network[2].commit_index) == (late.term, late.index)
+
+    (answer,) = network[2].step(late)
+
+    assert answer.reject
