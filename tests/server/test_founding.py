@@ -17,6 +17,7 @@ from meteora.node import Member
 from meteora.node.disk.recovery import create_cluster
 from meteora.server.assembly import Server
 from meteora.server.membership import founding, joining
+from meteora.server.start import steps
 from meteora.storage.data_directory import DataDirectory, read_identity
 from meteora.storage.disk_thread import DiskThread
 from meteora.storage.raft_log import RaftLog
@@ -202,6 +203,26 @@ def test_the_first_that_lost_its_disk_waits_for_the_others_and_is_refused_by_the
     assert isinstance(refusal, JoinRefused)
     assert "remove it first: meteora leave -i 1" in str(refusal)
     assert three.times("created a cluster") == 1
+
+
+def test_a_node_whose_only_known_member_is_gone_asks_the_whole_list_again(
+    three: Beginners, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(steps, "JOIN_SECONDS", 1.0)
+    three.start(FIRST, SECOND, THIRD)
+    three.become_one_cluster()
+    three.stop(FIRST, SECOND, THIRD)
+    for place in (SECOND, THIRD):
+        shutil.rmtree(three[place].config.data_directory)
+    before = three.times("asking to join")
+    three.start(FIRST, THIRD)
+    wait_until(lambda: three.times("asking to join") > before, "it has found a member without a leader")
+    three.stop(FIRST)
+    shutil.rmtree(three[FIRST].config.data_directory)
+
+    three.start(FIRST, SECOND)
+
+    wait_until(lambda: all(node.voters == {1, 2, 3} for node in three.nodes), "all are voters")
 
 
 def begin_to_found(config: NodeConfig) -> None:

@@ -4,10 +4,12 @@ Rule: each step notes its result in the data directory only when it is final. So
 same plan, and repeats the step.
 """
 
+import asyncio
 import secrets
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
+from typing import Final
 
 from meteora.config import ANY_NODE_ID, NodeConfig
 from meteora.errors import MAJORITY_ADVICE, JoinRefused, MeteoraError
@@ -16,7 +18,7 @@ from meteora.observability.logs import get_logger
 from meteora.pb import peer_pb2
 from meteora.server.membership.cluster import member_of
 from meteora.server.membership.founding import Former, Newcomer, meet
-from meteora.server.membership.joining import join, join_request
+from meteora.server.membership.joining import ATTEMPT_SECONDS, join, join_request
 from meteora.server.start.disk import NodeDisk
 from meteora.server.start.host import Host
 from meteora.server.start.plan import (
@@ -29,6 +31,9 @@ from meteora.server.start.plan import (
 )
 from meteora.server.swap.start import Swap
 from meteora.storage.data_directory import Identity, has_hidden_etcd
+
+JOIN_SECONDS: Final = 2 * ATTEMPT_SECONDS
+"""For each member that `--initial-cluster` has led to: a trial and a request. Then the node asks the list again."""
 
 _log = get_logger("server")
 
@@ -128,12 +133,17 @@ class Start:
             identity = directory.create_identity(config.node_id, _new_id())
         if found.former is not None and found.former.removed:
             _log.info("this node was removed, and joins again")
-        members = await _meet(config, host, identity, found) if self._plan is Plan.MEET else config.peers_to_ask
-        if members:
-            await self._join(config, host, identity, members)
-        else:
-            ensure_may_found(config, found)
-            await self._found(config, host, identity)
+        if self._plan is Plan.JOIN:
+            await self._join(config, host, identity, config.peers_to_ask)
+            return
+        while self._plan is Plan.MEET and (members := await _meet(config, host, identity, found)):
+            # These members may be gone for good, and the others of the list may wait for this node's answer.
+            with suppress(TimeoutError):
+                async with asyncio.timeout(JOIN_SECONDS * len(members)):
+                    await self._join(config, host, identity, members)
+                return
+        ensure_may_found(config, found)
+        await self._found(config, host, identity)
 
     async def _join(self, config: NodeConfig, host: Host, identity: Identity, members: Sequence[str]) -> None:
         directory, former = self._directory, self._directory.former
