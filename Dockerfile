@@ -51,7 +51,8 @@ EXPOSE 5000 7000
 # On it a node hands leadership over, answers what it has begun to, and stops.
 STOPSIGNAL SIGTERM
 # Healthy is a node that is ready. Asked where no certificate is needed; the KV port is for those who took that away.
-HEALTHCHECK --interval=10s --timeout=5s --start-period=60s \
+# The retries outlast a file system that is frozen for a minute: Swarm replaces an unhealthy container.
+HEALTHCHECK --interval=10s --timeout=5s --start-period=60s --retries=9 \
     CMD ["python", "-c", "import http.client, os; \
         address = os.environ.get('METEORA_METRICS_ADDRESS') or '127.0.0.1:' + os.environ['METEORA_KV_PORT']; \
         connection = http.client.HTTPConnection(address, timeout=4); \

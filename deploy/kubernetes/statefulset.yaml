@@ -99,13 +99,14 @@ spec:
               port: metrics
             periodSeconds: 5
             failureThreshold: 120
+          # A node answers no probe while its file system is frozen, as for a snapshot of the volume.
           livenessProbe:
             httpGet:
               path: /livez
               port: metrics
             periodSeconds: 10
             timeoutSeconds: 5
-            failureThreshold: 6
+            failureThreshold: 9
           # Ready is who has applied all that was acknowledged when it was asked.
           readinessProbe:
             httpGet:
