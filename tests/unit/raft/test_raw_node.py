@@ -16,6 +16,7 @@ from meteora.raft import (
     Persist,
     RoleName,
     Settings,
+    Snapshot,
     Status,
 )
 from meteora.raft.errors import InvariantViolation
@@ -463,3 +464,49 @@ def test_who_leads_says_so_and_nobody_else() -> None:
     network = cluster()
     network.campaign(1)
     assert [network[node].raw.leads for node in (1, 2, 3)] == [True, False, False]
+
+
+# Committed entries
+
+
+@pytest.mark.parametrize(("low", "indexes"), [(1, [1, 2]), (2, [2]), (3, [])])
+def test_committed_entries_end_at_the_commit_index(low: int, indexes: list[int]) -> None:
+    raw = lone_member().raw
+    raw.step(Message(MessageKind.APPEND, 2, 1, term=1, entries=log_of(1, 1, 1), commit=2))
+    assert raw.commit_index == 2
+    assert [entry.index for entry in raw.committed_entries(low)] == indexes
+
+
+def test_snapshot_that_is_not_installed_has_no_committed_entries() -> None:
+    raw = lone_member().raw
+    raw.step(Message(MessageKind.SNAPSHOT, 2, 1, term=1, snapshot=Snapshot(5, 1, raw.configuration)))
+    assert raw.committed_entries(1) == ()
+
+
+def test_leader_that_lacks_a_committed_entry_is_refused() -> None:
+    member = lone_member(entries=log_of(1, 1), hard_state=HardState(term=1, commit=2))
+    with pytest.raises(InvariantViolation, match="lacks the committed entry 2"):
+        member.heard(MessageKind.APPEND, 2, term=3, index=2, log_term=2)
+
+
+# Contact
+
+
+def test_follower_is_in_touch_for_a_tick_after_a_message_of_its_leader() -> None:
+    member = lone_member()
+    assert not member.raw.is_in_touch
+    member.heard(MessageKind.HEARTBEAT, 2, term=1)
+    member.tick()
+    assert member.raw.is_in_touch
+    member.tick()
+    assert not member.raw.is_in_touch
+
+
+@pytest.mark.parametrize(("silent", "is_in_touch"), [((3,), True), ((2, 3), False)])
+def test_leader_is_in_touch_while_a_majority_answers(silent: tuple[int, ...], is_in_touch: bool) -> None:
+    network = cluster()
+    network.campaign(1)
+    network.isolate(*silent)
+    network.tick(5)
+    assert network[1].raw.leads
+    assert network[1].raw.is_in_touch is is_in_touch
