@@ -65,7 +65,7 @@ sim_workers ?= 2
 fuzz_seconds ?= 600
 
 .PHONY: help start cluster test test-long test-compiled test-lowest test-secured test-etcd faults fuzz fuzz-corpus cover sim sim-mutants
-.PHONY: bench bench-quick soak endure check docs dist test-dist fix proto lock screenshots clean
+.PHONY: bench bench-quick soak endure mishaps check docs dist test-dist fix proto lock screenshots clean
 .DELETE_ON_ERROR:
 
 help:
@@ -137,6 +137,9 @@ soak: $(bench_ready) ## 30 minutes under load and random kills: whether memory, 
 
 endure: $(develop_ready) ## programs that use a cluster for long, and losses of power, 40 minutes; ARGS="watches --seconds 60"
 	$(python) -m tests.endurance $(ARGS)
+
+mishaps: $(develop_ready) ## real clusters whose operator mounts late, copies, rolls back and wipes; needs root; ARGS="--count 300"
+	$(python) -m tests.mishaps $(ARGS)
 
 check: $(develop_ready) ## lint, format, types, layers, generated code, documentation; changes nothing
 	$(python) -m ruff check .
