@@ -22,6 +22,11 @@ def test_runs_without_a_failure_are_summed_up(capsys: pytest.CaptureFixture[str]
     assert re.fullmatch(r"faults: (\S[^,]* \d+(, )?)+", faults)
 
 
+def test_story_takes_the_place_of_the_faults(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["--story", "rights", "--seconds", "3"]) == 0
+    assert "late member 1" in capsys.readouterr().out
+
+
 def test_runs_side_by_side_come_to_the_same(capsys: pytest.CaptureFixture[str]) -> None:
     words = ["--first-seed", "5", "--seeds", "3", "--seconds", "3"]
     assert main([*words, "--workers", "2"]) == main(words) == 0

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from contextlib import nullcontext
 from pathlib import Path
 
-from meteora.testing.runs import Outcome, outcomes
+from meteora.testing.runs import STORIES, Outcome, outcomes
 
 
 def main(words: Sequence[str] | None = None) -> int:
@@ -19,7 +19,9 @@ def main(words: Sequence[str] | None = None) -> int:
     began_at = time.monotonic()
     done = []
     with arguments.trace.open("w", encoding="utf-8") if arguments.trace else nullcontext() as trace:
-        for outcome in outcomes(seeds, arguments.seconds, workers=arguments.workers, trace=trace):
+        for outcome in outcomes(
+            seeds, arguments.seconds, workers=arguments.workers, trace=trace, story=arguments.story
+        ):
             done.append(outcome)
             if outcome.failure_text:
                 print(outcome.failure_text, flush=True)  # noqa: T201
@@ -33,6 +35,7 @@ def _parse(words: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument("--seeds", type=int, default=1, help="how many runs, each with the next seed")
     parser.add_argument("--seconds", type=float, default=60.0, help="virtual seconds for which things go wrong")
     parser.add_argument("--workers", type=int, default=1, help="how many runs at a time, each in a process of its own")
+    parser.add_argument("--story", choices=STORIES, help="tell this story with each seed")
     parser.add_argument("--trace", type=Path, help="write every event of the runs to this file; with one worker only")
     arguments = parser.parse_args(words)
     if arguments.workers < 1:

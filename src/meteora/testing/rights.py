@@ -5,6 +5,7 @@ kind of write to every member, and the late one returns.
 """
 
 import asyncio
+import math
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
@@ -37,18 +38,20 @@ CALL_SECONDS: Final = 10.0
 SETTLE_SECONDS: Final = 2.0
 """For all members to learn what is acknowledged."""
 
+TURN_SECONDS: Final = 5.0
+
 SLOW_RATE: Final = 0.01
 """The clock of a late member: it goes on believing that it leads, or that it is in touch."""
 
 
-def rights_story(turns: int) -> Story:
-    """Return a story in which so many rights end."""
+def rights_story(seconds: float) -> Story:
+    """Return a story in which a right ends about every `TURN_SECONDS`."""
 
     async def tell(cluster: Cluster) -> None:
         await all_vote(cluster)
         rights = Rights(cluster)
         await rights.begin()
-        for _ in range(turns):
+        for _ in range(math.ceil(seconds / TURN_SECONDS)):
             await rights.end_one(Outages(cluster).any_machine, cluster.random.choice(ENDS))
 
     return Story(tell, machines=3)

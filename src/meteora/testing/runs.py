@@ -1,16 +1,27 @@
 """Many simulated runs, one by one or side by side in processes of their own, and what is to be said of each."""
 
 import logging
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import replace
 from functools import partial
 from multiprocessing import get_context
-from typing import NamedTuple, TextIO
+from typing import Final, NamedTuple, TextIO
 
 from meteora.observability.logs import configure
+from meteora.testing.leases import lease_story
+from meteora.testing.locks import lock_story
+from meteora.testing.rights import rights_story
 from meteora.testing.shrinking import shortest
-from meteora.testing.simulation import Report, Simulation
+from meteora.testing.simulation import Report, Simulation, Story
+
+STORIES: Final[dict[str, Callable[[float], Story]]] = {
+    "leases": lease_story,
+    "locks": lock_story,
+    "lock-service": partial(lock_story, kind="lock service"),
+    "rights": rights_story,
+}
+"""The stories of `--story`, each for so many seconds."""
 
 
 class Outcome(NamedTuple):
@@ -23,30 +34,35 @@ class Outcome(NamedTuple):
 
 
 def outcomes(
-    seeds: Sequence[int], seconds: float, *, workers: int = 1, trace: TextIO | None = None
+    seeds: Sequence[int], seconds: float, *, workers: int = 1, trace: TextIO | None = None, story: str = ""
 ) -> Iterator[Outcome]:
     """Run all seeds, each for so many virtual seconds of faults; the outcomes in the order of the seeds.
 
     With more than one of the `workers` there is a process for each, and nothing is written to `trace`.
     """
     if workers == 1:
-        yield from (outcome_of(seconds, seed, trace) for seed in seeds)
+        yield from (outcome_of(seconds, seed, trace, story) for seed in seeds)
         return
     # A forked process would have a share in what this one has begun; such a one begins as this one did.
     with ProcessPoolExecutor(workers, get_context("spawn")) as pool:
-        yield from pool.map(partial(outcome_of, seconds), seeds)
+        yield from pool.map(partial(outcome_of, seconds, story=story), seeds)
 
 
-def outcome_of(seconds: float, seed: int, trace: TextIO | None = None) -> Outcome:
+def outcome_of(seconds: float, seed: int, trace: TextIO | None = None, story: str = "") -> Outcome:
     """One run, and if it fails all that can be said of it."""
     log_unexpected_errors()
     try:
-        report = Simulation(seed, seconds, None if trace is None else lambda line: print(line, file=trace)).run()
+        report = _run(seed, story, seconds, trace)
     except BaseException as error:
         error.add_note(f"in the run of seed {seed}")
         raise
-    text = "" if report.failure is None else _failure_text(report, seconds)
+    text = "" if report.failure is None else _failure_text(report, seconds, story)
     return Outcome(replace(report, failure=None), text)
+
+
+def _run(seed: int, story: str, seconds: float, trace: TextIO | None = None) -> Report:
+    write_trace = None if trace is None else lambda line: print(line, file=trace)
+    return Simulation(seed, seconds, write_trace, STORIES[story](seconds) if story else None).run()
 
 
 def log_unexpected_errors() -> None:
@@ -59,13 +75,14 @@ def _is_unexpected(record: logging.LogRecord) -> bool:
     return not record.getMessage().startswith("the data is damaged")
 
 
-def _failure_text(report: Report, seconds: float) -> str:
+def _failure_text(report: Report, seconds: float, story: str) -> str:
     """Return the text of a failure, with the shortest run that shows it, and the command that repeats it."""
-    least, least_seconds = shortest(report, seconds)
+    least, least_seconds = shortest(report, seconds, partial(_run, report.seed, story))
     return (
         f"seed {report.seed} breaks: {report.invariant}\n"
         f"  {least.summary}\n"
         f"  shortest prefix found that fails: {least_seconds:g} virtual seconds of faults; it fails at "
         f"{least.virtual_seconds:.6f}, step {least.steps}\n"
         f"  again: python -m meteora.testing --first-seed {report.seed} --seconds {least_seconds:g} --trace trace.txt"
+        + (f" --story {story}" if story else "")
     )

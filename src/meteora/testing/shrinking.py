@@ -4,7 +4,9 @@ A run of fewer seconds is the same run, step by step, up to the moment when its 
 the same invariant is a shorter story of the same seed.
 """
 
-from meteora.testing.simulation import Report, Simulation
+from collections.abc import Callable
+
+from meteora.testing.simulation import Report
 
 ATTEMPTS = 12
 """Runs that are spent on it, each of at most the length of the first. They narrow an hour down to a second."""
@@ -12,7 +14,7 @@ ATTEMPTS = 12
 PRECISION_SECONDS = 0.05
 
 
-def shortest(failed: Report, seconds: float) -> tuple[Report, float]:
+def shortest(failed: Report, seconds: float, run: Callable[[float], Report]) -> tuple[Report, float]:
     """The shortest run found that fails as this one of `seconds` did, and its seconds."""
     best, best_seconds = failed, _rounded(min(seconds, failed.virtual_seconds))
     enough_for_nothing = 0.0
@@ -20,7 +22,7 @@ def shortest(failed: Report, seconds: float) -> tuple[Report, float]:
         if best_seconds - enough_for_nothing < PRECISION_SECONDS:
             break
         tried_seconds = _rounded((enough_for_nothing + best_seconds) / 2)
-        report = Simulation(failed.seed, tried_seconds).run()
+        report = run(tried_seconds)
         if report.invariant == failed.invariant:
             best, best_seconds = report, _rounded(min(tried_seconds, report.virtual_seconds))
         else:
