@@ -16,3 +16,9 @@ _DESCRIPTOR: Final = re.compile(r"/proc/self/fd/[0-9]+")
 def with_names(text: str) -> str:
     """Return a text with the names of the directories that are open now."""
     return _DESCRIPTOR.sub(lambda found: NAMES.get(found[0], found[0]), text)
+
+
+def directory_of(path: str) -> str:
+    """Return the name of the outermost open directory that holds a path; an empty text if none does."""
+    named = f"{with_names(path)}/"
+    return min((name for name in list(NAMES.values()) if named.startswith(f"{name}/")), key=len, default="")

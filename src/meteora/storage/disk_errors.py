@@ -10,7 +10,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
+from meteora.directory_names import directory_of
 from meteora.errors import DiskFailure, DiskFull, StorageError
+from meteora.storage.owners import chown_advice
 
 _FULL: Final = (errno.ENOSPC, errno.EDQUOT)
 _FULL_TEXTS: Final = tuple(map(os.strerror, _FULL))
@@ -31,8 +33,8 @@ def classified(error: Exception, path: Path) -> StorageError:
         return DiskFull(
             f"{path}: {error}. Nothing that was acknowledged is lost: make room, then start the node again."
         )
-    if os.strerror(errno.EACCES) in str(error):
-        return DiskFailure(f"{path}: {error}. Give the data directory's files to this user, by chown -R as root.")
+    if os.strerror(errno.EACCES) in str(error) and (directory := directory_of(str(path))):
+        return DiskFailure(f"{path}: {error}. {chown_advice(directory)}.")
     return failure(error, path)
 
 

@@ -48,5 +48,10 @@ def remedy_for_denial(error: OSError, directory: Path) -> str:
     name = with_names(str(directory))
     if not isinstance(error, PermissionError) or not with_names(str(error.filename)).startswith(f"{name}/"):
         return ""
-    command = f"chown -R {os.geteuid()}:{os.getegid()} {shlex.quote(name + '/')}"
-    return f"this user may not use {error.filename}. If another user has made it, run `{command}` as root"
+    return f"this user may not use {error.filename}. {chown_advice(name)}"
+
+
+def chown_advice(directory: str) -> str:
+    """Return the sentence that tells how to give a directory's files to this user."""
+    command = f"chown -R {os.geteuid()}:{os.getegid()} {shlex.quote(directory + '/')}"
+    return f"If another user has made it, run `{command}` as root"

@@ -1,5 +1,6 @@
 """Offline commands write only into the directory that they have locked, and leave its files to its owner."""
 
+import errno
 import os
 import shutil
 from contextlib import closing
@@ -12,6 +13,8 @@ from meteora.offline.stopped_member import stopped_member
 from meteora.offline.verify import verify
 from meteora.state.installation import current_state_path
 from meteora.storage.data_directory import DataDirectory
+from meteora.storage.disk_errors import classified
+from meteora.storage.open_directory import OpenDirectory
 from tests.unit.offline.backups import backup_with
 from tests.unit.offline.test_restore import restore
 from tests.unit.state.state_machines import put
@@ -86,6 +89,12 @@ def test_root_gives_away_no_file_of_others(tmp_path, content):
     (data / "snapshot-in").symlink_to(tmp_path)
     DataDirectory.open(data, 1).close()
     assert [path.stat().st_uid for path in secrets] == [0, 0, 0]
+
+
+def test_denial_in_an_open_directory_names_the_command(tmp_path):
+    with closing(OpenDirectory(tmp_path)) as directory:
+        error = classified(PermissionError(errno.EACCES, os.strerror(errno.EACCES)), directory.path / "raft/segment")
+    assert f"`chown -R {os.geteuid()}:{os.getegid()} {tmp_path}/`" in str(error)
 
 
 @needs_root
