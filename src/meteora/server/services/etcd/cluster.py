@@ -48,6 +48,7 @@ class ClusterService:
         """List the members."""
         if message.linearizable:
             await self._node.catch_up(request.deadline)
+            request.ensure_allowed()
         await self._node.membership_changes.spread_promotions(request.deadline)
         return self._response(rpc_pb2.MemberListResponse(), self._members, request)
 

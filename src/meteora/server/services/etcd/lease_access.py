@@ -14,7 +14,7 @@ from typing import Final, TypeVar
 from meteora.fairness import Client
 from meteora.node.node import Node
 from meteora.node.requests.keyspace_changes import before_retry
-from meteora.server.requests.caller import Caller, Ranges
+from meteora.server.requests.caller import Caller, Kind, Ranges
 from meteora.server.requests.request import Request
 from meteora.server.requests.stream_permissions import StreamPermissions
 from meteora.state.keyspace.lease_reads import first_attached
@@ -88,6 +88,9 @@ async def ensure_may_write_keys_of(node: Node, request: Request, leases: Collect
     """Raise `Unauthenticated` or `PermissionDenied` unless a write's caller may write every key of these leases."""
     request_id = request.request_id()
     while leases and not (caller := request.caller()).may_everything:
+        if caller.kind is Kind.NOBODY:
+            # A lease without keys needs no permission.
+            raise request.refusal("is not logged in")
         query = partial(_read_as, caller, set(leases))
         if request.has_current_keys and node.report_now(query):
             return

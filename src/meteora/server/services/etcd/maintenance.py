@@ -84,6 +84,7 @@ class MaintenanceService:
         """List alarms, raise one, or end it. One that a node has raised about its disk ends with the reason."""
         request.is_audited = message.action != rpc_pb2.AlarmRequest.GET
         await self._node.raised_alarms.learn(request.deadline)
+        request.ensure_allowed()
         alarms = list(self._alarms())
         if message.action != rpc_pb2.AlarmRequest.GET:
             await request.ensure_root()

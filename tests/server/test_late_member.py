@@ -1,0 +1,121 @@
+"""A call by HTTP that begins after the end of its right is refused, also by a follower that has not heard of it."""
+
+import json
+import math
+from base64 import b64encode
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from http.client import HTTPConnection
+from itertools import count
+
+import pytest
+
+from meteora.client import Client, Permission
+from meteora.pb.etcd import rpc_pb2
+from meteora.pb.etcd.rpc_pb2_grpc import AuthStub, LeaseStub
+from meteora.rpc.host.json.plain_call import THREAD_BYTES
+from tests.server.served import CALL_SECONDS, served_cluster, wait_until
+
+KEY = b64encode(b"app").decode()
+LONG_VALUE = b64encode(bytes(THREAD_BYTES)).decode()
+LEASE = 7
+"""It has no keys, so a login is enough for it."""
+
+WRITES = {
+    "put": ("/meteora.kv.KvService/Put", {"key": KEY}),
+    "etcd's put": ("/etcdserverpb.KV/Put", {"key": KEY}),
+    "long put by the gateway": ("/v3/kv/put", {"key": KEY, "value": LONG_VALUE}),
+    "transaction by the gateway": ("/v3/kv/txn", {"success": [{"request_put": {"key": KEY}}]}),
+}
+WITH_LOGIN = {
+    "grant": ("/v3/lease/grant", {"TTL": 600}),
+    "renewal": ("/v3/lease/keepalive", {"ID": LEASE}),
+    "revocation": ("/v3/lease/revoke", {"ID": LEASE}),
+    "list of members": ("/v3/cluster/member/list", {"linearizable": True}),
+    "list of alarms": ("/v3/maintenance/alarm", {"action": "GET"}),
+}
+REFUSALS = {
+    "revoke role": ("permission denied", "may not write"),
+    "delete user": ("invalid auth token", "the token is not valid"),
+    "enable auth": ("user name is empty", "is not logged in"),
+}
+
+_numbers = count()
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory, free_port):
+    with served_cluster(tmp_path_factory.mktemp("late"), free_port, 3) as cluster:
+        with Client(cluster.leader.config.kv_address) as client:
+            client.add_user("root", "secret")
+            client.grant_role("root", "root")
+            client.add_role("app")
+            client.grant_permission("app", Permission("readwrite", b"app"))
+        yield cluster
+
+
+@pytest.fixture
+def root(cluster):
+    """Root's client. Auth is disabled, and the lease exists."""
+    leases = LeaseStub(cluster.leader.channel)
+    if leases.LeaseTimeToLive(rpc_pb2.LeaseTimeToLiveRequest(ID=LEASE), timeout=CALL_SECONDS).TTL < 0:
+        leases.LeaseGrant(rpc_pb2.LeaseGrantRequest(ID=LEASE, TTL=600), timeout=CALL_SECONDS)
+    with Client(cluster.leader.config.kv_address, username="root", password="secret") as client:
+        yield client
+        client.disable_users()
+
+
+@contextmanager
+def late(member):
+    """Catch a member up, and then keep the messages of its peers back while a block runs."""
+    member.run(lambda server: server.node.catch_up(math.inf))
+    main_loop, held = member.node._main_loop, []
+    main_loop.receive = held.extend
+
+    async def deliver(_):
+        del main_loop.receive
+        main_loop.receive(held)
+
+    try:
+        yield
+    finally:
+        member.run(deliver)
+
+
+def calls_at(member):
+    async def begun(server):
+        return sum(each.seen for each in server.ports.kv.call_counts.values())
+
+    return member.run(begun)
+
+
+def post(member, path, message, headers):
+    with closing(HTTPConnection(member.config.kv_address, timeout=CALL_SECONDS)) as connection:
+        connection.request("POST", path, json.dumps(message), {"content-type": "application/json", **headers})
+        return connection.getresponse().read().decode()
+
+
+@pytest.mark.parametrize(
+    ("end", "call"),
+    [(end, call) for end in REFUSALS for call in (WRITES if end == "revoke role" else WRITES | WITH_LOGIN)],
+)
+def test_late_follower_refuses_a_call_whose_right_has_ended(cluster, root, end, call):
+    follower, name, headers = cluster.followers[0], f"user{next(_numbers)}", {}
+    if end != "enable auth":
+        root.add_user(name, "secret")
+        root.grant_role(name, "app")
+        root.enable_users()
+        login = rpc_pb2.AuthenticateRequest(name=name, password="secret")
+        headers["authorization"] = AuthStub(follower.channel).Authenticate(login, timeout=CALL_SECONDS).token
+    ends = {
+        "revoke role": lambda: root.revoke_role(name, "app"),
+        "delete user": lambda: root.delete_user(name),
+        "enable auth": root.enable_users,
+    }
+    with ThreadPoolExecutor(1) as pool:
+        with late(follower):
+            ends[end]()
+            before = calls_at(follower)
+            answer = pool.submit(post, follower, *(WRITES | WITH_LOGIN)[call], headers)
+            wait_until(lambda: calls_at(follower) > before, "the call has arrived")
+        assert any(words in answer.result() for words in REFUSALS[end]), answer.result()
