@@ -106,7 +106,11 @@ ROWS: Final[dict[str, list[str]]] = {
     "`Lock`, `Campaign`": places(long_calls.LOCKING),
     "`LeaseKeepAlive`": places(long_calls.RENEWING),
     "key": [f"1 to {number(MAX_KEY_BYTES)} bytes"],
-    "value": [f"{number(DEFAULT_MAX_REQUEST_BYTES)} bytes", number(HIGHEST_MAX_REQUEST_BYTES)],
+    "value": [
+        f"{number(DEFAULT_MAX_REQUEST_BYTES)} bytes",
+        number(HIGHEST_MAX_REQUEST_BYTES),
+        size(MAX_KEY_BYTES + ports.MESSAGE_OVERHEAD_BYTES),
+    ],
     "operations in a `Batch`": [number(limits.MAX_BATCH_OPERATIONS)],
     "values in the reply to a `Batch`": [size(batch.MAX_REPLY_VALUE_BYTES)],
     "headers": [size(headers.MAX_HEADERS_BYTES)],

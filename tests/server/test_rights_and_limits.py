@@ -18,7 +18,7 @@ from meteora.pb.history_pb2_grpc import HistoryServiceStub
 from meteora.rpc.host.json.plain_call import THREAD_BYTES
 from meteora.server.services.meteora import rounds
 from tests.server.callers import LEASE, node_with_callers
-from tests.server.served import CALL_SECONDS, refusal_of, wait_until
+from tests.server.served import CALL_SECONDS, refusal_of, served_cluster, wait_until
 
 MAX_BYTES = 10_000
 TOO_LONG = bytes(MAX_BYTES + 1)
@@ -110,25 +110,34 @@ def too_long_calls(callers):
         "success": [put(b"k", b"v")],
         "failure": [put(b"k", TOO_LONG)],
     }
-    pair = {"key": b"k", "value": TOO_LONG, "version": 1, "create_revision": 1, "mod_revision": 1}
-    copy = CopyServiceStub(channel).Copy
     return {
         "campaign": lambda: election.Campaign(
             election_pb2.CampaignRequest(name=b"e", lease=LEASE, value=TOO_LONG), **options
         ),
         "proclaim": lambda: election.Proclaim(election_pb2.ProclaimRequest(leader=leader, value=TOO_LONG), **options),
         "failure branch": lambda: KVStub(channel).Txn(rpc_pb2.TxnRequest(**branches), **options),
-        "revert": lambda: revert(callers, "root", plan(b"k", TOO_LONG)),
-        "copied key": lambda: copy(copy_pb2.CopyReq(revision=1, keys=[pair]), **options),
-        "copied event": lambda: copy(copy_pb2.CopyReq(events=[{"kv": pair}]), **options),
     }
 
 
-@pytest.mark.parametrize("way", ["campaign", "proclaim", "failure branch", "revert", "copied key", "copied event"])
-def test_no_method_stores_too_long_a_value(callers, way):
+@pytest.mark.parametrize("way", ["campaign", "proclaim", "failure branch"])
+def test_no_method_stores_too_long_a_new_value(callers, way):
     code, details, _ = refusal_of(too_long_calls(callers)[way])
     assert code is grpc.StatusCode.INVALID_ARGUMENT
     assert "--max-request-bytes" in details or "request is too large" in details
+
+
+def test_undo_from_an_archive_restores_a_value_from_a_higher_limit(callers):
+    assert revert(callers, "owner", plan(b"app/long", TOO_LONG)).revision > 0
+
+
+@pytest.mark.parametrize("way", ["key", "event"])
+def test_copy_takes_a_value_from_a_higher_limit(tmp_path, free_port, way):
+    pair = {"key": b"k", "value": TOO_LONG, "version": 1, "create_revision": 2, "mod_revision": 2}
+    request = copy_pb2.CopyReq(revision=2, keys=[pair]) if way == "key" else copy_pb2.CopyReq(events=[{"kv": pair}])
+    with served_cluster(tmp_path, free_port, 1, max_request_bytes=MAX_BYTES) as cluster:
+        wait_until(lambda: cluster.leader.node.revision, "the keys have revisions")
+        CopyServiceStub(cluster.leader.channel).Copy(request, timeout=CALL_SECONDS)
+        assert cluster.leader.get(b"k").value == TOO_LONG
 
 
 def watched(callers, caller, **request):

@@ -85,7 +85,7 @@ class HistoryServiceServicer:
 
     def Revert(self, request_iterator, context):
         """Does as Undo with a plan that the caller has made, such as from an archive. It has the same limit, and needs the
-        same rights. RESOURCE_EXHAUSTED while this node serves another such call.
+        same rights. RESOURCE_EXHAUSTED while this node serves another such call of this user, or too many of others.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

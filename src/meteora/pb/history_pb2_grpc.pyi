@@ -43,7 +43,7 @@ class HistoryServiceStub:
     """
     Revert: _grpc.StreamUnaryMultiCallable[_history_pb2.RevertReq, _history_pb2.UndoReply]
     """Does as Undo with a plan that the caller has made, such as from an archive. It has the same limit, and needs the
-    same rights. RESOURCE_EXHAUSTED while this node serves another such call.
+    same rights. RESOURCE_EXHAUSTED while this node serves another such call of this user, or too many of others.
     """
 
 @_typing.type_check_only
@@ -61,7 +61,7 @@ class HistoryServiceAsyncStub(HistoryServiceStub):
     """
     Revert: _aio.StreamUnaryMultiCallable[_history_pb2.RevertReq, _history_pb2.UndoReply]  # type: ignore[assignment]
     """Does as Undo with a plan that the caller has made, such as from an archive. It has the same limit, and needs the
-    same rights. RESOURCE_EXHAUSTED while this node serves another such call.
+    same rights. RESOURCE_EXHAUSTED while this node serves another such call of this user, or too many of others.
     """
 
 class HistoryServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -100,7 +100,7 @@ class HistoryServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_history_pb2.UndoReply, _abc.Awaitable[_history_pb2.UndoReply]]:
         """Does as Undo with a plan that the caller has made, such as from an archive. It has the same limit, and needs the
-        same rights. RESOURCE_EXHAUSTED while this node serves another such call.
+        same rights. RESOURCE_EXHAUSTED while this node serves another such call of this user, or too many of others.
         """
 
 def add_HistoryServiceServicer_to_server(servicer: HistoryServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

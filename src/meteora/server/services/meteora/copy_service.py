@@ -17,9 +17,7 @@ class CopyService:
         self._headed = Headers(node, cluster_id).headed
 
     async def Copy(self, message: copy_pb2.CopyReq, request: Request) -> copy_pb2.CopyReply:  # noqa: N802  the name in the proto
-        """Take over keys or events of another store."""
-        for pair in (*message.keys, *(event.kv for event in message.events)):
-            request.ensure_fits(pair.value)
+        """Take over keys or events of another store. That may have a higher limit for values."""
         copied = copied_of(message)
         if request.journal.auditor is not None:
             request.subject = _keys_in(message)

@@ -132,7 +132,7 @@ class HistoryService:
 
             try:
                 async with asyncio.timeout(RECEIVE_SECONDS):
-                    changes, planned_at = await _received(messages, request, permissions, take_place)
+                    changes, planned_at = await _received(messages, permissions, take_place)
             except TimeoutError:
                 raise NotApplied(f"the plan has not arrived within {RECEIVE_SECONDS:g} s") from None
             prepared = await self._node.read_keyspace(
@@ -244,14 +244,12 @@ def _prepare(  # noqa: PLR0917  the last two are those of every query
 
 
 async def _received(
-    messages: AsyncIterator[history_pb2.RevertReq],
-    request: Request,
-    permissions: StreamPermissions,
-    take_place: Callable[[], None],
+    messages: AsyncIterator[history_pb2.RevertReq], permissions: StreamPermissions, take_place: Callable[[], None]
 ) -> tuple[list[_Given], int]:
     """Return a caller's plan, and its `planned_at`. Stop at the first key that exceeds a limit or its rights.
 
-    `take_place` is called at the first permitted key. So a caller without rights keeps no other one out.
+    `take_place` is called at the first permitted key. So a caller without rights keeps no other one out. Only its
+    message limits a value, which may have been stored under a higher `--max-request-bytes`.
     """
     changes: list[_Given] = []
     size_bytes = 0
@@ -261,7 +259,6 @@ async def _received(
                 raise InvalidRequest(f"the keys of a plan ascend, and have 1 to {MAX_KEY_BYTES} bytes")
             if not permissions.caller().may(Access.READWRITE, each.key):
                 raise permissions.refusal(_REFUSAL)
-            request.ensure_fits(each.value)
             if not changes:
                 take_place()
             changes.append(_Given(each.key, None if each.deletes else each.value, each.mod_revision))
