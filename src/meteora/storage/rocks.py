@@ -537,8 +537,14 @@ class Rocks:
         Also `limit` if much was deleted there: so the call is quick.
         """
         try:
-            cursor = _cursor(self._database, upper, fills_cache=True, max_skipped=MAX_SKIPPED)
-            return Scan(self._path, cursor, lower, upper, backwards=False).skip(limit)
+            # No variable may hold the cursor: an error's traceback would keep the database open beyond its descriptor.
+            return Scan(
+                self._path,
+                _cursor(self._database, upper, fills_cache=True, max_skipped=MAX_SKIPPED),
+                lower,
+                upper,
+                backwards=False,
+            ).skip(limit)
         except StorageError as error:
             if str(error.__cause__).startswith("Result incomplete"):
                 return limit

@@ -9,7 +9,7 @@ import subprocess
 import sys
 import threading
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from pathlib import Path
 
@@ -651,6 +651,26 @@ def test_closing_ends_the_scans_that_are_open(tmp_path: Path) -> None:
     Rocks(tmp_path / "db", RAFT_LOG).close()
     with pytest.raises(InvariantViolation, match="closed before its end"):
         next(scan)
+
+
+READS: dict[str, Callable[[Rocks], object]] = {
+    "count": lambda database: database.count(*EVERYTHING, 1_000_000),
+    "scan": lambda database: list(database.scan(*EVERYTHING)),
+    "scan backwards": lambda database: list(database.scan(*EVERYTHING, backwards=True)),
+    "count of a view": lambda database: database.view().count(*EVERYTHING),
+    "page of a view": lambda database: database.view().page(*EVERYTHING, 1_000_000),
+    "get of a view": lambda database: list(map(database.view().get, map(numbered_key, range(5000)))),
+}
+
+
+@pytest.mark.parametrize("read", READS)
+def test_the_error_of_a_read_keeps_no_database_open(tmp_path: Path, read: str) -> None:
+    """A database that outlives its descriptor deletes the tables of the next directory with that number."""
+    with_a_corrupt_block(tmp_path / "db")
+    with closing(Rocks(tmp_path / "db", RAFT_LOG)) as database, pytest.raises(Corruption) as kept:
+        READS[read](database)
+    Rocks(tmp_path / "db", RAFT_LOG).close()
+    del kept
 
 
 # Edge 5: a batch is consumed by its write
