@@ -258,7 +258,7 @@ class Served:
         port.serve(add_AuthServiceServicer_to_server, AuthService(node, administration, replies))
         port.serve(add_RaftServiceServicer_to_server, RaftService(node, cluster, replies))
         port.serve(add_MaintenanceServiceServicer_to_server, MaintenanceService(node, CLUSTER))
-        self.peer_service = PeerService(identity, node.inbox, cluster, node.leases)
+        self.peer_service = PeerService(identity, node, cluster)
         port.serve(add_PeerServiceServicer_to_server, self.peer_service)
         port.serve(add_HealthServicer_to_server, health.aio.HealthServicer())
         port.serve(add_ServerReflectionServicer_to_server, reflection_of(["meteora.kv.KvService"]))

@@ -1,4 +1,4 @@
-"""A call by HTTP that begins after the end of its right is refused, also by a follower that has not heard of it."""
+"""A follower that is late refuses a call by HTTP whose right has ended, and goes on renewing leases."""
 
 import json
 import math
@@ -13,6 +13,7 @@ import pytest
 from meteora.client import Client, Permission
 from meteora.pb.etcd import rpc_pb2
 from meteora.pb.etcd.rpc_pb2_grpc import AuthStub, LeaseStub
+from meteora.raft import MessageKind
 from meteora.rpc.host.json.plain_call import THREAD_BYTES
 from tests.server.served import CALL_SECONDS, served_cluster, wait_until
 
@@ -66,11 +67,17 @@ def root(cluster):
 
 
 @contextmanager
-def late(member):
-    """Catch a member up, and then keep the messages of its peers back while a block runs."""
+def late(member, held_kind=None):
+    """Catch a member up, and then keep the messages of its peers back while a block runs: all, or one kind."""
     member.run(lambda server: server.node.catch_up(math.inf))
     main_loop, held = member.node._main_loop, []
-    main_loop.receive = held.extend
+    receive = main_loop.receive
+
+    def hold(messages):
+        held.extend(each for each in messages if held_kind in (None, each.kind))
+        receive([each for each in messages if held_kind not in (None, each.kind)])
+
+    main_loop.receive = hold
 
     async def deliver(_):
         del main_loop.receive
@@ -119,3 +126,15 @@ def test_late_follower_refuses_a_call_whose_right_has_ended(cluster, root, end, 
             answer = pool.submit(post, follower, *(WRITES | WITH_LOGIN)[call], headers)
             wait_until(lambda: calls_at(follower) > before, "the call has arrived")
         assert any(words in answer.result() for words in REFUSALS[end]), answer.result()
+
+
+@pytest.mark.parametrize("has_auth", [False, True])
+def test_follower_that_gets_no_entries_renews_leases(cluster, root, has_auth):
+    follower, headers = cluster.followers[0], {}
+    if has_auth:
+        root.enable_users()
+        login = rpc_pb2.AuthenticateRequest(name="root", password="secret")
+        headers["authorization"] = AuthStub(follower.channel).Authenticate(login, timeout=CALL_SECONDS).token
+    with late(follower, held_kind=MessageKind.APPEND):
+        root.put("app", "which the follower lacks")
+        assert '"TTL":"600"' in post(follower, *WITH_LOGIN["renewal"], headers).replace(" ", "")

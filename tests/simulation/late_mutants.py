@@ -20,8 +20,8 @@ async def _confirms_nothing(*_: Any) -> bool:
     return False
 
 
-async def _allows_all(_: LeaseRequests, asked: Any) -> Any:
-    return asked
+async def _allows_all(*_: Any) -> bool:
+    return True
 
 
 def _reads_any_state(applicant: _Applicant, max_created: int = 0) -> Any:
@@ -45,7 +45,7 @@ LATE_MUTANTS: dict[str, Mutant] = {
     "grants a lock from its own state": instead(Claims, "_look", _looks_at_its_own_state),
     "takes a lock after a serializable read": instead(_Applicant, "_read_last", _reads_any_state),
     "judges a write by its own copy of the users": instead(Rights, "confirm", _confirms_nothing),
-    "renews a lease by its own copy of the users": instead(LeaseRequests, "_still_allowed", _allows_all),
+    "renews a lease by its own copy of the users": instead(Rights, "have_revision", _allows_all),
     "forwards the writes that it has judged as a deposed leader": instead(Rights, "check_leadership", _nothing),
     "counts the time of a silent leader": instead(Leases, "_take_back_silence", _nothing),
     "keeps a renewal at a silent leader": instead(LeaseRequests, "_ask_while_it_leads", _waits_for_its_timeout),

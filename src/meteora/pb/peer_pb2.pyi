@@ -185,12 +185,16 @@ class JoinReply(_message.Message):
     def __init__(self, cluster_id: _Optional[int] = ..., node_id: _Optional[int] = ..., replaces_replica: _Optional[bool] = ...) -> None: ...
 
 class LeasesReq(_message.Message):
-    __slots__ = ("renewed", "asked")
+    __slots__ = ("renewed", "asked", "unchecked", "users_revision")
     RENEWED_FIELD_NUMBER: _ClassVar[int]
     ASKED_FIELD_NUMBER: _ClassVar[int]
+    UNCHECKED_FIELD_NUMBER: _ClassVar[int]
+    USERS_REVISION_FIELD_NUMBER: _ClassVar[int]
     renewed: _containers.RepeatedScalarFieldContainer[int]
     asked: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, renewed: _Optional[_Iterable[int]] = ..., asked: _Optional[_Iterable[int]] = ...) -> None: ...
+    unchecked: _containers.RepeatedScalarFieldContainer[int]
+    users_revision: int
+    def __init__(self, renewed: _Optional[_Iterable[int]] = ..., asked: _Optional[_Iterable[int]] = ..., unchecked: _Optional[_Iterable[int]] = ..., users_revision: _Optional[int] = ...) -> None: ...
 
 class LeasesReply(_message.Message):
     __slots__ = ("ttl_seconds", "remaining_seconds")

@@ -52,7 +52,7 @@ class _Waiting(NamedTuple):
     answer: asyncio.Future[int]
     client: Client
     users_revision: int | None
-    """The revision of users at which alone the request may go to the leader; None: at any."""
+    """The revision of users at which alone the leader may renew the lease; None: at any."""
 
 
 class LeaseRequests:
@@ -124,10 +124,7 @@ class LeaseRequests:
 
     async def _send_one(self, asked: list[_Waiting]) -> None:
         try:
-            asked = await self._still_allowed(asked)
-            renewed = [each for each in asked if each.is_renewed]
-            others = [each for each in asked if not each.is_renewed]
-            answers = await self._answers([each.lease for each in renewed], [each.lease for each in others])
+            answers = await self._answers(asked)
         except RequestError as error:
             self._try_again(asked, error)
             return
@@ -135,7 +132,7 @@ class LeaseRequests:
             self._try_again(asked, _stopping())
             raise
         undecided = []
-        for each, seconds in zip((*renewed, *others), answers, strict=True):
+        for each, seconds in zip(asked, answers, strict=True):
             if seconds == UNDECIDED:
                 undecided.append(each)
             elif not each.answer.done():
@@ -143,31 +140,37 @@ class LeaseRequests:
         if undecided:
             self._try_again(undecided, NotApplied("whether the lease has ended was not decided in time: try again"))
 
-    async def _still_allowed(self, asked: list[_Waiting]) -> list[_Waiting]:
-        """Answer the requests that were judged by old users, and return the others. Raises `RequestError`."""
-        if all(each.users_revision is None for each in asked):
-            return asked
-        await self._node.rights.confirm_for_renewals(self._loop.time() + ATTEMPT_SECONDS)
-        current = (None, self._node.users.revision)
-        for each in asked:
-            if each.users_revision not in current and not each.answer.done():
-                each.answer.set_result(USERS_CHANGED)
-        return [each for each in asked if each.users_revision in current]
+    async def _answers(self, asked: list[_Waiting]) -> list[int]:
+        """Return the answer to each request. Raises `RequestError`."""
+        revision = self._node.users.revision
+        checked = [each.lease for each in asked if each.is_renewed and each.users_revision is None]
+        unchecked = [each.lease for each in asked if each.users_revision == revision]
+        others = [each.lease for each in asked if not each.is_renewed]
+        request = peer_pb2.LeasesReq(renewed=checked, asked=others, unchecked=unchecked, users_revision=revision)
+        reply = await self._reply_to(request)
+        if unchecked and len(reply.ttl_seconds) == len(checked):
+            # The leader has other users, or is of a release that compares none.
+            await self._node.rights.confirm(self._loop.time() + ATTEMPT_SECONDS, None)
+            if self._node.users.revision == revision:
+                reply = await self._reply_to(peer_pb2.LeasesReq(renewed=checked + unchecked, asked=others))
+        ttls, remaining = reply.ttl_seconds, reply.remaining_seconds
+        if len(ttls) < len(checked) or len(remaining) < len(others):
+            raise NotApplied("the leader has not answered for all leases")
+        of_renewals = {None: iter(ttls[: len(checked)]), revision: iter(ttls[len(checked) :])}
+        of_others, outdated = iter(remaining), iter(())
+        return [
+            next(of_renewals.get(each.users_revision, outdated) if each.is_renewed else of_others, USERS_CHANGED)
+            for each in asked
+        ]
 
-    async def _answers(self, renewed: list[int], others: list[int]) -> list[int]:
-        """Return the answers of the leader. Raises `RequestError`."""
-        node, deadline = self._node, self._loop.time() + ATTEMPT_SECONDS
+    async def _reply_to(self, request: peer_pb2.LeasesReq) -> peer_pb2.LeasesReply:
+        node = self._node
         if node.leads:
-            ttls, remaining = await node.leases.answer(renewed, others, deadline)
-            return ttls + remaining
+            return await answer_as_leader(node, request, self._loop.time() + ATTEMPT_SECONDS)
         leader = node.peer_addresses.get(node.leader_id)
         if leader is None:
             raise NotApplied(node.leadership.why_unanswered())
-        request = peer_pb2.LeasesReq(renewed=renewed, asked=others)
-        reply = await self._ask_while_it_leads(leader, request)
-        if (len(reply.ttl_seconds), len(reply.remaining_seconds)) != (len(renewed), len(others)):
-            raise NotApplied("the leader has not answered for all leases")
-        return [*reply.ttl_seconds, *reply.remaining_seconds]
+        return await self._ask_while_it_leads(leader, request)
 
     async def _ask_while_it_leads(self, leader: str, request: peer_pb2.LeasesReq) -> peer_pb2.LeasesReply:
         node = self._node
@@ -204,6 +207,18 @@ class LeaseRequests:
             self._try_again(kept, _stopping())
         else:
             self._send(kept)
+
+
+async def answer_as_leader(node: Node, request: peer_pb2.LeasesReq, deadline: float) -> peer_pb2.LeasesReply:
+    """Renew leases and tell their times. Raises as `Leases.answer`.
+
+    The leader compares the revisions of the users, so that a follower whose log lags need not catch up for a renewal.
+    """
+    renewed = list(request.renewed)
+    if request.unchecked and await node.rights.have_revision(request.users_revision, deadline):
+        renewed += request.unchecked
+    ttls, remaining = await node.leases.answer(renewed, request.asked, deadline)
+    return peer_pb2.LeasesReply(ttl_seconds=ttls, remaining_seconds=remaining)
 
 
 def _stopping() -> NotApplied:

@@ -16,6 +16,7 @@ from meteora.pb import peer_pb2
 from meteora.rpc.host import Driver, FastHandler, Parts, each_message
 from meteora.server.access.administration import Administration
 from meteora.server.access.passwords import Logins, Passwords
+from meteora.server.leases import answer_as_leader
 from meteora.server.requests.gate import Gate
 from meteora.server.services.registration import Backend, Port, Services
 from meteora.testing.cluster import Cluster, Machine
@@ -194,8 +195,7 @@ def _asking_leader(
     async def ask(address: str, request: peer_pb2.LeasesReq, timeout_seconds: float) -> peer_pb2.LeasesReply:
         async def answer(leader: Machine) -> peer_pb2.LeasesReply:
             deadline = asyncio.get_running_loop().time() + LEADER_SECONDS
-            answers = await node_of(leader).leases.answer(request.renewed, request.asked, deadline)
-            return peer_pb2.LeasesReply(ttl_seconds=answers[0], remaining_seconds=answers[1])
+            return await answer_as_leader(node_of(leader), request, deadline)
 
         try:
             return await cluster.call(process, machine.raft_address, address, answer, timeout_seconds)

@@ -6,7 +6,7 @@ kind of write to every member, and the late one returns.
 
 import asyncio
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final
@@ -29,7 +29,8 @@ from meteora.testing.simulation import Story
 
 RULE: Final = "a right that has ended permits no write"
 
-ENDS: Final = ("revoke role", "revoke permission", "delete user", "change password", "enable auth")
+ENDS_OF_LOGIN: Final = ("delete user", "change password", "enable auth")
+ENDS: Final = ("revoke role", "revoke permission", *ENDS_OF_LOGIN)
 
 LIFE_SECONDS: Final = 3_600
 """Of tokens and leases: none ends in a story."""
@@ -90,19 +91,23 @@ class Rights:
         self._near = cluster.random.choice([each for each in cluster.running() if each is not late])
         let_return = self._make_late(late)
         await self._end(end, name)
+        writes = _writes(name, lease)
+        if end in ENDS_OF_LOGIN:
+            # This lease has no keys, so a login is enough for it.
+            writes.append((LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=-lease)))
         cluster.loop.call_later(cluster.random.uniform(0.1, 0.5), let_return)
         results = await asyncio.gather(
             *(
                 self._pool.send(machine.kv_address, method, partial(_same, request), CALL_SECONDS, lambda: user.headers)
                 for machine in cluster.running()
-                for method, request in _writes(name, lease)
+                for method, request in writes
             )
         )
         await asyncio.sleep(SETTLE_SECONDS)
         if (await self._as_root("KV/Range", **_keys_of(name))).kvs != before.kvs:
             raise Violation(f"{RULE}: keys have changed after '{end}', with {late.name} late")
-        if any(isinstance(each, rpc_pb2.LeaseKeepAliveResponse) for each in results):
-            raise Violation(f"{RULE}: a lease was renewed after '{end}', with {late.name} late")
+        if any(isinstance(each, rpc_pb2.LeaseKeepAliveResponse | rpc_pb2.LeaseRevokeResponse) for each in results):
+            raise Violation(f"{RULE}: a lease was renewed or revoked after '{end}', with {late.name} late")
         await self._as_root("Auth/AuthDisable")
 
     async def _give_right(self, name: str, lease: int) -> None:
@@ -111,6 +116,7 @@ class Rights:
         await self._as_root("Auth/UserAdd", name=name, password=PASSWORD)
         await self._as_root("Auth/UserGrantRole", user=name, role=name)
         await self._as_root("Lease/LeaseGrant", ID=lease, TTL=LIFE_SECONDS)
+        await self._as_root("Lease/LeaseGrant", ID=-lease, TTL=LIFE_SECONDS)
         await self._as_root("KV/Put", key=f"{name}/old".encode(), lease=lease)
 
     async def _enable_auth(self) -> None:
@@ -170,7 +176,7 @@ def _keys_of(name: str) -> dict[str, bytes]:
     return {"key": f"{name}/".encode(), "range_end": f"{name}0".encode()}
 
 
-def _writes(name: str, lease: int) -> Sequence[tuple[Method[Any, Any], Any]]:
+def _writes(name: str, lease: int) -> list[tuple[Method[Any, Any], Any]]:
     """Return one write of each kind."""
     old, new = f"{name}/old".encode(), f"{name}/new".encode()
     return [

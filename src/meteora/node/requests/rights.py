@@ -64,31 +64,26 @@ class Rights:
 
         Return whether the keys have all such changes, too.
         """
-        index = await self._read_index(deadline, client)
+        self._lifecycle.ensure_goes_on()
+        self._lifecycle.wake()
+        index = await self._reads.add_confirmation(deadline, client)
         if not self._are_applied(index):
             self._lifecycle.ensure_goes_on()
             self._lifecycle.wake()
             await self._reads.add(b"", deadline, client=client)
         return self._state_machine.applied_index >= index
 
-    async def confirm_for_renewals(self, deadline: float) -> None:
-        """Do the same before a node renews leases, but never wait for other entries to be applied.
+    async def have_revision(self, revision: int, deadline: float) -> bool:
+        """Return whether the users have a revision, before this node renews leases. Wait for no other entries.
 
-        A leader that renews them itself, at once, needs no round: if it was deposed, its renewals have no effect.
+        A leader needs no round for that: if it was deposed, its renewals have no effect.
         """
-        if self._knows_its_term():
-            return
-        index = await self._read_index(deadline, None)
-        while not self._are_applied(index):
+        while self._raw.leads and not self._knows_its_term():
             self._lifecycle.ensure_goes_on()
             if self._loop.time() >= deadline:
-                raise NotApplied("this node has not caught up in time: try another one")
+                raise NotApplied("the leader has not caught up in time: try again")
             await self._lifecycle.next_tick()
-
-    def _read_index(self, deadline: float, client: Client) -> asyncio.Future[int]:
-        self._lifecycle.ensure_goes_on()
-        self._lifecycle.wake()
-        return self._reads.add_confirmation(deadline, client)
+        return self._state_machine.users.revision == revision
 
     def _are_applied(self, index: int) -> bool:
         """Return whether all changes of rights up to a committed index are known to be applied."""

@@ -106,7 +106,7 @@ class Services:
         self._claims = Claims(node)
         self.lease_requests = LeaseRequests(node, backend.ask_leader)
         self.leases = LeaseService(node, cluster_id, self.lease_requests, config.max_buffered_bytes)
-        self.peers = PeerService(backend.identity, node.inbox, backend.cluster, node.leases)
+        self.peers = PeerService(backend.identity, node, backend.cluster)
         self.probes = Probes(node, cluster_id, has_etcd_names=config.etcd_metrics)
         of_cluster = services_with(Trait.MAJORITY)
         of_node = [name for name in _of_node(Trait.NONE) if name not in of_cluster]

@@ -1,20 +1,21 @@
 """`meteora.peer.PeerService`: the peers' streams, their questions about leases, and nodes that ask to join or begin."""
 
-from meteora.node.lease.leases import Leases
+from meteora.node.node import Node
 from meteora.observability.logs import OnceLog, get_logger
 from meteora.pb import peer_pb2
+from meteora.server.leases import answer_as_leader
 from meteora.server.membership.cluster import Cluster
 from meteora.server.requests.request import Request
 from meteora.transport.incoming import PeerReceiver
-from meteora.transport.interface import Identity, Inbox
+from meteora.transport.interface import Identity
 
 
 class PeerService(PeerReceiver):
     """Exchange, from the transport, Join, Meet and Leases."""
 
-    def __init__(self, identity: Identity, inbox: Inbox, cluster: Cluster, leases: Leases) -> None:
-        super().__init__(identity, inbox)
-        self._leases = leases
+    def __init__(self, identity: Identity, node: Node, cluster: Cluster) -> None:
+        super().__init__(identity, node.inbox)
+        self._node = node
         self._cluster = cluster
         self._own_address = identity.raft_address
         self._instance_id = identity.instance_id
@@ -39,8 +40,7 @@ class PeerService(PeerReceiver):
         self, message: peer_pb2.LeasesReq, request: Request
     ) -> peer_pb2.LeasesReply:
         """Answer for the leases, if this node leads."""
-        ttls, remaining = await self._leases.answer(message.renewed, message.asked, request.deadline)
-        return peer_pb2.LeasesReply(ttl_seconds=ttls, remaining_seconds=remaining)
+        return await answer_as_leader(self._node, message, request.deadline)
 
     def _warn_of_wildcards(self, newcomer_address: str, caller: str) -> None:
         """Say that 0.0.0.0 means another host there than here, if the caller is on another host."""
