@@ -19,7 +19,7 @@ import pytest
 from meteora.client import Client, Delete, Put
 from meteora.features import SUPPORTED_LEVEL
 from meteora.pb.etcd import kv_pb2, rpc_pb2
-from meteora.pb.etcd.rpc_pb2_grpc import KVStub, WatchStub
+from meteora.pb.etcd.rpc_pb2_grpc import KVStub, LeaseStub, WatchStub
 from tests.cluster.earlier_data import FILLER, FILLERS
 from tests.cluster.earlier_release import (
     RELEASE_0_1_0,
@@ -244,7 +244,17 @@ def assert_agree_under(cluster: ClusterProcesses, client: Client, load: Load, *,
     compacted = delete_and_compact(client)
     client.undo(client.plan_undo(client.put(b"undone", b"")))
     assert client.get(b"undone") is None
+    assert_all_renew_leases(cluster)
     assert_same_since(cluster, client, compacted)
+
+
+def assert_all_renew_leases(cluster: ClusterProcesses) -> None:
+    for endpoint in cluster.endpoints:
+        with grpc.insecure_channel(endpoint, CHANNEL_OPTIONS) as channel:
+            leases = LeaseStub(channel)
+            lease = leases.LeaseGrant(rpc_pb2.LeaseGrantRequest(TTL=600), timeout=LEVEL_SECONDS).ID
+            renewals = leases.LeaseKeepAlive(iter([rpc_pb2.LeaseKeepAliveRequest(ID=lease)]), timeout=LEVEL_SECONDS)
+            assert [each.TTL for each in renewals] == [600]
 
 
 def assert_catches_up_by_snapshot(
