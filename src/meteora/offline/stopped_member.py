@@ -18,7 +18,7 @@ from meteora.node.disk.recovery import apply_entries, members_after
 from meteora.state.installation import current_state_path
 from meteora.state.machine import StateMachine
 from meteora.state.records import APPLIED_KEY, MEMBERSHIP_KEY, decode_position
-from meteora.storage.data_directory import Identity, is_catching_up, read_identity
+from meteora.storage.data_directory import Identity, read_identity
 from meteora.storage.directory_lock import held_still
 from meteora.storage.rocks import KEY_VALUE, Rocks
 from meteora.storage.segment_files import has_segments
@@ -76,8 +76,7 @@ def stopped_member(name: Path) -> Iterator[StoppedMember]:
         with closing(StoppedLog(root / "raft")) as log:
             if not log.last_index:
                 raise DataDirectoryError(f"{root} is of a node that has received no data: take another member")
-            is_new = is_catching_up(root)
-            if is_foreign(stored, applied_index, log.first_index, log.entries(), identity, is_catching_up=is_new):
+            if is_foreign(stored, applied_index, log.first_index, log.entries(), identity, root=root):
                 raise DataDirectoryError(f"{state_path}: {FOREIGN}: take another member")
             members = members_after(log.entries_after(applied_index), stored)
             yield StoppedMember(name, identity, log, state_path, stored, members)

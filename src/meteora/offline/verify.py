@@ -13,7 +13,7 @@ from meteora.errors import Corruption, DataDirectoryError
 from meteora.node.cluster.members import Members
 from meteora.node.disk.belonging import FOREIGN, is_foreign
 from meteora.state.check import FoundState, check_state
-from meteora.storage.data_directory import is_catching_up, read_identity, refuse_unfinished_restore
+from meteora.storage.data_directory import read_identity, refuse_unfinished_restore
 from meteora.storage.directory_lock import held_still
 from meteora.storage.found_log import FoundLog
 from meteora.storage.raft_log_check import check_raft_log
@@ -101,5 +101,4 @@ def _is_foreign(root: Path, state: FoundState) -> bool:
     assert state.position is not None
     members, applied_index = Members.decode(state.membership), state.position[0]
     with closing(StoppedLog(root / "raft")) as log:
-        is_new = is_catching_up(root)
-        return is_foreign(members, applied_index, log.first_index, log.entries(), identity, is_catching_up=is_new)
+        return is_foreign(members, applied_index, log.first_index, log.entries(), identity, root=root)

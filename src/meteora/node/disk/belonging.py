@@ -7,6 +7,7 @@ those of its members. So a state that names this directory's instance is of its 
 
 from collections.abc import Iterable
 from itertools import dropwhile, takewhile
+from pathlib import Path
 from typing import Final
 
 from meteora.errors import Corruption
@@ -14,7 +15,7 @@ from meteora.node.cluster.members import Members
 from meteora.node.disk.recovery import entries_between, members_after
 from meteora.raft import Entry
 from meteora.state.machine import StateMachine
-from meteora.storage.data_directory import DataDirectory, Identity
+from meteora.storage.data_directory import PROMISES, DataDirectory, Identity, is_catching_up
 from meteora.storage.raft_log import RaftLog
 from meteora.storage.rocks import CORRUPTION_ADVICE
 
@@ -32,7 +33,7 @@ def ensure_own_state(directory: DataDirectory, log: RaftLog, state_machine: Stat
     assert directory.identity is not None
     members, first_index = Members.decode(state_machine.membership), log.first_index()
     entries = entries_between(log, first_index, log.last_index() + 1)
-    if is_foreign(members, index, first_index, entries, directory.identity, is_catching_up=directory.is_catching_up):
+    if is_foreign(members, index, first_index, entries, directory.identity, root=directory.path):
         raise Corruption(f"{path}: {FOREIGN}. {CORRUPTION_ADVICE}")
 
 
@@ -43,11 +44,11 @@ def is_foreign(
     entries: Iterable[Entry],
     identity: Identity,
     *,
-    is_catching_up: bool,
+    root: Path,
 ) -> bool:
     """Return whether a state with these members is of another history than a log, which begins at `first_index`.
 
-    The log's `entries` are read only if the state does not name the directory's instance.
+    The log's `entries` are read only if the state does not name the instance of the directory, which is at `root`.
     """
     if _has_instance(members, identity):
         return False
@@ -55,7 +56,10 @@ def is_foreign(
         applied = takewhile(lambda entry: entry.index <= applied_index, entries)
         return _instances(members_after(applied, Members())) != _instances(members)
     # A new member's admission may be beyond the end of its log, and a recovery draws a new instance id first.
-    if is_catching_up or identity.recovering:
+    if is_catching_up(root) or identity.recovering:
+        return False
+    # Releases up to 0.4.0 mark no new member, and note no promises.
+    if identity.node_id not in members.by_id and not (root / PROMISES).exists():
         return False
     later = dropwhile(lambda entry: entry.index <= applied_index, entries)
     return not _has_instance(members_after(later, members), identity)

@@ -22,23 +22,39 @@ BEFORE_ADMISSION = members_after(LOG[:2], Members())
 FOREIGN = members_after([added(1, 1, 99)], Members())
 
 
+@pytest.fixture
+def root(tmp_path):
+    (tmp_path / "promises").touch()
+    return tmp_path
+
+
 @pytest.mark.parametrize("applied_index", range(4))
-def test_each_state_on_the_way_belongs(applied_index):
+def test_each_state_on_the_way_belongs(root, applied_index):
     members = members_after(LOG[:applied_index], Members())
-    assert not is_foreign(members, applied_index, 1, LOG, OWN, is_catching_up=False)
+    assert not is_foreign(members, applied_index, 1, LOG, OWN, root=root)
 
 
-def test_state_of_another_founder_is_foreign():
-    assert is_foreign(FOREIGN, 2, 1, LOG, OWN, is_catching_up=True)
+def test_state_of_another_founder_is_foreign(root):
+    (root / "catching-up").touch()
+    assert is_foreign(FOREIGN, 2, 1, LOG, OWN, root=root)
 
 
-def test_state_beside_a_cut_log_must_know_the_member():
-    assert is_foreign(FOREIGN, 3, 4, [], OWN, is_catching_up=False)
+def test_state_beside_a_cut_log_must_know_the_member(root):
+    assert is_foreign(FOREIGN, 3, 4, [], OWN, root=root)
 
 
-def test_admission_may_follow_in_a_cut_log():
-    assert not is_foreign(BEFORE_ADMISSION, 2, 3, LOG[2:], OWN, is_catching_up=False)
+def test_admission_may_follow_in_a_cut_log(root):
+    assert not is_foreign(BEFORE_ADMISSION, 2, 3, LOG[2:], OWN, root=root)
 
 
-def test_new_member_may_lack_its_admission():
-    assert not is_foreign(BEFORE_ADMISSION, 2, 3, [], OWN, is_catching_up=True)
+def test_new_member_may_lack_its_admission(root):
+    (root / "catching-up").touch()
+    assert not is_foreign(BEFORE_ADMISSION, 2, 3, [], OWN, root=root)
+
+
+def test_new_member_of_a_release_without_marks_may_lack_its_admission(tmp_path):
+    assert not is_foreign(BEFORE_ADMISSION, 2, 3, [], OWN, root=tmp_path)
+
+
+def test_state_with_another_instance_of_the_member_is_foreign_in_any_release(tmp_path):
+    assert is_foreign(members_after([added(1, 2, 99)], Members()), 3, 4, [], OWN, root=tmp_path)
