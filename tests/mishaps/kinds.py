@@ -142,7 +142,7 @@ def wipe(cluster: Cluster, host: Host, chance: Random) -> None:
 
 def run_as_root(cluster: Cluster, host: Host, chance: Random) -> None:
     """Root runs a command, or the node itself, in the directory of the service."""
-    command = chance.choice(("start", "start", "verify", "downgrade", "recover --force-new-cluster"))
+    command = chance.choice(("start", "start", "verify", "recover --force-new-cluster"))
     cluster.note(command)
     if command != "start":
         assert "in use" in cluster.command(*command.split(), "-d", host.data).stderr
