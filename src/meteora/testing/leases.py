@@ -44,6 +44,9 @@ FAULTS: Final = (
     "hand over",
 )
 
+CHANGED_CLOCK_SKEW: Final = 0.1
+"""Of a clock after "change clock". The promises allow only for the cluster's skew."""
+
 FAULT_SECONDS: Final = 3.0
 """Between two faults, on average. With more of them there is mostly no leader, and no lease."""
 
@@ -66,7 +69,8 @@ def lease_story(seconds: float) -> Story:
     async def tell(cluster: Cluster) -> None:
         await all_vote(cluster)
         owners = Owners(cluster)
-        nemesis = Nemesis(cluster, FAULTS, FAULT_SECONDS)
+        faults = [each for each in FAULTS if each != "change clock" or cluster.clock_skew >= CHANGED_CLOCK_SKEW]
+        nemesis = Nemesis(cluster, faults, FAULT_SECONDS)
         await asyncio.gather(owners.run(seconds), nemesis.run_for(seconds), _depose(cluster, seconds))
         nemesis.heal()
         timeout_seconds = TIMEOUT_SECONDS + 2 * max(TTLS) / (1 - cluster.clock_skew)

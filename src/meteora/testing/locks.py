@@ -12,7 +12,7 @@ from typing import Final, Literal
 from meteora.client import AsyncLock, LockLost
 from meteora.client.core.methods import Method
 from meteora.client.core.outcome import Failure
-from meteora.errors import NotApplied, RequestError
+from meteora.errors import NotApplied, OutcomeUnknown, RequestError
 from meteora.pb.etcd import lock_pb2
 from meteora.testing.api import Apis
 from meteora.testing.api_clients import SimulatedClient, run_client
@@ -89,6 +89,14 @@ async def by_lock_service(client: SimulatedClient, machine: Machine, ttl_seconds
         yield AsyncLock(calls, "lock", lease, claim.created, claim.key)
 
 
+async def _put_end(client: SimulatedClient) -> None:
+    try:
+        await client.put(NUMBER, END)
+    except OutcomeUnknown:
+        # In a crowd, the cluster can't tell whether it has applied a new client's lost attempt.
+        await client.put(NUMBER, END)
+
+
 class Holders:
     """Clients that want the same lock, and what they have done with it."""
 
@@ -139,7 +147,7 @@ class Holders:
             self._look()
             await asyncio.sleep(POLL_SECONDS)
         await asyncio.gather(*self._tasks)
-        await run_client(self._apis, new_client_process(self._cluster, "last"), lambda client: client.put(NUMBER, END))
+        await run_client(self._apis, new_client_process(self._cluster, "last"), _put_end)
         await asyncio.wait_for(self._observing, TIMEOUT_SECONDS)
         if self._violation:
             raise Violation(self._violation)
