@@ -472,7 +472,7 @@ def test_who_leads_says_so_and_nobody_else() -> None:
 @pytest.mark.parametrize(("low", "indexes"), [(1, [1, 2]), (2, [2]), (3, [])])
 def test_committed_entries_end_at_the_commit_index(low: int, indexes: list[int]) -> None:
     raw = lone_member().raw
-    raw.step(Message(MessageKind.APPEND, 2, 1, term=1, entries=log_of(1, 1, 1), commit=2))
+    raw.step(Message(MessageKind.APPEND, 2, 1, term=1, entries=tuple(log_of(1, 1, 1)), commit=2))
     assert raw.commit_index == 2
     assert [entry.index for entry in raw.committed_entries(low)] == indexes
 
