@@ -135,6 +135,8 @@ def in_json(callers: Callers, path: str, rpc: Rpc, caller: str) -> str:
 def rows(port: Trait, caller: str) -> Iterator[Rpc]:
     """Yield the rows of a port, without the call by which root would end the test."""
     for rpc in METHODS.values():
+        if rpc.name == "grpc.health.v1.Health/List" and described(rpc.name) is None:
+            continue  # Older releases of grpcio-health-checking lack it.
         if port in rpc.traits and (caller, rpc.method) != ("root", "AuthDisable"):
             yield rpc
 
