@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import Counter
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from random import Random
 
 import pytest
@@ -127,6 +127,23 @@ def test_take_finds_a_job_behind_a_page_of_claimed_ones(run, monkeypatch):
             await client.enqueue("behind/", str(number))
         async with client.take("behind/"), client.take("behind/"):
             assert await drain(client, "behind/") == ["2"]
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("page_keys", [500, 1])
+def test_take_tells_the_keys_of_locks_from_jobs_with_such_names(run, monkeypatch, page_keys):
+    """etcd 3.7 lists keys without their leases."""
+    monkeypatch.setattr("meteora.client.recipes.backlog.PAGE_KEYS", page_keys)
+    prefix = f"locked{page_keys}/"
+
+    async def scenario(client):
+        async with AsyncExitStack() as held:
+            await client.put(f"{prefix}plain/1f", "plain")
+            locks = [await held.enter_async_context(client.lock(f"{prefix}lock{number}")) for number in range(10)]
+            await client.put(f"{prefix}leased/1f", "leased", lease=locks[0])
+            assert await drain(client, prefix) == ["plain", "leased"]
+            assert await client.keys(prefix) == [lock.key for lock in locks]
 
     run(scenario)
 

@@ -19,7 +19,7 @@ from meteora.client.core.arguments import as_bytes, key_text
 from meteora.client.core.etcd_methods import READ_TRANSACTION
 from meteora.client.core.retry import TURN_SECONDS
 from meteora.client.errors import HistoryGone
-from meteora.client.recipes.internal_keys import CLAIMS_FOLDER, is_internal, is_queued
+from meteora.client.recipes.internal_keys import CLAIMS_FOLDER, is_internal, is_queued, may_be_queued
 from meteora.client.recipes.watch import watching
 from meteora.client.users import end_of_prefix
 from meteora.pb.etcd import rpc_pb2
@@ -78,15 +78,27 @@ class Backlog:
             revision = await self._list()
         while True:
             with suppress(HistoryGone):
-                return self._candidates() or await self._wait(revision, waits_until - self._calls.clock())
+                return await self._candidates() or await self._wait(revision, waits_until - self._calls.clock())
             revision = await self._list()
 
     def _free(self) -> Iterator[Candidate]:
         claimed = {key_text(key).rpartition("/")[0] for key in self._claims}
         return (job for job in self._jobs.values() if job.lock_name not in claimed)
 
-    def _candidates(self) -> list[Candidate]:
-        return list(islice(self._free(), CANDIDATES))
+    async def _candidates(self) -> list[Candidate]:
+        """Return the first free jobs. etcd 3.7 lists keys without their leases, so keys of locks can be among them."""
+        while True:
+            free = list(islice(self._free(), CANDIDATES))
+            names = {job.key: key_text(job.key[len(self._prefix) :]) for job in free}
+            doubtful = [key for key, name in names.items() if may_be_queued(name)]
+            if not doubtful:
+                return free
+            _, reads = await self._read(*map(_key_with_lease, doubtful))
+            jobs = {pair.key for read in reads for pair in read.kvs if not is_queued(names[pair.key], pair.lease)}
+            if len(jobs) == len(doubtful):
+                return free
+            for key in set(doubtful) - jobs:
+                self._jobs.pop(key, None)
 
     async def _check_remembered(self) -> list[Candidate]:
         """Return the oldest remembered jobs that are there and free, and forget those that are gone."""
@@ -103,7 +115,7 @@ class Backlog:
                 if not read.kvs or read.kvs[0].create_revision != job.created:
                     self._jobs.pop(job.key, None)
             # The claim itself checks the further candidates.
-            if (free := self._candidates()) and free[0] in jobs:
+            if (free := await self._candidates()) and free[0] in jobs:
                 return free
             count = min(2 * count, MAX_CHECKED_KEYS)
 
@@ -123,7 +135,7 @@ class Backlog:
             for pair in sorted((pair for page in pages for pair in page.kvs), key=attrgetter("create_revision")):
                 if pair.create_revision <= complete_until:
                     self._add(pair.key, pair.create_revision, pair.lease)
-            if is_whole or self._candidates():
+            if is_whole or await self._candidates():
                 self._remember(is_long=not is_whole)
                 return revision
             limit *= 4
@@ -144,7 +156,7 @@ class Backlog:
             asyncio.timeout(None if seconds == inf else seconds),
             watching(self._calls, prefix=self._prefix, after=revision) as changes,
         ):
-            while not (free := self._candidates()):
+            while not (free := await self._candidates()):
                 change = await anext(changes)
                 key = as_bytes(change.key)
                 if change.entry is None:
@@ -173,4 +185,10 @@ def _keys(key: bytes, end: bytes = b"", *, limit: int = 0, by_age: bool = False)
     read = rpc_pb2.RangeRequest(key=key, range_end=end, limit=limit, keys_only=True)
     if by_age:
         read.sort_order, read.sort_target = read.ASCEND, read.CREATE
+    return rpc_pb2.RequestOp(request_range=read)
+
+
+def _key_with_lease(key: bytes) -> rpc_pb2.RequestOp:
+    # To sort by value, etcd 3.7 reads the whole pair. It still sends no value.
+    read = rpc_pb2.RangeRequest(key=key, keys_only=True, sort_target=rpc_pb2.RangeRequest.VALUE)
     return rpc_pb2.RequestOp(request_range=read)

@@ -11,6 +11,7 @@ They are below the prefix, so that one watch and one permission cover them. Work
 `.claims/`. In the name of a claim, `#` is escaped.
 """
 
+import re
 from typing import Final
 
 from meteora.client.entries import queue_key
@@ -31,6 +32,11 @@ def is_turn(name: str) -> bool:
 def is_queued(name: str, lease_id: int) -> bool:
     """Return whether a key has the form of a place in the queue of a lock."""
     return lease_id != 0 and name.endswith(queue_key("", lease_id))
+
+
+def may_be_queued(name: str) -> bool:
+    """Return whether `is_queued` holds for a key with some lease."""
+    return re.search(r"/-?[0-9a-f]{1,16}\Z", name) is not None
 
 
 def is_internal(name: str, lease_id: int = 0) -> bool:
