@@ -58,8 +58,9 @@ def is_foreign(
     # A new member's admission may be beyond the end of its log, and a recovery draws a new instance id first.
     if is_catching_up(root) or identity.recovering:
         return False
-    # Releases up to 0.4.0 mark no new member, and note no promises.
-    if identity.node_id not in members.by_id and not (root / PROMISES).exists():
+    # Releases up to 0.4.0 mark no new member, and note no promises. Nor does a founder without peers note any.
+    known = members.by_id.get(identity.node_id)
+    if not (known and known.instance_id) and not identity.founder and not (root / PROMISES).exists():
         return False
     later = dropwhile(lambda entry: entry.index <= applied_index, entries)
     return not _has_instance(members_after(later, members), identity)

@@ -1,5 +1,7 @@
 """Whether a state belongs to a log."""
 
+from dataclasses import replace
+
 import pytest
 
 from meteora.node.cluster.members import Member, Members, encode_context
@@ -58,3 +60,12 @@ def test_new_member_of_a_release_without_marks_may_lack_its_admission(tmp_path):
 
 def test_state_with_another_instance_of_the_member_is_foreign_in_any_release(tmp_path):
     assert is_foreign(members_after([added(1, 2, 99)], Members()), 3, 4, [], OWN, root=tmp_path)
+
+
+def test_announced_member_of_a_release_without_marks_may_lack_its_admission(tmp_path):
+    announced = members_after([added(1, 1, 11), added(2, 2, 0)], Members())
+    assert not is_foreign(announced, 2, 3, [], OWN, root=tmp_path)
+
+
+def test_founder_without_peers_is_no_new_member(tmp_path):
+    assert is_foreign(FOREIGN, 3, 4, [], replace(OWN, founder=True), root=tmp_path)
