@@ -20,6 +20,7 @@ from meteora.http2 import (
     turns,
     unfinished,
 )
+from meteora.migrate import targets
 from meteora.node import loop
 from meteora.node.disk import disk_space
 from meteora.node.requests import forwarded, reads, writes
@@ -106,10 +107,11 @@ ROWS: Final[dict[str, list[str]]] = {
     "`Lock`, `Campaign`": places(long_calls.LOCKING),
     "`LeaseKeepAlive`": places(long_calls.RENEWING),
     "key": [f"1 to {number(MAX_KEY_BYTES)} bytes"],
-    "value": [
-        f"{number(DEFAULT_MAX_REQUEST_BYTES)} bytes",
-        number(HIGHEST_MAX_REQUEST_BYTES),
+    "value": [f"{number(DEFAULT_MAX_REQUEST_BYTES)} bytes", number(HIGHEST_MAX_REQUEST_BYTES)],
+    "request of an import from etcd, or of an undo from an archive": [
         size(MAX_KEY_BYTES + ports.MESSAGE_OVERHEAD_BYTES),
+        size(targets.REQUEST_BYTES),
+        size(HIGHEST_MAX_REQUEST_BYTES),
     ],
     "operations in a `Batch`": [number(limits.MAX_BATCH_OPERATIONS)],
     "values in the reply to a `Batch`": [size(batch.MAX_REPLY_VALUE_BYTES)],

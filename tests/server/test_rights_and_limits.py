@@ -8,6 +8,7 @@ from http.client import HTTPConnection
 import grpc
 import pytest
 
+from meteora.config import HIGHEST_MAX_REQUEST_BYTES, MAX_KEY_BYTES
 from meteora.pb import history_pb2
 from meteora.pb.etcd import copy_pb2, election_pb2, round_pb2, rpc_pb2
 from meteora.pb.etcd.copy_pb2_grpc import CopyServiceStub
@@ -138,6 +139,17 @@ def test_copy_takes_a_value_from_a_higher_limit(tmp_path, free_port, way):
         wait_until(lambda: cluster.leader.node.revision, "the keys have revisions")
         CopyServiceStub(cluster.leader.channel).Copy(request, timeout=CALL_SECONDS)
         assert cluster.leader.get(b"k").value == TOO_LONG
+
+
+def test_follower_refuses_a_copy_that_it_could_not_hand_on(tmp_path, free_port):
+    value = bytes(HIGHEST_MAX_REQUEST_BYTES + 2 * MAX_KEY_BYTES)
+    pair = {"key": b"k", "value": value, "version": 1, "create_revision": 2, "mod_revision": 2}
+    with served_cluster(tmp_path, free_port, 2, max_request_bytes=HIGHEST_MAX_REQUEST_BYTES) as cluster:
+        (follower,) = cluster.followers
+        wait_until(lambda: follower.node.revision, "the keys have revisions")
+        copy = CopyServiceStub(follower.channel).Copy
+        code, details, _ = refusal_of(lambda: copy(copy_pb2.CopyReq(revision=2, keys=[pair]), timeout=CALL_SECONDS))
+    assert code is grpc.StatusCode.INVALID_ARGUMENT, details
 
 
 def watched(callers, caller, **request):

@@ -28,7 +28,7 @@ SMALL_DELETION_BYTES: Final = 1 << 20
 """History of a delete that is accepted however full a disk is."""
 
 MAX_TRANSACTION_BYTES: Final = HIGHEST_MAX_REQUEST_BYTES + MAX_KEY_BYTES
-"""Bytes of an encoded transaction that members take from one another. Each part is longer there than in a request."""
+"""Bytes of an encoded transaction or copy that members take from one another. Each part is longer than in a request."""
 
 _T = TypeVar("_T")
 
@@ -84,10 +84,7 @@ class KeyspaceChanges:
         self._ensure_taken(request_id, needs_room=reach.has_puts)
         if reach.has_counts:
             self._feature_level.ensure(LEVEL_OF_COUNTS)
-        value = encode(transaction)
-        if len(value) > MAX_TRANSACTION_BYTES:
-            raise TooCostly(f"the transaction would take over {MAX_TRANSACTION_BYTES} bytes in the log: split it")
-        return self._begin(_kind_of(reach), value, deadline, request_id, transaction, client=client)
+        return self._begin(_kind_of(reach), encode(transaction), deadline, request_id, transaction, client=client)
 
     async def _delete_ranges(
         self, transaction: Transaction, reach: Reach, deadline: float, request_id: RequestId | None, client: Client
@@ -124,6 +121,8 @@ class KeyspaceChanges:
         *,
         client: Client = None,
     ) -> Written:
+        if len(value) > MAX_TRANSACTION_BYTES:
+            raise TooCostly(f"the write would take over {MAX_TRANSACTION_BYTES} bytes in the log: split it")
         if request_id is None:
             return self._write_own(kind, b"", value, deadline, transaction, client)
         return self._write(named(kind, request_id, b"", value, transaction), deadline, client)
