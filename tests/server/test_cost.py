@@ -248,7 +248,7 @@ UPDATE = Shape("/etcdserverpb.KV/Txn", transaction())
 
 
 @pytest.mark.parametrize(
-    ("shape", "max_calls"), [(PUT, 192), (GET, 126), (ETCD_PUT, 202), (ETCD_GET, 178), (UPDATE, 476)]
+    ("shape", "max_calls"), [(PUT, 192), (GET, 126), (ETCD_PUT, 202), (ETCD_GET, 178), (UPDATE, 470)]
 )
 def test_plain_request_costs_no_more_than_it_did(config: NodeConfig, shape: Shape, max_calls: int) -> None:
     """The limits are a little above the calls, in Python and in C, on Python 3.11. Compiled, most are native."""

@@ -63,14 +63,14 @@ class KvOperations:
         transaction = request.subject = alone(put)
         if len(message) > self._max_request_bytes:
             raise EtcdError(Reason.REQUEST_TOO_LARGE)
-        return await self._write(request, transaction, put)
+        return await self._write(request, transaction, put, at_once=True)
 
     async def delete(self, message: bytes, request: Request) -> bytes | Parts:
         """Delete keys."""
         delete = delete_of(message)
         transaction = request.subject = alone(delete)
         if delete.end or delete.shows_previous or request.request_id() is not None:
-            return await self._write(request, transaction, delete)
+            return await self._write(request, transaction, delete, at_once=not delete.end)
         effect = await delete_key(self.node, delete.key, request)
         return self.headers.alone(effect.revision) + (_ONE_DELETED if effect.changes else b"")
 
@@ -85,8 +85,9 @@ class KvOperations:
         """Compare keys, and change or read others at the same instant. It also takes the result of `checked`."""
         transaction = self.checked(message, request) if isinstance(message, bytes) else message
         parts = parts_of(transaction)
-        if any(isinstance(each, (Put, Delete)) for each in parts):
-            return await self._write(request, transaction, None)
+        if changes := [each for each in parts if isinstance(each, (Put, Delete))]:
+            deletes_range = any(isinstance(each, Delete) and each.end for each in changes)
+            return await self._write(request, transaction, None, at_once=not deletes_range)
         request.is_audited = False
         serializable = all(each.query.is_serializable for each in parts if isinstance(each, Read) and each.query)
         await request.admit_read(serializable=serializable)
@@ -96,11 +97,14 @@ class KvOperations:
         request.recheck()
         return self.headers.encoded(answer)
 
-    async def _write(self, request: Request, transaction: Transaction, single: Put | Delete | None) -> bytes | Parts:
-        """Check, apply and answer a write. `single` is its operation, if the client has sent a put or a delete."""
+    async def _write(
+        self, request: Request, transaction: Transaction, single: Put | Delete | None, *, at_once: bool
+    ) -> bytes | Parts:
+        """Check, apply and answer a write. `single` is its operation, if the client has sent a put or a delete.
+
+        A write that deletes a range is not queued `at_once`: the node reads that range first.
+        """
         node, deadline, request_id = self.node, request.deadline, request.request_id()
-        # The node reads a range before it queues its delete.
-        at_once = isinstance(single, Put) or not _deletes_range(transaction)
         await request.admit_write(is_retry=request_id is not None and request_id.retry, at_once=at_once)
         request.authorize()
         leases = [] if request.caller().may_everything else leases_of(transaction)
@@ -172,10 +176,6 @@ async def delete_key(node: Node, key: bytes, request: Request) -> Effect:
     effect = Effect(result.revision, (True,), 1 if result.replaced is None else 0, (0,))
     request.note_effect(effect)
     return effect
-
-
-def _deletes_range(transaction: Transaction) -> bool:
-    return any(isinstance(each, Delete) and each.end for each in parts_of(transaction))
 
 
 def _is_plain(put: Put) -> bool:
