@@ -1,21 +1,27 @@
 """A follower that is late refuses a call by HTTP whose right has ended, and goes on renewing leases."""
 
+import asyncio
 import json
 import math
+import threading
 from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from http.client import HTTPConnection
 from itertools import count
 
+import grpc
 import pytest
 
 from meteora.client import Client, Permission
+from meteora.node.lease.leases import GONE
 from meteora.pb.etcd import rpc_pb2
 from meteora.pb.etcd.rpc_pb2_grpc import AuthStub, LeaseStub
+from meteora.pb.peer_pb2_grpc import PeerServiceStub
 from meteora.raft import MessageKind
 from meteora.rpc.host.json.plain_call import THREAD_BYTES
-from tests.server.served import CALL_SECONDS, served_cluster, wait_until
+from meteora.server.leases import USERS_CHANGED, LeaseRequests
+from tests.server.served import CALL_SECONDS, CHANNEL_OPTIONS, served_cluster, wait_until
 
 KEY = b64encode(b"app").decode()
 LONG_VALUE = b64encode(bytes(THREAD_BYTES)).decode()
@@ -138,3 +144,32 @@ def test_follower_that_gets_no_entries_renews_leases(cluster, root, has_auth):
     with late(follower, held_kind=MessageKind.APPEND):
         root.put("app", "which the follower lacks")
         assert '"TTL":"600"' in post(follower, *WITH_LOGIN["renewal"], headers).replace(" ", "")
+
+
+@pytest.mark.parametrize("users_change", [False, True])
+def test_each_request_of_one_message_gets_its_own_answer(cluster, root, users_change):
+    follower, grant = cluster.followers[0], LeaseStub(cluster.leader.channel).LeaseGrant
+    short, long = (grant(rpc_pb2.LeaseGrantRequest(TTL=ttl), timeout=CALL_SECONDS).ID for ttl in (700, 800))
+    asked = threading.Event()
+
+    async def ask(address, request, timeout_seconds):
+        async with grpc.aio.insecure_channel(address, CHANNEL_OPTIONS) as channel:
+            reply = await PeerServiceStub(channel).Leases(request, timeout=CALL_SECONDS)
+        asked.set()
+        return reply
+
+    async def answers(server):
+        requests = LeaseRequests(server.node, ask)
+        return await asyncio.gather(
+            requests.remaining(LEASE + 1, math.inf),
+            requests.renew_unchecked(short, math.inf, None),
+            requests.renew(long, math.inf),
+        )
+
+    with ThreadPoolExecutor(1) as pool:
+        with late(follower):
+            if users_change:
+                root.add_role(f"role{next(_numbers)}")
+            answered = pool.submit(follower.run, answers)
+            assert asked.wait(CALL_SECONDS)
+        assert answered.result() == [GONE, USERS_CHANGED if users_change else 700, 800]

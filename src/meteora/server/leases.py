@@ -132,7 +132,8 @@ class LeaseRequests:
             self._try_again(asked, _stopping())
             raise
         undecided = []
-        for each, seconds in zip(asked, answers, strict=True):
+        for each in asked:
+            seconds = answers.get(each, USERS_CHANGED)
             if seconds == UNDECIDED:
                 undecided.append(each)
             elif not each.answer.done():
@@ -140,28 +141,27 @@ class LeaseRequests:
         if undecided:
             self._try_again(undecided, NotApplied("whether the lease has ended was not decided in time: try again"))
 
-    async def _answers(self, asked: list[_Waiting]) -> list[int]:
-        """Return the answer to each request. Raises `RequestError`."""
+    async def _answers(self, asked: list[_Waiting]) -> dict[_Waiting, int]:
+        """Return the answers, but none to a renewal that older users have allowed. Raises `RequestError`."""
         revision = self._node.users.revision
-        checked = [each.lease for each in asked if each.is_renewed and each.users_revision is None]
-        unchecked = [each.lease for each in asked if each.users_revision == revision]
-        others = [each.lease for each in asked if not each.is_renewed]
-        request = peer_pb2.LeasesReq(renewed=checked, asked=others, unchecked=unchecked, users_revision=revision)
+        checked = [each for each in asked if each.is_renewed and each.users_revision is None]
+        unchecked = [each for each in asked if each.users_revision == revision]
+        others = [each for each in asked if not each.is_renewed]
+        request = peer_pb2.LeasesReq(
+            renewed=_ids(checked), asked=_ids(others), unchecked=_ids(unchecked), users_revision=revision
+        )
         reply = await self._reply_to(request)
+        renewed = checked + unchecked
         if unchecked and len(reply.ttl_seconds) == len(checked):
             # The leader has other users, or is of a release that compares none.
             await self._node.rights.confirm(self._loop.time() + ATTEMPT_SECONDS, None)
             if self._node.users.revision == revision:
-                reply = await self._reply_to(peer_pb2.LeasesReq(renewed=checked + unchecked, asked=others))
-        ttls, remaining = reply.ttl_seconds, reply.remaining_seconds
-        if len(ttls) < len(checked) or len(remaining) < len(others):
+                reply = await self._reply_to(peer_pb2.LeasesReq(renewed=_ids(renewed), asked=_ids(others)))
+            else:
+                renewed = checked
+        if (len(reply.ttl_seconds), len(reply.remaining_seconds)) != (len(renewed), len(others)):
             raise NotApplied("the leader has not answered for all leases")
-        of_renewals = {None: iter(ttls[: len(checked)]), revision: iter(ttls[len(checked) :])}
-        of_others, outdated = iter(remaining), iter(())
-        return [
-            next(of_renewals.get(each.users_revision, outdated) if each.is_renewed else of_others, USERS_CHANGED)
-            for each in asked
-        ]
+        return dict(zip(renewed + others, [*reply.ttl_seconds, *reply.remaining_seconds], strict=True))
 
     async def _reply_to(self, request: peer_pb2.LeasesReq) -> peer_pb2.LeasesReply:
         node = self._node
@@ -219,6 +219,10 @@ async def answer_as_leader(node: Node, request: peer_pb2.LeasesReq, deadline: fl
         renewed += request.unchecked
     ttls, remaining = await node.leases.answer(renewed, request.asked, deadline)
     return peer_pb2.LeasesReply(ttl_seconds=ttls, remaining_seconds=remaining)
+
+
+def _ids(requests: list[_Waiting]) -> list[int]:
+    return [each.lease for each in requests]
 
 
 def _stopping() -> NotApplied:
