@@ -66,8 +66,8 @@ def mount_late(cluster: Cluster, host: Host, chance: Random) -> None:
 def unmount(cluster: Cluster, host: Host, chance: Random) -> None:
     """The volume of a running node is unmounted."""
     host.unmount()
-    with unharmed(host.mount_point):
-        host.node.wait(PATIENCE_SECONDS)
+    host.node.wait(PATIENCE_SECONDS)
+    assert not list(host.mount_point.iterdir()), f"{host} has written beneath its volume"
 
 
 def move(cluster: Cluster, host: Host, chance: Random) -> None:
@@ -85,7 +85,7 @@ def move(cluster: Cluster, host: Host, chance: Random) -> None:
 def copy(cluster: Cluster, host: Host, chance: Random) -> None:
     """A copy is started beside its member. The operator then opens it as the manual says."""
     directory = host.snapshot()
-    _assert_refused(host.twin(directory, OTHER_PORTS), "copy")
+    _assert_refused(host.twin(directory, OTHER_PORTS), f"is a copy of that of {host}")
     recovered = cluster.command("recover", "--force-new-cluster", "--yes", "-d", directory)
     assert recovered.returncode == 0, recovered.stderr
     alone = host.process("copy", "-d", str(directory), port_offset=OTHER_PORTS)
@@ -153,7 +153,8 @@ def run_as_root(cluster: Cluster, host: Host, chance: Random) -> None:
         cluster.load.wait_for_each_node()
         roots.stop(chance.choice((signal.SIGTERM, signal.SIGKILL)), PATIENCE_SECONDS)
     else:
-        cluster.command(*command.split(), "-d", host.data)
+        done = cluster.command(*command.split(), "-d", host.data)
+        assert done.returncode == 0 if command == "verify" else "log ends at entry" in done.stdout, done
     host.node.start()
 
 
@@ -176,7 +177,7 @@ def exchange(cluster: Cluster, host: Host, chance: Random) -> None:
         each.node.wait(PATIENCE_SECONDS)
     with unharmed(host.volume, other.volume):
         for each, owner in pairs:
-            _assert_refused(each.node, str(owner))
+            _assert_refused(each.node, f"belongs to {owner}")
     for each, _ in pairs:
         each.unmount()
         each.mount(each.volume)
