@@ -52,6 +52,7 @@ LIES = (
     "beyond the last index",
     "would replace a committed one",
     "lost log?",
+    "lacks the committed entry",
 )
 """Messages of a node that stops because a member has lied: each names a broken promise of Raft."""
 

@@ -75,8 +75,9 @@ def test_what_a_majority_has_is_safe_once_an_entry_of_the_leaders_term_is_commit
     assert network[5].terms()[:3] == [1, 2, 4]
 
 
-def test_a_deposed_leader_may_lack_what_a_later_term_has_committed() -> None:
-    """Figure 8: n2 hears from a pre-vote that 2@2 is committed, and is still in the term of a leader with 2@3."""
+@pytest.mark.parametrize("base", [(1, 1), (2, 3)], ids=["below the commit index", "at the commit index"])
+def test_a_deposed_leader_may_lack_what_a_later_term_has_committed(base: tuple[int, int]) -> None:
+    """Figure 8: n2 hears from a pre-vote that 2@2 is committed, and must then not follow a leader with 2@3."""
     network = figure_8()
     network.heal()
     network.delay(lambda message: message.kind is MessageKind.APPEND and message.sender == 5)
@@ -92,8 +93,9 @@ def test_a_deposed_leader_may_lack_what_a_later_term_has_committed() -> None:
     network.isolate(2, 5)
     network.drop(lambda message: message.kind is MessageKind.PRE_VOTE_RESPONSE)
     network.campaign(5)
-    assert (network[2].raw.term, network[2].commit_index) == (late.term, late.index)
+    assert network[2].commit_index == 2
 
-    (answer,) = network[2].step(late)
+    (answer,) = network[2].step(late._replace(index=base[0], log_term=base[1], entries=()))
 
     assert answer.reject
+    assert answer.term > late.term

@@ -184,12 +184,17 @@ class Raft:
             self.role.step(message)
 
     def _learn_commit(self, message: Message) -> None:
-        """Adopt the commit index in a vote request or a rejection, which is valid in any term.
+        """Adopt the commit index in a vote request or a rejection, with the term in which the sender knew it.
 
         Without it, nodes that don't know that a change of the voters is committed might ask the wrong voters forever.
+        A leader of an earlier term may lack the committed entries (paper 5.4.2), so this node must not follow one.
         """
-        if self.log.matches(message.commit, message.hint):
-            self.log.commit_to(message.commit)
+        if message.commit <= self.log.committed or not self.log.matches(message.commit, message.hint):
+            return
+        # A request carries the term after the sender's. `step` adopts the term of a rejection.
+        if message.term - 1 > self.term:
+            self.become_follower(message.term - 1, NOBODY)
+        self.log.commit_to(message.commit)
 
     def _take_in_higher_term(self, message: Message) -> bool:
         """Adopt the higher term of a message where it applies. Return False to ignore the message."""

@@ -106,10 +106,8 @@ def handle_append(raft: "Raft", message: Message) -> None:
         raft.log.commit_to(min(message.commit, last_match))
         raft.send(MessageKind.APPEND_RESPONSE, message.sender, index=last_match)
         return
-    # Between two histories, rejections would repeat forever. But a deposed leader may lack an entry that a later term
-    # has committed (paper 5.4.2), so only its own commit index proves a second history.
-    is_committed_twice = message.index <= min(raft.log.committed, message.commit)
-    ensure(not is_committed_twice, "leader n{} has committed another entry {}", message.sender, message.index)
+    # Only the leader of a second history lacks a committed entry. Rejections would repeat forever.
+    ensure(message.index > raft.log.committed, "leader n{} lacks the committed entry {}", message.sender, message.index)
     hint, hint_term = raft.log.find_conflict_by_term(message.index, message.log_term)
     raft.send(
         MessageKind.APPEND_RESPONSE, message.sender, index=message.index, reject=True, hint=hint, log_term=hint_term

@@ -483,9 +483,9 @@ def test_snapshot_that_is_not_installed_has_no_committed_entries() -> None:
     assert raw.committed_entries(1) == ()
 
 
-def test_leader_that_has_committed_another_entry_is_refused() -> None:
+def test_leader_that_lacks_a_committed_entry_is_refused() -> None:
     member = lone_member(entries=log_of(1, 1), hard_state=HardState(term=1, commit=2))
-    with pytest.raises(InvariantViolation, match="has committed another entry 2"):
+    with pytest.raises(InvariantViolation, match="lacks the committed entry 2"):
         member.heard(MessageKind.APPEND, 2, term=3, index=2, log_term=2, commit=2)
 
 
