@@ -68,7 +68,7 @@ class World:
         self.cluster.network.heal()
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def world():
     # A collection on the way would run the destructors of one process within another.
     gc.disable()

@@ -163,7 +163,9 @@ def test_lock_leaves_nothing_behind_if_an_attempt_is_lost(world, is_applied):
         client._calls.pool.send = lose_first
         async with client.lock("lost", wait_seconds=0) as lock:
             assert [each.key for each in await client.entries("lost/")] == [lock.key]
-        assert not machine_that(world, leads=True).node._state_machine.leases
+        # A follower can apply the revocation, and answer, before the leader does.
+        states = [machine.node._state_machine for machine in world.cluster.machines.values()]
+        assert not max(states, key=lambda state: state.applied_index).leases
 
     world.tell(world.run(use))
 
