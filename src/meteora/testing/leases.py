@@ -18,6 +18,7 @@ from meteora.testing.api import Apis, node_of
 from meteora.testing.cluster import Cluster, Machine
 from meteora.testing.faults import Nemesis
 from meteora.testing.invariants import Violation
+from meteora.testing.machine_faults import CHANGED_CLOCK_SKEW
 from meteora.testing.network import ConnectionRefused
 from meteora.testing.outages import Outages
 from meteora.testing.simulation import Story
@@ -44,9 +45,6 @@ FAULTS: Final = (
     "hand over",
 )
 
-CHANGED_CLOCK_SKEW: Final = 0.1
-"""Of a clock after "change clock". The promises allow only for the cluster's skew."""
-
 FAULT_SECONDS: Final = 3.0
 """Between two faults, on average. With more of them there is mostly no leader, and no lease."""
 
@@ -69,6 +67,7 @@ def lease_story(seconds: float) -> Story:
     async def tell(cluster: Cluster) -> None:
         await all_vote(cluster)
         owners = Owners(cluster)
+        # The promises allow only for the cluster's skew.
         faults = [each for each in FAULTS if each != "change clock" or cluster.clock_skew >= CHANGED_CLOCK_SKEW]
         nemesis = Nemesis(cluster, faults, FAULT_SECONDS)
         await asyncio.gather(owners.run(seconds), nemesis.run_for(seconds), _depose(cluster, seconds))

@@ -9,6 +9,9 @@ from meteora.testing.outages import LONGEST_SECONDS, Outages
 
 STOP_POLL_SECONDS = 0.1
 
+CHANGED_CLOCK_SKEW = 0.1
+"""The fraction by which a changed clock is too fast or too slow, at most."""
+
 
 class MachineFaults:
     """Each method is a kind of fault. It returns when the fault has passed."""
@@ -69,7 +72,7 @@ class MachineFaults:
         """A clock becomes faster, or slower."""
         process = self._outages.any_machine().process
         if process is not None:
-            process.set_clock_rate(self._random.uniform(0.9, 1.1))
+            process.set_clock_rate(self._random.uniform(1 - CHANGED_CLOCK_SKEW, 1 + CHANGED_CLOCK_SKEW))
 
     async def jump_clock(self) -> None:
         """As the clock of a virtual machine that is moved to another host."""

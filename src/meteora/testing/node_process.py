@@ -31,7 +31,7 @@ PEER_OPTION_RATE: Final = 0.3
 """Share of the newcomers that get `-p` with one running member, and not `--initial-cluster`."""
 
 PATIENCE_SECONDS: Final = 15.0
-"""Seconds after which the operator starts a waiting node again, with today's addresses: its peers may have moved."""
+"""Seconds between the operator's checks whether a waiting node knows today's addresses."""
 
 
 class _StrictTasks(BackgroundTasks):
@@ -91,7 +91,7 @@ class NodeProcess:
         machine, disk = self._machine, SimulatedNodeDisk(self._machine)
         identity = disk.directory.identity
         may_refuse = machine.directory.is_copy or (identity is not None and (identity.claimed or identity.removed))
-        patience = asyncio.get_running_loop().call_later(PATIENCE_SECONDS, machine.restart)
+        patience = asyncio.ensure_future(self._restart_if_outdated(config))
         try:
             member = LocalMember(config, Start(config, disk, damage), self._host(), parts, _StrictTasks(parts))
             await member.open()
@@ -102,6 +102,14 @@ class NodeProcess:
         finally:
             patience.cancel()
         return member
+
+    async def _restart_if_outdated(self, config: NodeConfig) -> None:
+        """Start a waiting node again if it lacks an address. Any other wait must end by itself."""
+        is_outdated = False
+        while not is_outdated:
+            await asyncio.sleep(PATIENCE_SECONDS)
+            is_outdated = not set(self._cluster.addresses()) <= set(config.initial_cluster)
+        asyncio.get_running_loop().call_soon(self._machine.restart)
 
     def _config(self, joins: bool) -> NodeConfig:
         machine, cluster, conditions = self._machine, self._cluster, self._cluster.conditions
