@@ -112,13 +112,10 @@ class Corruption(StorageError):
     """Stored bytes fail their checksum, or are malformed."""
 
 
-RECOVERY_ADVICE = (
-    "stop all members, compare the ends of their logs, and recover exactly one, the newest: "
-    "see `meteora recover --help`"
+MAJORITY_ADVICE = (
+    "If a majority of the voters can't return with their data, stop all members, compare the ends of their logs, and "
+    "recover exactly one, the newest: see `meteora recover --help`"
 )
-"""The steps that make one cluster of members whose data don't fit together."""
-
-MAJORITY_ADVICE = f"If a majority of the voters can't return with their data, {RECOVERY_ADVICE}"
 """The way out where no leader can replace a member."""
 
 

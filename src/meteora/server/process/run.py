@@ -10,7 +10,7 @@ from contextlib import AsyncExitStack
 import uvloop
 
 from meteora.config import NodeConfig
-from meteora.errors import RECOVERY_ADVICE, InternalError, MeteoraError
+from meteora.errors import InternalError, MeteoraError
 from meteora.observability.logs import configure, get_logger
 from meteora.observability.standard_streams import unblock_stderr
 from meteora.raft.errors import RaftError
@@ -58,8 +58,9 @@ def run(config: NodeConfig, warnings: Sequence[str] = (), on_started: Callable[[
         except RaftError as error:
             raise InternalError(
                 f"the node stopped, because what must hold does not: {error}. Its data is kept. If several members "
-                f"were started from copies, as after a restore of their volumes, {RECOVERY_ADVICE}. Otherwise please "
-                "report this"
+                "were started from copies, as after a restore of their volumes, two histories exist: stop all members, "
+                "and recover exactly one, whose history has the writes that you need: see `meteora recover --help`. "
+                "Otherwise please report this"
             ) from error
 
 
