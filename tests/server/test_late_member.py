@@ -5,6 +5,7 @@ import json
 import math
 import threading
 from base64 import b64encode
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from http.client import HTTPConnection
@@ -173,3 +174,27 @@ def test_each_request_of_one_message_gets_its_own_answer(cluster, root, users_ch
             answered = pool.submit(follower.run, answers)
             assert asked.wait(CALL_SECONDS)
         assert answered.result() == [GONE, USERS_CHANGED if users_change else 700, 800]
+
+
+def test_renewals_that_meet_a_change_of_users_go_again_together(cluster, root, monkeypatch):
+    follower, renewals, calls = cluster.followers[0], 200, Counter()
+
+    def count_calls(name):
+        original = getattr(LeaseRequests, name)
+
+        def counted(*arguments):
+            calls[name] += 1
+            return original(*arguments)
+
+        monkeypatch.setattr(LeaseRequests, name, counted)
+
+    count_calls("renew_unchecked")
+    count_calls("_send_one")
+    with late(follower):
+        root.add_role(f"role{next(_numbers)}")
+        requests = [rpc_pb2.LeaseKeepAliveRequest(ID=LEASE)] * renewals
+        answers = LeaseStub(follower.channel).LeaseKeepAlive(iter(requests), timeout=CALL_SECONDS)
+        wait_until(lambda: calls["renew_unchecked"] == renewals, "all renewals have arrived")
+
+    assert [each.TTL for each in answers] == [600] * renewals
+    assert calls["_send_one"] < renewals / 2

@@ -6,11 +6,11 @@ leader.
 
 import asyncio
 import secrets
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
+from functools import partial
 from heapq import heappop, heappush
 from typing import Any, Final, NamedTuple
 
-from meteora.fairness import Client
 from meteora.features import LEVEL_OF_REVISIONS
 from meteora.node.lease.leases import GONE
 from meteora.node.node import Node
@@ -52,9 +52,24 @@ class _Renewal(NamedTuple):
     revision: int
     ttl_seconds: asyncio.Future[int]
 
+    @property
+    def is_outdated(self) -> bool:
+        """Return whether the answer is there, and says that the users have changed."""
+        answer = self.ttl_seconds
+        return answer.done() and answer.exception() is None and answer.result() == USERS_CHANGED
+
 
 _Renewals = asyncio.Queue[_Renewal | Exception | None]
 """The keepalives of one stream in their order. The stream ends with an error, or with None."""
+
+
+def _send_outdated_again(renewals: _Renewals, renew: Callable[[int], asyncio.Future[int]]) -> None:
+    """Repeat the keepalives that have met a change of users, all at once: in turn, each would take its own rounds."""
+    for _ in range(renewals.qsize()):
+        each = renewals.get_nowait()
+        if isinstance(each, _Renewal) and each.is_outdated:
+            each = each._replace(ttl_seconds=renew(each.lease))
+        renewals.put_nowait(each)
 
 
 class LeaseService:
@@ -113,6 +128,7 @@ class LeaseService:
         renewals, room = _Renewals(), asyncio.Semaphore(MAX_AHEAD)
         self._streams[renewals] = None
         permissions = request.permissions()
+        renew_checked = partial(self._renew_checked, request, permissions)
         renewing = self._renew_all(messages, request, permissions, renewals, room)
         work: list[asyncio.Future[Any]] = [asyncio.create_task(renewing)]
         if request.wants_leader:
@@ -123,9 +139,8 @@ class LeaseService:
                     raise renewal
                 ttl_seconds = await renewal.ttl_seconds
                 if ttl_seconds == USERS_CHANGED:
-                    ttl_seconds = await self._renew_checked(
-                        renewal.lease, permissions, request.next_deadline(), request.client
-                    )
+                    _send_outdated_again(renewals, renew_checked)
+                    ttl_seconds = await renew_checked(renewal.lease)
                 room.release()
                 response = rpc_pb2.LeaseKeepAliveResponse(ID=renewal.lease, TTL=ttl_seconds)
                 yield self._headed(response, renewal.revision)
@@ -160,18 +175,19 @@ class LeaseService:
                 if permissions.caller().may_everything:
                     ttl_seconds = self._leases.renew_unchecked(message.ID, request.next_deadline(), request.client)
                 else:
-                    ttl_seconds = asyncio.create_task(
-                        self._renew_checked(message.ID, permissions, request.next_deadline(), request.client)
-                    )
+                    ttl_seconds = self._renew_checked(request, permissions, message.ID)
                 renewals.put_nowait(_Renewal(message.ID, self._node.revision, ttl_seconds))
         except Exception as error:  # noqa: BLE001  whatever it is, the stream ends with it
             renewals.put_nowait(error)
         else:
             renewals.put_nowait(None)
 
-    async def _renew_checked(self, lease: int, permissions: StreamPermissions, deadline: float, client: Client) -> int:
-        await ensure_may_decide(self._node, permissions, (lease,), deadline, client)
-        return await self._leases.renew(lease, deadline, client)
+    def _renew_checked(self, request: Request, permissions: StreamPermissions, lease: int) -> asyncio.Future[int]:
+        async def renew(deadline: float) -> int:
+            await ensure_may_decide(self._node, permissions, (lease,), deadline, request.client)
+            return await self._leases.renew(lease, deadline, request.client)
+
+        return asyncio.create_task(renew(request.next_deadline()))
 
     async def LeaseTimeToLive(  # noqa: N802
         self, message: rpc_pb2.LeaseTimeToLiveRequest, request: Request
