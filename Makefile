@@ -141,6 +141,16 @@ endure: $(develop_ready) ## programs that use a cluster for long, and losses of 
 mishaps: $(develop_ready) ## real clusters whose operator mounts late, copies, rolls back and wipes; needs root; ARGS="--count 300"
 	$(python) -m tests.mishaps $(ARGS)
 
+.PHONY: test-judges
+test-judges: judges := tests/foreign/judges
+test-judges: $(develop_ready) $(needed_etcd) ## etcd's robustness model and Kubernetes' storage tests; takes Go and root; JUDGE_SEEDS="1 2 3"
+	go vet -C $(judges)/robustness .
+	go vet -C $(judges)/kubernetes/server ./...
+	unformatted=$$(gofmt -d $(judges)) && test -z "$$unformatted" || { echo "Run gofmt -w $(judges)" >&2; exit 1; }
+	go build -C $(judges)/robustness -o "$(abspath build/judges/robustness)"
+	go test -C $(judges)/kubernetes -c -vet=off -o "$(abspath build/judges/kubernetes)" k8s.io/apiserver/pkg/storage/etcd3
+	$(python) -m pytest --verbose --capture=no --tb=short $(judges)/histories.py $(judges)/storage.py $(ARGS)
+
 check: $(develop_ready) ## lint, format, types, layers, generated code, documentation; changes nothing
 	$(python) -m ruff check .
 	$(python) -m ruff format --check .
