@@ -20,4 +20,8 @@ jobs:
           fetch-depth: 0
       # The container's user does not own the checkout.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/setup-go@v5
+        with:
+          go-version: "1.26"
+          cache-dependency-path: tests/foreign/etcd/3.7/go.sum
       - run: .ci/run

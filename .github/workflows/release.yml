@@ -30,9 +30,12 @@ jobs:
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v4
-      - name: Install the etcd that tests compare with
-        run: apt-get update -qq && apt-get install -y -qq --no-install-recommends etcd-server etcd-client
-      - run: make dist test-dist
+      # Go builds the etcd that tests compare with.
+      - uses: actions/setup-go@v5
+        with:
+          go-version: "1.26"
+          cache-dependency-path: tests/foreign/etcd/3.7/go.sum
+      - run: make dist test-dist ETCD=3.7
       - uses: actions/upload-artifact@v4
         with:
           name: wheel-${{ matrix.python }}-${{ matrix.machine }}

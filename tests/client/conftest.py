@@ -27,8 +27,8 @@ def endpoints(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory, free_port: Callable[[], int]
 ) -> Iterator[str]:
     """Those of the cluster; under `make test-etcd`, those of three members of an etcd."""
-    if path := request.config.getoption("etcd", None):
-        with Etcds(tmp_path_factory.mktemp("etcd"), free_port, 3, path=path) as etcd:
+    if request.config.pluginmanager.has_plugin("tests.on_etcd.plugin"):
+        with Etcds(tmp_path_factory.mktemp("etcd"), free_port, 3) as etcd:
             yield etcd.endpoints
     else:
         yield ",".join(each.config.kv_address for each in request.getfixturevalue("cluster").nodes)

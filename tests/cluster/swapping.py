@@ -1,11 +1,6 @@
-"""Members that run as etcd or as Meteora, on the same directories and with the same flags.
+"""Members that run as etcd or as Meteora, on the same directories and with the same flags."""
 
-The variable ETCD names another etcd than the one in PATH.
-"""
-
-import os
 import signal
-import subprocess
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
@@ -18,22 +13,12 @@ from meteora.pb.etcd import rpc_pb2 as pb
 from meteora.pb.etcd import rpc_pb2_grpc as stubs
 from tests.cluster.forks import ForkedCommand
 from tests.cluster.processes import CHANNEL_OPTIONS, NodeProcess
-from tests.etcd.real_etcd import program
+from tests.etcd.real_etcd import etcdutl, program
 
 WAIT_SECONDS = 90.0
 CALL_SECONDS = 10.0
 
 ALL_KEYS = pb.RangeRequest(key=b"\x00", range_end=b"\x00")
-
-
-def etcd_path() -> str:
-    return os.environ.get("ETCD") or program("etcd")
-
-
-def restore_tool() -> str:
-    """Return the program that restores a snapshot: etcdutl since 3.5."""
-    folder = Path(etcd_path()).parent
-    return str(folder / "etcdutl") if (folder / "etcdutl").exists() else program("etcdctl")
 
 
 class MeteoraEtcd(NodeProcess):
@@ -77,7 +62,7 @@ class Member:
         return self.directory.with_name(f"{self.name}-{self._starts}.log")
 
     def start_etcd(self, members: Iterable["Member"] = (), *options: str) -> None:
-        command = [etcd_path(), *self._arguments(members or [self]), *options]
+        command = [program("etcd"), *self._arguments(members or [self]), *options]
         self.process = Process(command, self._new_log(), neutral_environment()).start()
 
     def start_meteora(self, members: Iterable["Member"] = (), *options: str) -> None:
@@ -141,5 +126,4 @@ class Member:
             path.write_bytes(b"".join(part.blob for part in parts))
 
     def restore(self, snapshot: Path, members: Iterable["Member"]) -> None:
-        command = [restore_tool(), "snapshot", "restore", str(snapshot), *self.flags(members)]
-        subprocess.run(command, check=True, capture_output=True)
+        etcdutl("snapshot", "restore", str(snapshot), *self.flags(members))

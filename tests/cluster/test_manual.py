@@ -8,12 +8,14 @@ Only addresses and folders differ from the page, and the passwords come from a f
 """
 
 import doctest
+import os
 import re
 import shlex
 import shutil
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -23,6 +25,7 @@ import meteora
 from meteora.embedded.process import neutral_environment
 from tests.cluster.processes import GRPCURL, ROOT, START_SECONDS, NodeProcess
 from tests.deploy.manifests import of_image
+from tools.find_etcd import find_etcd
 
 PATIENT_SECONDS = 120
 """For what will happen: a slow machine must not fail a test."""
@@ -70,6 +73,9 @@ class Reader:
         self.missing: set[str] = set()
         """Programs that are not installed, and whose commands were left out."""
         self._capsys = capsys
+        self._path = os.environ["PATH"]
+        with suppress(FileNotFoundError):
+            self._path = f"{find_etcd('etcdctl').parent}:{self._path}"
         (folder / "password").write_text("secret\n")
         for script in ("backup.sh", "scheduler"):
             (folder / script).write_text("#!/bin/sh\n")
@@ -77,7 +83,7 @@ class Reader:
 
     def sh(self, text: str) -> str:
         environment = neutral_environment() | self.variables
-        environment["PATH"] = f"{GRPCURL.parent}:{Path(sys.executable).parent}:{environment['PATH']}"
+        environment["PATH"] = f"{GRPCURL.parent}:{Path(sys.executable).parent}:{self._path}"
         text = re.sub(r"meteora user add \w+", r"\g<0> --new-password-file password", text)
         run = subprocess.run(
             ["bash", "-e", "-o", "pipefail", "-c", text],
@@ -98,7 +104,7 @@ class Reader:
         for step in steps:
             command, _, shown = step.partition("\n")
             program = command.split()[0]
-            if program in OPTIONAL_PROGRAMS and not shutil.which(program):
+            if program in OPTIONAL_PROGRAMS and not shutil.which(program, path=self._path):
                 self.missing.add(program)
                 continue
             shown, printed = (TIME.sub("TIME", each).rstrip() for each in (shown, self.sh(command)))

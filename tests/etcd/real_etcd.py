@@ -1,8 +1,7 @@
-"""The etcd in PATH, for tests that compare with one or copy from one. Debian has it in etcd-server and etcd-client."""
+"""A real etcd, for tests that compare with one or copy from one. tools/find_etcd.py says which."""
 
 import os
 import re
-import shutil
 import subprocess
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -15,15 +14,17 @@ import pytest
 from meteora.pb.etcd import rpc_pb2 as pb
 from meteora.pb.etcd.rpc_pb2_grpc import KVStub, MaintenanceStub
 from tests.server.served import CALL_SECONDS, CHANNEL_OPTIONS, wait_until
+from tools.find_etcd import find_etcd
 
 
 def program(name: str) -> str:
-    """Return the path of `etcd` or `etcdctl`. Without it, the test is skipped; in CI it fails."""
-    path = shutil.which(name)
-    if path is None:
-        end = pytest.fail if os.environ.get("CI") else pytest.skip
-        end(f"{name} is not installed (Debian: apt-get install etcd-server etcd-client)")
-    return path
+    """Return the path of etcd or of a tool. Without it, the test is skipped; in CI, or if ETCD is set, it fails."""
+    try:
+        return str(find_etcd(name))
+    except FileNotFoundError as error:
+        if os.environ.get("CI") or os.environ.get("ETCD"):
+            raise
+        pytest.skip(str(error))
 
 
 def etcd_version() -> tuple[int, int]:
@@ -33,8 +34,8 @@ def etcd_version() -> tuple[int, int]:
 
 
 def etcdutl(*arguments: str) -> str:
-    """Return the output of etcd's offline tool, which is part of etcdctl up to 3.5."""
-    tool = program("etcdutl" if etcd_version() >= (3, 6) else "etcdctl")
+    """Return the output of etcd's offline tool, which is part of etcdctl before 3.5."""
+    tool = program("etcdutl" if etcd_version() >= (3, 5) else "etcdctl")
     done = subprocess.run([tool, *arguments], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     return done.stdout
@@ -44,15 +45,9 @@ class Etcds:
     """The members of a new etcd, which run from `with` to its end."""
 
     def __init__(
-        self,
-        folder: Path,
-        free_port: Callable[[], int],
-        members: int = 1,
-        options: Sequence[str] = (),
-        *,
-        path: str | None = None,
+        self, folder: Path, free_port: Callable[[], int], members: int = 1, options: Sequence[str] = ()
     ) -> None:
-        """`path` names another program than the one in PATH. `options` override those of every member."""
+        """`options` override those of every member."""
         self.addresses = [f"127.0.0.1:{free_port()}" for _ in range(members)]
         self.endpoints = ",".join(self.addresses)
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
@@ -74,7 +69,7 @@ class Etcds:
                 # A single member waits for one election timeout, too.
                 settings |= {"heartbeat-interval": 10, "election-timeout": 100, "unsafe-no-fsync": "true"}
             flags = (f"--{flag}={value}" for flag, value in settings.items())
-            self._commands[address] = [path or program("etcd"), *flags, *options]
+            self._commands[address] = [program("etcd"), *flags, *options]
 
     def __enter__(self) -> Self:
         try:

@@ -113,11 +113,17 @@ DIFFERING = (
     (r"\"(cluster|member)_id\":\d+", r'"\1_id":ID'),
     (r"\"(ClusterID|MemberID)\" : \d+", r'"\1" : ID'),
     (r"^\S+, (started|unstarted), [^,]*,", r"ID, \1, NAME,"),
-    (r"^(SERVER), \w+, [\d.]+, [\d.]+ \wB, (\w+, \w+), \d+, \d+, \d+,", r"\1, ID, VERSION, SIZE, \2, TERM, INDEX,"),
-    (r"^(SERVER), \d+$", r"\1, HASH"),
-    (r"took = \S+", "took = TIME"),
+    # Since 3.6, the status has the version of the storage, its use and its quota, and a hash has its revision.
+    (
+        r"^(SERVER), \w+, [\d.]+, (?:[\d.]*, )?(?:[\d.]+(?: \w?B|%), )+((?:true|false), \w+), \d+, \d+, \d+,",
+        r"\1, ID, VERSION, SIZE, \2, TERM, INDEX,",
+    ),
+    (r"^(SERVER), \d+(, \d+)?$", r"\1, HASH"),
+    (r"took (= )?\S+", "took TIME"),
+    # A new etcd names the version of its storage only after some seconds.
+    (r"^Server version .*\n", ""),
     (r"AuthRevision: \d+", "AuthRevision: NUMBER"),
-    (r"Member +\w+ added to cluster +\w+", "Member ID added to cluster ID"),
+    (r"Member +\w+ added (as learner )?to cluster +\w+", r"Member ID added \1to cluster ID"),
     (r"ETCD_INITIAL_CLUSTER=.*", "ETCD_INITIAL_CLUSTER=MEMBERS"),
     (r"\b[0-9a-f]{10,16}\b", "ID"),
 )

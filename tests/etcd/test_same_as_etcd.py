@@ -9,7 +9,7 @@ from meteora.pb.etcd import rpc_pb2 as pb
 from meteora.pb.etcd.kv_pb2 import Event
 from meteora.pb.etcd.rpc_pb2_grpc import KVStub, LeaseStub
 from tests.etcd.conftest import Watcher
-from tests.etcd.real_etcd import running_etcd
+from tests.etcd.real_etcd import etcd_version, running_etcd
 from tests.server.served import CALL_SECONDS, CHANNEL_OPTIONS, served_cluster
 
 REQUESTS = 400
@@ -190,12 +190,28 @@ class Requests:
         )
 
 
+def forget_leases_of_bare_keys(request, response) -> None:
+    """Make a response like that of etcd 3.7, which takes keys without values from an index that has no leases."""
+    if isinstance(response, pb.RangeResponse) and request.keys_only and request.sort_target != request.VALUE:
+        for pair in response.kvs:
+            pair.ClearField("lease")
+    if isinstance(response, pb.TxnResponse):
+        for asked, answer in zip(
+            request.success if response.succeeded else request.failure, response.responses, strict=True
+        ):
+            forget_leases_of_bare_keys(
+                getattr(asked, asked.WhichOneof("request")), getattr(answer, answer.WhichOneof("response"))
+            )
+
+
 @pytest.mark.parametrize("seed", range(2))
 def test_answers_are_those_of_etcd(etcd, meteora, seed):
-    requests = Requests(seed)
+    requests, release = Requests(seed), etcd_version()
     for number in range(REQUESTS):
         method, request = requests.next()
         expected, answer = etcd.answer(method, request), meteora.answer(method, request)
+        if release >= (3, 7):
+            forget_leases_of_bare_keys(request, answer)
         assert answer == expected, f"request {number}, {method}: {request}"
         if not isinstance(expected, tuple):
             requests.revision = max(requests.revision, expected.header.revision)

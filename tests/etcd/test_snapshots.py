@@ -105,7 +105,9 @@ def test_leases_keep_their_times_and_keys(etcd, restored):
 def test_users_and_roles_are_equal(etcd, restored):
     def users_of(root: Caller) -> tuple[dict, dict]:
         users = {name: list(root.ask("UserGet", name=name).roles) for name in root.ask("UserList").users}
-        return users, {role: list(root.ask("RoleGet", role=role).perm) for role in root.ask("RoleList").roles}
+        roles = root.ask("RoleList").roles
+        # Since 3.6, etcd makes up a permission for the role root.
+        return users, {role: [] if role == "root" else list(root.ask("RoleGet", role=role).perm) for role in roles}
 
     assert users_of(root_of(restored)) == users_of(root_of(etcd))
 

@@ -12,14 +12,13 @@ from tests.etcd.real_etcd import Etcds
 @pytest.fixture
 def new_etcd(request, tmp_path, free_port) -> Iterator[Callable[..., Etcds]]:
     """A function that starts an etcd with these options."""
-    path = request.config.getoption("etcd", None)
-    if path is None:
+    if not request.config.pluginmanager.has_plugin("tests.on_etcd.plugin"):
         pytest.skip("`make test-etcd` runs it")
     folders = (tmp_path / str(number) for number in count())
     with ExitStack() as running:
 
         def start(*options: str, members: int = 1, ports: Callable[[], int] = free_port) -> Etcds:
-            return running.enter_context(Etcds(next(folders), ports, members, options, path=path))
+            return running.enter_context(Etcds(next(folders), ports, members, options))
 
         yield start
 

@@ -1,4 +1,4 @@
-"""The plugin of `make test-etcd`: with `--etcd PROGRAM`, the tests in tests/client use a real etcd."""
+"""The plugin of `make test-etcd`: the tests in tests/client use a real etcd, and those in this folder run."""
 
 from fnmatch import fnmatchcase
 
@@ -8,13 +8,8 @@ NEED_METEORA = {
     "an etcd has no history by time, and no undo": ("test_undo.py",),
     "they manage users by Meteora's API; tests/on_etcd has users, too": ("test_users.py",),
     "an etcd counts the key for the limit of a request": ("test_entries.py::test_update_takes_the_same_values",),
-    "the progress of etcd 3.5.1 is unreliable": ("test_watch.py::test_compaction_takes_nothing",),
 }
 """The beginnings of the ids of the tests that are skipped, below tests/client/, by the reason."""
-
-
-def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--etcd", metavar="PROGRAM", help="etcd 3.5 or later, for the tests of the clients")
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
