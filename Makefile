@@ -157,6 +157,32 @@ test-judges: $(develop_ready) $(needed_etcd) ## etcd's robustness model and Kube
 	go test -C $(judges)/kubernetes -c -vet=off -o "$(abspath build/judges/kubernetes)" k8s.io/apiserver/pkg/storage/etcd3
 	$(python) -m pytest --verbose --capture=no --tb=short $(judges)/histories.py $(judges)/storage.py $(ARGS)
 
+.PHONY: test-clients client-go client-node client-java client-rust
+clients := tests/foreign/clients
+CLIENTS ?= go node java rust
+test-clients: $(develop_ready) $(needed_etcd) $(CLIENTS:%=client-%) ## etcd's clients in Go, Node.js, Java and Rust, on nodes and on etcd; CLIENTS="go rust"
+	CLIENTS="$(CLIENTS)" $(python) -m pytest --verbose --tb=short --numprocesses 3 $(clients)/stories.py $(ARGS)
+
+# Each of these checks the format of its program, lints it, and builds it in build/clients.
+client-go:
+	go vet -C $(clients)/go .
+	unformatted=$$(gofmt -d $(clients)/go) && test -z "$$unformatted" || { echo "Run gofmt -w $(clients)/go" >&2; exit 1; }
+	go build -C $(clients)/go -o "$(abspath build/clients/go/story)"
+
+client-node:
+	mkdir -p build/clients/node && cp $(clients)/node/* build/clients/node
+	cd build/clients/node && npm ci --ignore-scripts --no-audit --no-fund
+	cd $(clients)/node && "$(abspath build/clients/node/node_modules/.bin/biome)" ci --error-on-warnings
+
+client-java:
+	rm -rf build/clients/java/dependency
+	mvn --batch-mode --quiet --file $(clients)/java
+
+client-rust: export CARGO_TARGET_DIR := $(abspath build/clients/rust)
+client-rust: export PROTOC := $(abspath .venv/bin/python-grpc-tools-protoc)
+client-rust: $(develop_ready)
+	cd $(clients)/rust && cargo fmt --check && cargo clippy --quiet --locked -- --deny warnings && cargo build --quiet --locked
+
 check: $(develop_ready) ## lint, format, types, layers, generated code, documentation; changes nothing
 	$(python) -m ruff check .
 	$(python) -m ruff format --check .

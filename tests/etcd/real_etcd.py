@@ -51,7 +51,7 @@ class Etcds:
         self.addresses = [f"127.0.0.1:{free_port()}" for _ in range(members)]
         self.endpoints = ",".join(self.addresses)
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
-        self._commands: dict[str, list[str]] = {}
+        self.commands: dict[str, list[str]] = {}
         peers = {f"etcd{number}": f"http://127.0.0.1:{free_port()}" for number in range(members)}
         for address, (name, peer) in zip(self.addresses, peers.items(), strict=True):
             settings = {
@@ -69,7 +69,7 @@ class Etcds:
                 # A single member waits for one election timeout, too.
                 settings |= {"heartbeat-interval": 10, "election-timeout": 100, "unsafe-no-fsync": "true"}
             flags = (f"--{flag}={value}" for flag, value in settings.items())
-            self._commands[address] = [program("etcd"), *flags, *options]
+            self.commands[address] = [program("etcd"), *flags, *options]
 
     def __enter__(self) -> Self:
         try:
@@ -88,14 +88,14 @@ class Etcds:
     def restore(self, snapshot: Path, *options: str) -> Self:
         """Make the directory of every member from a snapshot, before `with`."""
         kept = ("--name=", "--data-dir=", "--initial-")
-        for command in self._commands.values():
+        for command in self.commands.values():
             etcdutl(
                 "snapshot", "restore", str(snapshot), *(each for each in command if each.startswith(kept)), *options
             )
         return self
 
     def start(self, address: str) -> None:
-        self.processes[address] = subprocess.Popen(self._commands[address])
+        self.processes[address] = subprocess.Popen(self.commands[address])
 
     def kill(self, address: str) -> None:
         with self.processes.pop(address) as process:

@@ -16,18 +16,20 @@ from tests.server.served import CALL_SECONDS, CHANNEL_OPTIONS, wait_until
 
 
 def enable_auth(address: str) -> None:
-    """Add ann and bob, who may use the keys under their names. Each password is the name."""
     with grpc.insecure_channel(address, CHANNEL_OPTIONS) as channel:
-        auth = AuthStub(channel)
-        for name in ("root", "ann", "bob"):
-            permission = {"permType": "READWRITE", "key": f"{name}/".encode(), "range_end": f"{name}0".encode()}
-            auth.UserAdd(pb.AuthUserAddRequest(name=name, password=name), timeout=CALL_SECONDS)
-            auth.RoleAdd(pb.AuthRoleAddRequest(name=name), timeout=CALL_SECONDS)
-            auth.RoleGrantPermission(
-                pb.AuthRoleGrantPermissionRequest(name=name, perm=permission), timeout=CALL_SECONDS
-            )
-            auth.UserGrantRole(pb.AuthUserGrantRoleRequest(user=name, role=name), timeout=CALL_SECONDS)
-        auth.AuthEnable(pb.AuthEnableRequest(), timeout=CALL_SECONDS)
+        add_users(channel)
+
+
+def add_users(channel: grpc.Channel) -> None:
+    """Add ann and bob, who may use the keys under their names, and enable auth. Each password is the name."""
+    auth = AuthStub(channel)
+    for name in ("root", "ann", "bob"):
+        permission = {"permType": "READWRITE", "key": f"{name}/".encode(), "range_end": f"{name}0".encode()}
+        auth.UserAdd(pb.AuthUserAddRequest(name=name, password=name), timeout=CALL_SECONDS)
+        auth.RoleAdd(pb.AuthRoleAddRequest(name=name), timeout=CALL_SECONDS)
+        auth.RoleGrantPermission(pb.AuthRoleGrantPermissionRequest(name=name, perm=permission), timeout=CALL_SECONDS)
+        auth.UserGrantRole(pb.AuthUserGrantRoleRequest(user=name, role=name), timeout=CALL_SECONDS)
+    auth.AuthEnable(pb.AuthEnableRequest(), timeout=CALL_SECONDS)
 
 
 @pytest.fixture
