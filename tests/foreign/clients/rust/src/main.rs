@@ -3,8 +3,9 @@
 //! The crate neither repeats calls nor reopens streams, and it sends calls to members that are down. So its users do
 //! both, as here.
 
+use std::error::Error as _;
 use std::time::Duration;
-use std::{env, fs, io};
+use std::{env, fs, io, iter};
 
 use etcd_client::{
     Certificate, Client, Compare, CompareOp, ConnectOptions, Error, GetOptions, Identity,
@@ -18,9 +19,14 @@ type Outcome<T> = Result<T, Box<dyn std::error::Error>>;
 
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Whether the connection has failed. An error that a server has sent has no source.
-fn is_broken(error: &Error) -> bool {
-    matches!(error, Error::GRpcStatus(status) if std::error::Error::source(status).is_some())
+/// Whether the call went to a member that is down. No other error is a reason to repeat it.
+fn is_refused(error: &Error) -> bool {
+    let Error::GRpcStatus(status) = error else {
+        return false;
+    };
+    iter::successors(status.source(), |&cause| cause.source())
+        .filter_map(|cause| cause.downcast_ref::<io::Error>())
+        .any(|cause| cause.kind() == io::ErrorKind::ConnectionRefused)
 }
 
 /// Repeats a call while it reaches no server.
@@ -28,7 +34,7 @@ macro_rules! connected {
     ($call:expr) => {
         loop {
             match $call.await {
-                Err(error) if is_broken(&error) => sleep(PAUSE).await,
+                Err(error) if is_refused(&error) => sleep(PAUSE).await,
                 done => break done,
             }
         }
@@ -129,7 +135,10 @@ impl Story {
     async fn events(&mut self) -> Outcome<String> {
         let response = loop {
             match self.watch.as_mut().ok_or("no watch")?.message().await {
-                Err(error) if is_broken(&error) => self.open_watch().await?,
+                // The connection has failed: an error that a server has sent has no source.
+                Err(Error::GRpcStatus(status)) if status.source().is_some() => {
+                    self.open_watch().await?
+                }
                 done => break done?.ok_or("closed")?,
             }
         };
