@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from meteora.raft.entry import Entry
 from meteora.raft.message import HardState
 from meteora.state.database import StateDatabase
-from meteora.state.machine import StateMachine
+from meteora.state.machine import StateMachine, _BuiltBatch
 from meteora.state.records import State
 from meteora.state.result import Applied
 from meteora.storage.disk_thread import DiskThread
@@ -120,18 +120,10 @@ class CheckedStateMachine(StateMachine):
         """Everything in the database."""
         return self.database.rocks.pairs
 
-    def apply(self, entries: Sequence[Entry], *, leaves_long: bool = False) -> list[Applied]:
-        """As `StateMachine`."""
-        first_index = self.applied_index + 1
-        results = super().apply(entries, leaves_long=leaves_long)
-        self._cluster.applied(self._machine, entries[: self.applied_index + 1 - first_index], results)
-        return results
-
-    async def apply_long(self, entry: Entry) -> list[Applied] | None:
-        """As `StateMachine`."""
-        results = await super().apply_long(entry)
-        if results is not None:
-            self._cluster.applied(self._machine, [entry], results)
+    def _commit_batch(self, entries: Sequence[Entry], built: _BuiltBatch) -> list[Applied]:
+        # One call of `apply` may write several batches, and fail between two.
+        results = super()._commit_batch(entries, built)
+        self._cluster.applied(self._machine, entries, results)
         return results
 
     def apply_membership(self, entry: Entry, membership: bytes) -> None:
