@@ -149,7 +149,7 @@ mishaps: $(develop_ready) ## real clusters whose operator mounts late, copies, r
 
 .PHONY: test-judges
 test-judges: judges := tests/foreign/judges
-test-judges: $(develop_ready) $(needed_etcd) ## etcd's robustness model and Kubernetes' storage tests; takes Go and root; JUDGE_SEEDS="1 2 3"
+test-judges: $(develop_ready) $(needed_etcd) ## etcd's robustness model and Kubernetes' storage tests; takes Go and root; JUDGE_SEEDS="3 4"
 	go vet -C $(judges)/robustness .
 	go vet -C $(judges)/kubernetes/server ./...
 	unformatted=$$(gofmt -d $(judges)) && test -z "$$unformatted" || { echo "Run gofmt -w $(judges)" >&2; exit 1; }

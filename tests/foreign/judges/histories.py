@@ -20,7 +20,7 @@ from tests.foreign.judges.persisted import requests_in
 pytestmark = pytest.mark.timeout(600)
 
 ROBUSTNESS = ROOT / "build" / "judges" / "robustness"
-SEEDS = [int(each) for each in os.environ.get("JUDGE_SEEDS", "1").split()]
+SEEDS = [int(each) for each in os.environ.get("JUDGE_SEEDS", "1 2").split()]
 BROKEN = 2
 """The node with a mistake."""
 
@@ -74,7 +74,7 @@ def verdict(history: Path, *flags: str) -> str:
 def test_history_under_faults_passes(hosts: Hosts, tmp_path: Path, traffic: str, seed: int) -> None:
     # Eight seeds in a row have all combinations. A long deadline lets a request outlast an election.
     options = ["--lease-reads"] if seed % 2 == 0 else []
-    deadline = ("200ms", "3s")[(seed + seed // 2) % 2]
+    deadline = ("200ms", "3s")[seed // 2 % 2]
     period = ("200ms", "5s")[(seed + seed // 4) % 2]
     flags = [f"-traffic={traffic}", f"-seed={seed}", f"-request-timeout={deadline}", f"-compact-every={period}"]
     print(*flags, *options)
@@ -88,8 +88,8 @@ def write_enough(cluster: JudgedCluster) -> None:
 
 def isolate_the_broken_node(cluster: JudgedCluster) -> None:
     isolate(cluster, BROKEN)
+    cluster.wait_for_writes(*cluster.others(BROKEN), entries=ENOUGH_ENTRIES)
     cluster.recover()
-    write_enough(cluster)
 
 
 def record_mutant(hosts: Hosts, folder: Path, name: str, story: Callable[[JudgedCluster], None]) -> Path:

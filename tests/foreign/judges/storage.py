@@ -16,7 +16,7 @@ pytestmark = pytest.mark.timeout(3600)
 
 TESTS = ROOT / "build" / "judges" / "kubernetes"
 
-AT_LEAST = 400
+AT_LEAST = 500
 """Tests and subtests: fewer mean that some were not found."""
 
 

@@ -7,9 +7,11 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/anishathalye/porcupine"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.etcd.io/etcd/tests/v3/robustness/model"
 	"go.etcd.io/etcd/tests/v3/robustness/report"
 	"go.etcd.io/etcd/tests/v3/robustness/validate"
@@ -44,6 +46,7 @@ func judge(logger *zap.Logger, arguments []string) error {
 		return fmt.Errorf("the history is too thin: it needs %+v", enough)
 	}
 
+	removeFailuresWithoutEffect(reports, persisted)
 	config := validate.Config{ExpectRevisionUnique: detail.ExpectUniqueRevision}
 	result := validate.ValidateAndReturnVisualize(logger, config, reports, persisted, *timeout)
 	if order := result.Linearization; order.Status == validate.Failure {
@@ -60,6 +63,37 @@ func judge(logger *zap.Logger, arguments []string) error {
 	}
 	fmt.Println("passed: linearization, watch, serializable")
 	return nil
+}
+
+// removeFailuresWithoutEffect removes what the search would try at every later place, in every combination. etcd's own
+// patch keeps a lost transaction if any other has deleted one of its keys. No bad history can pass by this, because to
+// have no effect is one of the outcomes that the model allows a failed request.
+func removeFailuresWithoutEffect(reports []report.ClientReport, persisted []model.EtcdRequest) {
+	logged := map[model.PutOptions]bool{}
+	for _, request := range persisted {
+		if request.Type == model.Txn {
+			for _, operation := range request.Txn.AllOperations() {
+				logged[operation.Put] = true
+			}
+		}
+	}
+	isLostPut := func(operation model.EtcdOperation) bool {
+		return operation.Type == model.PutOperation && !logged[operation.Put]
+	}
+	for i := range reports {
+		reports[i].KeyValue = slices.DeleteFunc(reports[i].KeyValue, func(operation porcupine.Operation) bool {
+			request, failure := operation.Input.(model.EtcdRequest), operation.Output.(model.MaybeEtcdResponse).Error
+			switch request.Type {
+			case model.Txn:
+				return failure != "" && slices.ContainsFunc(request.Txn.AllOperations(), isLostPut)
+			case model.LeaseGrant:
+				return failure != ""
+			case model.LeaseRevoke:
+				return failure == rpctypes.ErrLeaseNotFound.Error()
+			}
+			return false
+		})
+	}
 }
 
 func count(reports []report.ClientReport) (n counts) {
