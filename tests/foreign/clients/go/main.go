@@ -44,6 +44,8 @@ func connect() *clientv3.Client {
 		TLS:       must(files.ClientConfig()),
 		Username:  os.Getenv("LOGIN"),
 		Password:  os.Getenv("PASSWORD"),
+		// Also the time for the first renewal of a lease, which may meet a fault. The default is five seconds.
+		DialTimeout: time.Minute,
 	}))
 }
 
