@@ -78,8 +78,7 @@ def test_a_member_whose_state_has_lost_a_record_stops_tells_why_and_does_not_sta
     done = meteora("verify", "-d", str(odd.data_directory))
     assert (done.returncode, "the state of this node differs" in done.stdout) == (1, True)
 
-    # The others go on, and say what they saw.
-    put_once(cluster.kv_ports[cluster.leader() - 1], b"first", retry=True)
+    # The others say what they saw, and go on. A write before that would replace the checksum that they compare.
     number = str(cluster.nodes.index(odd) + 1)
     others = [port for port, node in zip(cluster.kv_ports, cluster.nodes, strict=True) if node is not odd]
     wait_until(
@@ -87,3 +86,4 @@ def test_a_member_whose_state_has_lost_a_record_stops_tells_why_and_does_not_sta
         "the others have compared their states with its last report",
         START_SECONDS,
     )
+    put_once(cluster.kv_ports[cluster.leader() - 1], b"first", retry=True)
