@@ -41,6 +41,11 @@ def _follow_advice(cluster: Cluster, host: Host) -> None:
     line = host.node.output_since_start.splitlines()[-1]
     if cluster.has_old_majority and MAJORITY_ADVICE in line:
         return
+    # A removed node that has heard a leader ends as after a stop, so its advice is not its last line.
+    if host.node.wait() == 0 and "to join anew, start it with -p" in host.node.output_since_start:
+        cluster.note(f"start the removed {host} again")
+        host.node.start()
+        return
     for pattern, cure in CURES.items():
         if re.search(pattern, line):
             cure(cluster, host, line)
