@@ -12,7 +12,7 @@ from meteora.pb.etcd.rpc_pb2_grpc import AuthStub, ClusterStub, KVStub, LeaseStu
 from tests.etcd.test_copying import copied
 from tests.etcd.test_gateway import Http, b64
 from tests.etcd.test_kv import refusal
-from tests.server.served import CALL_SECONDS, served_cluster
+from tests.server.served import CALL_SECONDS, served_cluster, wait_until
 
 NO_USER = ("INVALID_ARGUMENT", "etcdserver: user name is empty")
 DENIED = ("PERMISSION_DENIED", "etcdserver: permission denied")
@@ -235,3 +235,33 @@ def test_copy_logs_in_at_its_source(node, root, tmp_path, free_port):
         address = copy.nodes[0].config.kv_address
         copied(node.config.kv_address, address, MeteoraTarget, login=("root", "root's"))
         assert Caller(copy.nodes[0]).ask("Range", key=b"a").count == 1
+
+
+GO_CLIENT = (("client-api-version", "3.7"),)
+
+
+def test_go_client_can_repeat_a_throttled_login(node, root):
+    guesser, go = Caller(node), Caller(node)
+    go.metadata = GO_CLIENT
+
+    def refusal_after_guesses(caller):
+        refusals = (caller.refusal("Authenticate", name="alice", password="guess") for _ in range(20))
+        return next(each for each in refusals if each[0] != "INVALID_ARGUMENT")
+
+    assert refusal_after_guesses(guesser) == ("RESOURCE_EXHAUSTED", "etcdserver: too many requests")
+    code, text = refusal_after_guesses(go)
+    assert code == "UNAVAILABLE"
+    assert text.startswith("can't log in now: too many failed logins")
+
+
+def test_go_client_can_repeat_a_login_without_a_leader(tmp_path, free_port):
+    with served_cluster(tmp_path, free_port, 2, request_timeout_seconds=1) as cluster:
+        (left,) = cluster.followers
+        cluster.leader.end()
+        wait_until(lambda: not left.node.leader_id, "the leader is missed")
+        go = Caller(left)
+        go.metadata = GO_CLIENT
+        code, text = go.refusal("Authenticate", name="alice")
+        assert (code, text.split(": ")[:2]) == ("UNAVAILABLE", ["can't log in now", "no leader"])
+        go.metadata = (*GO_CLIENT, ("hasleader", "true"))
+        assert go.refusal("Authenticate", name="alice") == ("UNAVAILABLE", "etcdserver: no leader")

@@ -26,6 +26,9 @@ from meteora.state.keyspace.effects import Refusal
 
 BEGINNING: Final = "etcdserver: "
 
+_GO_CLIENT_KEY: Final = b"client-api-version"
+"""Metadata that etcd's Go client sends with every call."""
+
 _Code = grpc.StatusCode
 
 
@@ -150,6 +153,19 @@ def raise_status(error: BaseException, metadata: Mapping[bytes, bytes]) -> None:
     if isinstance(error, EtcdError) or (isinstance(error, RequestError) and REQUEST_ID_KEY.encode() not in metadata):
         raise aborted(*status_of(metadata, error), ((errors.OUTCOME_KEY, errors.outcome_of(error)),))
     errors.raise_status(error, metadata)
+
+
+def raise_login_status(error: BaseException, metadata: Mapping[bytes, bytes]) -> None:
+    """Do as `raise_status` for a login, but let etcd's Go client repeat one that may succeed later.
+
+    That client logs in before each stream. It ends its watches for good at any text of etcd, and at any other code.
+    """
+    if _GO_CLIENT_KEY in metadata and isinstance(error, NotApplied | OutcomeUnknown | Overloaded):
+        is_asked_for = metadata.get(b"hasleader") == b"true" and status_of(metadata, error)[1] == Reason.NO_LEADER.text
+        if not is_asked_for:
+            outcome = (errors.OUTCOME_KEY, errors.outcome_of(error))
+            raise aborted(_Code.UNAVAILABLE, f"can't log in now: {error}", (outcome,))
+    raise_status(error, metadata)
 
 
 def status_of(metadata: Mapping[bytes, bytes], error: RequestError) -> tuple[grpc.StatusCode, str]:

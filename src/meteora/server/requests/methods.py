@@ -80,6 +80,8 @@ class Rpc:
         """Share of the slots that long calls have taken when the node refuses this one; None for a short call."""
         self.raise_status = etcd_errors.raise_status if self.is_of_etcd else errors.raise_status
         """Raises the status and the words that clients of this API expect for an error."""
+        if self.is_of_etcd and method == "Authenticate":
+            self.raise_status = etcd_errors.raise_login_status
 
 
 def _service(name: str, common: Trait, **methods: tuple[Needs, Trait]) -> Iterator[Rpc]:
