@@ -123,9 +123,7 @@ class Node:
         )
         self._releases = Releases(settings.node_id, settings.instance_id, settings.release)
         self.feature_level = FeatureLevel(raw, self._state_machine, self._membership, self._releases, settings.release)
-        # Releases up to 0.4.0 mark no new member. A state without the member's own admission is that of one.
-        is_new = settings.note_caught_up is not None or self._membership.is_stranger
-        self.opening = Opening(lifecycle, self.catch_up, is_open=not is_new)
+        self.opening = Opening(lifecycle, self.catch_up, settings.note_caught_up)
 
     def _build_requests(self) -> None:
         settings = self.settings
@@ -276,7 +274,7 @@ class Node:
                 self._raw.campaign()
         self._upkeep.start(transport)
         self._main_loop.start(transport)
-        self.opening.start(self.settings.note_caught_up)
+        self.opening.start()
 
     async def stop(self) -> None:
         """Answer all that waits, and leave no task behind. The caller closes the disk and the transport after this."""

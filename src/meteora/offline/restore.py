@@ -50,6 +50,7 @@ from meteora.storage.disk_thread import DiskThread
 from meteora.storage.durable_files import OWNER_ONLY, make_directory, move, sync_directory
 from meteora.storage.modes import close_to_others
 from meteora.storage.owners import give_to_owner_of
+from meteora.storage.promises_file import create_promises
 from meteora.storage.raft_log import RaftLog
 from meteora.storage.rocks import without_advice
 from meteora.storage.snapshot_files import Manifest, TablesWriter, make_empty, remove
@@ -201,6 +202,7 @@ def _workshop(name: Path) -> Iterator[Path]:
             with disk_errors(root):
                 yield work
                 lock.ensure_in_place()
+                create_promises(root)
                 close_to_others(root)
                 give_to_owner(root)
                 for path in (work / "raft", *work.glob("kv-*"), work / "identity"):

@@ -29,6 +29,12 @@ def read_promises(directory: Path) -> dict[int, Numbers]:
     return {}
 
 
+def create_promises(directory: Path) -> None:
+    """Make the file if it is missing: it tells this directory from one of a release up to 0.4.0. Raises `OSError`."""
+    if not (directory / PROMISES).exists():
+        write_promises(directory, {})
+
+
 def write_promises(directory: Path, by_instance: Mapping[int, Numbers]) -> None:
     """Store the promises of each peer. Raises `OSError`."""
     fields = {"format_version": _FORMAT_VERSION, "by_instance": {str(key): each for key, each in by_instance.items()}}

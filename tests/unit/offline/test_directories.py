@@ -112,11 +112,11 @@ def test_log_of_another_user_is_named_and_no_damage(tmp_path, content, monkeypat
     assert not isinstance(raised.value, DirectoryDamaged)
 
 
-@pytest.fixture
-def mixed(tmp_path, content):
+@pytest.fixture(params=[1, 2], ids=["same node id", "other node id"])
+def mixed(request, tmp_path, content):
     """A member with the state of another cluster, at the same index and term."""
-    for name in ("data", "other"):
-        restore(content, tmp_path / name)
+    restore(content, tmp_path / "data")
+    restore(content, tmp_path / "other", node_id=request.param)
     shutil.rmtree(state := current_state_path(tmp_path / "data"))
     shutil.copytree(current_state_path(tmp_path / "other"), state)
     return tmp_path / "data"

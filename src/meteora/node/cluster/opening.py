@@ -20,24 +20,29 @@ _log = get_logger("node")
 class Opening:
     """The opening of one node. Deadlines are in the event loop's time, in seconds."""
 
-    def __init__(self, lifecycle: Lifecycle, catch_up: Callable[[float], Awaitable[None]], *, is_open: bool) -> None:
-        """`catch_up` is `Node.catch_up`."""
-        self.is_open = is_open
+    def __init__(
+        self,
+        lifecycle: Lifecycle,
+        catch_up: Callable[[float], Awaitable[None]],
+        note_caught_up: Callable[[], Awaitable[None]] | None,
+    ) -> None:
+        """`catch_up` is `Node.catch_up`. Only a new member has `note_caught_up`."""
+        self.is_open = note_caught_up is None
         """Whether the node serves clients. An open node never closes."""
         self._lifecycle = lifecycle
         self._catch_up = catch_up
+        self._note_caught_up = note_caught_up
 
-    def start(self, note_caught_up: Callable[[], Awaitable[None]] | None) -> None:
+    def start(self) -> None:
         """Open a closed node once it has caught up, and `note_caught_up` has stored that."""
-        if not self.is_open:
+        if self._note_caught_up is not None:
             _log.info("closed to clients until it has caught up")
-            self._lifecycle.own(self._open(note_caught_up))
+            self._lifecycle.own(self._open(self._note_caught_up))
 
-    async def _open(self, note_caught_up: Callable[[], Awaitable[None]] | None) -> None:
+    async def _open(self, note_caught_up: Callable[[], Awaitable[None]]) -> None:
         if not await self.catch_up():
             return
-        if note_caught_up is not None:
-            await note_caught_up()
+        await note_caught_up()
         self.is_open = True
         _log.info("caught up and open to clients")
 

@@ -3,9 +3,13 @@
 Each file of a state can be intact while the state is that of another cluster: people copy `kv/`, and restore parts of a
 directory. Index and term tell little, because all clusters count from 1. Instance ids are random, and a state has
 those of its members. So a state that names this directory's instance is of its history.
+
+Only a new member has a state that does not. Releases up to 0.4.0 mark no new member, and write no `promises`. A start
+gives such a directory both marks, and a new member's state must name it once it has caught up.
 """
 
 from collections.abc import Iterable
+from contextlib import suppress
 from itertools import dropwhile, takewhile
 from pathlib import Path
 from typing import Final
@@ -16,6 +20,7 @@ from meteora.node.disk.recovery import entries_between, members_after
 from meteora.raft import Entry
 from meteora.state.machine import StateMachine
 from meteora.storage.data_directory import PROMISES, DataDirectory, Identity, is_catching_up
+from meteora.storage.promises_file import create_promises
 from meteora.storage.raft_log import RaftLog
 from meteora.storage.rocks import CORRUPTION_ADVICE
 
@@ -35,6 +40,21 @@ def ensure_own_state(directory: DataDirectory, log: RaftLog, state_machine: Stat
     entries = entries_between(log, first_index, log.last_index() + 1)
     if is_foreign(members, index, first_index, entries, directory.identity, root=directory.path):
         raise Corruption(f"{path}: {FOREIGN}. {CORRUPTION_ADVICE}")
+
+
+def mark_directory(directory: DataDirectory, state_machine: StateMachine) -> None:
+    """Note whether the member is new, so that later starts need not guess. Blocks. Raises `DataDirectoryError`."""
+    if not directory.is_catching_up and not _is_admitted(directory, state_machine):
+        directory.begin_catch_up()
+    with suppress(OSError):  # A node starts on a full disk, too.
+        create_promises(directory.path)
+
+
+def end_catch_up(directory: DataDirectory, state_machine: StateMachine) -> None:
+    """Note that a new member has caught up. Blocks. Raises `Corruption` if its state still lacks its admission."""
+    directory.end_catch_up()
+    if not _is_admitted(directory, state_machine):
+        raise Corruption(f"{state_machine.database.path}: {FOREIGN}. {CORRUPTION_ADVICE}")
 
 
 def is_foreign(
@@ -58,12 +78,16 @@ def is_foreign(
     # A new member's admission may be beyond the end of its log, and a recovery draws a new instance id first.
     if is_catching_up(root) or identity.recovering:
         return False
-    # Releases up to 0.4.0 mark no new member, and note no promises. Nor does a founder without peers note any.
-    known = members.by_id.get(identity.node_id)
-    if not (known and known.instance_id) and not identity.founder and not (root / PROMISES).exists():
+    # An unmarked member may be new, unless it is a founder, or its state names no other node that could have sent it.
+    if not (root / PROMISES).exists() and not identity.founder and members.by_id.keys() - {identity.node_id}:
         return False
     later = dropwhile(lambda entry: entry.index <= applied_index, entries)
     return not _has_instance(members_after(later, members), identity)
+
+
+def _is_admitted(directory: DataDirectory, state_machine: StateMachine) -> bool:
+    assert directory.identity is not None
+    return _has_instance(Members.decode(state_machine.membership), directory.identity)
 
 
 def _has_instance(members: Members, identity: Identity) -> bool:

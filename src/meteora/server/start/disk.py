@@ -8,7 +8,7 @@ from typing import TypeVar, TypeVarTuple
 
 from meteora.config import NodeConfig
 from meteora.errors import DataDirectoryError
-from meteora.node.disk.belonging import ensure_own_state
+from meteora.node.disk.belonging import ensure_own_state, mark_directory
 from meteora.node.disk.recovery import replay
 from meteora.node.disk.snapshots import Snapshots
 from meteora.observability.logs import get_logger
@@ -53,6 +53,7 @@ class NodeDisk:
         log = parts.enter_context(self.opened_log(state_machine.applied_index))
         await self.run(ensure_own_state, self.directory, log, state_machine)
         replayed = await self.run(replay, log, state_machine)
+        await self.run(mark_directory, self.directory, state_machine)
         log.release(state_machine.applied_index)
         _log.info("disk opened", applied=state_machine.applied_index, last=log.last_index(), replayed=replayed)
         await self.run(remove_leftovers, self.directory.path, state_machine.database.path)

@@ -58,7 +58,12 @@ def test_new_member_of_a_release_without_marks_may_lack_its_admission(tmp_path):
     assert not is_foreign(BEFORE_ADMISSION, 2, 3, [], OWN, root=tmp_path)
 
 
-def test_state_with_another_instance_of_the_member_is_foreign_in_any_release(tmp_path):
+def test_unmarked_member_may_have_a_former_members_id(tmp_path):
+    with_former = members_after([added(1, 1, 11), added(2, 2, 99)], Members())
+    assert not is_foreign(with_former, 2, 3, [], OWN, root=tmp_path)
+
+
+def test_state_of_another_lone_node_is_foreign_in_any_release(tmp_path):
     assert is_foreign(members_after([added(1, 2, 99)], Members()), 3, 4, [], OWN, root=tmp_path)
 
 

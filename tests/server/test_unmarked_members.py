@@ -1,0 +1,68 @@
+"""Directories of releases up to 0.4.0, which don't say whether their member is new."""
+
+import shutil
+from contextlib import closing
+
+import pytest
+
+from meteora.errors import Corruption
+from meteora.node.cluster.members import Members
+from meteora.offline.restore import restore_backup
+from meteora.offline.verify import verify
+from meteora.state.installation import current_state_path
+from meteora.state.records import MEMBERSHIP_KEY
+from meteora.storage.data_directory import DataDirectory, read_identity
+from meteora.storage.rocks import WriteBatch
+from tests.server.served import config_of, served_node, wait_until
+from tests.unit.offline.backups import backup_with, file_of
+from tests.unit.state.state_machines import opened, put
+
+
+@pytest.fixture
+def first(tmp_path, free_port):
+    """The settings of a restored node: its log is cut, so others begin with a snapshot."""
+    config = config_of(tmp_path, free_port, 1)
+    backup = file_of(backup_with(tmp_path / "old", put(b"a", b"1")))
+    addresses = {"kv_address": config.kv_address, "raft_address": config.raft_address}
+    restore_backup(backup, config.data_directory, node_id=1, tell=lambda _: None, **addresses)
+    return config
+
+
+def test_member_without_its_admission_starts_twice(first, tmp_path, free_port, loop_thread):
+    config = config_of(tmp_path, free_port, 2)
+    root = config.data_directory
+    with closing(DataDirectory.open(root, 2)) as directory:
+        directory.create_identity(2, 22)
+        directory.set_cluster(read_identity(first.data_directory).cluster_id)
+    for part in (first.data_directory / "raft", current_state_path(first.data_directory)):
+        shutil.copytree(part, root / part.name)
+    for _ in range(2):
+        with served_node(loop_thread, config) as new:
+            assert not new.node.opening.is_open
+        (root / "promises").touch()
+
+
+def give_other_instance(root, node_id):
+    with opened(current_state_path(root)) as machine:
+        members = Members.decode(machine.membership)
+        by_id = {**members.by_id, node_id: members.by_id[node_id]._replace(instance_id=99)}
+        batch = WriteBatch()
+        batch.put(MEMBERSHIP_KEY, members._replace(by_id=by_id).encode())
+        machine.database.rocks.write(batch)
+
+
+def test_foreign_state_stops_the_member_before_it_opens(first, tmp_path, free_port, loop_thread):
+    config = config_of(tmp_path, free_port, 2, peer_raft_address=first.raft_address, learner=True)
+    with served_node(loop_thread, first):
+        with served_node(loop_thread, config) as second:
+            wait_until(lambda: second.node.opening.is_open, "it has caught up")
+        (config.data_directory / "promises").unlink(missing_ok=True)
+        give_other_instance(config.data_directory, 2)
+        with served_node(loop_thread, config) as second:
+            wait_until(second.node.failed.done, "it stops")
+            assert not second.node.opening.is_open
+            with pytest.raises(Corruption, match="does not belong to the log"):
+                second.node.failed.result()
+    damages = []
+    verify(config.data_directory, damages.append)
+    assert "does not belong to the log" in damages[0]
