@@ -17,7 +17,7 @@ import pytest
 from meteora.client import Client, Permission
 from meteora.node.lease.leases import GONE
 from meteora.pb.etcd import rpc_pb2
-from meteora.pb.etcd.rpc_pb2_grpc import AuthStub, LeaseStub
+from meteora.pb.etcd.rpc_pb2_grpc import AuthStub, KVStub, LeaseStub
 from meteora.pb.peer_pb2_grpc import PeerServiceStub
 from meteora.raft import MessageKind
 from meteora.rpc.host.json.plain_call import THREAD_BYTES
@@ -176,25 +176,63 @@ def test_each_request_of_one_message_gets_its_own_answer(cluster, root, users_ch
         assert answered.result() == [GONE, USERS_CHANGED if users_change else 700, 800]
 
 
-def test_renewals_that_meet_a_change_of_users_go_again_together(cluster, root, monkeypatch):
-    follower, renewals, calls = cluster.followers[0], 200, Counter()
+@pytest.fixture
+def calls(monkeypatch):
+    """Counts of the unchecked renewals, and of the messages about leases."""
+    counts = Counter()
 
     def count_calls(name):
         original = getattr(LeaseRequests, name)
 
         def counted(*arguments):
-            calls[name] += 1
+            counts[name] += 1
             return original(*arguments)
 
         monkeypatch.setattr(LeaseRequests, name, counted)
 
     count_calls("renew_unchecked")
     count_calls("_send_one")
+    return counts
+
+
+def log_in(member, name):
+    login = rpc_pb2.AuthenticateRequest(name=name, password="secret")
+    return [("token", AuthStub(member.channel).Authenticate(login, timeout=CALL_SECONDS).token)]
+
+
+def begin_renewals(member, leases, metadata, calls):
+    requests = [rpc_pb2.LeaseKeepAliveRequest(ID=lease) for lease in leases]
+    answers = LeaseStub(member.channel).LeaseKeepAlive(iter(requests), timeout=CALL_SECONDS, metadata=metadata)
+    wait_until(lambda: calls["renew_unchecked"] == len(leases), "all renewals have arrived")
+    return answers
+
+
+@pytest.mark.parametrize("has_auth", [False, True])
+def test_renewals_that_meet_a_change_of_users_go_again_together(cluster, root, calls, has_auth):
+    follower, renewals, metadata = cluster.followers[0], 200, None
+    if has_auth:
+        root.enable_users()
+        metadata = log_in(follower, "root")
     with late(follower):
         root.add_role(f"role{next(_numbers)}")
-        requests = [rpc_pb2.LeaseKeepAliveRequest(ID=LEASE)] * renewals
-        answers = LeaseStub(follower.channel).LeaseKeepAlive(iter(requests), timeout=CALL_SECONDS)
-        wait_until(lambda: calls["renew_unchecked"] == renewals, "all renewals have arrived")
+        answers = begin_renewals(follower, [LEASE] * renewals, metadata, calls)
 
     assert [each.TTL for each in answers] == [600] * renewals
     assert calls["_send_one"] < renewals / 2
+
+
+def test_each_repeated_renewal_needs_its_own_permission(cluster, root, calls):
+    follower, name, leader = cluster.followers[0], f"user{next(_numbers)}", cluster.leader.channel
+    with_key = LeaseStub(leader).LeaseGrant(rpc_pb2.LeaseGrantRequest(TTL=600), timeout=CALL_SECONDS).ID
+    KVStub(leader).Put(rpc_pb2.PutRequest(key=b"leased", lease=with_key), timeout=CALL_SECONDS)
+    root.add_user(name, "secret")
+    root.grant_role(name, "root")
+    root.enable_users()
+    metadata = log_in(follower, name)
+    with late(follower):
+        root.revoke_role(name, "root")
+        answers = begin_renewals(follower, [LEASE, LEASE, with_key, LEASE], metadata, calls)
+
+    assert [next(answers).TTL, next(answers).TTL] == [600, 600]
+    with pytest.raises(grpc.RpcError, match="permission denied"):
+        next(answers)
