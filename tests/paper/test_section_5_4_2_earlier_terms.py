@@ -99,3 +99,23 @@ def test_a_deposed_leader_may_lack_what_a_later_term_has_committed(base: tuple[i
 
     assert answer.reject
     assert answer.term > late.term
+
+
+@pytest.mark.parametrize("cause", ["crash", "peer of 0.5.0"])
+def test_commit_without_its_term_stops_no_follower(cause: str) -> None:
+    """Figure 8: term 5 has committed 2@2, and n2 knows of the commit in term 4, whose leader has 2@3."""
+    member = lone_member(2, voters=range(1, 6), entries=log_of(1, 2), hard_state=HardState(term=4, commit=1))
+    if cause == "crash":
+        member.holds_writes = True
+        member.heard(MessageKind.PRE_VOTE, 3, term=6, index=2, log_term=2, commit=2, hint=2)
+        member.save_state()
+        member.holds_writes = False
+        member.start()
+    else:
+        # That release stays in term 4 when a pre-vote reports the commit.
+        member.heard(MessageKind.PRE_VOTE, 3, term=5, index=2, log_term=2, commit=2, hint=2)
+    assert (member.raw.term, member.commit_index) == (4, 2)
+
+    (answer,) = member.heard(MessageKind.APPEND, 5, index=2, log_term=3, commit=1)
+
+    assert answer.reject

@@ -106,8 +106,11 @@ def handle_append(raft: "Raft", message: Message) -> None:
         raft.log.commit_to(min(message.commit, last_match))
         raft.send(MessageKind.APPEND_RESPONSE, message.sender, index=last_match)
         return
-    # Only the leader of a second history lacks a committed entry. Rejections would repeat forever.
-    ensure(message.index > raft.log.committed, "leader n{} lacks the committed entry {}", message.sender, message.index)
+    # Between two histories, rejections would repeat forever. Only the leader's own commit index proves them: a deposed
+    # leader may lack a committed entry too (paper 5.4.2). This node can miss the term of that commit, if it crashed
+    # before its disk had the term, or if the commit index came through release 0.5.0.
+    is_committed_twice = message.index <= min(raft.log.committed, message.commit)
+    ensure(not is_committed_twice, "leader n{} lacks the committed entry {}", message.sender, message.index)
     hint, hint_term = raft.log.find_conflict_by_term(message.index, message.log_term)
     raft.send(
         MessageKind.APPEND_RESPONSE, message.sender, index=message.index, reject=True, hint=hint, log_term=hint_term
