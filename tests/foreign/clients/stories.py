@@ -16,6 +16,11 @@ its environment. It reads one step from each line, and prints one line: `ok`, a 
     lock                    takes ann/lock
     contend                 a rival with a lease of its own asks for ann/lock
     unlock                  gives the lock up, and waits until the rival has it
+
+Go's program has two more:
+
+    fleet COUNT             so many further clients connect, and watch ann/w/
+    fleet-events            the next response of each, counted by content
 """
 
 import os
@@ -194,3 +199,17 @@ def test_client_meets_an_expired_token(new_store, language, stack):
     assert do("watch 0") == "ok"
     assert do("put ann/w/a 1") == "ok"
     assert do("events") == "PUT ann/w/a=1"
+
+
+if "go" in LANGUAGES:
+
+    def test_fleet_of_go_clients_keeps_its_watches(new_store, stack):
+        """Each client logs in before it opens its stream again, so all log in at once, and before there is a leader."""
+        store = new_store(token_seconds=None)
+        do = Program(stack, store, "go", "password")
+        for _ in range(10):
+            assert do("fleet 10") == "ok"
+        for fault in (store.kill_leader, store.restart_all):
+            do.live_through(fault)
+            store.put("ann/w/a", fault.__name__)
+            assert do("fleet-events") == f"map[PUT ann/w/a={fault.__name__}:100]"

@@ -20,6 +20,7 @@ var (
 	ctx     = context.Background()
 	client  *clientv3.Client
 	watch   clientv3.WatchChan
+	fleet   []clientv3.WatchChan
 	session *concurrency.Session
 	mutex   *concurrency.Mutex
 	rival   = make(chan error, 1)
@@ -109,6 +110,16 @@ func step(words []string) (outcome string) {
 		watch = startWatch(client, number(1))
 	case "events":
 		return nextEvents(watch)
+	case "fleet":
+		for range number(1) {
+			fleet = append(fleet, startWatch(connect(), 0))
+		}
+	case "fleet-events":
+		counts := map[string]int{}
+		for _, each := range fleet {
+			counts[nextEvents(each)]++
+		}
+		return fmt.Sprint(counts)
 	case "lease":
 		session = must(concurrency.NewSession(client, concurrency.WithTTL(int(number(2)))))
 		must(client.Put(ctx, words[1], "leased", clientv3.WithLease(session.Lease())))
