@@ -183,6 +183,10 @@ client-rust: export PROTOC := $(abspath .venv/bin/python-grpc-tools-protoc)
 client-rust: $(develop_ready)
 	cd $(clients)/rust && cargo fmt --check && cargo clippy --quiet --locked -- --deny warnings && cargo build --quiet --locked
 
+.PHONY: release-check
+release-check: $(develop_ready) ## all checks that are too long for CI, for hours; resumes; needs root; ARGS="soak fuzz" or --table
+	@exec $(python) tools/release_check.py $(ARGS)
+
 check: $(develop_ready) ## lint, format, types, layers, generated code, documentation; changes nothing
 	$(python) -m ruff check .
 	$(python) -m ruff format --check .

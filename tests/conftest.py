@@ -6,6 +6,7 @@ import logging
 import os
 import signal
 import socket
+import subprocess
 import threading
 import time
 from collections import Counter
@@ -15,6 +16,8 @@ from pathlib import Path
 
 import hypothesis
 import pytest
+
+from tools.find_etcd import find_etcd
 
 # Timings are never asserted, not even by Hypothesis.
 hypothesis.settings.register_profile("meteora", deadline=None, print_blob=True)
@@ -66,6 +69,14 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         folder, _, rest = test.nodeid.removeprefix("tests/").partition("/")
         if folder in QUICK_SAMPLES and not rest.startswith(QUICK_SAMPLES[folder]):
             test.add_marker(pytest.mark.long)
+
+
+def pytest_report_header() -> list[str]:
+    """Name the etcd that tests compare with, if there is one."""
+    try:
+        return [f"version: etcd {subprocess.check_output([find_etcd(), '--version'], text=True).split()[2]}"]
+    except FileNotFoundError:
+        return []
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:

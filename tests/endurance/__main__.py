@@ -38,6 +38,7 @@ def main() -> int:
     arguments = parser.parse_args()
     ports = list(range(arguments.first_port, arguments.first_port + 6))
     is_wrong = is_missing = False
+    passed = []
     for name in arguments.parts or PARTS:
         make_run, kill_every_seconds = PARTS[name]
         with TemporaryDirectory(prefix="endurance") as folder:
@@ -50,6 +51,9 @@ def main() -> int:
                 continue
         print(f"{name}: {run.summary}", *wrong[:20], sep="\n  ", flush=True)
         is_wrong |= bool(wrong)
+        if not wrong:
+            passed.append(name)
+    print(f"passed, {arguments.seconds:g} s each: {', '.join(passed) or 'none'}")
     return 1 if is_wrong else NOT_POSSIBLE * is_missing
 
 

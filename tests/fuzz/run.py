@@ -128,7 +128,9 @@ def main() -> int:
     if options.merge:
         return int(max(not merge(name, options.found, CORPUS) for name in names))
     share = max(1, options.seconds // len(names))
-    return max(abs(_run(name, share, options.found, options.crashes)) for name in names) and 1
+    failed = [name for name in names if _run(name, share, options.found, options.crashes)]
+    print(f"{len(names)} targets, {share} s each, {len(failed)} failed")  # noqa: T201
+    return 1 if failed else 0
 
 
 if __name__ == "__main__":

@@ -16,4 +16,4 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for test in items:
         for reason, patterns in NEED_METEORA.items():
             if any(fnmatchcase(test.nodeid, f"tests/client/{pattern}*") for pattern in patterns):
-                test.add_marker(pytest.mark.skip(reason=reason))
+                test.add_marker(pytest.mark.skip(reason=f"only for Meteora: {reason}"))

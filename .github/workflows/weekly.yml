@@ -1,0 +1,42 @@
+# Runs the checks that are too long for each change. The table is the summary of the run, and the logs are its artifact.
+name: Release check
+
+on:
+  schedule:
+    - cron: "17 2 * * 6"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  run:
+    # No container: the tests mount disks and make network namespaces. The image has Node.js, Maven, Java 17 and Cargo.
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # Tests run earlier releases from the history.
+          fetch-depth: 0
+      - uses: actions/setup-go@v5
+        with:
+          go-version: "1.26"
+          cache: false
+      - uses: mamba-org/setup-micromamba@v2
+      - run: sudo apt-get update && sudo apt-get install --yes btrfs-progs faketime python3-dev python3-venv valgrind xfsprogs
+      - name: Free disk space for the run with 10 GB
+        run: sudo rm -rf /usr/local/lib/android /usr/local/.ghcup /usr/share/dotnet /usr/share/swift
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" make release-check
+        timeout-minutes: 345
+      - if: always()
+        run: .venv/bin/python tools/release_check.py --table >> "$GITHUB_STEP_SUMMARY"
+      - if: always()
+        uses: actions/upload-artifact@v4
+        with:
+          name: logs
+          path: |
+            build/release-check
+            build/mishaps
+            .fuzz/crashes
+          include-hidden-files: true
