@@ -43,7 +43,14 @@ from meteora.state.records import (
 from meteora.state.renewal import Bump, successor_id
 from meteora.state.snapshots import build_state
 from meteora.state.users import META_KEY, SECRET_BYTES, with_secret
-from meteora.storage.data_directory import UNFINISHED_RESTORE, DataDirectory, contents, give_to_owner, refuse_etcd
+from meteora.storage.data_directory import (
+    PROMISES,
+    UNFINISHED_RESTORE,
+    DataDirectory,
+    contents,
+    give_to_owner,
+    refuse_etcd,
+)
 from meteora.storage.directory_lock import LOCK, DirectoryLock, held_anew, unusable
 from meteora.storage.disk_errors import disk_errors
 from meteora.storage.disk_thread import DiskThread
@@ -231,6 +238,7 @@ def _make_as_it_was(lock: DirectoryLock, *, existed: bool) -> None:
     with disk_errors(root):
         # Without it the rest is of no node, should this not come to its end.
         (root / "identity").unlink(missing_ok=True)
+        (root / PROMISES).unlink(missing_ok=True)
         for path in contents(root):
             if path.name != LOCK:
                 remove(path)

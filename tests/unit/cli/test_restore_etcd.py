@@ -46,7 +46,7 @@ def test_sample_is_restored_whole(restore: Run, tmp_path: Path) -> None:
     status, out, err = restore(SAMPLE)
     assert (status, err) == (0, "")
     assert out.startswith(b"restored: 3 keys, 1 lease, 2 users and 2 roles of etcd's revision 6; auth is enabled\n")
-    assert sorted(os.listdir(tmp_path / "new")) == ["LOCK", "identity", "kv-1", "raft"]  # noqa: PTH208
+    assert sorted(os.listdir(tmp_path / "new")) == ["LOCK", "identity", "kv-1", "promises", "raft"]  # noqa: PTH208
     assert verify(tmp_path / "new", pytest.fail).keys == 3
     with opened(current_state_path(tmp_path / "new")) as machine:
         assert asyncio.run(machine.reader.get_many([b"app/a", b"app/long"])) == [b"1", b"x" * 5000]
