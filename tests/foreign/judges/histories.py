@@ -20,7 +20,7 @@ from tests.foreign.judges.persisted import requests_in
 pytestmark = pytest.mark.timeout(600)
 
 ROBUSTNESS = ROOT / "build" / "judges" / "robustness"
-SEEDS = [int(each) for each in os.environ.get("JUDGE_SEEDS", "1 2").split()]
+SEEDS = [int(each) for each in os.environ.get("JUDGE_SEEDS", "").split()] or [1, 2]
 BROKEN = 2
 """The node with a mistake."""
 
