@@ -122,6 +122,12 @@ def wait_for_renewal(store: Store, key: str) -> None:
     wait_until(has_risen, f"the lease of {key} is renewed", LEASE_SECONDS)
 
 
+def lock_queue(store: Store) -> list[int]:
+    """Return the revisions that created the lock's keys. The first is the holder's."""
+    found = store.call(KVStub, "Range", pb.RangeRequest(key=b"ann/lock", range_end=b"ann/locl"))
+    return sorted(pair.create_revision for pair in found.kvs)
+
+
 def let_tokens_expire(store: Store) -> None:
     """A use would prolong a token. So this waits, and then shows that a token younger than the program's has ended."""
     token = store.call(AuthStub, "Authenticate", pb.AuthenticateRequest(name="ann", password="ann")).token
@@ -150,6 +156,7 @@ def test_client_works_through_faults(new_store, language, identity, stack):
     assert do(f"lease ann/w/kept {LEASE_SECONDS}") == "ok"
     assert do("events") == "PUT ann/w/kept=leased"
     assert do("lock") == "ok"
+    (holder,) = lock_queue(store)
 
     do.live_through(store.kill_leader)
     store.put("ann/w/a", "after-the-kill")
@@ -164,6 +171,9 @@ def test_client_works_through_faults(new_store, language, identity, stack):
     assert do("range") == "3000 of 3000 right"
     wait_for_renewal(store, "ann/w/kept")
     assert do("contend") == "kept out"
+    # Node's library has no queue: its rival is refused, and tries again.
+    wait_until(lambda: language == "node" or len(lock_queue(store)) == 2, "the rival waits", PATIENCE_SECONDS)
+    assert lock_queue(store)[0] == holder
     assert do("unlock") == "ok"
 
     store.call(KVStub, "Compact", pb.CompactionRequest(revision=store.put("ann/b", "1")))

@@ -10,7 +10,7 @@ import pytest
 
 from meteora.embedded.process import neutral_environment
 from tests.cluster.processes import ROOT
-from tests.etcd.real_etcd import program
+from tools.find_etcd import find_etcd
 
 pytestmark = pytest.mark.timeout(3600)
 
@@ -32,13 +32,13 @@ def outcomes(etcd: Path | str, log: Path, *flags: str) -> dict[str, str]:
 
 
 def test_storage_tests_of_kubernetes_pass(tmp_path: Path) -> None:
-    link = tmp_path / "etcd"
+    etcd, link = find_etcd(), tmp_path / "etcd"
     link.symlink_to(Path(sys.executable).with_name("meteora"))
     found = outcomes(link, tmp_path / "meteora.log")
     print(dict(Counter(found.values())))
     if others := [name for name, outcome in found.items() if outcome != "PASS"]:
         tests = "|".join({name.partition("/")[0] for name in others})
-        control = outcomes(program("etcd"), tmp_path / "etcd.log", f"-test.run=^({tests})$")
+        control = outcomes(etcd, tmp_path / "etcd.log", f"-test.run=^({tests})$")
         lines = [f"{name}: {found[name]}, and on etcd {control.get(name)}" for name in others]
         pytest.fail("\n".join([*lines, f"The logs are in {tmp_path}."]), pytrace=False)
     assert len(found) >= AT_LEAST
