@@ -32,7 +32,6 @@ from meteora.server.requests.gate import Gate
 from meteora.server.start.checks import confirm_membership, ensure_no_copy, ensure_only_cluster
 from meteora.server.start.host import Host
 from meteora.server.start.steps import Start
-from meteora.state.machine import StateMachine
 from meteora.transport.interface import Identity, Transport
 
 READ_BYTES: Final = 128 << 20
@@ -74,9 +73,9 @@ class LocalMember:
             stored.cluster_id, stored.node_id, stored.instance_id, config.raft_address, host.release, run_id
         )
         self._promise_notes = PromiseNotes(self._disk)
-        log, state_machine, snapshots = await self._disk.open(self._parts)
-        settings = self._settings(state_machine, is_founder=stored.founder, is_id_given=given.node_id != ANY_NODE_ID)
-        node = self.node = Node(settings, log, state_machine, snapshots)
+        opened = await self._disk.open(self._parts)
+        settings = self._settings(is_founder=stored.founder, is_id_given=given.node_id != ANY_NODE_ID)
+        node = self.node = Node(settings, *opened)
         address = partial(own_address, config, node, stored.instance_id)
         transport = self._transport = host.new_transport(self.identity, node.inbox, address)
         self._parts.push_async_callback(transport.close)
@@ -96,9 +95,8 @@ class LocalMember:
             origin=swap.origin,
         )
 
-    def _settings(self, state_machine: StateMachine, *, is_founder: bool, is_id_given: bool) -> NodeSettings:
+    def _settings(self, *, is_founder: bool, is_id_given: bool) -> NodeSettings:
         config, host, directory = self.config, self._host, self._directory
-        note_caught_up = partial(self._disk.run, end_catch_up, directory, state_machine)
         return NodeSettings(
             node_id=config.node_id,
             instance_id=self.identity.instance_id,
@@ -108,7 +106,7 @@ class LocalMember:
             heartbeat_ticks=config.timing.heartbeat_ticks,
             snapshot_catchup_entries=config.snapshot_catchup_entries,
             is_founder=is_founder,
-            note_caught_up=note_caught_up if directory.is_catching_up else None,
+            note_caught_up=self._note_caught_up if directory.is_catching_up else None,
             is_id_given=is_id_given,
             known_promises=self._promise_notes.noted,
             lease_reads=config.lease_reads,
@@ -123,6 +121,9 @@ class LocalMember:
             watch_progress_seconds=config.watch_progress_seconds,
             disk_space=self._disk.space,
         )
+
+    async def _note_caught_up(self) -> None:
+        await self._disk.run(end_catch_up, self._directory, self.node.members)
 
     def begin(self) -> None:
         """Let the node take part, and start the tasks beside it."""

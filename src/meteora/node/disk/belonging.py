@@ -44,17 +44,19 @@ def ensure_own_state(directory: DataDirectory, log: RaftLog, state_machine: Stat
 
 def mark_directory(directory: DataDirectory, state_machine: StateMachine) -> None:
     """Note whether the member is new, so that later starts need not guess. Blocks. Raises `DataDirectoryError`."""
-    if not directory.is_catching_up and not _is_admitted(directory, state_machine):
+    assert directory.identity is not None
+    if not (directory.is_catching_up or _has_instance(Members.decode(state_machine.membership), directory.identity)):
         directory.begin_catch_up()
     with suppress(OSError):  # A node starts on a full disk, too.
         create_promises(directory.path)
 
 
-def end_catch_up(directory: DataDirectory, state_machine: StateMachine) -> None:
-    """Note that a new member has caught up. Blocks. Raises `Corruption` if its state still lacks its admission."""
+def end_catch_up(directory: DataDirectory, members: Members) -> None:
+    """Note that a new member has caught up. Blocks. Raises `Corruption` if its state's `members` still lack it."""
     directory.end_catch_up()
-    if not _is_admitted(directory, state_machine):
-        raise Corruption(f"{state_machine.database.path}: {FOREIGN}. {CORRUPTION_ADVICE}")
+    assert directory.identity is not None
+    if not _has_instance(members, directory.identity):
+        raise Corruption(f"{directory.path}: {FOREIGN}. {CORRUPTION_ADVICE}")
 
 
 def is_foreign(
@@ -83,11 +85,6 @@ def is_foreign(
         return False
     later = dropwhile(lambda entry: entry.index <= applied_index, entries)
     return not _has_instance(members_after(later, members), identity)
-
-
-def _is_admitted(directory: DataDirectory, state_machine: StateMachine) -> bool:
-    assert directory.identity is not None
-    return _has_instance(Members.decode(state_machine.membership), directory.identity)
 
 
 def _has_instance(members: Members, identity: Identity) -> bool:
