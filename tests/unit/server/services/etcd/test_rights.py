@@ -39,10 +39,16 @@ def read_while_auth_is_enabled(folder, way, *, is_committed=True, **metadata):
             is_write_stalled, database.is_write_stalled = database.is_write_stalled, lambda: True
             role, tokens = Role((Permission(Access.READWRITE, b"a"),)), {digest_of("alice"): Token("alice", 1 << 50)}
             users = {"alice": User("hash", ("hers",))}
-            enabling = node.change_users(Change(0, users, {"hers": role}, tokens, True, b"secret"), soon())
+            change = Change(0, users, {"hers": role}, tokens, True, b"secret")
             if is_committed:
+                enabling = node.change_users(change, soon())
                 await until(lambda: node.status().commit_index > node.status().applied_index)
-            reading = asyncio.ensure_future(way(node, **metadata))
+                reading = asyncio.ensure_future(way(node, **metadata))
+            else:
+                reading = asyncio.ensure_future(way(node, **metadata))
+                # The handler is now scheduled, ahead of the node's turn that writes the change.
+                await asyncio.sleep(0)
+                enabling = node.change_users(change, soon())
             for _ in range(2):
                 await asyncio.sleep(0)
             database.is_write_stalled = is_write_stalled
