@@ -147,6 +147,19 @@ endure: $(develop_ready) ## programs that use a cluster for long, and losses of 
 mishaps: $(develop_ready) ## real clusters whose operator mounts late, copies, rolls back and wipes; needs root; ARGS="--count 300"
 	$(python) -m tests.mishaps $(ARGS)
 
+.PHONY: scale round-trip instructions
+scale: $(develop_ready) ## fill, catch-up, backup and restore at 1 and 10 GB: memory must stay flat; ARGS="--large-gb 3"
+	@$(MAKE) --no-print-directory $(compiled_ready)
+	PYTHONPATH=$(compiled) exec $(python) -m tests.scale growth $(ARGS)
+
+round-trip: $(develop_ready) $(needed_etcd) ## moves 2 GB to etcd and back, and compares all data; ARGS="--gb 0.2"
+	@$(MAKE) --no-print-directory $(compiled_ready)
+	PYTHONPATH=$(compiled) exec $(python) -m tests.scale round-trip $(ARGS)
+
+instructions: $(develop_ready) ## counts the instructions of a lone put, which must keep a budget; takes valgrind
+	@$(MAKE) --no-print-directory $(compiled_ready)
+	PYTHONPATH=$(compiled) exec $(python) -m tests.scale instructions $(ARGS)
+
 .PHONY: test-judges
 test-judges: judges := tests/foreign/judges
 test-judges: $(develop_ready) $(needed_etcd) ## etcd's robustness model and Kubernetes' storage tests; takes Go and root; JUDGE_SEEDS="3 4"

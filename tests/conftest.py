@@ -35,6 +35,7 @@ QUICK_SAMPLES = {
     "etcd": ("test_auth.py", "test_kv.py", "test_same_as_etcd.py", "test_watch.py"),
     "fuzz": ("test_targets.py::test_stored_case",),
     "properties": ("test_quorum.py",),
+    "scale": (),
     "server": ("test_http.py", "test_kv.py"),
     "simulation": ("test_directed.py",),
 }
