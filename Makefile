@@ -187,6 +187,23 @@ client-rust: $(develop_ready)
 release-check: $(develop_ready) ## all checks that are too long for CI, for hours; resumes; needs root; ARGS="soak fuzz" or --table
 	@exec $(python) tools/release_check.py $(ARGS)
 
+.PHONY: test-programs
+programs := tests/foreign/programs
+programs_ready := build/programs/conda/.ready build/programs/python/.ready
+test-programs: $(develop_ready) $(needed_etcd) $(programs_ready) ## kube-apiserver, Patroni and gunicorn on three nodes; takes Go and micromamba; ARGS="-k patroni"
+	@$(python) -m tests.foreign.programs.installed
+	$(python) -m pytest --verbose --tb=short $(wildcard $(programs)/with_*.py) $(ARGS)
+
+build/programs/conda/.ready: $(programs)/conda.txt
+	@command -v micromamba >/dev/null || { echo "kube-apiserver and PostgreSQL come from conda-forge: install micromamba" >&2; exit 1; }
+	rm -rf $(@D)
+	micromamba create --yes --quiet --prefix "$(abspath $(@D))" --override-channels --channel conda-forge --file $<
+	@touch $@
+
+build/programs/python/.ready: $(programs)/requirements.txt $(develop_ready)
+	$(python) -m uv pip install --quiet --exact --compile-bytecode --require-hashes --target $(@D) --requirements $<
+	@touch $@
+
 check: $(develop_ready) ## lint, format, types, layers, generated code, documentation; changes nothing
 	$(python) -m ruff check .
 	$(python) -m ruff format --check .
@@ -223,7 +240,7 @@ fix: $(develop_ready) ## mends what `check` finds, as far as a machine can
 proto: $(develop_ready) ## generates src/meteora/pb from meteora-proto/proto
 	$(python) tools/generate_pb.py
 
-lock: $(develop_ready) ## locks what the container image is built from; ARGS=--upgrade takes newer releases
+lock: $(develop_ready) ## locks the Python packages of the container image and of make test-programs; ARGS=--upgrade takes newer releases
 	PYTHON=$(python) tools/lock_requirements.sh $(ARGS)
 
 screenshots: $(develop_ready) ## pictures of the status page in docs/images; takes Chromium, and two minutes

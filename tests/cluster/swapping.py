@@ -34,11 +34,13 @@ class MeteoraEtcd(NodeProcess):
 class Member:
     """One member, whose `process` is the last one that was started."""
 
+    scheme = "http"
+
     def __init__(self, folder: Path, name: str, free_port: Callable[[], int]) -> None:
         self.name = name
         self.directory = folder / name
         self.address = f"127.0.0.1:{free_port()}"
-        self.peer_url = f"http://127.0.0.1:{free_port()}"
+        self.peer_url = f"{self.scheme}://127.0.0.1:{free_port()}"
         self.options: list[str] = []
         self.metadata: tuple[tuple[str, str], ...] = ()
         self.process = Process((), None)
@@ -53,7 +55,7 @@ class Member:
         ]
 
     def _arguments(self, members: Iterable["Member"]) -> list[str]:
-        urls = [f"--{kind}-client-urls=http://{self.address}" for kind in ("listen", "advertise")]
+        urls = [f"--{kind}-client-urls={self.scheme}://{self.address}" for kind in ("listen", "advertise")]
         return [*self.flags(members), *urls, f"--listen-peer-urls={self.peer_url}", *self.options]
 
     def _new_log(self) -> Path:
@@ -81,10 +83,13 @@ class Member:
         wait_until(lambda: text in self.process.output or not self.process.is_running, text, WAIT_SECONDS)
         assert text in self.process.output
 
+    def channel(self) -> grpc.Channel:
+        return grpc.insecure_channel(self.address, CHANNEL_OPTIONS)
+
     def call(self, method: str, request: Any) -> Any:
         """Call a method such as KV.Put."""
         service, _, name = method.partition(".")
-        with grpc.insecure_channel(self.address, CHANNEL_OPTIONS) as channel:
+        with self.channel() as channel:
             stub = getattr(stubs, f"{service}Stub")(channel)
             return getattr(stub, name)(request, timeout=CALL_SECONDS, metadata=self.metadata)
 
@@ -121,7 +126,7 @@ class Member:
         return {str(path.relative_to(root)): (path.stat().st_size, path.stat().st_mtime_ns) for path in paths}
 
     def save_snapshot(self, path: Path) -> None:
-        with grpc.insecure_channel(self.address, CHANNEL_OPTIONS) as channel:
+        with self.channel() as channel:
             parts = stubs.MaintenanceStub(channel).Snapshot(pb.SnapshotRequest(), timeout=WAIT_SECONDS)
             path.write_bytes(b"".join(part.blob for part in parts))
 

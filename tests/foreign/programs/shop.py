@@ -1,0 +1,43 @@
+"""A site with globals, as docs/python-client.md advises. Each response has the worker's pid and a result."""
+
+import json
+import os
+from pathlib import Path
+
+import pydantic
+
+import meteora
+
+
+class Flags(pydantic.BaseModel):
+    colour: str = "grey"
+
+
+client = meteora.Client.from_env(timeout_seconds=60)
+flags = client.mirror("flags/", parse=Flags)
+
+# With --preload, the workers inherit an open mirror and its connection.
+print("starting in", flags.settings.colour, flush=True)
+
+
+def visit() -> int:
+    return int(client.update("visits", lambda old: str(int(old or 0) + 1)))
+
+
+def invoice() -> int:
+    """Count in a file, which only the lock protects."""
+    file = Path("invoices")
+    with client.lock("locks/invoices", ttl_seconds=60) as lock:
+        number = int(file.read_text()) + 1 if file.exists() else 1
+        lock.put("last-invoice", str(number))
+        file.write_text(str(number))
+    return number
+
+
+PAGES = {"/colour": lambda: flags.settings.colour, "/visit": visit, "/invoice": invoice}
+
+
+def application(request, start_response) -> list[bytes]:
+    result = PAGES[request["PATH_INFO"]]()
+    start_response("200 OK", [("Content-Type", "application/json")])
+    return [json.dumps([os.getpid(), result]).encode()]
