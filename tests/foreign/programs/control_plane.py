@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 import grpc
 
+from meteora.client import TlsConfig
 from meteora.pb.etcd import rpc_pb2 as pb
 from tests.certificates import Authority
 from tests.cluster.processes import CHANNEL_OPTIONS
@@ -38,6 +39,7 @@ class KubeadmMember(Member):
         else:
             self.options += ["--experimental-initial-corrupt-check", "--experimental-watch-progress-notify-interval=5s"]
         client = authority.issue(f"healthcheck-{name}", common_name="kube-etcd-healthcheck-client")
+        self.tls = TlsConfig(ca_file=authority.ca, cert_file=client.cert, key_file=client.key)
         self.client_options = [f"--cacert={authority.ca}", f"--cert={client.cert}", f"--key={client.key}"]
         self._credentials = grpc.ssl_channel_credentials(*map(Path.read_bytes, (authority.ca, client.key, client.cert)))
 
@@ -122,7 +124,7 @@ class Objects:
     """A client of one kind of objects. It watches as an informer does: it lists again only at status 410."""
 
     def __init__(self, api: Http, kind: str) -> None:
-        self.kind = kind
+        self.prefix = f"/registry/{kind}/shop/"
         self.path = f"/api/v1/namespaces/shop/{kind}"
         self.created: list[Any] = []
         """The objects whose creation was acknowledged."""

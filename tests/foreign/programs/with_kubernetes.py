@@ -1,14 +1,16 @@
 """kube-apiserver on three nodes. It runs from the start of each test to its end, and so do two watches."""
 
 import subprocess
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
 
 import pytest
 
+from meteora.client import Client
 from tests.cluster.processes import meteora
 from tests.cluster.swapping import Member
-from tests.foreign.programs.control_plane import ControlPlane, Event, name_of, version_of
+from tests.foreign.programs.control_plane import ControlPlane, Event, Objects, name_of, version_of
 from tests.foreign.programs.running import PATIENCE_SECONDS, repeating, wait_for
 from tools.find_etcd import find_etcd
 
@@ -127,21 +129,45 @@ def test_server_runs_through_the_way_back(plane, tmp_path):
     assert plane.uncached.listed(first_page) == before
 
 
-def test_undo_returns_deleted_objects(plane):
+@contextmanager
+def deleted_until_undone(plane: ControlPlane, objects: Objects) -> Iterator[int]:
+    """Delete all objects, and give the last good revision. After the block, a list must have them as they were."""
+
+    def contents(items: list) -> list:
+        return [item | {"metadata": item["metadata"] | {"resourceVersion": ""}} for item in items]
+
+    before = objects.listed()
+    plane.api.call("DELETE", objects.path)
+    assert objects.listed() == []
+    yield max(map(version_of, before))
+    # A revision can have many events. Only a later one shows that the server and the watch are past them.
+    objects.create(1)
+    objects.wait_for_watch()
+    assert contents(objects.listed()[:-1]) == contents(before)
+
+
+def check_events_of_undo(objects: Objects) -> None:
+    for name in map(name_of, objects.created[:-1]):
+        assert [event.type for event in objects.events if event.name == name] == ["ADDED", "DELETED", "ADDED"]
+
+
+def test_undo_of_each_revision_reaches_all_watches(plane):
+    """The loop of docs/inspect.md."""
+    node = plane.members[0]
+    with Client(node.address, tls=node.tls, timeout_seconds=PATIENCE_SECONDS) as client:
+        for objects in plane.kinds:
+            with deleted_until_undone(plane, objects) as last_good:
+                for change in list(client.history(prefix=objects.prefix)):
+                    if change.revision > last_good and change.entry is None:
+                        client.undo(client.plan_undo(change.revision))
+            check_events_of_undo(objects)
+
+
+def test_undo_of_a_prefix_returns_the_objects(plane):
+    """The server's cache may end a watch in the middle of this one revision, so only the other watch is checked."""
     node = plane.members[0]
     for objects in plane.kinds:
-        before = objects.listed()
-        plane.api.call("DELETE", objects.path)
-        assert objects.listed() == []
-
-        state = [f"--prefix=/registry/{objects.kind}/shop/", f"--to={max(map(version_of, before))}"]
-        run_meteora("undo", *state, "--yes", "--timeout=30", "-a", node.address, *node.client_options)
-
-        after = objects.listed()
-        new_version = {"resourceVersion": str(version_of(after[0]))}
-        assert after == [item | {"metadata": item["metadata"] | new_version} for item in before]
-        # The undo is one revision. Only a later event shows that the watch has all of it.
-        objects.create(1)
-        objects.wait_for_watch()
-        for item in before:
-            assert [each.type for each in objects.events if each.name == name_of(item)] == ["ADDED", "DELETED", "ADDED"]
+        with deleted_until_undone(plane, objects) as last_good:
+            state = [f"--prefix={objects.prefix}", f"--to={last_good}"]
+            run_meteora("undo", *state, "--yes", "--timeout=30", "-a", node.address, *node.client_options)
+    check_events_of_undo(plane.uncached)
