@@ -54,6 +54,17 @@ def test_prefix_returns_as_one_revision(site: Site) -> None:
     assert (values(site), site.revision) == (before, latest + 1)
 
 
+def test_prefix_returns_key_by_key(site: Site) -> None:
+    site.client.put("k/a", "")
+    revision = site.client.put("k/b", "b")
+    site.client.delete_prefix("k/")
+    site.client.put("k/new", "")
+    compact(site)
+    latest = site.revision
+    assert site.read("undo", "--prefix", "k/", "--to", revision, "--key-by-key", "--yes").status == 0
+    assert (values(site), site.revision) == ({"k/a": b"", "k/b": b"b"}, latest + 3)
+
+
 def test_key_that_came_and_went_counts_as_changed(site: Site) -> None:
     site.client.put("k/a", "a")
     site.client.put("k/b", "b")

@@ -14,6 +14,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from meteora import cli
+from meteora.cli.undo_by_key import earlier_values, undo_by_key
 from meteora.client import AsyncClient, Client, Delete, HistoryGone, InvalidRequest, Put, UndoConflict, UndoStep
 from meteora.client.core.etcd_methods import UNDO
 from meteora.client.core.request_ids import request_id_header
@@ -178,6 +179,29 @@ def test_prefix_returns_and_other_keys_stay(run, client):
     status, printed, _ = run("undo", "--prefix", "p/", "--to", revision, typed="y\n")
     assert (status, f"Done, as revision {last + 1}." in printed) == (0, True)
     assert values(client) == {"p/a": b"1", "p/b": b"1", "q": b"2"}
+
+
+def test_key_by_key_makes_a_revision_for_each_key(run, client):
+    revision = client.transaction(Put("a", ""), Put(b"b\xff", "1"))
+    before = values(client)
+    last = client.transaction(Delete("a"), Put(b"b\xff", "2"), Put("c", "2"))
+    assert run("undo", "--prefix", "", "--to", revision, "--key-by-key", "--yes")[0] == 0
+    assert values(client) == before
+    assert [change.revision - last for change in client.history(prefix="", limit=3)] == [3, 2, 1]
+
+
+def test_key_by_key_keeps_changes_after_the_plan(client):
+    client.transaction(*(Put(key, "1") for key in "abcd"))
+    plan = client.plan_undo(client.transaction(Delete("a"), *(Put(key, "2") for key in "bcd")))
+    client.transaction(Put("a", "3"), Put("b", "3"), Delete("c"))
+    assert undo_by_key(client, plan, earlier_values(client, plan)) == ["a", "b", "c"]
+    assert values(client) == {"a": b"3", "b": b"3", "d": b"1"}
+
+
+def test_undo_of_kubernetes_objects_advises_key_by_key(run, client):
+    mistake = client.transaction(Put("/registry/pods/a", ""), Put("/registry/pods/b", ""))
+    assert "add --key-by-key" in run("undo", mistake, "--dry-run")[2]
+    assert run("undo", mistake, "--dry-run", "--key-by-key")[2] == ""
 
 
 def test_change_after_the_plan_stops_all_of_the_undo(client):

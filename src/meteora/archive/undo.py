@@ -67,6 +67,10 @@ class ArchiveUndo:
         """
         return self._run(self._apply())
 
+    def earlier_values(self) -> dict[str, bytes | None]:
+        """Return the earlier value of each key that the plan changes; None if the key did not exist."""
+        return {key_text(each.key): None if each.deletes else each.value for each in self._changes}
+
     def _run(self, work: Awaitable[_T]) -> _T:
         async def connected() -> _T:
             self._store = store_of(self._client, self._warn)

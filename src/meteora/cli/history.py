@@ -3,7 +3,6 @@
 import os
 from collections import Counter
 from collections.abc import Callable, Iterable
-from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
@@ -18,10 +17,11 @@ from meteora.cli.output import warn, write_line, write_lines
 from meteora.cli.parameters import TEXT
 from meteora.cli.standard_input import is_terminal, standard_input
 from meteora.cli.watch import as_fields, as_text, with_output_format
-from meteora.errors import HISTORY_ADVICE
+from meteora.errors import HISTORY_ADVICE, RequestError
 from meteora.escapes import readable_key
 
 if TYPE_CHECKING:
+    from meteora.archive.undo import ArchiveUndo
     from meteora.client import Client, PastChange, UndoPlan, UndoStep
 
 REVISION: Final = click.IntRange(1, (1 << 63) - 1)
@@ -107,6 +107,7 @@ def _no_change(name: bytes, *, is_prefix: bool) -> str:
     "--to", metavar="REVISION_OR_TIME", type=TEXT, help='That state: a revision, "15m ago", 14:30, or a date and time.'
 )
 @click.option("--skip-changed", is_flag=True, help="With REVISION: leave out keys that were changed again since.")
+@click.option("--key-by-key", is_flag=True, help="Make a revision for each key, as Kubernetes needs. Not atomic.")
 @click.option("--dry-run", "is_dry", is_flag=True, help="Print the changes, and make none.")
 @click.option("-y", "--yes", "is_agreed", is_flag=True, help="Don't ask.")
 @with_archive
@@ -118,6 +119,7 @@ def undo(
     prefix: str | None,
     to: str | None,
     skip_changed: bool,
+    key_by_key: bool,
     is_dry: bool,
     is_agreed: bool,
     archive: str | None,
@@ -134,33 +136,58 @@ def undo(
     name = None if prefix is None else os.fsencode(prefix)
     moment = int(to) if to is not None and to.strip().isdecimal() else to
     if archive is None:
-        plan = client.plan_undo(revision, prefix=name, to=moment)
-        apply: Callable[[], int] = partial(client.undo, plan, skip_changed=skip_changed)
+        plan, archived = client.plan_undo(revision, prefix=name, to=moment), None
     else:
-        plan, apply = _plan_by_archive(client, archive, name, revision or moment)
+        plan, archived = _plan_by_archive(client, archive, name, revision or moment)
     counts = Counter(step.action for step in plan.steps)
     write_lines("\n".join([*map(_line, plan.steps), _summary(plan, counts)]))
     if counts["changed"] and not skip_changed:
         raise click.ClickException(_why_refused(plan))
+    if not key_by_key:
+        _warn_of_kubernetes(plan)
     if is_dry or not any(counts[action] for action in _CHANGES):
         return SUCCESS
     if not (is_agreed or _agrees()):
         raise click.ClickException("nothing was changed" if is_terminal() else "nothing was changed: agree by --yes")
-    made = apply()
-    write_line(f"Done, as revision {made}. `meteora undo {made}` takes it back.")
+    if key_by_key:
+        _undo_by_key(client, plan, archived)
+    else:
+        made = archived.apply() if archived else client.undo(plan, skip_changed=skip_changed)
+        write_line(f"Done, as revision {made}. `meteora undo {made}` takes it back.")
     return SUCCESS
+
+
+def _warn_of_kubernetes(plan: "UndoPlan") -> None:
+    if sum(step.action in _CHANGES and step.key.startswith("/registry/") for step in plan.steps) > 1:
+        warn("Kubernetes' watchers can miss objects that change in one revision: add --key-by-key, or restart them")
+
+
+def _undo_by_key(client: "Client", plan: "UndoPlan", archived: "ArchiveUndo | None") -> None:
+    from meteora.cli.undo_by_key import earlier_values, undo_by_key  # noqa: PLC0415  loads the client
+
+    values = archived.earlier_values() if archived else earlier_values(client, plan)
+    try:
+        kept = undo_by_key(client, plan, values)
+    except (RequestError, KeyboardInterrupt):
+        warn("some keys may be back already: the same command plans the others")
+        raise
+    for key in kept:
+        write_line(f"skip   {readable_key(key)} (changed after the plan)")
+    if kept:
+        raise click.ClickException(f"only {len(values) - len(kept)} of {len(values)} keys are back")
+    write_line(f"Done, key by key. Revision {plan.planned_at} has the state before.")
 
 
 def _plan_by_archive(
     client: "Client", archive: str, prefix: bytes | None, moment: int | str | None
-) -> tuple["UndoPlan", Callable[[], int]]:
-    """Return the plan for a prefix and a moment, or for a revision alone, and the function that applies it."""
+) -> tuple["UndoPlan", "ArchiveUndo"]:
+    """Return the plan for a prefix and a moment, or for a revision alone, and the undo that applies it."""
     from meteora.archive.location import location_of  # noqa: PLC0415  takes long to load
     from meteora.archive.undo import ArchiveUndo  # noqa: PLC0415  likewise
 
     undoing = ArchiveUndo(client, location_of(archive), warn)
     target = target_of(moment, None) if isinstance(moment, int) else target_of(None, moment)
-    return undoing.plan(prefix, target), undoing.apply
+    return undoing.plan(prefix, target), undoing
 
 
 def _line(step: "UndoStep") -> str:

@@ -7,7 +7,6 @@ from functools import partial
 
 import pytest
 
-from meteora.client import Client
 from tests.cluster.processes import meteora
 from tests.cluster.swapping import Member
 from tests.foreign.programs.control_plane import ControlPlane, Event, Objects, name_of, version_of
@@ -151,23 +150,21 @@ def check_events_of_undo(objects: Objects) -> None:
         assert [event.type for event in objects.events if event.name == name] == ["ADDED", "DELETED", "ADDED"]
 
 
-def test_undo_of_each_revision_reaches_all_watches(plane):
-    """The loop of docs/inspect.md."""
-    node = plane.members[0]
-    with Client(node.address, tls=node.tls, timeout_seconds=PATIENCE_SECONDS) as client:
-        for objects in plane.kinds:
-            with deleted_until_undone(plane, objects) as last_good:
-                for change in list(client.history(prefix=objects.prefix)):
-                    if change.revision > last_good and change.entry is None:
-                        client.undo(client.plan_undo(change.revision))
-            check_events_of_undo(objects)
-
-
-def test_undo_of_a_prefix_returns_the_objects(plane):
-    """The server's cache may end a watch in the middle of this one revision, so only the other watch is checked."""
+def delete_and_undo(plane: ControlPlane, *options: str) -> None:
     node = plane.members[0]
     for objects in plane.kinds:
         with deleted_until_undone(plane, objects) as last_good:
             state = [f"--prefix={objects.prefix}", f"--to={last_good}"]
-            run_meteora("undo", *state, "--yes", "--timeout=30", "-a", node.address, *node.client_options)
+            run_meteora("undo", *state, *options, "--yes", "--timeout=30", "-a", node.address, *node.client_options)
+
+
+def test_undo_key_by_key_reaches_all_watches(plane):
+    delete_and_undo(plane, "--key-by-key")
+    for objects in plane.kinds:
+        check_events_of_undo(objects)
+
+
+def test_undo_in_one_revision_returns_the_objects(plane):
+    """The server's cache may end a watch in the middle of this revision, so only the other watch is checked."""
+    delete_and_undo(plane)
     check_events_of_undo(plane.uncached)
