@@ -187,9 +187,11 @@ client-node:
 	cd build/clients/node && npm ci --ignore-scripts --no-audit --no-fund
 	cd $(clients)/node && "$(abspath build/clients/node/node_modules/.bin/biome)" ci --error-on-warnings
 
+# Maven has no lock file. jars.sha256 stands for one.
 client-java:
 	rm -rf build/clients/java/dependency
 	mvn --batch-mode --quiet --file $(clients)/java
+	cd build/clients/java/dependency && sha256sum *.jar | LC_ALL=C sort -k 2 | diff "$(abspath $(clients)/java/jars.sha256)" -
 
 client-rust: export CARGO_TARGET_DIR := $(abspath build/clients/rust)
 client-rust: export PROTOC := $(abspath .venv/bin/python-grpc-tools-protoc)
