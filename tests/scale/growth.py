@@ -11,8 +11,8 @@ from tests.scale.run import GB, METEORA, CheckFailed, Run, Step, new_run, print_
 MAX_GROWTH = 1.5
 """Limit of a step's peak memory at the large size, as a multiple of that at the small size."""
 
-DISK_FACTOR = 4
-"""Copies of the data: two nodes, the backup, and old tables that a snapshot or a merge holds."""
+DISK_FACTOR = 5
+"""Copies of the data: two nodes, the backup, and the old tables of a snapshot or a merge on each node."""
 
 OPTIONS = ("--quota-bytes=0", "--election-timeout-seconds=10", "--request-timeout-seconds=60")
 """The default quota is below 10 GB. The timeouts are for a busy machine."""

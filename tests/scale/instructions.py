@@ -3,7 +3,6 @@
 import re
 import shutil
 import subprocess
-import sys
 from collections.abc import Sequence
 from pathlib import Path
 from statistics import median
@@ -25,7 +24,6 @@ WARM_UP_PUTS = 320
 """Puts that take the log beyond its first file, which a node writes in another way."""
 
 POLL_SECONDS = 0.005
-NODE = (sys.executable, "-m", stopped_clock.__name__, "start", "--election-timeout-seconds=10")
 PUT = PutRequest(key=b"lone", value=bytes(64))
 
 
@@ -34,13 +32,15 @@ class CountedNode:
 
     def __init__(self, run: Run, name: str, arguments: Sequence[str]) -> None:
         self._run = run
+        self._clock = run.folder / f"{name}.clock"
         self._dumps = run.folder / f"{name}.callgrind"
         self._pipes = f"--vgdb-prefix={run.folder / 'vgdb'}"
         options = ("--tool=callgrind", "--instr-atstart=no", f"--callgrind-out-file={self._dumps}", self._pipes)
-        self._process = run.start(name, ["env", "PYTHONHASHSEED=0", "valgrind", *options, *NODE, *arguments]).process
+        command = ["valgrind", *options, "--vgdb-poll=500", *stopped_clock.node_command(self._clock, arguments)]
+        self._process = run.start(name, ["env", "PYTHONHASHSEED=0", *command]).process
 
     def stop_clock(self) -> None:
-        self._process.send_signal(stopped_clock.STOP_CLOCK)
+        stopped_clock.stop(self._clock)
 
     def is_idle(self) -> bool:
         """Return whether its event loop sleeps."""

@@ -146,4 +146,5 @@ def print_table(heading: Sequence[str], *rows: Sequence[object]) -> None:
 
 
 def _last_words(process: Process) -> str:
-    return "\n".join([" ".join(process.command), *process.output.splitlines()[-20:]])
+    lines = process.output.splitlines()[-20 if process.is_running else -300 :]  # The report of a crash is long.
+    return "\n".join([" ".join(process.command), *lines])

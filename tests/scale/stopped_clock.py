@@ -1,21 +1,22 @@
-"""The command `meteora` with a slow clock, which a signal stops.
+"""The command `meteora` with a slow clock, which a byte in a named pipe stops.
 
 Under callgrind a node is many times slower, and more so on a busy machine. With a real clock it would run ticks
 for each put, send commit notices that the next put usually replaces, give up direct writes, and drop its peers.
 """
 
 import asyncio
-import signal
+import os
+import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextvars import Context
+from functools import partial
+from pathlib import Path
 
 import uvloop
 
 from meteora import clocks
 from meteora.__main__ import main
-
-STOP_CLOCK = signal.SIGUSR2
 
 SLOWDOWN = 10
 """Real seconds for a second of the node, until its clock stops."""
@@ -26,12 +27,25 @@ _real_seconds = time.monotonic
 _stopped_at = 0.0
 
 
+def node_command(pipe: Path, arguments: Sequence[str]) -> list[str]:
+    """Make the pipe, and return the command that starts a node."""
+    os.mkfifo(pipe)
+    return [sys.executable, "-m", __name__, str(pipe), "start", "--election-timeout-seconds=10", *arguments]
+
+
+def stop(pipe: Path) -> None:
+    """Wake the node, and stop its clock. A signal would be simpler, but callgrind can crash with one."""
+    with pipe.open("r+b", buffering=0) as opened:
+        opened.write(b".")
+
+
 def _seconds() -> float:
     return _stopped_at or _real_seconds() / SLOWDOWN
 
 
-def _stop_clock(*_: object) -> None:
+def _stop_clock(pipe: int) -> None:
     global _stopped_at  # noqa: PLW0603 - the cheapest place to read, and each read is counted
+    os.read(pipe, 1)
     _stopped_at = _seconds()
 
 
@@ -46,9 +60,14 @@ class _Loop(uvloop.Loop):
         return super().call_later(delay, callback, *arguments, context=context)
 
 
+def _new_loop(pipe: int) -> _Loop:
+    loop = _Loop()
+    loop.add_reader(pipe, _stop_clock, pipe)
+    return loop
+
+
 if __name__ == "__main__":
     # `main` loads the modules that use these.
     time.monotonic = time.perf_counter = clocks.monotonic = clocks.seconds_awake_or_not = _seconds
-    uvloop.Loop = _Loop
-    signal.signal(STOP_CLOCK, _stop_clock)
+    uvloop.new_event_loop = partial(_new_loop, os.open(sys.argv.pop(1), os.O_RDWR))
     main()

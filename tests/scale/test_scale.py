@@ -13,10 +13,9 @@ from meteora.embedded.process import Process, stop_all, wait_until
 from meteora.pb.etcd import rpc_pb2 as pb
 from tests.cluster.processes import ROOT, ClusterProcesses
 from tests.cluster.swapping import Member
-from tests.scale import growth, instructions, round_trip
+from tests.scale import growth, instructions, round_trip, stopped_clock
 from tests.scale.data import LEASES, PAGE_KEYS, Data
 from tests.scale.run import CheckFailed, Step, new_run
-from tests.scale.stopped_clock import SLOWDOWN, STOP_CLOCK
 
 WAIT_SECONDS = 280.0
 
@@ -139,16 +138,16 @@ def test_check_that_cannot_run_fails_with_advice(start, arguments, variables, ad
 def test_node_with_a_stopped_clock_puts_and_never_ticks(tmp_path):
     with new_run(tmp_path) as run:
         cluster = ClusterProcesses(run.folder, [run.free_port(), run.free_port()])
-        node = run.start("node", [*instructions.NODE, *cluster.node(1).arguments]).process
+        node = run.start("node", stopped_clock.node_command(run.folder / "clock", cluster.node(1).arguments)).process
         data = Data(run, seed=1)
         data.wait_until_served(cluster.endpoints[0])
-        node.send_signal(STOP_CLOCK)
+        stopped_clock.stop(run.folder / "clock")
         data.fill(cluster.endpoints[0], 1)
 
         def sleeps_through_ticks() -> bool:
             status = Path(f"/proc/{node.pid}/status")
             before = status.read_text().partition("voluntary_ctxt_switches")[2]
-            time.sleep(0.2 * SLOWDOWN)
+            time.sleep(0.2 * stopped_clock.SLOWDOWN)
             return status.read_text().endswith(before)
 
         wait_until(sleeps_through_ticks, "the node sleeps through two ticks", WAIT_SECONDS)
