@@ -4,7 +4,7 @@ import os
 import re
 import subprocess
 
-from tools.find_etcd import ROOT, find_etcd
+from tools.find_etcd import ROOT
 
 FOLDER = ROOT / "build" / "programs"
 
@@ -20,9 +20,8 @@ def installed(name: str) -> str:
 
 
 def print_versions() -> None:
-    programs = {name: installed(name) for name in ("kube-apiserver", "patroni", "postgres", "gunicorn")}
-    for name, path in (programs | {"etcd": find_etcd()}).items():
-        output = subprocess.check_output([path, "--version"], env=ENVIRONMENT, text=True)
+    for name in ("kube-apiserver", "patroni", "postgres", "gunicorn"):
+        output = subprocess.check_output([installed(name), "--version"], env=ENVIRONMENT, text=True)
         print("version:", name, re.search(r"\d+(\.\d+)+", output)[0])
 
 
