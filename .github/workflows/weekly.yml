@@ -12,7 +12,8 @@ permissions:
 jobs:
   run:
     # No container: the tests mount disks and make network namespaces. The image has Node.js, Maven, Java 17 and Cargo.
-    runs-on: ubuntu-24.04
+    # The part `scale` needs 52 GB of disk. If that machine lacks them, the repository's variable names a larger one.
+    runs-on: ${{ vars.RELEASE_CHECK_RUNNER || 'ubuntu-24.04' }}
     timeout-minutes: 360
     steps:
       - uses: actions/checkout@v4

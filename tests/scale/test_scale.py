@@ -13,6 +13,7 @@ from meteora.embedded.process import Process, stop_all, wait_until
 from meteora.pb.etcd import rpc_pb2 as pb
 from tests.cluster.processes import ROOT, ClusterProcesses
 from tests.cluster.swapping import Member
+from tests.etcd.real_etcd import program
 from tests.scale import growth, instructions, round_trip, stopped_clock
 from tests.scale.data import LEASES, PAGE_KEYS, Data
 from tests.scale.run import CheckFailed, Step, new_run
@@ -60,12 +61,19 @@ def test_growing_time_passes():
     growth.require_flat_memory({"fill": Step(1, 180)}, {"fill": Step(1000, 200)})
 
 
+@pytest.fixture
+def has_etcd():
+    program("etcdutl")
+
+
+@pytest.mark.usefixtures("has_etcd")
 def test_small_store_goes_to_etcd_and_back(start):
     check = start("round-trip", "--gb=0.003")
     assert check.wait(WAIT_SECONDS) == 0, check.output
     assert "version: etcd 3." in check.output
 
 
+@pytest.mark.usefixtures("has_etcd")
 def test_round_trip_fails_if_etcd_loses_a_lease(tmp_path, monkeypatch):
     start_etcd = Member.start_etcd
 
