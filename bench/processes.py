@@ -34,9 +34,10 @@ class ServerProcess(Process):
     @property
     def memory_mib(self) -> float:
         """Return its current memory. Raise `NotReady` if it does not run."""
-        status = (self._proc() / "status").read_text()
-        kibibytes = next(line.split()[1] for line in status.splitlines() if line.startswith("VmRSS:"))
-        return int(kibibytes) / 1024
+        for line in (self._proc() / "status").read_text().splitlines():
+            if line.startswith("VmRSS:"):
+                return int(line.split()[1]) / 1024
+        raise NotReady(f"{self.command[0]} is ending")
 
     @property
     def handles(self) -> int:
