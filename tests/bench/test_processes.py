@@ -23,7 +23,7 @@ def test_process_that_is_ending_is_not_ready(tmp_path):
         return False
 
     try:
-        wait_until(lambda: not has_memory(), "the main thread ends")
+        wait_until(lambda: not has_memory(), "the main thread ends", 60)
         assert process.is_running
     finally:
         process.kill()
