@@ -159,6 +159,7 @@ def delete_and_undo(plane: ControlPlane, *options: str) -> None:
 
 
 def test_undo_key_by_key_reaches_all_watches(plane):
+    plane.cached.create(500)  # In one revision, so many events overflow the server's buffer for a watch.
     delete_and_undo(plane, "--key-by-key")
     for objects in plane.kinds:
         check_events_of_undo(objects)
