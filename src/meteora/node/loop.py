@@ -110,6 +110,8 @@ class MainLoop:
         """Bytes of entries that this pass may still apply."""
         self._long_apply: asyncio.Task[None] | None = None
         """Applies an entry beside the event loop."""
+        self._is_installing = False
+        """Whether the state may be that of a snapshot, while the members are still the old ones."""
 
     def start(self, transport: Transport) -> None:
         """Begin, with `transport` as the way to the peers."""
@@ -295,7 +297,9 @@ class MainLoop:
     async def _install_snapshot(self, hard_state: HardState | None) -> None:
         if self._long_apply is not None:
             await asyncio.wait([self._long_apply])
+        self._is_installing = True
         state = await self.snapshot_taking.install(hard_state)
+        self._is_installing = False
         self.changes.skipped(state.index)
         self.feature_level.note_applied()
         self.membership.switch_to(Members.decode(state.membership), state.index)
@@ -369,7 +373,8 @@ class MainLoop:
     # 3. Answer reads
 
     def _answer_reads(self) -> None:
-        if self.reads.release(self.state_machine.applied_index, self._run_reads):
+        applied_index = 0 if self._is_installing else self.state_machine.applied_index
+        if self.reads.release(applied_index, self._run_reads):
             self.lifecycle.wake()
 
     def _run_reads(self, reads: list[PendingRead]) -> list[PendingRead]:

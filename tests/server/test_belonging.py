@@ -1,5 +1,6 @@
-"""Directories of releases up to 0.4.0, which don't say whether their member is new."""
+"""A member opens only with a state that names it. Releases up to 0.4.0 don't mark a member as new."""
 
+import asyncio
 import shutil
 from contextlib import closing
 
@@ -9,6 +10,7 @@ from meteora.errors import Corruption
 from meteora.node.cluster.members import Members
 from meteora.offline.restore import restore_backup
 from meteora.offline.verify import verify
+from meteora.state.database import StateDatabase
 from meteora.state.installation import current_state_path
 from meteora.state.records import MEMBERSHIP_KEY
 from meteora.storage.data_directory import DataDirectory, read_identity
@@ -40,6 +42,20 @@ def test_member_without_its_admission_starts_twice(first, tmp_path, free_port, l
         with served_node(loop_thread, config) as new:
             assert not new.node.opening.is_open
         (root / "promises").touch()
+
+
+def test_read_after_a_snapshot_sees_its_members(first, tmp_path, free_port, loop_thread, monkeypatch):
+    discard = StateDatabase.discard
+
+    async def discard_slowly(*arguments):
+        await asyncio.sleep(1)  # A large old state takes long to remove. The member must not open in that time.
+        await discard(*arguments)
+
+    monkeypatch.setattr(StateDatabase, "discard", discard_slowly)
+    config = config_of(tmp_path, free_port, 2, peer_raft_address=first.raft_address, learner=True)
+    with served_node(loop_thread, first), served_node(loop_thread, config) as second:
+        wait_until(lambda: second.node.opening.is_open or second.node.failed.done(), "it has caught up")
+        assert (second.node.opening.is_open, set(second.node.members.by_id)) == (True, {1, 2})
 
 
 def give_other_instance(root, node_id):
