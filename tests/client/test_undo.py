@@ -194,8 +194,14 @@ def test_key_by_key_keeps_changes_after_the_plan(client):
     client.transaction(*(Put(key, "1") for key in "abcd"))
     plan = client.plan_undo(client.transaction(Delete("a"), *(Put(key, "2") for key in "bcd")))
     client.transaction(Put("a", "3"), Put("b", "3"), Delete("c"))
-    assert undo_by_key(client, plan, earlier_values(client, plan)) == ["a", "b", "c"]
+    assert list(undo_by_key(client, plan, earlier_values(client, plan))) == ["a", "b", "c"]
     assert values(client) == {"a": b"3", "b": b"3", "d": b"1"}
+
+
+def test_key_by_key_goes_on_after_a_refused_value(client):
+    plan = client.plan_undo(client.transaction(Put("a", "2"), Put("b", "2")))
+    assert list(undo_by_key(client, plan, {"a": bytes(1_700_000), "b": b"1"})) == ["a"]
+    assert values(client) == {"a": b"2", "b": b"1"}
 
 
 def test_undo_of_kubernetes_objects_advises_key_by_key(run, client):

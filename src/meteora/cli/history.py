@@ -127,7 +127,8 @@ def undo(
     """Take back REVISION, or return a prefix to an earlier state. `meteora history` shows the revisions.
 
     The command prints the changes, and asks. It makes them as one new revision, which you can undo, too. If another
-    client has changed one of the keys, it names the key and changes nothing. It skips keys with leases.
+    client has changed one of the keys, it names the key and changes nothing. It skips keys with leases. With
+    --key-by-key, each key is an undo of its own.
     """
     if skip_changed and revision is None:
         raise click.UsageError("--skip-changed needs REVISION: --prefix and --to take back all newer changes")
@@ -166,16 +167,19 @@ def _undo_by_key(client: "Client", plan: "UndoPlan", archived: "ArchiveUndo | No
     from meteora.cli.undo_by_key import earlier_values, undo_by_key  # noqa: PLC0415  loads the client
 
     values = archived.earlier_values() if archived else earlier_values(client, plan)
+    write_line(f"Revision {plan.planned_at} has the state before this undo.")
     try:
         kept = undo_by_key(client, plan, values)
     except (RequestError, KeyboardInterrupt):
-        warn("some keys may be back already: the same command plans the others")
+        # A time such as "5m ago" would select another state at the next run.
+        state = "" if plan.prefix is None else f" with --to {plan.to_revision}"
+        warn(f"some keys may be back already: for the others, run the command again{state}")
         raise
-    for key in kept:
-        write_line(f"skip   {readable_key(key)} (changed after the plan)")
+    for key, reason in kept.items():
+        write_line(f"skip   {readable_key(key)} ({reason})")
     if kept:
         raise click.ClickException(f"only {len(values) - len(kept)} of {len(values)} keys are back")
-    write_line(f"Done, key by key. Revision {plan.planned_at} has the state before.")
+    write_line("Done, key by key.")
 
 
 def _plan_by_archive(

@@ -1,8 +1,12 @@
 """An undo with a revision for each key, for watchers that resume by revision alone, as those of Kubernetes do."""
 
 from collections.abc import Mapping
+from typing import Final
 
 from meteora.client import Client, Conflict, Delete, Put, UndoPlan, absent
+from meteora.errors import InvalidRequest, PermissionDenied
+
+_CHANGED: Final = "changed after the plan"
 
 Values = Mapping[str, bytes | None]
 """The earlier value of each key that a plan changes; None if the key did not exist."""
@@ -14,20 +18,22 @@ def earlier_values(client: Client, plan: UndoPlan) -> Values:
     return {key: client.get(key, revision=plan.to_revision) for key in keys}
 
 
-def undo_by_key(client: Client, plan: UndoPlan, values: Values) -> list[str]:
-    """Give each key its earlier value. Return the keys that stay, because they differ from what the plan has found."""
+def undo_by_key(client: Client, plan: UndoPlan, values: Values) -> dict[str, str]:
+    """Give each key its earlier value. Return the keys that stay as they are, each with the reason."""
     missing = {step.key for step in plan.steps if step.action == "create"}
-    kept = []
+    kept = {}
     for key, value in values.items():
         if key in missing:
             condition = absent(key)
         elif (present := client.entry(key)) is not None and present.revision <= plan.planned_at:
             condition = present.unchanged
         else:
-            kept.append(key)
+            kept[key] = _CHANGED
             continue
         try:
             client.transaction(Delete(key) if value is None else Put(key, value), when=[condition])
         except Conflict:
-            kept.append(key)
+            kept[key] = _CHANGED
+        except (InvalidRequest, PermissionDenied) as refusal:
+            kept[key] = str(refusal)
     return kept
