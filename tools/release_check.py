@@ -61,7 +61,7 @@ PARTS: Final = {
 
 _VERSION_ARGUMENTS: Final = {"go": "version", "node": "--version", "java": "--version", "cargo": "--version"}
 
-_NARROWING: Final = re.compile("ARGS|CLIENTS|JUDGE_SEEDS|PYTEST_ADDOPTS|fuzz_seconds|MAKEFLAGS|MAKELEVEL")
+_NARROWING: Final = re.compile("ARGS|CLIENTS|JUDGE_SEEDS|PYTEST_ADDOPTS|PYTHONPATH|fuzz_seconds|MAKEFLAGS|MAKELEVEL")
 """Variables by which the caller's shell or make would change a part."""
 
 _SKIPPED: Final = re.compile(r"(?m)^skipped +\d+: (?!only for Meteora).*")
