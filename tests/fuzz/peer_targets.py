@@ -117,7 +117,7 @@ class _Inbox:
     def promises_reported(self, sender: int, instance_id: int, promises: Promises) -> None:
         pass
 
-    def receive(self, sender: int, messages: Sequence[Message]) -> None:
+    def receive(self, sender: int, messages: Sequence[Message], instance_id: int = 0) -> None:
         assert sender not in (0, NODE), "a sender that can't be"
         assert all(each.sender == sender and each.receiver == NODE for each in messages)
         self.messages += messages

@@ -105,8 +105,15 @@ class PeerInbox:
         with self._lifecycle.stops_on_error():
             self._promises.ensure_kept(peer, promises)
 
-    def receive(self, sender: int, messages: Sequence[Message]) -> None:  # noqa: ARG002  each message names its sender
-        """Take in the messages of a peer's core."""
+    def receive(self, sender: int, messages: Sequence[Message], instance_id: int = 0) -> None:
+        """Take in the messages of a peer's core.
+
+        A leader drops those of another directory with a member's id. That is the member's successor, so this leader is
+        deposed. The successor lacks the member's term, and its answers would complete a majority that is long over.
+        """
+        known = self._membership.members.by_id.get(sender)
+        if instance_id and known is not None and known.instance_id not in (0, instance_id) and self._raw.leads:
+            return
         if not self._lifecycle.is_over:
             self._main_loop.receive(messages)
 

@@ -389,4 +389,4 @@ class _Stream:
             batch = pack_batch([pack_message(message, {}) for message in packet])
             messages = unpack_batch(batch, sender, self._peer, IncomingEntries())
             self._network.on_delivery(messages)
-            endpoint.inbox.receive(sender, messages)
+            endpoint.inbox.receive(sender, messages, self._owner.identity.instance_id)

@@ -135,7 +135,7 @@ class Intake:
     def _deliver(self, sender: int, messages: list[Message], size_bytes: int) -> None:
         self._reception.count(sender, size_bytes)
         if messages:
-            self._reception.inbox.receive(sender, messages)
+            self._reception.inbox.receive(sender, messages, self._stated.instance_id)
 
     def _put_together(self, part: peer_pb2.EntryPart) -> None:
         size_bytes = len(part.data)

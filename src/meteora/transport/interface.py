@@ -191,8 +191,8 @@ class Inbox(Protocol):
     def welcomed(self, peer: int, run_id: int, promises: Promises) -> bool:
         """Take a peer's answer to a new stream: its run id, and this node's promises. Return whether to send on it."""
 
-    def receive(self, sender: int, messages: Sequence[Message]) -> None:
-        """Take the messages of one batch, in order. They are checked, and addressed to this node."""
+    def receive(self, sender: int, messages: Sequence[Message], instance_id: int) -> None:
+        """Take a batch of checked messages for this node, in order. `instance_id` is as in `admits`."""
 
     def reported(self, sender: int, report: bytes) -> None:
         """Take a peer's report of its state, as given to `Transport.report`."""

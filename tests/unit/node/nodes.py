@@ -46,11 +46,12 @@ class Network:
         self.sent.append(message)
         if not {message.sender, message.receiver} & self.cut_off and message.receiver in self.nodes:
             # Through the loop, as from a socket: never from within the sender's own pass.
-            asyncio.get_running_loop().call_soon(self._arrive, message)
+            sender = self.nodes.get(message.sender)
+            asyncio.get_running_loop().call_soon(self._arrive, message, sender.settings.instance_id if sender else 0)
 
-    def _arrive(self, message: Message) -> None:
+    def _arrive(self, message: Message, instance_id: int) -> None:
         if message.receiver in self.nodes:
-            self.nodes[message.receiver].inbox.receive(message.sender, [message])
+            self.nodes[message.receiver].inbox.receive(message.sender, [message], instance_id)
 
     def report(self, sender: int, receiver: int, report: bytes) -> None:
         if not {sender, receiver} & self.cut_off and receiver in self.nodes:

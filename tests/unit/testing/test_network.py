@@ -37,7 +37,7 @@ class Inbox:
     def promises_reported(self, sender: int, instance_id: int, promises: Promises) -> None:
         pass
 
-    def receive(self, sender: int, messages: Sequence[Message]) -> None:
+    def receive(self, sender: int, messages: Sequence[Message], instance_id: int = 0) -> None:
         self.received += messages
 
     def offered(self, sender: int, term: int, manifest: bytes) -> IncomingSnapshot:

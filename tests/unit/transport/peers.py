@@ -58,7 +58,7 @@ class RecordingInbox:
     def promises_reported(self, sender: int, instance_id: int, promises: Promises) -> None:
         pass
 
-    def receive(self, sender: int, messages: Sequence[Message]) -> None:
+    def receive(self, sender: int, messages: Sequence[Message], instance_id: int = 0) -> None:
         self.batches.append((sender, list(messages)))
 
     def offered(self, sender: int, term: int, manifest: bytes) -> IncomingSnapshot:

@@ -155,7 +155,7 @@ class Relay(RecordingInbox):
         """The loop's count at each arrival."""
         self.is_done = asyncio.Event()
 
-    def receive(self, sender: int, messages: Sequence[Message]) -> None:
+    def receive(self, sender: int, messages: Sequence[Message], instance_id: int = 0) -> None:
         self.callbacks.append(cast(CountingLoop, asyncio.get_running_loop()).callbacks)
         index = messages[-1].entries[-1].index
         if index < self.last:
