@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Sequence
+from typing import Final
 
 from meteora.errors import ClaimedByOtherCluster
 from meteora.features import FIRST_RELEASE, Release
@@ -14,8 +15,10 @@ from meteora.node.disk.disk_space import SpaceMonitor
 from meteora.node.disk.snapshot_traffic import SnapshotTaking
 from meteora.node.lifecycle import Lifecycle
 from meteora.node.loop import MainLoop
-from meteora.raft import Message, RawNode
+from meteora.raft import Message, MessageKind, RawNode
 from meteora.transport.interface import DiskUsage, IncomingSnapshot, Promises, Refusal
+
+_VOTES: Final = (MessageKind.PRE_VOTE_RESPONSE, MessageKind.VOTE_RESPONSE)
 
 
 class PeerInbox:
@@ -108,12 +111,14 @@ class PeerInbox:
     def receive(self, sender: int, messages: Sequence[Message], instance_id: int = 0) -> None:
         """Take in the messages of a peer's core.
 
-        A leader drops those of another directory with a member's id. That is the member's successor, so this leader is
-        deposed. The successor lacks the member's term, and its answers would complete a majority that is long over.
+        Another directory with a member's id is that member's successor, and this node is behind. The successor lacks
+        the member's term and vote, so it is no part of this node's majorities. It may be the leader, though.
         """
         known = self._membership.members.by_id.get(sender)
-        if instance_id and known is not None and known.instance_id not in (0, instance_id) and self._raw.leads:
-            return
+        if instance_id and known is not None and known.instance_id not in (0, instance_id):
+            if self._raw.leads:
+                return
+            messages = [message for message in messages if message.reject or message.kind not in _VOTES]
         if not self._lifecycle.is_over:
             self._main_loop.receive(messages)
 
