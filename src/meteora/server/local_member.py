@@ -73,7 +73,7 @@ class LocalMember:
             stored.cluster_id, stored.node_id, stored.instance_id, config.raft_address, host.release, run_id
         )
         self._promise_notes = PromiseNotes(self._disk)
-        opened = await self._disk.open(self._parts)
+        opened = await self._disk.open(self._parts)  # Before the settings: it may mark the member as new.
         settings = self._settings(is_founder=stored.founder, is_id_given=given.node_id != ANY_NODE_ID)
         node = self.node = Node(settings, *opened)
         address = partial(own_address, config, node, stored.instance_id)

@@ -5,7 +5,7 @@ directory. Index and term tell little, because all clusters count from 1. Instan
 those of its members. So a state that names this directory's instance is of its history.
 
 Only a new member has a state that does not. Releases up to 0.4.0 mark no new member, and write no `promises`. A start
-gives such a directory both marks, and a new member's state must name it once it has caught up.
+makes that file, and first marks the member as new if its state does not name it. After the catch-up, the state must.
 """
 
 from collections.abc import Iterable
@@ -53,7 +53,7 @@ def mark_directory(directory: DataDirectory, state_machine: StateMachine) -> Non
 
 def end_catch_up(directory: DataDirectory, members: Members) -> None:
     """Note that a new member has caught up. Blocks. Raises `Corruption` if its state's `members` still lack it."""
-    directory.end_catch_up()
+    directory.end_catch_up()  # First, so that `verify` and the next start refuse a foreign state, too.
     assert directory.identity is not None
     if not _has_instance(members, directory.identity):
         raise Corruption(f"{directory.path}: {FOREIGN}. {CORRUPTION_ADVICE}")
