@@ -90,7 +90,7 @@ def http_facts() -> Iterator[str]:
 
 def class_facts(path: str, kind: type) -> Iterator[str]:
     if issubclass(kind, BaseException):
-        yield from (f"{path} is {base.__name__}" for base in kind.__mro__)
+        yield from (f"{path} is {base.__name__}" for base in kind.__mro__ if not base.__name__.startswith("_"))
         return
     if issubclass(kind, enum.Enum):
         yield from (f"{path}.{member.name} = {member.value!r}" for member in kind)
