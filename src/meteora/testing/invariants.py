@@ -104,6 +104,8 @@ class Invariants:
         """The ids of the nodes that voted for a candidate, by term and candidate."""
         self._entries: dict[tuple[int, int], tuple[int, Entry]] = {}
         """(term of the entry before, the entry) by (index, term), of all entries that were ever on a disk."""
+        self._writers: set[str] = set()
+        """Names of the nodes that have written to their logs."""
         self._committed: list[int] = [0]
         """Terms of the committed entries, by index."""
         self._committed_in: list[int] = [0]
@@ -312,6 +314,10 @@ class Invariants:
     def appended(self, member: Member, entries: Sequence[Entry], previous_term: int, state: HardState) -> None:
         """Entries are on their way to a disk."""
         self._ensure(not member.disk.has_failed, "a failed disk is not written again", f"{member.name} goes on")
+        self._writers.add(member.name)
+        if len(self._writers) == 1 and not self.committed_index and not member.disk.last_index:
+            # A crash took the founder's first write, which no node has seen. Another release writes other entries.
+            self._entries.clear()
         for entry in entries:
             content = (previous_term, entry)
             known = self._entries.setdefault((entry.index, entry.term), content)

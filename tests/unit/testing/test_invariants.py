@@ -176,6 +176,23 @@ def test_entries_that_differ_under_one_index_and_term_are_reported(seen: Invaria
         seen.appended(two, entries_of(1, data=b"b"), 0, HardState(1))
 
 
+def test_founder_may_repeat_a_lost_first_write(seen: Invariants, nodes: list[Node]) -> None:
+    """Its next start can be of another release, and so write another feature level."""
+    founder, follower, _ = nodes
+    seen.appended(founder, entries_of(1, data=b"level 2"), 0, HardState(1))
+    seen.appended(founder, entries_of(1, data=b"level 3"), 0, HardState(1))
+    with pytest.raises(Violation, match="log matching: n2#1 holds another 1@1"):
+        seen.appended(follower, entries_of(1, data=b"level 2"), 0, HardState(1))
+
+
+def test_founder_that_changes_a_stored_entry_is_reported(seen: Invariants, nodes: list[Node]) -> None:
+    founder = nodes[0]
+    seen.appended(founder, entries_of(1, data=b"a"), 0, HardState(1))
+    founder.holds(*entries_of(1, data=b"a"))
+    with pytest.raises(Violation, match="log matching: n1#1 holds another 1@1"):
+        seen.appended(founder, entries_of(1, data=b"b"), 0, HardState(1))
+
+
 def test_equal_entries_after_different_ones_are_reported(seen: Invariants, nodes: list[Node]) -> None:
     one, two, _ = nodes
     seen.appended(one, entries_of(1, 3), 0, HardState(3))
