@@ -3,6 +3,7 @@
 import pytest
 
 from meteora.raft import HardState, MessageKind, RoleName, Settings
+from meteora.raft.errors import InvariantViolation
 from tests.raft_network import Network, acknowledge, cluster, lead, log_of, lone_member
 
 ELECTION_TICKS = 10
@@ -119,3 +120,25 @@ def test_commit_without_its_term_stops_no_follower(cause: str) -> None:
     (answer,) = member.heard(MessageKind.APPEND, 5, index=2, log_term=3, commit=1)
 
     assert answer.reject
+
+
+def test_deposed_leader_steps_down_for_a_commit_that_it_lacks() -> None:
+    """Figure 8: term 5 has committed 4@2. n2 knows of that commit in term 4, and answers that term's leader with it."""
+    leader = lone_member(5, voters=range(1, 6), entries=log_of(1, 3), hard_state=HardState(term=3, commit=1))
+    lead(leader)
+    follower = lone_member(2, voters=range(1, 6), entries=log_of(1, 2, 2, 2), hard_state=HardState(term=4, commit=4))
+    (answer,) = follower.heard(MessageKind.APPEND, 5, index=2, log_term=3, commit=1)
+
+    leader.step(answer)
+
+    assert (leader.role, leader.commit_index) == (RoleName.FOLLOWER, 1)
+
+
+def test_leader_that_lacks_a_commit_in_its_next_term_too_stops() -> None:
+    """5.4.3: the winner of a later election has all committed entries, unless the cluster has two histories."""
+    leader = lone_member(entries=log_of(1))
+    lead(leader)
+    acknowledge(leader, 2, index=9)
+    lead(leader)
+    with pytest.raises(InvariantViolation, match="beyond the last index"):
+        acknowledge(leader, 2, index=9)

@@ -196,10 +196,9 @@ class Leader:
         if message.reject:
             self.replication.handle_rejection(message, progress)
             return
-        index, last_index = message.index, self._raft.log.last_index
-        ensure(
-            index <= last_index, "n{} has acknowledged {}, beyond the last index, {}", message.sender, index, last_index
-        )
+        if message.index > self._raft.log.last_index:
+            self._step_down_for_missing_commit(message.sender, message.index)
+            return
         was_paused = progress.paused
         if not progress.acknowledged(message.index) and not (
             progress.state is ProgressState.PROBE and progress.match == message.index
@@ -216,6 +215,18 @@ class Leader:
                 pass
         if message.sender == self.transferee and progress.match == self._raft.log.last_index:
             self._tell_to_campaign(message.sender)
+
+    def _step_down_for_missing_commit(self, peer: int, index: int) -> None:
+        """Step down, because a peer has committed more than this log holds. Stop if that proves a second history.
+
+        A later term may have committed those entries, and the peer may have missed that term (paper 5.4.2). That can't
+        be if this term has committed an entry, or if this node was elected after it heard of the commit (paper 5.4.3).
+        """
+        raft, log = self._raft, self._raft.log
+        may_be_deposed = log.term(log.committed) != raft.term and index > raft.missing_commit
+        ensure(may_be_deposed, "n{} has acknowledged {}, beyond the last index, {}", peer, index, log.last_index)
+        raft.missing_commit = index
+        raft.become_follower(raft.term, 0)
 
     def _handle_heartbeat_response(self, message: Message, progress: Progress) -> None:
         self._note_answer(progress)

@@ -442,6 +442,7 @@ def test_unreachable_peers_are_nothing_to_those_who_do_not_replicate_to_them() -
 def test_an_acknowledgement_beyond_the_log_stops_the_leader() -> None:
     """Nobody can have what was never sent: that log is another cluster's, or this one has lost its end."""
     member = replicating_leader()
+    acknowledge(member, 2, index=member.raw.status().last_index)
     with pytest.raises(InvariantViolation, match="beyond the last index"):
         acknowledge(member, 2, index=9)
 
