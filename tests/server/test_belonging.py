@@ -3,6 +3,7 @@
 import asyncio
 import shutil
 from contextlib import closing
+from dataclasses import replace
 
 import pytest
 
@@ -82,3 +83,15 @@ def test_foreign_state_stops_the_member_before_it_opens(first, tmp_path, free_po
     damages = []
     verify(config.data_directory, damages.append)
     assert "does not belong to the log" in damages[0]
+
+
+def test_new_address_in_the_log_hides_no_foreign_state(first, tmp_path, free_port, loop_thread):
+    moved = replace(first, kv_port=free_port())
+    with served_node(loop_thread, moved) as one:
+        wait_until(lambda: one.node.members.by_id[1].kv_address == moved.kv_address, "its address is on record")
+    backup = file_of(backup_with(tmp_path / "other-old", put(b"a", b"2")))
+    restore_backup(backup, tmp_path / "other", node_id=1, tell=lambda _: None, kv_address="h:1", raft_address="h:2")
+    shutil.rmtree(state := current_state_path(first.data_directory))
+    shutil.copytree(current_state_path(tmp_path / "other"), state)
+    with pytest.raises(Corruption, match="does not belong to the log"), served_node(loop_thread, moved):
+        pass

@@ -17,7 +17,7 @@ from typing import Final
 from meteora.errors import Corruption
 from meteora.node.cluster.members import Members
 from meteora.node.disk.recovery import entries_between, members_after
-from meteora.raft import Entry
+from meteora.raft import Entry, EntryKind, decode_conf_change
 from meteora.state.machine import StateMachine
 from meteora.storage.data_directory import PROMISES, DataDirectory, Identity, is_catching_up
 from meteora.storage.promises_file import create_promises
@@ -84,7 +84,18 @@ def is_foreign(
     if not (root / PROMISES).exists() and not identity.founder and members.by_id.keys() - {identity.node_id}:
         return False
     later = dropwhile(lambda entry: entry.index <= applied_index, entries)
-    return not _has_instance(members_after(later, members), identity)
+    return not _admits(later, members, identity)
+
+
+def _admits(entries: Iterable[Entry], members: Members, identity: Identity) -> bool:
+    """Return whether the entries admit the directory to `members`. A new address or a promotion names it, too."""
+    for entry in entries:
+        if entry.kind is EntryKind.CONF_CHANGE:
+            known, members = members.by_id.get(identity.node_id), members_after([entry], members)
+            if _has_instance(members, identity):
+                # Only a recovery gives a member another instance, and its entry also removes the other members.
+                return known is None or not known.instance_id or len(decode_conf_change(entry.data).changes) > 1
+    return False
 
 
 def _has_instance(members: Members, identity: Identity) -> bool:

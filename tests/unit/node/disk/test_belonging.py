@@ -49,6 +49,20 @@ def test_admission_may_follow_in_a_cut_log(root):
     assert not is_foreign(BEFORE_ADMISSION, 2, 3, LOG[2:], OWN, root=root)
 
 
+def test_admission_may_follow_a_former_members_removal(root):
+    with_former = members_after([added(1, 1, 11), added(2, 2, 99)], Members())
+    removal = Entry(1, 3, ConfChange((Change(ChangeKind.REMOVE, 2),)).encode(), EntryKind.CONF_CHANGE)
+    assert not is_foreign(with_former, 2, 3, [removal, added(4, 2, 22)], OWN, root=root)
+
+
+def test_only_a_recovery_gives_a_member_another_instance(root):
+    before = members_after([added(1, 1, 11), added(2, 2, 99)], Members())
+    changes = Change(ChangeKind.ADD_VOTER, 2), Change(ChangeKind.REMOVE, 1)
+    recovery = ConfChange(changes, context=encode_context({2: Member("h:1", "h:2", 22)}))
+    assert not is_foreign(before, 2, 3, [Entry(1, 3, recovery.encode(), EntryKind.CONF_CHANGE)], OWN, root=root)
+    assert is_foreign(before, 2, 3, [added(3, 2, 22)], OWN, root=root)
+
+
 def test_new_member_may_lack_its_admission(root):
     (root / "catching-up").touch()
     assert not is_foreign(BEFORE_ADMISSION, 2, 3, [], OWN, root=root)
