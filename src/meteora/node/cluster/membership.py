@@ -75,6 +75,7 @@ class Membership:
             return
         self.changed_at_index = index
         self._addresses.switch_to(members, asyncio.get_running_loop().time())
+        was_admitted = self.is_admitted
         before, self.members = self.members.by_id.get(self._node_id), members
         if self._is_own(before) or self._is_own(members.by_id.get(self._node_id)):
             # A newcomer that catches up passes older changes, which are no news.
@@ -83,10 +84,16 @@ class Membership:
             self._events.note(f"the membership changed: {in_words(members.configuration)}")
         self._raw.set_stranger(is_stranger=self.is_stranger)
         self._connect()
-        # A newcomer that catches up may pass the removal of an earlier node with its id.
-        if self._is_own(before) and self._node_id not in members.by_id:
+        # A newcomer that catches up may pass the removal of an earlier node with its id, or of an announcement.
+        if was_admitted and self._node_id not in members.by_id:
             _log.info("this node was removed from the cluster: staying until a majority of the others know it, too")
             self._removal.apply()
+
+    @property
+    def is_admitted(self) -> bool:
+        """Whether the record under this node's id names this directory. An announcement may be an earlier node's."""
+        member = self.members.by_id.get(self._node_id)
+        return member is not None and member.instance_id == self._instance_id
 
     @property
     def is_stranger(self) -> bool:

@@ -110,5 +110,5 @@ class PromiseRecord:
 
         Raises `DirectoryDamaged`, unless the heartbeat may be for an earlier node with this id.
         """
-        if not self._membership.is_stranger:
+        if self._membership.is_admitted:
             self.ensure_kept(heartbeat.sender, Promises(heartbeat.term, heartbeat.commit))
