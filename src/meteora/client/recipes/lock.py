@@ -1,4 +1,4 @@
-"""Locks and elections on asyncio, with etcd's layout of keys: programs with etcd's own clients can take part.
+"""Locks and elections on asyncio, with the layout of keys of etcd's lock service and of its Go client.
 
 The holder of a lock and those that wait are a queue of keys, `NAME/LEASE` with the lease's id in hexadecimal digits.
 The key that was created first has the lock. Read locks and semaphores differ only by `lock_kinds`. Rules:
