@@ -8,9 +8,10 @@ from dataclasses import replace
 import pytest
 
 from meteora.errors import Corruption
-from meteora.node.cluster.members import Members
+from meteora.node.cluster.members import Member, Members
 from meteora.offline.restore import restore_backup
 from meteora.offline.verify import verify
+from meteora.raft import Configuration
 from meteora.state.database import StateDatabase
 from meteora.state.installation import current_state_path
 from meteora.state.records import MEMBERSHIP_KEY
@@ -83,6 +84,23 @@ def test_foreign_state_stops_the_member_before_it_opens(first, tmp_path, free_po
     damages = []
     verify(config.data_directory, damages.append)
     assert "does not belong to the log" in damages[0]
+
+
+def test_lone_node_without_promises_refuses_a_foreign_state(first, free_port, loop_thread):
+    root = first.data_directory
+    with served_node(loop_thread, first) as one:
+        wait_until(lambda: one.node.leads, "it leads")
+    (root / "promises").unlink()
+    with opened(current_state_path(root)) as machine:
+        others = {node_id: Member("", f"127.0.0.1:{free_port()}", 99) for node_id in (1, 2)}
+        batch = WriteBatch()
+        batch.put(MEMBERSHIP_KEY, Members(Configuration.of(others), others).encode())
+        machine.database.rocks.write(batch)
+    damages = []
+    verify(root, damages.append)
+    assert "does not belong to the log" in damages[0]
+    with pytest.raises(Corruption, match="does not belong to the log"), served_node(loop_thread, first):
+        pass
 
 
 def test_new_address_in_the_log_hides_no_foreign_state(first, tmp_path, free_port, loop_thread):

@@ -76,7 +76,7 @@ def stopped_member(name: Path) -> Iterator[StoppedMember]:
         with closing(StoppedLog(root / "raft")) as log:
             if not log.last_index:
                 raise DataDirectoryError(f"{root} is of a node that has received no data: take another member")
-            if is_foreign(stored, applied_index, log.first_index, log.entries(), identity, root=root):
+            if is_foreign(stored, applied_index, log.first_index, log.entries(), identity, root=root, vote=log.vote):
                 raise DataDirectoryError(f"{state_path}: {FOREIGN}: take another member")
             members = members_after(log.entries_after(applied_index), stored)
             yield StoppedMember(name, identity, log, state_path, stored, members)

@@ -101,4 +101,4 @@ def _is_foreign(root: Path, state: FoundState) -> bool:
     assert state.position is not None
     members, applied_index = Members.decode(state.membership), state.position[0]
     with closing(StoppedLog(root / "raft")) as log:
-        return is_foreign(members, applied_index, log.first_index, log.entries(), identity, root=root)
+        return is_foreign(members, applied_index, log.first_index, log.entries(), identity, root=root, vote=log.vote)

@@ -24,6 +24,7 @@ class StoppedLog:
             raise
         state, runs = self._segments.state, self._segments.term_runs
         self.first_index = state.base.index + 1
+        self.vote = state.hard_state.vote
         self.last_index = state.last_index
         self.last_term = runs[-1][0] if state.last_index > state.base.index else state.base.term
 

@@ -17,7 +17,7 @@ from typing import Final
 from meteora.errors import Corruption
 from meteora.node.cluster.members import Members
 from meteora.node.disk.recovery import entries_between, members_after
-from meteora.raft import Entry, EntryKind, decode_conf_change
+from meteora.raft import Entry, EntryKind
 from meteora.state.machine import StateMachine
 from meteora.storage.data_directory import PROMISES, DataDirectory, Identity, is_catching_up
 from meteora.storage.promises_file import create_promises
@@ -38,7 +38,9 @@ def ensure_own_state(directory: DataDirectory, log: RaftLog, state_machine: Stat
     assert directory.identity is not None
     members, first_index = Members.decode(state_machine.membership), log.first_index()
     entries = entries_between(log, first_index, log.last_index() + 1)
-    if is_foreign(members, index, first_index, entries, directory.identity, root=directory.path):
+    if is_foreign(
+        members, index, first_index, entries, directory.identity, root=directory.path, vote=log.hard_state.vote
+    ):
         raise Corruption(f"{path}: {FOREIGN}. {CORRUPTION_ADVICE}")
 
 
@@ -67,10 +69,12 @@ def is_foreign(
     identity: Identity,
     *,
     root: Path,
+    vote: int = 0,
 ) -> bool:
     """Return whether a state with these members is of another history than a log, which begins at `first_index`.
 
     The log's `entries` are read only if the state does not name the instance of the directory, which is at `root`.
+    `vote` is the log's.
     """
     if _has_instance(members, identity):
         return False
@@ -80,9 +84,10 @@ def is_foreign(
     # A new member's admission may be beyond the end of its log, and a recovery draws a new instance id first.
     if is_catching_up(root) or identity.recovering:
         return False
-    # An unmarked member may be new, unless it is a founder, or its state names no other node that could have sent it.
-    if not (root / PROMISES).exists() and not identity.founder and members.by_id.keys() - {identity.node_id}:
-        return False
+    # An unmarked member may be new, unless it is a founder or has campaigned.
+    if not ((root / PROMISES).exists() or identity.founder or vote == identity.node_id):
+        # Its state then came from another node: by a snapshot, which names that node, or by entries.
+        return not members.by_id.keys() - {identity.node_id} and next(iter(entries), None) is None
     later = dropwhile(lambda entry: entry.index <= applied_index, entries)
     return not _admits(later, members, identity)
 
@@ -93,8 +98,7 @@ def _admits(entries: Iterable[Entry], members: Members, identity: Identity) -> b
         if entry.kind is EntryKind.CONF_CHANGE:
             known, members = members.by_id.get(identity.node_id), members_after([entry], members)
             if _has_instance(members, identity):
-                # Only a recovery gives a member another instance, and its entry also removes the other members.
-                return known is None or not known.instance_id or len(decode_conf_change(entry.data).changes) > 1
+                return known is None or not known.instance_id
     return False
 
 

@@ -55,11 +55,8 @@ def test_admission_may_follow_a_former_members_removal(root):
     assert not is_foreign(with_former, 2, 3, [removal, added(4, 2, 22)], OWN, root=root)
 
 
-def test_only_a_recovery_gives_a_member_another_instance(root):
+def test_restated_record_admits_nobody(root):
     before = members_after([added(1, 1, 11), added(2, 2, 99)], Members())
-    changes = Change(ChangeKind.ADD_VOTER, 2), Change(ChangeKind.REMOVE, 1)
-    recovery = ConfChange(changes, context=encode_context({2: Member("h:1", "h:2", 22)}))
-    assert not is_foreign(before, 2, 3, [Entry(1, 3, recovery.encode(), EntryKind.CONF_CHANGE)], OWN, root=root)
     assert is_foreign(before, 2, 3, [added(3, 2, 22)], OWN, root=root)
 
 
@@ -79,6 +76,14 @@ def test_unmarked_member_may_have_a_former_members_id(tmp_path):
 
 def test_state_of_another_lone_node_is_foreign_in_any_release(tmp_path):
     assert is_foreign(members_after([added(1, 2, 99)], Members()), 3, 4, [], OWN, root=tmp_path)
+
+
+def test_unmarked_member_may_have_the_founders_id(tmp_path):
+    assert not is_foreign(members_after([added(1, 2, 99)], Members()), 3, 3, [Entry(1, 3, b"")], OWN, root=tmp_path)
+
+
+def test_member_that_has_campaigned_is_not_new(tmp_path):
+    assert is_foreign(BEFORE_ADMISSION, 2, 3, [Entry(1, 3, b"")], OWN, root=tmp_path, vote=2)
 
 
 def test_announced_member_of_a_release_without_marks_may_lack_its_admission(tmp_path):
