@@ -1,5 +1,7 @@
 """Paper 5.4.2: entries of earlier terms are not committed by counting replicas."""
 
+from contextlib import suppress
+
 import pytest
 
 from meteora.raft import HardState, MessageKind, RoleName, Settings
@@ -139,6 +141,30 @@ def test_leader_that_lacks_a_commit_in_its_next_term_too_stops() -> None:
     leader = lone_member(entries=log_of(1))
     lead(leader)
     acknowledge(leader, 2, index=9)
-    lead(leader)
     with pytest.raises(InvariantViolation, match="beyond the last index"):
-        acknowledge(leader, 2, index=9)
+        lead(leader)
+
+
+def test_next_term_does_not_count_the_missing_commit() -> None:
+    """The empty entry of the next term has the index of n2's commit, so n2's answer looks like an acknowledgement."""
+    leader = lone_member(entries=log_of(1))
+    lead(leader)
+    follower = lone_member(2, entries=log_of(1, 1, 1), hard_state=HardState(term=2, commit=3))
+    leader.step(*follower.heard(MessageKind.APPEND, 1, index=1, log_term=1))
+
+    with suppress(InvariantViolation):
+        lead(leader)
+        leader.step(*follower.heard(MessageKind.APPEND, 1, term=3, index=2, log_term=2))
+
+    assert leader.commit_index == 0
+
+
+def test_node_that_has_got_the_missing_commit_leads_again() -> None:
+    member = lone_member(entries=log_of(1))
+    lead(member)
+    acknowledge(member, 2, index=3)
+    member.heard(MessageKind.APPEND, 3, term=3, index=1, log_term=1, entries=tuple(log_of(1, 1, 1)[1:]))
+
+    lead(member)
+
+    assert member.terms() == [1, 1, 1, 4]

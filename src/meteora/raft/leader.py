@@ -51,7 +51,12 @@ class Leader:
         return "leader"
 
     def open_term(self) -> None:
-        """Append the empty entry whose commit also commits all entries before it, and send it to the peers."""
+        """Append the empty entry whose commit also commits all entries before it, and send it to the peers.
+
+        Stop if this log lacks a commit that was known before the election. That proves a second history (paper 5.4.3).
+        """
+        missing, last_index = self._raft.missing_commit, self._raft.log.last_index
+        ensure(missing <= last_index, "a peer has committed {}, beyond the last index, {}", missing, last_index)
         self._append((Entry(0, 0),))
         self.replication.broadcast_append()
 
@@ -220,10 +225,10 @@ class Leader:
         """Step down, because a peer has committed more than this log holds. Stop if that proves a second history.
 
         A later term may have committed those entries, and the peer may have missed that term (paper 5.4.2). That can't
-        be if this term has committed an entry, or if this node was elected after it heard of the commit (paper 5.4.3).
+        be if this term has committed an entry. `open_term` stops a node that wins an election without those entries.
         """
         raft, log = self._raft, self._raft.log
-        may_be_deposed = log.term(log.committed) != raft.term and index > raft.missing_commit
+        may_be_deposed = log.term(log.committed) != raft.term
         ensure(may_be_deposed, "n{} has acknowledged {}, beyond the last index, {}", peer, index, log.last_index)
         raft.missing_commit = index
         raft.become_follower(raft.term, 0)
