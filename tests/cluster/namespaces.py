@@ -29,7 +29,7 @@ class Hosts:
 
     def __init__(self, count: int) -> None:
         # Of this process, so that two runs of these tests don't meet.
-        self._tag = f"m{os.getpid() % 100_000}"
+        self.tag = f"m{os.getpid() % 100_000}"
         self._subnet = f"10.{200 + os.getpid() % 50}.{os.getpid() // 50 % 250}"
         self.numbers = range(1, count + 1)
         self._cuts: set[tuple[int, int]] = set()
@@ -79,18 +79,21 @@ class Hosts:
         _ip("-n", namespace, "neigh", command, self.address(receiver), "dev", "eth0", *rest)
 
     def _namespace(self, number: int) -> str:
-        return f"{self._tag}-{number}"
+        return f"{self.tag}-{number}"
+
+    def _cable(self, number: int) -> str:
+        return f"{self.tag}v{number}"
 
     @property
     def _bridge(self) -> str:
-        return f"{self._tag}br"
+        return f"{self.tag}br"
 
     def _build(self) -> None:
         _ip("link", "add", self._bridge, "type", "bridge")
         _ip("address", "add", f"{self._subnet}.254/24", "dev", self._bridge)
         _ip("link", "set", self._bridge, "up")
         for number in self.numbers:
-            namespace, cable = self._namespace(number), f"{self._tag}v{number}"
+            namespace, cable = self._namespace(number), self._cable(number)
             _ip("netns", "add", namespace)
             _ip("link", "add", cable, "type", "veth", "peer", "name", "eth0", "netns", namespace)
             _ip("link", "set", cable, "master", self._bridge, "up")
@@ -99,7 +102,9 @@ class Hosts:
                 _ip("-n", namespace, "link", "set", device, "up")
 
     def _tear_down(self) -> None:
-        commands = [("netns", "del", self._namespace(number)) for number in self.numbers]
+        # The kernel removes a deleted namespace's cable only later, when its last socket has closed.
+        commands = [("link", "del", self._cable(number)) for number in self.numbers]
+        commands += [("netns", "del", self._namespace(number)) for number in self.numbers]
         for command in (*commands, ("link", "del", self._bridge)):
             subprocess.run(["ip", *command], check=False, capture_output=True)
 

@@ -1,8 +1,10 @@
 """Real nodes on hosts of their own, whose cables are cut: what clients see is one copy of the data, at any time."""
 
 import signal
+import socket
 import time
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from pathlib import Path
 from random import Random
 
@@ -31,6 +33,14 @@ def five(tmp_path: Path) -> Iterator[ClusterOnHosts]:
             yield cluster.start()
         finally:
             cluster.end()
+
+
+def test_hosts_leave_no_cable_behind() -> None:
+    """Sockets keep a namespace alive after its deletion. The next hosts need the names of its cables."""
+    with ExitStack() as kept:
+        with Hosts(1) as hosts:
+            kept.enter_context(Path("/run/netns", hosts.wrapper(1)[-1]).open())
+        assert not [name for _, name in socket.if_nameindex() if name.startswith(hosts.tag)]
 
 
 def test_a_leader_that_is_cut_off_steps_down_and_rejoins_without_disruption(five: ClusterOnHosts) -> None:
