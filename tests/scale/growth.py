@@ -11,6 +11,9 @@ from tests.scale.run import GB, METEORA, CheckFailed, Run, Step, new_run, print_
 MAX_GROWTH = 1.5
 """Limit of a step's peak memory at the large size, as a multiple of that at the small size."""
 
+INDEX_SHARE = 0.01
+"""Memory that may come on top, as a share of the added data: RocksDB keeps each table's index and filter in memory."""
+
 DISK_FACTOR = 5
 """Copies of the data: two nodes, the backup, and the old tables of a snapshot or a merge on each node."""
 
@@ -31,12 +34,14 @@ def check(folder: Path, small_bytes: int, large_bytes: int, seed: int) -> None:
         columns[title] = run.steps
     small, large = columns.values()
     print_table(("step", *columns), *((name, small[name], large[name]) for name in small))
-    require_flat_memory(small, large)
+    require_flat_memory(small, large, large_bytes - small_bytes)
 
 
-def require_flat_memory(small: Mapping[str, Step], large: Mapping[str, Step]) -> None:
-    if grown := [name for name in small if large[name].peak_mib > MAX_GROWTH * small[name].peak_mib]:
-        raise CheckFailed(f"the peak memory grew to more than {MAX_GROWTH} times in: {', '.join(grown)}")
+def require_flat_memory(small: Mapping[str, Step], large: Mapping[str, Step], added_bytes: int = 0) -> None:
+    index_mib = INDEX_SHARE * added_bytes / 2**20
+    if grown := [name for name in small if large[name].peak_mib > MAX_GROWTH * small[name].peak_mib + index_mib]:
+        limit = f"{MAX_GROWTH} times, and {index_mib:.0f} MiB for indexes"
+        raise CheckFailed(f"the peak memory grew to more than {limit}, in: {', '.join(grown)}")
 
 
 def _take_steps(run: Run, size_bytes: int, seed: int) -> None:

@@ -57,6 +57,13 @@ def test_growing_memory_fails(tmp_path):
         growth.require_flat_memory(*steps)
 
 
+def test_memory_may_grow_by_the_indexes_only():
+    added_bytes = 10_000 << 20
+    growth.require_flat_memory({"fill": Step(1, 100)}, {"fill": Step(1, 249)}, added_bytes)
+    with pytest.raises(CheckFailed, match="100 MiB for indexes"):
+        growth.require_flat_memory({"fill": Step(1, 100)}, {"fill": Step(1, 251)}, added_bytes)
+
+
 def test_growing_time_passes():
     growth.require_flat_memory({"fill": Step(1, 180)}, {"fill": Step(1000, 200)})
 
