@@ -15,6 +15,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
+from tempfile import mkdtemp
 
 import meteora
 from tests.cluster.processes import ROOT, STATUS_SECONDS, NodeProcess
@@ -90,7 +91,8 @@ def unharmed(*directories: Path) -> Iterator[None]:
 def remove(directory: Path) -> None:
     """Remove a directory in one step, also under a running node."""
     if directory.exists():
-        shutil.rmtree(directory.rename(directory.with_name("removed")), ignore_errors=True)
+        # The node can make a file during the removal, and the folder then stays. So each removal has its own.
+        shutil.rmtree(directory.rename(mkdtemp(prefix="removed-", dir=directory.parent)), ignore_errors=True)
 
 
 class Host:
