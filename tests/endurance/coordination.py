@@ -56,9 +56,8 @@ class Run:
             await asyncio.wait([writing, *disturbing])
             for task in done:
                 task.result()
+            await _wait_for_jobs(client)
             async with asyncio.timeout(FINISH_SECONDS):
-                async with client.mirror("jobs/") as jobs:
-                    await jobs.until(lambda state: not state)
                 await client.put(f"settings/{LAST}", "")
                 records = await self._workers.lines()
                 await client.put("end", "")
@@ -86,6 +85,13 @@ class Run:
             await client.put(f"jobs/{self._jobs}", "work")
             self._jobs += 1
             await asyncio.sleep(PAUSE_SECONDS)
+
+
+async def _wait_for_jobs(client: AsyncClient) -> None:
+    """Wait until the queue is empty, for as long as it shrinks. On a busy machine the workers are far behind."""
+    async with client.mirror("jobs/") as jobs:
+        while count := len(jobs.now):
+            await jobs.until(lambda state, before=count: len(state) < before, wait_seconds=FINISH_SECONDS)
 
 
 def complaints(history: Sequence[Change], records: Sequence[Any], jobs: int) -> Iterator[str]:
