@@ -34,7 +34,7 @@ def _replaces_without_fsync(path: Path, content: bytes) -> None:
         durable_files.replace_file(path, content)
 
 
-def _opens_at_once(opening: Opening, _: object) -> None:
+def _opens_at_once(opening: Opening) -> None:
     opening.is_open = True
 
 
