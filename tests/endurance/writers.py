@@ -50,7 +50,9 @@ class Writer:
             keys = self._chance.sample(self._keys, self._chance.choice((1, 1, 1, 3)))
             self._begun = {key: self._value(key) for key in keys}
             revision = await self._send(client)
-            assert revision > self._revision, f"revision {revision} after {self._revision}"
+            # A delete of absent keys makes no revision.
+            least = self._revision + (self._after() != self._acknowledged)
+            assert revision >= least, f"revision {revision} after {self._revision}"
             self._acknowledged, self._begun, self._revision = self._after(), {}, revision
             self.writes += 1
 
