@@ -11,6 +11,9 @@ from tests.scale.run import GB, METEORA, CheckFailed, Run, Step, new_run, print_
 MAX_GROWTH = 1.5
 """Limit of a step's peak memory at the large size, as a multiple of that at the small size."""
 
+LEAST_PEAK_MIB = 60
+"""A lower peak counts as this one. A command of a few polls can end before a poll sees all of its modules loaded."""
+
 INDEX_SHARE = 0.01
 """Memory that may come on top, as a share of the added data: RocksDB keeps each table's index and filter in memory."""
 
@@ -39,7 +42,8 @@ def check(folder: Path, small_bytes: int, large_bytes: int, seed: int) -> None:
 
 def require_flat_memory(small: Mapping[str, Step], large: Mapping[str, Step], added_bytes: int = 0) -> None:
     index_mib = INDEX_SHARE * added_bytes / 2**20
-    if grown := [name for name in small if large[name].peak_mib > MAX_GROWTH * small[name].peak_mib + index_mib]:
+    limits = {name: MAX_GROWTH * max(step.peak_mib, LEAST_PEAK_MIB) + index_mib for name, step in small.items()}
+    if grown := [name for name in small if large[name].peak_mib > limits[name]]:
         limit = f"{MAX_GROWTH} times, and {index_mib:.0f} MiB for indexes"
         raise CheckFailed(f"the peak memory grew to more than {limit}, in: {', '.join(grown)}")
 

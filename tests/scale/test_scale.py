@@ -64,6 +64,10 @@ def test_memory_may_grow_by_the_indexes_only():
         growth.require_flat_memory({"fill": Step(1, 100)}, {"fill": Step(1, 251)}, added_bytes)
 
 
+def test_missed_peak_of_a_short_command_passes():
+    growth.require_flat_memory({"verify": Step(0.4, 28)}, {"verify": Step(0.6, 45)})
+
+
 def test_growing_time_passes():
     growth.require_flat_memory({"fill": Step(1, 180)}, {"fill": Step(1000, 200)})
 
