@@ -16,7 +16,7 @@ from meteora.state.database import StateDatabase
 from meteora.state.installation import current_state_path
 from meteora.state.records import MEMBERSHIP_KEY
 from meteora.storage.data_directory import DataDirectory, read_identity
-from meteora.storage.rocks import WriteBatch
+from meteora.storage.rocks import KEY_VALUE, Rocks, WriteBatch
 from tests.server.served import config_of, served_node, wait_until
 from tests.unit.offline.backups import backup_with, file_of
 from tests.unit.state.state_machines import opened, put
@@ -60,6 +60,18 @@ def test_read_after_a_snapshot_sees_its_members(first, tmp_path, free_port, loop
         assert (second.node.opening.is_open, set(second.node.members.by_id)) == (True, {1, 2})
 
 
+def remove_marks(root):
+    for name in ("promises", "identity-in-state"):
+        (root / name).unlink(missing_ok=True)
+
+
+def give_members(root, by_id):
+    with opened(current_state_path(root)) as machine:
+        batch = WriteBatch()
+        batch.put(MEMBERSHIP_KEY, Members(Configuration.of(by_id), by_id).encode())
+        machine.database.rocks.write(batch)
+
+
 def give_other_instance(root, node_id):
     with opened(current_state_path(root)) as machine:
         members = Members.decode(machine.membership)
@@ -74,7 +86,7 @@ def test_foreign_state_stops_the_member_before_it_opens(first, tmp_path, free_po
     with served_node(loop_thread, first):
         with served_node(loop_thread, config) as second:
             wait_until(lambda: second.node.opening.is_open, "it has caught up")
-        (config.data_directory / "promises").unlink(missing_ok=True)
+        remove_marks(config.data_directory)
         give_other_instance(config.data_directory, 2)
         with served_node(loop_thread, config) as second:
             wait_until(second.node.failed.done, "it stops")
@@ -90,12 +102,8 @@ def test_lone_node_without_promises_refuses_a_foreign_state(first, free_port, lo
     root = first.data_directory
     with served_node(loop_thread, first) as one:
         wait_until(lambda: one.node.leads, "it leads")
-    (root / "promises").unlink()
-    with opened(current_state_path(root)) as machine:
-        others = {node_id: Member("", f"127.0.0.1:{free_port()}", 99) for node_id in (1, 2)}
-        batch = WriteBatch()
-        batch.put(MEMBERSHIP_KEY, Members(Configuration.of(others), others).encode())
-        machine.database.rocks.write(batch)
+    remove_marks(root)
+    give_members(root, {node_id: Member("", f"127.0.0.1:{free_port()}", 99) for node_id in (1, 2)})
     damages = []
     verify(root, damages.append)
     assert "does not belong to the log" in damages[0]
@@ -113,3 +121,33 @@ def test_new_address_in_the_log_hides_no_foreign_state(first, tmp_path, free_por
     shutil.copytree(current_state_path(tmp_path / "other"), state)
     with pytest.raises(Corruption, match="does not belong to the log"), served_node(loop_thread, moved):
         pass
+
+
+@pytest.mark.parametrize("learner", [False, True])
+def test_new_address_hides_no_state_without_the_member(first, tmp_path, free_port, loop_thread, learner):
+    config = config_of(tmp_path, free_port, 2, peer_raft_address=first.raft_address, learner=learner)
+    moved, root = replace(config, kv_port=free_port()), config.data_directory
+    with served_node(loop_thread, first):
+        with served_node(loop_thread, config) as second:
+            wait_until(lambda: second.node.opening.is_open, "it has caught up")
+        shutil.copytree(state := current_state_path(root), tmp_path / "foreign")
+        with served_node(loop_thread, moved) as second:
+            wait_until(lambda: second.node.members.by_id[2].kv_address == moved.kv_address, "its address is on record")
+    shutil.rmtree(state)
+    (tmp_path / "foreign").rename(state)
+    give_members(root, {1: Member("", f"127.0.0.1:{free_port()}", 99)})
+    damages = []
+    verify(root, damages.append)
+    assert "does not belong to the log" in "".join(damages)
+
+
+def test_admission_is_durable_before_the_member_opens(tmp_path, free_port, loop_thread):
+    founder = config_of(tmp_path, free_port, 1)
+    config = config_of(tmp_path, free_port, 2, peer_raft_address=founder.raft_address, learner=True)
+    with served_node(loop_thread, founder), served_node(loop_thread, config) as second:
+        wait_until(lambda: second.node.opening.is_open, "it has caught up")
+        for each in (founder, config):
+            root = each.data_directory
+            with closing(Rocks(root / "kv", KEY_VALUE, read_only=True)) as on_disk:
+                member = Members.decode(on_disk.get(MEMBERSHIP_KEY)).by_id[each.node_id]
+            assert (root / "identity-in-state").read_text() == f"{member.instance_id}\n"

@@ -32,6 +32,7 @@ from meteora.server.requests.gate import Gate
 from meteora.server.start.checks import confirm_membership, ensure_no_copy, ensure_only_cluster
 from meteora.server.start.host import Host
 from meteora.server.start.steps import Start
+from meteora.state.database import StateDatabase
 from meteora.transport.interface import Identity, Transport
 
 READ_BYTES: Final = 128 << 20
@@ -46,6 +47,7 @@ class LocalMember:
     node: Node
     gate: Gate
     cluster: Cluster
+    _database: StateDatabase
     _transport: Transport
     _search: PeerSearch
     _promise_notes: PromiseNotes
@@ -73,9 +75,11 @@ class LocalMember:
             stored.cluster_id, stored.node_id, stored.instance_id, config.raft_address, host.release, run_id
         )
         self._promise_notes = PromiseNotes(self._disk)
-        opened = await self._disk.open(self._parts)  # Before the settings: it may mark the member as new.
+        # Before the settings: it may mark the member as new.
+        log, state_machine, snapshots = await self._disk.open(self._parts)
+        self._database = state_machine.database
         settings = self._settings(is_founder=stored.founder, is_id_given=given.node_id != ANY_NODE_ID)
-        node = self.node = Node(settings, *opened)
+        node = self.node = Node(settings, log, state_machine, snapshots)
         address = partial(own_address, config, node, stored.instance_id)
         transport = self._transport = host.new_transport(self.identity, node.inbox, address)
         self._parts.push_async_callback(transport.close)
@@ -123,7 +127,9 @@ class LocalMember:
         )
 
     async def _note_caught_up(self) -> None:
-        await self._disk.run(end_catch_up, self._directory, self.node.members)
+        members = self.node.members
+        await self._database.flush()
+        await self._disk.run(end_catch_up, self._directory, members)
 
     def begin(self) -> None:
         """Let the node take part, and start the tasks beside it."""

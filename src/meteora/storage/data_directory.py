@@ -2,6 +2,7 @@
 
     LOCK                        held while a process uses the directory (see `meteora.storage.directory_lock`)
     identity                    whose state this is, as JSON with a checksum
+    identity-in-state           the instance id, as a decimal line, once the state on disk names that instance
     catching-up                 the node has a place in a cluster, and has never caught up with it. The file is empty,
                                 or has the role of the member that the node is about to replace: voter or replica
     promises                    what the peers have promised (see `meteora.storage.promises_file`)
@@ -61,6 +62,9 @@ _CATCHING_UP: Final = "catching-up"
 _FORMER_ROLES: Final = {None: b"", False: b"voter\n", True: b"replica\n"}
 """The contents of that file, by `DataDirectory.replaces_replica`."""
 
+_IN_STATE: Final = "identity-in-state"
+"""Earlier releases tolerate a name that begins with "identity". The file is not fsynced: each start makes a lost one."""
+
 PROMISES: Final = "promises"
 
 SWAP: Final = "swap"
@@ -82,7 +86,7 @@ _DATABASES: Final = re.compile(r"raft|kv(-[0-9]+)?")
 
 _OF_MEMBER: Final = re.compile(
     rf"{_DATABASES.pattern}|(identity|catching-up|swap)(\.new)?|promises|snapshot-(in|out)|{UNFINISHED_RESTORE}"
-    r"|(removed|damaged)-[0-9]{8}-[0-9-]+"
+    rf"|{_IN_STATE}|(removed|damaged)-[0-9]{{8}}-[0-9-]+"
 )
 """Names of all that a node knows about its cluster."""
 
@@ -280,6 +284,16 @@ class DataDirectory:
         except OSError as error:
             raise unusable(self._path, error) from error
 
+    def note_identity_in_state(self) -> None:
+        """Note that the state on disk names this instance. A full disk leaves that to the next start."""
+        identity = self._known_identity()
+        if was_identity_in_state(self._path, identity) or self.lock.is_lost():
+            return
+        with suppress(OSError):
+            (self._path / _IN_STATE).unlink(missing_ok=True)
+            with (self._path / _IN_STATE).open("xb") as file:
+                file.write(b"%d\n" % identity.instance_id)
+
     def mark_removed(self, peers: Iterable[str]) -> Identity:
         """Note, durably, that the node was removed from its cluster, and the Raft addresses of those who stay."""
         return self._update(removed=True, peers=tuple(peers))
@@ -441,6 +455,13 @@ def read_identity(path: Path) -> Identity | None:
 def is_catching_up(path: Path) -> bool:
     """Return whether the directory's node has a place in a cluster, and has never caught up with it."""
     return (path / _CATCHING_UP).exists()
+
+
+def was_identity_in_state(path: Path, identity: Identity) -> bool:
+    """Return whether the directory's state is known to have named this instance, durably."""
+    with suppress(OSError):
+        return (path / _IN_STATE).read_bytes() == b"%d\n" % identity.instance_id
+    return False
 
 
 def _identity_or_unknown(path: Path) -> Identity:

@@ -4,8 +4,14 @@ Each file of a state can be intact while the state is that of another cluster: p
 directory. Index and term tell little, because all clusters count from 1. Instance ids are random, and a state has
 those of its members. So a state that names this directory's instance is of its history.
 
-Only a new member has a state that does not. Releases up to 0.4.0 mark no new member, and write no `promises`. A start
-makes that file, and first marks the member as new if its state does not name it. After the catch-up, the state must.
+Only a new member has a state that does not. Before it opens, it flushes a state that names it, and notes that in its
+directory. From then on, each state beside a cut log must name it.
+
+The directories of earlier releases lack that note until their next start:
+
+- A crash of 0.5.0 can leave an open member's admission in the log alone.
+- Releases up to 0.4.0 also mark no new member, and write no `promises`. A start makes that file, and first marks the
+  member as new if its state does not name it.
 """
 
 from collections.abc import Iterable
@@ -19,7 +25,7 @@ from meteora.node.cluster.members import Members
 from meteora.node.disk.recovery import entries_between, members_after
 from meteora.raft import Entry, EntryKind
 from meteora.state.machine import StateMachine
-from meteora.storage.data_directory import PROMISES, DataDirectory, Identity, is_catching_up
+from meteora.storage.data_directory import PROMISES, DataDirectory, Identity, is_catching_up, was_identity_in_state
 from meteora.storage.promises_file import create_promises
 from meteora.storage.raft_log import RaftLog
 from meteora.storage.rocks import CORRUPTION_ADVICE
@@ -44,21 +50,32 @@ def ensure_own_state(directory: DataDirectory, log: RaftLog, state_machine: Stat
         raise Corruption(f"{path}: {FOREIGN}. {CORRUPTION_ADVICE}")
 
 
-def mark_directory(directory: DataDirectory, state_machine: StateMachine) -> None:
-    """Note whether the member is new, so that later starts need not guess. Blocks. Raises `DataDirectoryError`."""
+def names_directory(state_machine: StateMachine, directory: DataDirectory) -> bool:
+    """Return whether the state has the directory's instance, as a member or a former one."""
     assert directory.identity is not None
-    if not (directory.is_catching_up or _has_instance(Members.decode(state_machine.membership), directory.identity)):
+    return _has_instance(Members.decode(state_machine.membership), directory.identity)
+
+
+def mark_directory(directory: DataDirectory, state_machine: StateMachine) -> None:
+    """Note whether the member is new, so that later starts need not guess. Blocks. Raises `DataDirectoryError`.
+
+    If the state has the member's admission, that must be flushed.
+    """
+    if names_directory(state_machine, directory):
+        directory.note_identity_in_state()
+    elif not directory.is_catching_up:
         directory.begin_catch_up()
     with suppress(OSError):  # A node starts on a full disk, too.
         create_promises(directory.path)
 
 
 def end_catch_up(directory: DataDirectory, members: Members) -> None:
-    """Note that a new member has caught up. Blocks. Raises `Corruption` if its state's `members` still lack it."""
+    """Note that a new member has caught up. Blocks. Raises `Corruption` if the flushed `members` still lack it."""
     directory.end_catch_up()  # First, so that `verify` and the next start refuse a foreign state, too.
     assert directory.identity is not None
     if not _has_instance(members, directory.identity):
         raise Corruption(f"{directory.path}: {FOREIGN}. {CORRUPTION_ADVICE}")
+    directory.note_identity_in_state()
 
 
 def is_foreign(
@@ -81,6 +98,8 @@ def is_foreign(
     if first_index == 1:
         applied = takewhile(lambda entry: entry.index <= applied_index, entries)
         return _instances(members_after(applied, Members())) != _instances(members)
+    if was_identity_in_state(root, identity):
+        return True
     # A new member's admission may be beyond the end of its log, and a recovery draws a new instance id first.
     if is_catching_up(root) or identity.recovering:
         return False
@@ -98,7 +117,9 @@ def _admits(entries: Iterable[Entry], members: Members, identity: Identity) -> b
         if entry.kind is EntryKind.CONF_CHANGE:
             known, members = members.by_id.get(identity.node_id), members_after([entry], members)
             if _has_instance(members, identity):
-                return known is None or not known.instance_id
+                if known is None:
+                    return identity.node_id in members.configuration.learners  # Each newcomer begins as one.
+                return not known.instance_id
     return False
 
 

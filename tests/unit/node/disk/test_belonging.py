@@ -1,6 +1,8 @@
 """Whether a state belongs to a log."""
 
+import shutil
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
@@ -11,11 +13,13 @@ from meteora.raft import Change, ChangeKind, ConfChange, Entry, EntryKind
 from meteora.storage.data_directory import Identity
 
 OWN = Identity(node_id=2, instance_id=22, cluster_id=7)
+MARK_OF_OWN = Path(__file__).parents[3] / "data" / "identity-in-state"
 
 
-def added(index, node_id, instance_id):
+def added(index, node_id, instance_id, kind=None):
+    kind = kind or (ChangeKind.ADD_VOTER if index == 1 else ChangeKind.ADD_LEARNER)
     context = encode_context({node_id: Member("h:1", "h:2", instance_id)})
-    change = ConfChange((Change(ChangeKind.ADD_VOTER, node_id),), context=context)
+    change = ConfChange((Change(kind, node_id),), context=context)
     return Entry(1, index, change.encode(), EntryKind.CONF_CHANGE)
 
 
@@ -58,6 +62,20 @@ def test_admission_may_follow_a_former_members_removal(root):
 def test_restated_record_admits_nobody(root):
     before = members_after([added(1, 1, 11), added(2, 2, 99)], Members())
     assert is_foreign(before, 2, 3, [added(3, 2, 22)], OWN, root=root)
+
+
+def test_voters_record_admits_nobody(root):
+    assert is_foreign(FOREIGN, 2, 3, [added(3, 2, 22, ChangeKind.ADD_VOTER)], OWN, root=root)
+
+
+def test_no_admission_follows_once_the_state_had_it(root):
+    shutil.copy(MARK_OF_OWN, root)
+    assert is_foreign(FOREIGN, 2, 3, LOG[2:], OWN, root=root)
+
+
+def test_mark_of_a_former_instance_does_not_count(root):
+    shutil.copy(MARK_OF_OWN, root)
+    assert not is_foreign(BEFORE_ADMISSION, 2, 3, [added(3, 2, 23)], replace(OWN, instance_id=23), root=root)
 
 
 def test_new_member_may_lack_its_admission(root):
