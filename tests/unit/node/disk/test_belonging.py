@@ -17,7 +17,8 @@ MARK_OF_OWN = Path(__file__).parents[3] / "data" / "identity-in-state"
 
 
 def added(index, node_id, instance_id, kind=None):
-    kind = kind or (ChangeKind.ADD_VOTER if index == 1 else ChangeKind.ADD_LEARNER)
+    if kind is None:
+        kind = ChangeKind.ADD_VOTER if index == 1 else ChangeKind.ADD_LEARNER
     context = encode_context({node_id: Member("h:1", "h:2", instance_id)})
     change = ConfChange((Change(kind, node_id),), context=context)
     return Entry(1, index, change.encode(), EntryKind.CONF_CHANGE)
