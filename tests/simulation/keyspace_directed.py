@@ -146,7 +146,7 @@ async def undo_overwrites_no_put_that_races_it(cluster: Cluster) -> None:
     await begin(cluster)
 
     async def race(client: AsyncClient) -> None:
-        for _ in range(10):
+        for _ in range(50):
             plan = await client.plan_undo(await client.put("key", "mistake"))
             await asyncio.gather(client.undo(plan), client.put("key", "later"), return_exceptions=True)
             assert await client.get("key") == b"later"
@@ -251,7 +251,7 @@ async def slow_watch_gets_each_change_before_a_promise(cluster: Cluster) -> None
 
 
 async def watch_gets_each_change_before_and_after_a_snapshot(cluster: Cluster) -> None:
-    cluster.snapshot_catchup_entries = 1
+    cluster.snapshot_catchup_entries = 2  # The founder keeps its two first entries, so the others need no snapshot.
     _, _, late = await begin(cluster)
     call = await watch(cluster, late)
     await transact(cluster, Put(b"key"))

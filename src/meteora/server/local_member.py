@@ -10,6 +10,7 @@ The product (`meteora.server.assembly`) and the simulation both call these steps
 
 import asyncio
 import secrets
+from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from functools import partial
@@ -32,7 +33,6 @@ from meteora.server.requests.gate import Gate
 from meteora.server.start.checks import confirm_membership, ensure_no_copy, ensure_only_cluster
 from meteora.server.start.host import Host
 from meteora.server.start.steps import Start
-from meteora.state.database import StateDatabase
 from meteora.transport.interface import Identity, Transport
 
 READ_BYTES: Final = 128 << 20
@@ -47,7 +47,7 @@ class LocalMember:
     node: Node
     gate: Gate
     cluster: Cluster
-    _database: StateDatabase
+    _flush_state: Callable[[], Awaitable[None]]
     _transport: Transport
     _search: PeerSearch
     _promise_notes: PromiseNotes
@@ -77,7 +77,7 @@ class LocalMember:
         self._promise_notes = PromiseNotes(self._disk)
         # Before the settings: it may mark the member as new.
         log, state_machine, snapshots = await self._disk.open(self._parts)
-        self._database = state_machine.database
+        self._flush_state = state_machine.database.flush
         settings = self._settings(is_founder=stored.founder, is_id_given=given.node_id != ANY_NODE_ID)
         node = self.node = Node(settings, log, state_machine, snapshots)
         address = partial(own_address, config, node, stored.instance_id)
@@ -128,7 +128,7 @@ class LocalMember:
 
     async def _note_caught_up(self) -> None:
         members = self.node.members
-        await self._database.flush()
+        await self._flush_state()
         await self._disk.run(end_catch_up, self._directory, members)
 
     def begin(self) -> None:

@@ -15,7 +15,8 @@
     member/, has-member, etcd-* etcd's files, and those that keep etcd out (see `meteora.storage.etcd_files`)
     swap                        the way from etcd's data to a cluster (see `meteora.server.swap.note`)
 
-Every change is one atomic rename, fsynced, and a crash between two of them leaves a directory that opens:
+A crash may lose `promises` and `identity-in-state`. Every other change is one atomic rename, fsynced, and a crash
+between two of them leaves a directory that opens:
 
 - `identity` comes first and goes last: raft/ or kv/ without it are not ours to touch.
 - An aside directory without `identity` in it is unfinished; setting aside goes on with it.
@@ -63,7 +64,7 @@ _FORMER_ROLES: Final = {None: b"", False: b"voter\n", True: b"replica\n"}
 """The contents of that file, by `DataDirectory.replaces_replica`."""
 
 _IN_STATE: Final = "identity-in-state"
-"""Earlier releases tolerate a name that begins with "identity". The file is not fsynced: each start makes a lost one."""
+"""Earlier releases tolerate a name that begins with "identity". The file is not fsynced: a start makes a lost one."""
 
 PROMISES: Final = "promises"
 

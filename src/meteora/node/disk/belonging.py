@@ -16,7 +16,7 @@ The directories of earlier releases lack that note until their next start:
 
 from collections.abc import Iterable
 from contextlib import suppress
-from itertools import dropwhile, takewhile
+from itertools import takewhile
 from pathlib import Path
 from typing import Final
 
@@ -100,27 +100,29 @@ def is_foreign(
         return _instances(members_after(applied, Members())) != _instances(members)
     if was_identity_in_state(root, identity):
         return True
-    # A new member's admission may be beyond the end of its log, and a recovery draws a new instance id first.
-    if is_catching_up(root) or identity.recovering:
+    if identity.recovering:  # A recovery draws a new instance id first.
+        return False
+    has_entries, before = False, members
+    for entry in entries:
+        has_entries = True
+        if entry.index > applied_index and entry.kind is EntryKind.CONF_CHANGE:
+            after = members_after([entry], before)
+            if _has_instance(after, identity):
+                return not _is_admission(identity.node_id, before, after)
+            before = after
+    if is_catching_up(root):  # A new member's admission may be beyond the end of its log.
         return False
     # An unmarked member may be new, unless it is a founder or has campaigned.
-    if not ((root / PROMISES).exists() or identity.founder or vote == identity.node_id):
-        # Its state then came from another node: by a snapshot, which names that node, or by entries.
-        return not members.by_id.keys() - {identity.node_id} and next(iter(entries), None) is None
-    later = dropwhile(lambda entry: entry.index <= applied_index, entries)
-    return not _admits(later, members, identity)
+    if (root / PROMISES).exists() or identity.founder or vote == identity.node_id:
+        return True
+    # Its state then came from another node: by a snapshot, which names that node, or by entries.
+    return not (members.by_id.keys() - {identity.node_id} or has_entries)
 
 
-def _admits(entries: Iterable[Entry], members: Members, identity: Identity) -> bool:
-    """Return whether the entries admit the directory to `members`. A new address or a promotion names it, too."""
-    for entry in entries:
-        if entry.kind is EntryKind.CONF_CHANGE:
-            known, members = members.by_id.get(identity.node_id), members_after([entry], members)
-            if _has_instance(members, identity):
-                if known is None:
-                    return identity.node_id in members.configuration.learners  # Each newcomer begins as one.
-                return not known.instance_id
-    return False
+def _is_admission(node_id: int, before: Members, after: Members) -> bool:
+    """Return whether a change can be a node's admission, which takes a free or announced id and makes no new voter."""
+    known = before.by_id.get(node_id)
+    return (known is None or not known.instance_id) and after.configuration.voters == before.configuration.voters
 
 
 def _has_instance(members: Members, identity: Identity) -> bool:

@@ -65,8 +65,18 @@ def test_restated_record_admits_nobody(root):
     assert is_foreign(before, 2, 3, [added(3, 2, 22)], OWN, root=root)
 
 
-def test_voters_record_admits_nobody(root):
-    assert is_foreign(FOREIGN, 2, 3, [added(3, 2, 22, ChangeKind.ADD_VOTER)], OWN, root=root)
+@pytest.mark.parametrize("marks", [(), ("promises",), ("promises", "catching-up")])
+@pytest.mark.parametrize("known", [[], [added(2, 2, 0)], [added(2, 2, 98)]], ids=["absent", "announced", "taken"])
+def test_voters_record_admits_nobody(tmp_path, marks, known):
+    for name in marks:
+        (tmp_path / name).touch()
+    assert is_foreign(members_after(known, FOREIGN), 2, 3, [added(3, 2, 22, ChangeKind.ADD_VOTER)], OWN, root=tmp_path)
+
+
+@pytest.mark.parametrize("kind", [ChangeKind.ADD_LEARNER, ChangeKind.ADD_VOTER])
+def test_admission_keeps_an_announced_members_role(root, kind):
+    announced = members_after([added(2, 2, 0, kind)], BEFORE_ADMISSION)
+    assert not is_foreign(announced, 2, 3, [added(3, 2, 22, kind)], OWN, root=root)
 
 
 def test_no_admission_follows_once_the_state_had_it(root):
