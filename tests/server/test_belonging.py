@@ -11,6 +11,7 @@ from meteora.errors import Corruption
 from meteora.node.cluster.members import Member, Members
 from meteora.offline.restore import restore_backup
 from meteora.offline.verify import verify
+from meteora.pb import raft_pb2
 from meteora.raft import Configuration
 from meteora.state.database import StateDatabase
 from meteora.state.installation import current_state_path
@@ -146,8 +147,32 @@ def test_admission_is_durable_before_the_member_opens(tmp_path, free_port, loop_
     config = config_of(tmp_path, free_port, 2, peer_raft_address=founder.raft_address, learner=True)
     with served_node(loop_thread, founder), served_node(loop_thread, config) as second:
         wait_until(lambda: second.node.opening.is_open, "it has caught up")
-        for each in (founder, config):
-            root = each.data_directory
-            with closing(Rocks(root / "kv", KEY_VALUE, read_only=True)) as on_disk:
-                member = Members.decode(on_disk.get(MEMBERSHIP_KEY)).by_id[each.node_id]
-            assert (root / "identity-in-state").read_text() == f"{member.instance_id}\n"
+        with closing(Rocks(config.data_directory / "kv", KEY_VALUE, read_only=True)) as on_disk:
+            member = Members.decode(on_disk.get(MEMBERSHIP_KEY)).by_id[2]
+        assert (config.data_directory / "identity-in-state").read_text() == f"{member.instance_id}\n"
+
+
+def test_start_notes_only_a_state_that_is_on_disk(tmp_path, free_port, loop_thread):
+    founder = config_of(tmp_path, free_port, 1)
+    for was_flushed in (False, True):
+        with served_node(loop_thread, founder):
+            assert (founder.data_directory / "identity-in-state").exists() == was_flushed
+
+
+def test_move_after_the_start_hides_no_foreign_state(first, tmp_path, free_port, loop_thread):
+    config = config_of(tmp_path, free_port, 2, peer_raft_address=first.raft_address, learner=True)
+    moved = replace(config, raft_port=free_port())
+    with served_node(loop_thread, first) as one:
+        with served_node(loop_thread, config) as second:
+            wait_until(lambda: second.node.opening.is_open, "it has caught up")
+        remove_marks(config.data_directory)
+        give_other_instance(config.data_directory, 2)
+        address = second.address
+        address.raft_address = moved.raft_address
+        move = raft_pb2.ConfChange(node_id=2, context=address.SerializeToString(), is_move=True)
+        one.raft.ChangeConfig(move, timeout=10)
+        with served_node(loop_thread, moved) as second:
+            wait_until(lambda: second.node.failed.done() or second.node.opening.is_open, "it stops or opens")
+            assert not second.node.opening.is_open
+            with pytest.raises(Corruption, match="does not belong to the log"):
+                second.node.failed.result()

@@ -251,7 +251,7 @@ async def slow_watch_gets_each_change_before_a_promise(cluster: Cluster) -> None
 
 
 async def watch_gets_each_change_before_and_after_a_snapshot(cluster: Cluster) -> None:
-    cluster.snapshot_catchup_entries = 2  # The founder keeps its two first entries, so the others need no snapshot.
+    cluster.snapshot_catchup_entries = 1
     _, _, late = await begin(cluster)
     call = await watch(cluster, late)
     await transact(cluster, Put(b"key"))

@@ -78,6 +78,22 @@ class Members(NamedTuple):
         gone = tuple((node_id, self.by_id[node_id].instance_id) for node_id in sorted(self.by_id.keys() - by_id.keys()))
         return Members(configuration, by_id, (self.removed + gone)[-MAX_REMOVED:], len(gone) or self.removed_last)
 
+    def has_instance(self, node_id: int, instance_id: int) -> bool:
+        """Return whether a data directory is a member, or a former one."""
+        member = self.by_id.get(node_id)
+        return (member is not None and member.instance_id == instance_id) or (node_id, instance_id) in self.removed
+
+    def lacks_admission(self, node_id: int, instance_id: int, after: "Members") -> bool:
+        """Return whether the change that leads to `after` takes a directory for a member, though these members lack it.
+
+        These are then of another history: an admission takes a free or an announced id, and makes no new voter.
+        """
+        if self.has_instance(node_id, instance_id) or not after.has_instance(node_id, instance_id):
+            return False
+        is_taken = node_id in self.by_id and self.by_id[node_id].instance_id != 0
+        makes_voter = after.configuration.voters != self.configuration.voters
+        return is_taken or makes_voter
+
     def is_replica(self, node_id: int) -> bool:
         """Return whether a member is a read replica: a learner that does not become a voter by itself."""
         return node_id not in self.configuration.voters and not self.by_id[node_id].promote

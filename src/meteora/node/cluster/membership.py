@@ -6,14 +6,17 @@
 import asyncio
 from collections.abc import Collection, Mapping
 
+from meteora.errors import Corruption
 from meteora.node.cluster.addresses import PeerAddresses
 from meteora.node.cluster.members import Member, Members
 from meteora.node.cluster.removal import OwnRemoval
+from meteora.node.disk.belonging import FOREIGN
 from meteora.observability.events import RecentEvents
 from meteora.observability.logs import get_logger
 from meteora.raft import Configuration, Entry, RawNode, decode_conf_change
 from meteora.raft.errors import InvalidConfChange
 from meteora.raft.text import configuration_text
+from meteora.storage.rocks import CORRUPTION_ADVICE
 from meteora.transport.interface import Refusal, Transport
 
 _log = get_logger("node")
@@ -60,14 +63,20 @@ class Membership:
         self._transport.set_peers(self._addresses.by_peer())
 
     def after(self, entry: Entry) -> Members:
-        """Have the core apply the membership change in `entry`. Return the members that it leads to."""
+        """Have the core apply the membership change in `entry`. Return the members that it leads to.
+
+        Raises `Corruption` if the entry shows that this node's state is another cluster's.
+        """
         try:
             change = decode_conf_change(entry.data)
-            return self.members.after(change, self._raw.apply_conf_change(change))
+            after = self.members.after(change, self._raw.apply_conf_change(change))
         except InvalidConfChange as error:
             # The same on every replica: the entry counts as applied, and changes nothing.
             _log.warning("a membership change makes no sense and is ignored", index=entry.index, cause=str(error))
             return self.members
+        if self.members.lacks_admission(self._node_id, self._instance_id, after):
+            raise Corruption(f"node {self._node_id}: {FOREIGN}. {CORRUPTION_ADVICE}")
+        return after
 
     def switch_to(self, members: Members, index: int) -> None:
         """Go on with `members`, which are stored and took effect at `index`."""

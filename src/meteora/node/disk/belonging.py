@@ -4,14 +4,12 @@ Each file of a state can be intact while the state is that of another cluster: p
 directory. Index and term tell little, because all clusters count from 1. Instance ids are random, and a state has
 those of its members. So a state that names this directory's instance is of its history.
 
-Only a new member has a state that does not. Before it opens, it flushes a state that names it, and notes that in its
-directory. From then on, each state beside a cut log must name it.
+Only a new member has a state that does not. It flushes a state that names it before it opens, and notes that in its
+directory. A start that finds such a state notes it, too. From then on, each state beside a cut log must name it.
 
-The directories of earlier releases lack that note until their next start:
-
-- A crash of 0.5.0 can leave an open member's admission in the log alone.
-- Releases up to 0.4.0 also mark no new member, and write no `promises`. A start makes that file, and first marks the
-  member as new if its state does not name it.
+Earlier releases write no such note, and their crash can leave an open member's admission in the log alone. Releases up
+to 0.4.0 also mark no new member, and write no `promises`. A start makes that file, and first marks the member as new if
+its state does not name it.
 """
 
 from collections.abc import Iterable
@@ -50,20 +48,15 @@ def ensure_own_state(directory: DataDirectory, log: RaftLog, state_machine: Stat
         raise Corruption(f"{path}: {FOREIGN}. {CORRUPTION_ADVICE}")
 
 
-def names_directory(state_machine: StateMachine, directory: DataDirectory) -> bool:
-    """Return whether the state has the directory's instance, as a member or a former one."""
-    assert directory.identity is not None
-    return _has_instance(Members.decode(state_machine.membership), directory.identity)
-
-
-def mark_directory(directory: DataDirectory, state_machine: StateMachine) -> None:
+def mark_directory(directory: DataDirectory, stored: bytes, replayed: bytes) -> None:
     """Note whether the member is new, so that later starts need not guess. Blocks. Raises `DataDirectoryError`.
 
-    If the state has the member's admission, that must be flushed.
+    `stored` is the record of the members on disk, and `replayed` the one after the replay of the log.
     """
-    if names_directory(state_machine, directory):
+    assert directory.identity is not None
+    if _has_instance(Members.decode(stored), directory.identity):
         directory.note_identity_in_state()
-    elif not directory.is_catching_up:
+    elif not (directory.is_catching_up or _has_instance(Members.decode(replayed), directory.identity)):
         directory.begin_catch_up()
     with suppress(OSError):  # A node starts on a full disk, too.
         create_promises(directory.path)
@@ -108,7 +101,7 @@ def is_foreign(
         if entry.index > applied_index and entry.kind is EntryKind.CONF_CHANGE:
             after = members_after([entry], before)
             if _has_instance(after, identity):
-                return not _is_admission(identity.node_id, before, after)
+                return before.lacks_admission(identity.node_id, identity.instance_id, after)
             before = after
     if is_catching_up(root):  # A new member's admission may be beyond the end of its log.
         return False
@@ -119,14 +112,8 @@ def is_foreign(
     return not (members.by_id.keys() - {identity.node_id} or has_entries)
 
 
-def _is_admission(node_id: int, before: Members, after: Members) -> bool:
-    """Return whether a change can be a node's admission, which takes a free or announced id and makes no new voter."""
-    known = before.by_id.get(node_id)
-    return (known is None or not known.instance_id) and after.configuration.voters == before.configuration.voters
-
-
 def _has_instance(members: Members, identity: Identity) -> bool:
-    return (identity.node_id, identity.instance_id) in (*_instances(members), *members.removed)
+    return members.has_instance(identity.node_id, identity.instance_id)
 
 
 def _instances(members: Members) -> set[tuple[int, int]]:

@@ -8,7 +8,7 @@ from typing import TypeVar, TypeVarTuple
 
 from meteora.config import NodeConfig
 from meteora.errors import DataDirectoryError
-from meteora.node.disk.belonging import ensure_own_state, mark_directory, names_directory
+from meteora.node.disk.belonging import ensure_own_state, mark_directory
 from meteora.node.disk.recovery import replay
 from meteora.node.disk.snapshots import Snapshots
 from meteora.observability.logs import get_logger
@@ -52,11 +52,9 @@ class NodeDisk:
         state_machine = parts.enter_context(closing(self.open_state()))
         log = parts.enter_context(self.opened_log(state_machine.applied_index))
         await self.run(ensure_own_state, self.directory, log, state_machine)
-        was_named = names_directory(state_machine, self.directory)
+        stored_members = state_machine.membership
         replayed = await self.run(replay, log, state_machine)
-        if not was_named and names_directory(state_machine, self.directory):
-            await state_machine.database.flush()
-        await self.run(mark_directory, self.directory, state_machine)
+        await self.run(mark_directory, self.directory, stored_members, state_machine.membership)
         log.release(state_machine.applied_index)
         _log.info("disk opened", applied=state_machine.applied_index, last=log.last_index(), replayed=replayed)
         await self.run(remove_leftovers, self.directory.path, state_machine.database.path)
