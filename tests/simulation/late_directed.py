@@ -82,6 +82,19 @@ async def late_follower_takes_no_write_without_a_right(cluster: Cluster) -> None
         await rights.end_one(lambda: next(each for each in cluster.running() if not each.is_leader), end)
 
 
+async def lagging_follower_renews_no_lease_without_a_right(cluster: Cluster) -> None:
+    """The follower's renewal reaches the leader before the leader's entries reach the follower."""
+    _, _, late = await begin(cluster)
+    rights = Rights(cluster)
+    await rights.begin()
+
+    def hold_back_entries() -> Machine:
+        cluster.network.detour_seconds = lambda sent: 4.0 if sent.receiver == late.node_id and sent.entries else 0.0
+        return late
+
+    await rights.end_one(hold_back_entries, "enable auth")
+
+
 async def deposed_leader_takes_no_write_without_a_right(cluster: Cluster) -> None:
     await begin(cluster)
     rights = Rights(cluster)
@@ -132,7 +145,7 @@ LATE_DIRECTED: dict[str, Story] = {
     "grants a lock from its own state": late_member_grants_no_lock_whose_lease_has_ended,
     "takes a lock after a serializable read": client_of_a_late_member_takes_no_lock_whose_lease_has_ended,
     "judges a write by its own copy of the users": late_follower_takes_no_write_without_a_right,
-    "renews a lease by its own copy of the users": late_follower_takes_no_write_without_a_right,
+    "renews a lease by its own copy of the users": lagging_follower_renews_no_lease_without_a_right,
     "forwards the writes that it has judged as a deposed leader": deposed_leader_takes_no_write_without_a_right,
     "counts the time of a silent leader": silent_leader_costs_no_lease,
     "keeps a renewal at a silent leader": renewal_moves_on_to_the_next_leader,
