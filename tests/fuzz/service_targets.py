@@ -239,6 +239,7 @@ EVERYBODY = {
 WHO_IS_LOGGED_IN = {
     "/meteora.auth.AuthService/UserGet",
     "/meteora.auth.AuthService/RoleGet",
+    "/meteora.maintenance.MaintenanceService/RevisionTimes",
     "/meteora.raft.RaftService/Status",
     "/meteora.raft.RaftService/NodeStatus",
 }
