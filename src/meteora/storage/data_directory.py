@@ -286,7 +286,7 @@ class DataDirectory:
             raise unusable(self._path, error) from error
 
     def note_identity_in_state(self) -> None:
-        """Note that the state on disk names this instance. A full disk leaves that to the next start."""
+        """Note that the state on disk names this instance. After a failed write, the next start tries again."""
         identity = self._known_identity()
         if was_identity_in_state(self._path, identity) or self.lock.is_lost():
             return

@@ -84,9 +84,9 @@ class Members(NamedTuple):
         return (member is not None and member.instance_id == instance_id) or (node_id, instance_id) in self.removed
 
     def lacks_admission(self, node_id: int, instance_id: int, after: "Members") -> bool:
-        """Return whether the change that leads to `after` takes a directory for a member, though these members lack it.
+        """Return whether the change that leads to `after` first names a directory, and can't be its admission.
 
-        These are then of another history: an admission takes a free or an announced id, and makes no new voter.
+        These members are then another cluster's: an admission takes a free or an announced id, and makes no new voter.
         """
         if self.has_instance(node_id, instance_id) or not after.has_instance(node_id, instance_id):
             return False
