@@ -50,6 +50,7 @@ CLUSTER, NODE = 7, 2
 LIES = (
     "both lead term",
     "beyond the last index",
+    "which this log lacks",
     "would replace a committed one",
     "lost log?",
     "lacks the committed entry",

@@ -4,8 +4,9 @@ from contextlib import suppress
 
 import pytest
 
-from meteora.raft import HardState, MessageKind, RoleName, Settings
+from meteora.raft import Configuration, HardState, MessageKind, RoleName, Settings
 from meteora.raft.errors import InvariantViolation
+from meteora.raft.snapshot import Snapshot
 from tests.raft_network import Network, acknowledge, cluster, lead, log_of, lone_member
 
 ELECTION_TICKS = 10
@@ -141,22 +142,55 @@ def test_leader_that_lacks_a_commit_in_its_next_term_too_stops() -> None:
     leader = lone_member(entries=log_of(1))
     lead(leader)
     acknowledge(leader, 2, index=9)
-    with pytest.raises(InvariantViolation, match="beyond the last index"):
+    with pytest.raises(InvariantViolation, match="which this log lacks"):
         lead(leader)
 
 
-def test_next_term_does_not_count_the_missing_commit() -> None:
+@pytest.mark.parametrize("restarts", [False, True])
+def test_next_term_does_not_count_the_missing_commit(restarts: bool) -> None:
     """The empty entry of the next term has the index of n2's commit, so n2's answer looks like an acknowledgement."""
     leader = lone_member(entries=log_of(1))
     lead(leader)
     follower = lone_member(2, entries=log_of(1, 1, 1), hard_state=HardState(term=2, commit=3))
     leader.step(*follower.heard(MessageKind.APPEND, 1, index=1, log_term=1))
+    if restarts:
+        leader.start()
 
     with suppress(InvariantViolation):
         lead(leader)
         leader.step(*follower.heard(MessageKind.APPEND, 1, term=3, index=2, log_term=2))
 
     assert leader.commit_index == 0
+
+
+def test_commit_of_another_entry_is_no_acknowledgement() -> None:
+    """n2 has committed 2@1, and the leader has 2@2."""
+    leader = lone_member(entries=log_of(1))
+    lead(leader)
+    follower = lone_member(2, entries=log_of(1, 1), hard_state=HardState(term=2, commit=2))
+
+    leader.step(*follower.heard(MessageKind.APPEND, 1, index=1, log_term=1))
+
+    assert (leader.role, leader.commit_index) == (RoleName.FOLLOWER, 0)
+
+
+def test_answer_to_a_snapshot_acknowledges_no_other_entry() -> None:
+    leader = lone_member(entries=log_of(1))
+    lead(leader)
+    follower = lone_member(2, entries=log_of(1, 1), hard_state=HardState(term=2, commit=2))
+    snapshot = Snapshot(1, 1, Configuration.of((1, 2, 3)))
+
+    leader.step(*follower.heard(MessageKind.SNAPSHOT, 1, snapshot=snapshot))
+
+    assert (leader.role, leader.commit_index) == (RoleName.FOLLOWER, 0)
+
+
+def test_leader_with_another_entry_in_its_next_term_too_stops() -> None:
+    leader = lone_member(entries=log_of(1))
+    lead(leader)
+    leader.heard(MessageKind.APPEND_RESPONSE, 2, index=2, log_term=1)
+    with pytest.raises(InvariantViolation, match="which this log lacks"):
+        lead(leader)
 
 
 def test_node_that_has_got_the_missing_commit_leads_again() -> None:

@@ -107,8 +107,8 @@ class Raft:
         self.is_stranger = False
         """Whether the configuration has another node under this one's id, or none. This node then neither votes nor
         campaigns, because its disk lacks the promises and acknowledgements of the earlier node with this id."""
-        self.missing_commit = 0
-        """The highest commit index for whose lack this node has stepped down."""
+        self.missing_commit = (0, 0)
+        """The index and term of the committed entry for whose lack this node last stepped down."""
         self.election_elapsed_ticks = 0
         """Ticks since the last message from a leader, or since the leader last checked its quorum."""
         # This node may have had a message from a leader just before it restarted.

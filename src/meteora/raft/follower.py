@@ -98,8 +98,7 @@ class Follower:
 def handle_append(raft: "Raft", message: Message) -> None:
     """Make the log match the leader's, or answer where it differs (paper 5.3)."""
     if message.index < raft.log.committed:
-        # These entries are committed, so the logs match here.
-        raft.send(MessageKind.APPEND_RESPONSE, message.sender, index=raft.log.committed)
+        _answer_with_commit(raft, message.sender)
         return
     last_match = raft.log.append_after(message.index, message.log_term, message.entries)
     if last_match is not None:
@@ -138,4 +137,10 @@ def handle_snapshot(raft: "Raft", message: Message) -> None:
     elif snapshot.index > raft.log.committed:
         raft.log.restore(snapshot)
     # This tells the current leader, too, so that it need not send another snapshot.
-    raft.send(MessageKind.APPEND_RESPONSE, raft.leader_id or message.sender, index=raft.log.committed)
+    _answer_with_commit(raft, raft.leader_id or message.sender)
+
+
+def _answer_with_commit(raft: "Raft", leader_id: int) -> None:
+    """Acknowledge the last committed entry. This node has not compared it, so the leader gets its term to do that."""
+    committed = raft.log.committed
+    raft.send(MessageKind.APPEND_RESPONSE, leader_id, index=committed, log_term=raft.log.term(committed))

@@ -55,8 +55,8 @@ class Leader:
 
         Stop if this log lacks a commit that was known before the election. That proves a second history (paper 5.4.3).
         """
-        missing, last_index = self._raft.missing_commit, self._raft.log.last_index
-        ensure(missing <= last_index, "a peer has committed {}, beyond the last index, {}", missing, last_index)
+        index, term = self._raft.missing_commit
+        ensure(not self._raft.log.lacks(index, term), "a peer has committed entry {}, which this log lacks", index)
         self._append((Entry(0, 0),))
         self.replication.broadcast_append()
 
@@ -201,8 +201,8 @@ class Leader:
         if message.reject:
             self.replication.handle_rejection(message, progress)
             return
-        if message.index > self._raft.log.last_index:
-            self._step_down_for_missing_commit(message.sender, message.index)
+        if self._raft.log.lacks(message.index, message.log_term):
+            self._step_down_for_missing_commit(message.sender, message.index, message.log_term)
             return
         was_paused = progress.paused
         if not progress.acknowledged(message.index) and not (
@@ -221,16 +221,16 @@ class Leader:
         if message.sender == self.transferee and progress.match == self._raft.log.last_index:
             self._tell_to_campaign(message.sender)
 
-    def _step_down_for_missing_commit(self, peer: int, index: int) -> None:
-        """Step down, because a peer has committed more than this log holds. Stop if that proves a second history.
+    def _step_down_for_missing_commit(self, peer: int, index: int, term: int) -> None:
+        """Step down, because a peer has committed entries that this log lacks. Stop if that proves a second history.
 
         A later term may have committed those entries, and the peer may have missed that term (paper 5.4.2). That can't
         be if this term has committed an entry. `open_term` stops a node that wins an election without those entries.
         """
         raft, log = self._raft, self._raft.log
         may_be_deposed = log.term(log.committed) != raft.term
-        ensure(may_be_deposed, "n{} has acknowledged {}, beyond the last index, {}", peer, index, log.last_index)
-        raft.missing_commit = index
+        ensure(may_be_deposed, "n{} has acknowledged entry {}, which this log lacks", peer, index)
+        raft.missing_commit = index, term
         raft.become_follower(raft.term, 0)
 
     def _handle_heartbeat_response(self, message: Message, progress: Progress) -> None:

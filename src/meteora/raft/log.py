@@ -89,6 +89,10 @@ class Log:
         """Return whether this log has an entry of `term` at `index`."""
         return self.first_index - 1 <= index <= self.last_index and self.term(index) == term
 
+    def lacks(self, index: int, term: int) -> bool:
+        """Return whether this log ends before `index`, or is known to have another term there. Term 0 is any term."""
+        return index > self.last_index or (term != 0 and index >= self.first_index - 1 and self.term(index) != term)
+
     def is_up_to_date(self, index: int, term: int) -> bool:
         """Return whether a log that ends with (index, term) is at least as new as this one (paper 5.4.1)."""
         return (term, index) >= (self.last_term, self.last_index)

@@ -20,7 +20,8 @@ class MessageKind(IntEnum):
     """Leader to peer. index, log_term: the entry before the first of entries; commit."""
     APPEND_RESPONSE = 3
     """index: last matching index; with reject, the rejected index, and hint, log_term: the next place to try.
-    Without reject, the core ignores hint, and nodes mark in it that they have watches."""
+    Without reject, log_term is the term at index if the sender has not compared that entry, and else 0; releases up to
+    0.5.0 always send 0. The core then ignores hint, and nodes mark in it that they have watches."""
     VOTE = 4
     """Candidate to voter. index, log_term: the candidate's last entry; commit, hint: the candidate's commit index and
     the term there; context: TRANSFER if the leader has asked for the campaign."""

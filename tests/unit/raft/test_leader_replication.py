@@ -443,7 +443,7 @@ def test_an_acknowledgement_beyond_the_log_stops_the_leader() -> None:
     """Nobody can have what was never sent: that log is another cluster's, or this one has lost its end."""
     member = replicating_leader()
     acknowledge(member, 2, index=member.raw.status().last_index)
-    with pytest.raises(InvariantViolation, match="beyond the last index"):
+    with pytest.raises(InvariantViolation, match="which this log lacks"):
         acknowledge(member, 2, index=9)
 
 
