@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from meteora.errors import Corruption
+from meteora.errors import Corruption, StateDiverged
 from meteora.node.cluster.members import Member, Members
 from meteora.offline.restore import restore_backup
 from meteora.offline.verify import verify
@@ -92,7 +92,7 @@ def test_foreign_state_stops_the_member_before_it_opens(first, tmp_path, free_po
         with served_node(loop_thread, config) as second:
             wait_until(second.node.failed.done, "it stops")
             assert not second.node.opening.is_open
-            with pytest.raises(Corruption, match="does not belong to the log"):
+            with pytest.raises(StateDiverged, match="does not belong to the log"):
                 second.node.failed.result()
     damages = []
     verify(config.data_directory, damages.append)
@@ -176,3 +176,60 @@ def test_move_after_the_start_hides_no_foreign_state(first, tmp_path, free_port,
             assert not second.node.opening.is_open
             with pytest.raises(Corruption, match="does not belong to the log"):
                 second.node.failed.result()
+
+
+@pytest.fixture
+def replica(first, tmp_path, free_port, loop_thread):
+    """The settings of a stopped, unmarked replica of `first`. The entry after its state has its new address."""
+    config = config_of(tmp_path, free_port, 2, peer_raft_address=first.raft_address, learner=True)
+    moved, root = replace(config, kv_port=free_port()), config.data_directory
+    with served_node(loop_thread, first):
+        with served_node(loop_thread, config) as second:
+            wait_until(lambda: second.node.opening.is_open, "it has caught up")
+        shutil.copytree(state := current_state_path(root), tmp_path / "earlier")
+        with served_node(loop_thread, moved) as second:
+            wait_until(lambda: second.node.members.by_id[2].kv_address == moved.kv_address, "its address is on record")
+    shutil.rmtree(state)
+    (tmp_path / "earlier").rename(state)
+    remove_marks(root)
+    return moved
+
+
+def give_only_member(config, first, instance_id):
+    give_members(config.data_directory, {1: Member(first.kv_address, first.raft_address, instance_id)})
+
+
+def opens(served):
+    wait_until(lambda: served.node.failed.done() or served.node.opening.is_open, "it stops or opens")
+    return served.node.opening.is_open
+
+
+@pytest.mark.parametrize("earlier_starts", [0, 2])
+def test_peer_exposes_a_foreign_state_that_the_log_admits(first, replica, loop_thread, earlier_starts):
+    give_only_member(replica, first, 99)
+    for _ in range(earlier_starts):
+        with served_node(loop_thread, replica) as second:
+            assert not second.node.opening.is_open
+    with served_node(loop_thread, first), served_node(loop_thread, replica) as second:
+        assert not opens(second)
+    damages = []
+    verify(replica.data_directory, damages.append)
+    assert "does not belong to the log" in damages[0]
+
+
+def test_peer_confirms_a_state_from_before_the_admission(first, replica, loop_thread):
+    give_only_member(replica, first, read_identity(first.data_directory).instance_id)
+    with served_node(loop_thread, first), served_node(loop_thread, replica) as second:
+        assert opens(second)
+
+
+def test_witnesses_of_an_earlier_start_confirm_no_other_state(first, replica, tmp_path, loop_thread):
+    shutil.copytree(state := current_state_path(replica.data_directory), tmp_path / "foreign")
+    give_only_member(replica, first, read_identity(first.data_directory).instance_id)
+    with served_node(loop_thread, replica):
+        pass
+    shutil.rmtree(state)
+    (tmp_path / "foreign").rename(state)
+    give_only_member(replica, first, 99)
+    with served_node(loop_thread, first), served_node(loop_thread, replica) as second:
+        assert not opens(second)

@@ -27,7 +27,7 @@ class NodeSettings:
     """Applied entries that the log keeps for slow followers. A follower that lacks more gets a snapshot."""
     is_founder: bool = False
     """Whether this data directory was empty when it founded its cluster: not joined, restored or recovered."""
-    note_caught_up: Callable[[], Awaitable[None]] | None = None
+    note_caught_up: Callable[[], Awaitable[bool]] | None = None
     """Stores that this new member has caught up. None if the data directory has no mark of a new member."""
     is_id_given: bool = True
     """Whether the node was started with its id. Otherwise it may have had any other one before it lost its data."""

@@ -205,19 +205,21 @@ class LeasesReply(_message.Message):
     def __init__(self, ttl_seconds: _Optional[_Iterable[int]] = ..., remaining_seconds: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class MeetReq(_message.Message):
-    __slots__ = ("initial_cluster", "cluster_id", "instance_id", "is_swapping")
+    __slots__ = ("initial_cluster", "cluster_id", "instance_id", "is_swapping", "witnesses")
     INITIAL_CLUSTER_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     INSTANCE_ID_FIELD_NUMBER: _ClassVar[int]
     IS_SWAPPING_FIELD_NUMBER: _ClassVar[int]
+    WITNESSES_FIELD_NUMBER: _ClassVar[int]
     initial_cluster: _containers.RepeatedScalarFieldContainer[str]
     cluster_id: int
     instance_id: int
     is_swapping: bool
-    def __init__(self, initial_cluster: _Optional[_Iterable[str]] = ..., cluster_id: _Optional[int] = ..., instance_id: _Optional[int] = ..., is_swapping: _Optional[bool] = ...) -> None: ...
+    witnesses: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, initial_cluster: _Optional[_Iterable[str]] = ..., cluster_id: _Optional[int] = ..., instance_id: _Optional[int] = ..., is_swapping: _Optional[bool] = ..., witnesses: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class MeetReply(_message.Message):
-    __slots__ = ("cluster_id", "instance_id", "node_id", "raft_addresses", "promises", "standing", "origin")
+    __slots__ = ("cluster_id", "instance_id", "node_id", "raft_addresses", "promises", "standing", "origin", "knows_witnesses")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     INSTANCE_ID_FIELD_NUMBER: _ClassVar[int]
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
@@ -225,6 +227,7 @@ class MeetReply(_message.Message):
     PROMISES_FIELD_NUMBER: _ClassVar[int]
     STANDING_FIELD_NUMBER: _ClassVar[int]
     ORIGIN_FIELD_NUMBER: _ClassVar[int]
+    KNOWS_WITNESSES_FIELD_NUMBER: _ClassVar[int]
     cluster_id: int
     instance_id: int
     node_id: int
@@ -232,4 +235,5 @@ class MeetReply(_message.Message):
     promises: Promises
     standing: _swap_pb2.Standing
     origin: _swap_pb2.Report
-    def __init__(self, cluster_id: _Optional[int] = ..., instance_id: _Optional[int] = ..., node_id: _Optional[int] = ..., raft_addresses: _Optional[_Iterable[str]] = ..., promises: _Optional[_Union[Promises, _Mapping]] = ..., standing: _Optional[_Union[_swap_pb2.Standing, _Mapping]] = ..., origin: _Optional[_Union[_swap_pb2.Report, _Mapping]] = ...) -> None: ...
+    knows_witnesses: bool
+    def __init__(self, cluster_id: _Optional[int] = ..., instance_id: _Optional[int] = ..., node_id: _Optional[int] = ..., raft_addresses: _Optional[_Iterable[str]] = ..., promises: _Optional[_Union[Promises, _Mapping]] = ..., standing: _Optional[_Union[_swap_pb2.Standing, _Mapping]] = ..., origin: _Optional[_Union[_swap_pb2.Report, _Mapping]] = ..., knows_witnesses: _Optional[bool] = ...) -> None: ...

@@ -33,6 +33,7 @@ from meteora.server.requests.gate import Gate
 from meteora.server.start.checks import confirm_membership, ensure_no_copy, ensure_only_cluster
 from meteora.server.start.host import Host
 from meteora.server.start.steps import Start
+from meteora.server.start.witnesses import wait_for_confirmation
 from meteora.transport.interface import Identity, Transport
 
 READ_BYTES: Final = 128 << 20
@@ -110,7 +111,7 @@ class LocalMember:
             heartbeat_ticks=config.timing.heartbeat_ticks,
             snapshot_catchup_entries=config.snapshot_catchup_entries,
             is_founder=is_founder,
-            note_caught_up=self._note_caught_up if directory.is_catching_up else None,
+            note_caught_up=partial(self._note_caught_up, directory.witnesses) if directory.is_catching_up else None,
             is_id_given=is_id_given,
             known_promises=self._promise_notes.noted,
             lease_reads=config.lease_reads,
@@ -126,10 +127,14 @@ class LocalMember:
             disk_space=self._disk.space,
         )
 
-    async def _note_caught_up(self) -> None:
+    async def _note_caught_up(self, witnesses: set[int]) -> bool:
+        ask = asking_by(self._host.dialler)
+        if witnesses and not await wait_for_confirmation(self.node, self.identity.cluster_id, witnesses, ask):
+            return False
         members = self.node.members
         await self._flush_state()
         await self._disk.run(end_catch_up, self._directory, members)
+        return True
 
     def begin(self) -> None:
         """Let the node take part, and start the tasks beside it."""

@@ -4,7 +4,8 @@
     identity                    whose state this is, as JSON with a checksum
     identity-in-state           the instance id, as a decimal line, once the state on disk names that instance
     catching-up                 the node has a place in a cluster, and has never caught up with it. The file is empty,
-                                or has the role of the member that the node is about to replace: voter or replica
+                                or has the role of the member that the node is about to replace (voter or replica),
+                                or the witnesses of its state: a line "witness INSTANCE_ID" for each, in 16 hex digits
     promises                    what the peers have promised (see `meteora.storage.promises_file`)
     raft/, kv/                  the log and the state; kv-INDEX/ in place of kv/ once a snapshot was installed
     snapshot-in/, snapshot-out/ a snapshot that is received, and one that was made (see `meteora.state.installation`)
@@ -264,16 +265,31 @@ class DataDirectory:
     @property
     def replaces_replica(self) -> bool | None:
         """Whether the member that the node is about to replace is a read replica; None if that was not noted."""
-        try:
-            content = (self._path / _CATCHING_UP).read_bytes() if self.is_catching_up else b""
-        except OSError as error:
-            raise unusable(self._path, error) from error
+        content = self._read_catching_up()
         return next((is_replica for is_replica, role in _FORMER_ROLES.items() if role == content), None)
+
+    @property
+    def witnesses(self) -> set[int]:
+        """The instance ids of the members in a state that the peers have yet to confirm."""
+        return {int(each, 16) for each in re.findall(rb"witness ([0-9a-f]{16})", self._read_catching_up())}
 
     def begin_catch_up(self, *, replaces_replica: bool | None = None) -> None:
         """Note, durably, that the node is a new member. Call this before `set_cluster`."""
+        self._write_catching_up(_FORMER_ROLES[replaces_replica])
+
+    def note_witnesses(self, instance_ids: Iterable[int]) -> None:
+        """Note, durably, that the node is a new member, whose state the peers have yet to confirm."""
+        self._write_catching_up(b"".join(b"witness %016x\n" % each for each in sorted(instance_ids)))
+
+    def _read_catching_up(self) -> bytes:
         try:
-            replace_file(self._path / _CATCHING_UP, _FORMER_ROLES[replaces_replica])
+            return (self._path / _CATCHING_UP).read_bytes() if self.is_catching_up else b""
+        except OSError as error:
+            raise unusable(self._path, error) from error
+
+    def _write_catching_up(self, content: bytes) -> None:
+        try:
+            replace_file(self._path / _CATCHING_UP, content)
         except OSError as error:
             raise unusable(self._path, error) from error
 
@@ -333,6 +349,7 @@ class DataDirectory:
     def end_recovery(self) -> Identity:
         """Note, durably, that the node is in its new cluster."""
         # In a cluster of one there is nobody to differ from. Until then, whoever goes on with it is told.
+        self.end_catch_up()
         return self._update(recovering=False, diverged="", founder=False, claimed="", committed_revision=0)
 
     def set_aside(self, now: datetime) -> Path:

@@ -78,6 +78,11 @@ class Members(NamedTuple):
         gone = tuple((node_id, self.by_id[node_id].instance_id) for node_id in sorted(self.by_id.keys() - by_id.keys()))
         return Members(configuration, by_id, (self.removed + gone)[-MAX_REMOVED:], len(gone) or self.removed_last)
 
+    @property
+    def instance_ids(self) -> set[int]:
+        """The instance ids of the members and the former members."""
+        return {member.instance_id for member in self.by_id.values()} | {instance for _, instance in self.removed}
+
     def has_instance(self, node_id: int, instance_id: int) -> bool:
         """Return whether a data directory is a member, or a former one."""
         member = self.by_id.get(node_id)

@@ -24,9 +24,9 @@ class Opening:
         self,
         lifecycle: Lifecycle,
         catch_up: Callable[[float], Awaitable[None]],
-        note_caught_up: Callable[[], Awaitable[None]] | None,
+        note_caught_up: Callable[[], Awaitable[bool]] | None,
     ) -> None:
-        """`catch_up` is `Node.catch_up`. Only a new member has `note_caught_up`."""
+        """`catch_up` is `Node.catch_up`. Only a new member has `note_caught_up`, which is False if the node stops."""
         self.is_open = note_caught_up is None
         """Whether the node serves clients. An open node never closes."""
         self._lifecycle = lifecycle
@@ -39,12 +39,10 @@ class Opening:
             _log.info("closed to clients until it has caught up")
             self._lifecycle.own(self._open(self._note_caught_up))
 
-    async def _open(self, note_caught_up: Callable[[], Awaitable[None]]) -> None:
-        if not await self.catch_up():
-            return
-        await note_caught_up()
-        self.is_open = True
-        _log.info("caught up and open to clients")
+    async def _open(self, note_caught_up: Callable[[], Awaitable[bool]]) -> None:
+        if await self.catch_up() and await note_caught_up():
+            self.is_open = True
+            _log.info("caught up and open to clients")
 
     async def catch_up(self) -> bool:
         """Apply all that was acknowledged before the call, however long that takes. Return False if the node stops."""

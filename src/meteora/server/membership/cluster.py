@@ -94,6 +94,11 @@ class Cluster:
         if request.cluster_id == self.cluster_id:
             reply.raft_addresses.extend(self._node.peer_addresses.values())
             reply.promises.CopyFrom(encode_promises(self._node.promises.of(request.instance_id)))
+            known = self._node.members.instance_ids
+            knows_all = known.issuperset(request.witnesses)
+            # True witnesses were admitted before the caller. A closed node may itself have a foreign state.
+            if request.witnesses and (knows_all or (request.instance_id in known and self._node.opening.is_open)):
+                reply.knows_witnesses = knows_all
         return reply
 
     async def join(self, request: peer_pb2.JoinReq, asked: Asked) -> peer_pb2.JoinReply:

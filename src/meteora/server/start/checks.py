@@ -57,8 +57,7 @@ async def ensure_only_cluster(config: NodeConfig, node: Node, dialler: Dialler) 
     replies = await members_at(dialler, config.initial_cluster)
     replies.pop(config.raft_address, None)
     # A node may have joined meanwhile, and a removed one may not know it yet.
-    members = node.members
-    known = {member.instance_id for member in members.by_id.values()} | {instance for _, instance in members.removed}
+    known = node.members.instance_ids
     if config.raft_address in config.initial_cluster:
         known.discard(instance_id)  # Otherwise the list may have this node under another address.
     if others := [address for address, reply in replies.items() if reply.instance_id not in known]:
