@@ -15,6 +15,8 @@ from meteora.storage.log_frames import BLOCK_BYTES
 from meteora.testing.api import Apis
 from meteora.testing.api_clients import SimulatedClient, run_in
 from meteora.testing.cluster import Cluster, Machine
+from meteora.testing.conditions import Disaster
+from meteora.testing.disasters import Disasters
 from tests.simulation.keyspace_directed import KEYSPACE_DIRECTED
 from tests.simulation.late_directed import LATE_DIRECTED
 from tests.simulation.telling import (
@@ -326,6 +328,15 @@ async def batch_without_an_answer_is_applied_once(cluster: Cluster) -> None:
     assert await other.get("key") == b"new"
 
 
+async def second_restore_repeats_no_revision(cluster: Cluster) -> None:
+    leader, _, _ = await begin(cluster)
+    await put(cluster, leader, 1)
+    disasters = Disasters()
+    await disasters.back_up(cluster, leader)
+    for _ in range(2):
+        cluster = await disasters.replace(cluster, Disaster.RESTORE)
+
+
 DIRECTED: dict[str, Story] = {
     "votes twice in a term": restarted_voter_elects_no_second_leader,
     "votes for candidates whose log is behind": candidate_that_lacks_an_entry_does_not_win,
@@ -347,6 +358,7 @@ DIRECTED: dict[str, Story] = {
     "answers by its leader's lease while it hands over": leader_that_hands_over_has_no_lease,
     "forgets in a restart what it has promised a leader": restarted_followers_keep_their_promise,
     "retries a write of a batch under a new request id": batch_without_an_answer_is_applied_once,
+    "raises the revision by the same step in each restore": second_restore_repeats_no_revision,
     **KEYSPACE_DIRECTED,
     **LATE_DIRECTED,
 }

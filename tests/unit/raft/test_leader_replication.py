@@ -177,7 +177,7 @@ def test_a_follower_takes_an_append(
 def test_an_append_below_the_commit_index_is_answered_with_the_commit_index() -> None:
     member = lone_member(entries=log_of(1, 1, 1), hard_state=HardState(term=1, commit=2))
     answer = member.heard(MessageKind.APPEND, 2, index=1, log_term=1, entries=tuple(log_of(1, 1)[1:]))
-    assert answer == [Message(MessageKind.APPEND_RESPONSE, 1, 2, term=1, index=2)]
+    assert answer == [Message(MessageKind.APPEND_RESPONSE, 1, 2, term=1, index=2, log_term=1)]
 
 
 def test_a_follower_acknowledges_only_what_is_durable() -> None:
