@@ -126,7 +126,7 @@ def _is_acknowledgement(message: Message) -> bool:
 
 
 def _marked(plain: Message) -> Message:
-    return Message(plain.kind, plain.sender, plain.receiver, plain.term, plain.index, 0, 0, (), False, HAS_WATCHES)
+    return Message(plain.kind, plain.sender, plain.receiver, plain.term, plain.index, plain.log_term, hint=HAS_WATCHES)
 
 
 def _is_notice(message: Message) -> bool:

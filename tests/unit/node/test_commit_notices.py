@@ -196,6 +196,14 @@ def test_hint_of_a_rejection_is_no_mark() -> None:
     told(story)
 
 
+def test_mark_keeps_the_term_of_a_commit() -> None:
+    async def story(sent: Sent) -> None:
+        sent.answer(acknowledgement(5)._replace(log_term=2), has_watches=True)
+        assert [message.log_term for message in sent.messages] == [2]
+
+    told(story)
+
+
 def test_node_with_watches_marks_only_acknowledgements() -> None:
     async def story(sent: Sent) -> None:
         rejection = acknowledgement(7, reject=True, hint=4)
