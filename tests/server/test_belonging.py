@@ -9,6 +9,7 @@ import pytest
 
 from meteora.errors import Corruption, StateDiverged
 from meteora.node.cluster.members import Member, Members
+from meteora.offline import recover
 from meteora.offline.restore import restore_backup
 from meteora.offline.verify import verify
 from meteora.pb import raft_pb2
@@ -233,3 +234,17 @@ def test_witnesses_of_an_earlier_start_confirm_no_other_state(first, replica, tm
     give_only_member(replica, first, 99)
     with served_node(loop_thread, first), served_node(loop_thread, replica) as second:
         assert not opens(second)
+
+
+def test_declined_recovery_hides_no_foreign_state(first, replica, loop_thread):
+    give_only_member(replica, first, 99)
+    with recover.opened(replica.data_directory):
+        pass
+    with served_node(loop_thread, first), served_node(loop_thread, replica) as second:
+        assert not opens(second)
+
+
+def test_recovery_warns_of_an_unconfirmed_state(first, replica):
+    give_only_member(replica, first, 99)
+    with recover.opened(replica.data_directory) as cluster:
+        assert cluster.prospect.is_unconfirmed

@@ -164,3 +164,5 @@ def _warnings(prospect: "Prospect", data_directory: Path) -> Iterator[str]:
 def _divergence_in(prospect: "Prospect") -> Iterator[str]:
     if prospect.divergence:
         yield f"- Its state differs from the other members', and stays as it is: {prospect.divergence}"
+    elif prospect.is_unconfirmed:
+        yield "- No peer has confirmed its state. If that was copied from another directory, choose another node."

@@ -24,7 +24,7 @@ from typing import NamedTuple
 
 from meteora.errors import DataDirectoryError
 from meteora.node.cluster.members import Member, Members
-from meteora.node.disk.belonging import ensure_own_state
+from meteora.node.disk.belonging import ensure_own_state, note_witnesses
 from meteora.node.disk.new_history import begin_history, first_revision
 from meteora.node.disk.recovery import members_at_end, replay
 from meteora.state.installation import current_state_path
@@ -55,6 +55,8 @@ class Prospect(NamedTuple):
     """The other members."""
     was_begun: bool
     """It was begun before, and is gone on with."""
+    is_unconfirmed: bool
+    """Whether only the peers could tell the state from another cluster's, and they have not."""
 
 
 class NewCluster:
@@ -96,6 +98,7 @@ class NewCluster:
             identity.diverged,
             given_up,
             identity.recovering,
+            bool(self._directory.witnesses),
         )
 
     @property
@@ -167,6 +170,8 @@ def opened(root: Path, bump_revision: int | None = None) -> Iterator[NewCluster]
         log = RaftLog.open(directory.raft_path, disk, applied_index=state_machine.applied_index)
         parts.callback(log.close)
         ensure_own_state(directory, log, state_machine)
+        if not identity.recovering:
+            note_witnesses(directory, log, state_machine.membership)
         replay(log, state_machine)
         yield NewCluster(directory, identity, log, state_machine, bump_revision)
 

@@ -4,6 +4,7 @@ It applies the log from the start, and so passes states that are long over: keys
 old passwords, former members. It opens once it has applied a read index that a leader gave it after its start.
 
 Rule: the data directory knows of the opening before any client does. So a restart neither opens nor closes a member.
+Only an upgrade can close one again, if the earlier release crashed before it had flushed the member's admission.
 """
 
 import asyncio

@@ -15,7 +15,6 @@ from typing import Final
 from meteora.errors import StateDiverged
 from meteora.node import Node
 from meteora.node.cluster.members import Members
-from meteora.node.disk.belonging import FOREIGN
 from meteora.observability.logs import OnceLog, get_logger
 from meteora.pb import peer_pb2
 from meteora.server.membership.finding import Ask
@@ -35,7 +34,7 @@ async def wait_for_confirmation(node: Node, cluster_id: int, witnesses: Set[int]
         replies = [reply for reply in answers if reply is not None and reply.cluster_id == cluster_id]
         if is_confirmed(witnesses, replies, node.members, request.instance_id):
             return True
-        once.warning("closed to clients until a peer confirms this node's state: start or upgrade the others", None)
+        once.warning("closed to clients until its peers confirm its state: start the others, or upgrade them", None)
         await asyncio.sleep(PAUSE_SECONDS)
     return False
 
@@ -49,7 +48,10 @@ def is_confirmed(
     """
     verdicts = {reply.knows_witnesses for reply in replies if reply.HasField("knows_witnesses")}
     if False in verdicts or not members.instance_ids >= {instance_id, *witnesses}:
-        raise StateDiverged(f"{FOREIGN}. Remove this node from the cluster, and let it join with an empty directory")
+        raise StateDiverged(
+            "this node has run with a state that does not belong to the log beside it, but to another cluster. Remove "
+            "the node from the cluster, and let it join again with an empty directory"
+        )
     present = {instance_id, *(reply.instance_id for reply in replies)}
     voters = {node_id: members.by_id[node_id].instance_id for node_id in members.configuration.all_voters}
     if not members.configuration.has_majority({node_id for node_id, each in voters.items() if each in present}):
