@@ -12,8 +12,9 @@ from meteora.node.cluster.members import Member, Members
 from meteora.offline import recover
 from meteora.offline.restore import restore_backup
 from meteora.offline.verify import verify
-from meteora.pb import raft_pb2
+from meteora.pb import peer_pb2, raft_pb2
 from meteora.raft import Configuration
+from meteora.server.start.witnesses import wait_for_confirmation
 from meteora.state.database import StateDatabase
 from meteora.state.installation import current_state_path
 from meteora.state.records import MEMBERSHIP_KEY
@@ -248,3 +249,15 @@ def test_recovery_warns_of_an_unconfirmed_state(first, replica):
     give_only_member(replica, first, 99)
     with recover.opened(replica.data_directory) as cluster:
         assert cluster.prospect.is_unconfirmed
+
+
+def test_member_asks_again_after_a_lost_answer(first, replica, loop_thread):
+    witness = read_identity(first.data_directory)
+    answers = [None, peer_pb2.MeetReply(cluster_id=witness.cluster_id, instance_id=witness.instance_id)]
+
+    async def ask(_address, _request):
+        return answers.pop(0)
+
+    with served_node(loop_thread, first), served_node(loop_thread, replica) as second:
+        waiting = wait_for_confirmation(second.node, witness.cluster_id, {witness.instance_id}, ask)
+        assert (loop_thread.run(waiting), answers) == (True, [])

@@ -34,7 +34,11 @@ async def wait_for_confirmation(node: Node, cluster_id: int, witnesses: Set[int]
         replies = [reply for reply in answers if reply is not None and reply.cluster_id == cluster_id]
         if is_confirmed(witnesses, replies, node.members, request.instance_id):
             return True
-        once.warning("closed to clients until its peers confirm its state: start the others, or upgrade them", None)
+        once.warning(
+            "closed to clients until its peers confirm its state: start or upgrade them, or remove those that are lost",
+            None,
+            peers_in_state=[node_id for node_id, each in node.members.by_id.items() if each.instance_id in witnesses],
+        )
         await asyncio.sleep(PAUSE_SECONDS)
     return False
 
@@ -50,7 +54,7 @@ def is_confirmed(
     if False in verdicts or not members.instance_ids >= {instance_id, *witnesses}:
         raise StateDiverged(
             "this node has run with a state that does not belong to the log beside it, but to another cluster. Remove "
-            "the node from the cluster, and let it join again with an empty directory"
+            "the node, and let it join again with an empty directory. Never make a new cluster of this state"
         )
     present = {instance_id, *(reply.instance_id for reply in replies)}
     voters = {node_id: members.by_id[node_id].instance_id for node_id in members.configuration.all_voters}
