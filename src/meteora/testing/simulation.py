@@ -333,6 +333,9 @@ class Simulation:
         for _ in self._members():
             client = self._clients[0]
             outcome = await client.operate(OperationKind.PUT, b"key0", 10.0)
+            if outcome is Outcome.UNKNOWN and client.was_forgotten and self.cluster.max_sessions == CROWDED_SESSIONS:
+                # A busy leader drops a proposal, and no retry of a forgotten client is applied. A new write must be.
+                outcome = await client.operate(OperationKind.PUT, b"key0", 10.0)
             if outcome is not Outcome.DONE:
                 raise Violation(f"progress: a write to a whole cluster is {outcome.value}; {self.cluster.describe()}")
         await until(self.cluster, self._agrees, "agreement")
