@@ -28,11 +28,10 @@ class Operator:
     def __init__(self, cluster: SecureCluster, folder: Path) -> None:
         self._cluster = cluster
         self._folder = folder
-        self._variables = {**cluster.variables, "METEORA_TIMEOUT": f"{REQUEST_SECONDS}"}
 
     def run(self, *command: str, user: str = "root", password: str = ROOT_PASSWORD) -> str:
         who = {"METEORA_USER": user, "METEORA_PASSWORD": password}
-        result = meteora(*command, **self._variables, **who)
+        result = meteora(*command, "--timeout", f"{REQUEST_SECONDS}", **self._cluster.variables, **who)
         assert result.returncode == 0, result.stderr
         return result.stdout
 
@@ -54,7 +53,7 @@ class Operator:
             ("user", "grant-role", "alice", "hers"),
             ("auth", "enable"),
         ):
-            result = meteora(*command, **self._variables)
+            result = meteora(*command, "--timeout", f"{REQUEST_SECONDS}", **self._cluster.variables)
             assert result.returncode == 0, result.stderr
 
 
