@@ -89,6 +89,9 @@ def recover(force_new_cluster: bool, data_directory: Path, bump_revision: int | 
     asks. Stop all remaining nodes, run it on each, and answer no. Choose the node whose last entry has the highest
     term; if several have that term, the one whose log ends last. Copy its directory, run the command there again, and
     answer yes: on exactly one node.
+
+    If old copies have elected a leader, two histories exist, and either can have the highest term. Then first choose
+    the history with the writes that you need, and compare only its nodes.
     """
     from meteora.offline.recover import opened  # noqa: PLC0415  likewise
     from meteora.server.process.file_handles import raise_limit  # noqa: PLC0415  takes long to load
@@ -144,6 +147,7 @@ def _warnings(prospect: "Prospect", data_directory: Path) -> Iterator[str]:
     yield (
         f"- Its log ends at entry {last_index}, of term {prospect.last_term}. Entries that only others have are lost, "
         "even if acknowledged: choose the node whose log ends in the highest term, and of those the log that ends last."
+        " If old copies have elected a leader, first choose the history with the writes that you need."
     )
     if last_index > commit_index:
         yield (

@@ -56,6 +56,12 @@ def test_what_will_be_done_and_what_may_be_lost_is_said(run: Run, root: Path) ->
     assert "there will be two clusters" in said[4]
 
 
+@pytest.mark.parametrize("option", ["--help", "--force-new-cluster"])
+def test_recover_says_how_to_choose_between_two_histories(run: Run, root: Path, option: str) -> None:
+    _, out, _ = recover(run, root, option)
+    assert "choose the history with the writes that you need" in " ".join(out.split())
+
+
 def test_that_the_node_has_gone_its_own_way_is_said_and_is_over_then(run: Run, root: Path) -> None:
     directory = DataDirectory.open(root, 1)
     directory.mark_diverged("its state differs")
