@@ -42,6 +42,7 @@ from typing import Any, Final
 from meteora.directory_names import with_names
 from meteora.errors import DataDirectoryError, DirectoryDamaged
 from meteora.features import ensure_supported
+from meteora.observability.logs import get_logger
 from meteora.raft.errors import ensure
 from meteora.storage import etcd_files
 from meteora.storage.directory_lock import LOCK, DirectoryLock, held_anew, held_still, may_write, unusable
@@ -99,6 +100,8 @@ _MAY_BE_THERE: Final = re.compile(
 
 _MADE_HERE: Final = re.compile(rf"{_OF_MEMBER.pattern}|LOCK|auto-tls|(has-)?member|(reset|etcd)-[0-9]{{8}}-[0-9-]+")
 """Names of all that a node or a command makes."""
+
+_log = get_logger("storage")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -306,10 +309,12 @@ class DataDirectory:
         identity = self._known_identity()
         if was_identity_in_state(self._path, identity) or self.lock.is_lost():
             return
-        with suppress(OSError):
+        try:
             (self._path / _IN_STATE).unlink(missing_ok=True)
             with (self._path / _IN_STATE).open("xb") as file:
                 file.write(b"%d\n" % identity.instance_id)
+        except OSError as error:
+            _log.warning("can't write identity-in-state: the next start retries", path=self.name, cause=error.strerror)
 
     def mark_removed(self, peers: Iterable[str]) -> Identity:
         """Note, durably, that the node was removed from its cluster, and the Raft addresses of those who stay."""

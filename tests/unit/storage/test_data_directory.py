@@ -512,3 +512,11 @@ def test_joined_member_writes_no_field_of_founders(tmp_path: Path) -> None:
         directory.create_identity(1, 2)
         directory.set_cluster(3)
     assert json.loads((tmp_path / "identity").read_text()).keys().isdisjoint({"founder", "claimed"})
+
+
+def test_failed_note_of_the_identity_only_warns(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    with opened(tmp_path) as directory:
+        directory.create_identity(1, 7)
+        (tmp_path / "identity-in-state").mkdir()
+        directory.note_identity_in_state()
+    assert "can't write identity-in-state" in caplog.text
