@@ -74,6 +74,8 @@ def _replace(cluster: Cluster, host: Host, line: str) -> None:
     # Without a leader, the node gives its advice again.
     if left.returncode == 0 or "not a member" in left.stdout + left.stderr:
         _join_empty(cluster, host, line)
+    else:
+        cluster.note(left.stderr.strip())
 
 
 def _join_empty(cluster: Cluster, host: Host, line: str) -> None:
