@@ -2,6 +2,7 @@
 
 import os
 import re
+import shutil
 import subprocess
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -53,6 +54,7 @@ class Etcds:
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.commands: dict[str, list[str]] = {}
         peers = {f"etcd{number}": f"http://127.0.0.1:{free_port()}" for number in range(members)}
+        self._directories = [folder / name for name in peers]
         for address, (name, peer) in zip(self.addresses, peers.items(), strict=True):
             settings = {
                 "name": name,
@@ -84,6 +86,9 @@ class Etcds:
     def __exit__(self, *_: object) -> None:
         for address in list(self.processes):
             self.kill(address)
+        # Each member allocates 128 MB for its log, and pytest keeps the folders of three runs.
+        for directory in self._directories:
+            shutil.rmtree(directory, ignore_errors=True)
 
     def restore(self, snapshot: Path, *options: str) -> Self:
         """Make the directory of every member from a snapshot, before `with`."""
