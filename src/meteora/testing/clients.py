@@ -84,6 +84,8 @@ class Client:
     def __init__(self, cluster: Cluster, number: int, history: History, keys: int, *, is_crowd: bool = False) -> None:
         self.number = number
         self.operations = 0
+        self.was_expired = False
+        """Whether a node has answered, during the last operation, that no session can tell the outcome."""
         self._cluster = cluster
         self._random: Random = cluster.random
         self._history = history
@@ -123,6 +125,7 @@ class Client:
     async def operate(self, kind: OperationKind, key: bytes, seconds: float) -> Outcome:
         """Do one operation, with retries, and record it."""
         self.operations += 1
+        self.was_expired = False
         value = self._new_value() if kind is OperationKind.PUT else None
         operation = self._history.call(self.number, kind, key, value, self._cluster.loop.now)
         self._cluster.trace(f"client {self.number} calls {kind.value} {key!r} {_beginning(value)}")
@@ -197,8 +200,9 @@ class Client:
                 await self._ask(self._writing(command, timeout_seconds), timeout_seconds)
             except (NotApplied, NoRoom, Overloaded, ConnectionRefused):
                 await asyncio.sleep(self._random.uniform(0, PAUSE_SECONDS))
-            except (RequestError, TimeoutError):
+            except (RequestError, TimeoutError) as error:
                 is_in_doubt = True
+                self.was_expired |= "earlier writes is gone" in str(error)
             else:
                 if not self._is_anonymous:
                     self._cluster.invariants.acknowledged(series.client_id, sequence)

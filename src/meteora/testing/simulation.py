@@ -329,18 +329,14 @@ class Simulation:
         await asyncio.gather(check_puts(cluster, application), *tokens)
         await until(cluster, application.knows_all, "mirror that knows all")
 
-    async def _open_session(self) -> None:
-        """Get the first client a session. Without one, a write that a busy leader drops may end as unknown."""
-        for _ in range(3):
-            if await self._clients[0].operate(OperationKind.DELETE, b"key0", 10.0) is Outcome.DONE:
-                return
-
     async def _write_and_read(self) -> None:
-        if self.cluster.max_sessions == CROWDED_SESSIONS:
-            await self._open_session()
-        for _ in self._members():
-            client = self._clients[0]
+        client = self._clients[0]
+        for turn in range(max(len(self._members()), 1)):
             outcome = await client.operate(OperationKind.PUT, b"key0", 10.0)
+            may_lack_session = turn == 0 and self.cluster.max_sessions == CROWDED_SESSIONS
+            if may_lack_session and outcome is Outcome.UNKNOWN and client.was_expired:
+                # A busy leader drops a long proposal, and a retry needs a session. A new, short write must succeed.
+                outcome = await client.operate(OperationKind.DELETE, b"key0", 10.0)
             if outcome is not Outcome.DONE:
                 raise Violation(f"progress: a write to a whole cluster is {outcome.value}; {self.cluster.describe()}")
         await until(self.cluster, self._agrees, "agreement")
