@@ -69,13 +69,11 @@ def _replace(cluster: Cluster, host: Host, line: str) -> None:
     if host.latest is not None:
         _restore_path(cluster, host, line)
         return
-    cluster.note(f"leave {host.number}")
     left = cluster.command("leave", "-i", host.number)
+    cluster.note(f"leave {host.number} {left.stderr}".strip())
     # Without a leader, the node gives its advice again.
     if left.returncode == 0 or "not a member" in left.stdout + left.stderr:
         _join_empty(cluster, host, line)
-    else:
-        cluster.note(left.stderr.strip())
 
 
 def _join_empty(cluster: Cluster, host: Host, line: str) -> None:
