@@ -65,9 +65,14 @@ class Failure:
     """Whether the server lacks the method. It may be an etcd."""
 
     @property
+    def is_timeout(self) -> bool:
+        """Whether the attempt ran out of time."""
+        return "no answer" in self.reason
+
+    @property
     def is_silence(self) -> bool:
         """Whether the node might have answered, given more time."""
-        return self.outcome is AttemptOutcome.UNKNOWN or "no answer" in self.reason
+        return self.outcome is AttemptOutcome.UNKNOWN or self.is_timeout
 
 
 CLIENT_CLOSED: Final = Failure(AttemptOutcome.REFUSED, "this client is closed")

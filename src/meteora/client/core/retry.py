@@ -153,6 +153,8 @@ class Attempts:
         self._is_reached = False
         """Whether a node has got the request, or answered for its status."""
         self._reasons: dict[str, str] = {}
+        self._causes: dict[str, str] = {}
+        """The last reason of each endpoint that was not a timeout."""
         self._unusable: set[str] = set()
         """Endpoints whose last failure was a lasting one."""
 
@@ -232,6 +234,7 @@ class Attempts:
             result = failure_of_node(result) or result
         if not isinstance(result, Failure):
             self._is_reached = True
+            self._causes.pop(attempt.endpoint, None)
             self._routes.learn(attempt.endpoint, kv_addresses(result), result.leader_id)
             # A read may be meant for this node.
             self._next_endpoint = "" if self._is_guarded else attempt.endpoint
@@ -282,7 +285,7 @@ class Attempts:
 
     def failed(self, attempt: Attempt, failure: Failure, now_seconds: float) -> None:
         """Process a failed attempt. Raise the final `RequestError` if another attempt is useless."""
-        self._reasons[attempt.endpoint] = failure.reason
+        self._note_reason(attempt.endpoint, failure)
         if failure is UNVERIFIED:
             self._probe_next(attempt.endpoint)
             return
@@ -309,6 +312,13 @@ class Attempts:
             )
         if failure.outcome is AttemptOutcome.REFUSED:
             raise self._refused(failure)
+
+    def _note_reason(self, endpoint: str, failure: Failure) -> None:
+        """A timeout keeps the earlier reason, because the last attempt may be too short for an answer."""
+        cause = self._causes.get(endpoint) if failure.is_timeout else None
+        self._reasons[endpoint] = f"{cause}, then {failure.reason}" if cause else failure.reason
+        if not failure.is_timeout and failure is not UNVERIFIED:
+            self._causes[endpoint] = failure.reason
 
     def _probe_next(self, endpoint: str) -> None:
         self._must_probe, self._next_endpoint = True, endpoint

@@ -7,7 +7,7 @@ import pytest
 from meteora.client.core.etcd_methods import RANGE
 from meteora.client.core.login import NO_LOGIN
 from meteora.client.core.methods import GET, NODE_STATUS, PUT, SERIALIZABLE_GET
-from meteora.client.core.outcome import AttemptOutcome, Failure, of_other_cluster
+from meteora.client.core.outcome import AttemptOutcome, Failure, not_connected, of_other_cluster
 from meteora.client.core.retry import (
     MAX_PAUSE_SECONDS,
     MIN_ATTEMPT_SECONDS,
@@ -30,6 +30,7 @@ NOT_APPLIED = Failure(AttemptOutcome.NOT_APPLIED, "no leader")
 OVERLOADED = Failure(AttemptOutcome.OVERLOADED, "full")
 UNTRUSTED = Failure(AttemptOutcome.UNKNOWN, "its certificate has expired", is_lasting=True)
 UNKNOWN = Failure(AttemptOutcome.UNKNOWN, "lost")
+SILENT = Failure(AttemptOutcome.UNKNOWN, "no answer in time")
 INVALID = Failure(AttemptOutcome.REFUSED, "too long", InvalidRequest)
 
 
@@ -353,6 +354,32 @@ def test_the_final_error_ends_with_what_to_do(
     operation = start(routes())
     fail(operation, failure)
     assert str(final_error(operation)).endswith(f"). {advice}")
+
+
+@pytest.mark.parametrize("answering", [True, False], ids=["request", "probe"])
+@pytest.mark.parametrize(
+    ("failures", "reason"),
+    [
+        ([NOT_APPLIED, SILENT], "no leader, then no answer in time"),
+        ([NOT_APPLIED, SILENT, SILENT], "no leader, then no answer in time"),
+        ([NOT_APPLIED, not_connected("no answer")], "no leader, then can't connect: no answer"),
+        ([NOT_APPLIED, SILENT, UNSERVED], "refused"),
+        ([SILENT, SILENT], "no answer in time"),
+    ],
+)
+def test_silence_does_not_hide_an_earlier_reason(failures: list[Failure], reason: str, answering: bool) -> None:
+    operation = put(routes("a:1", answering=answering))
+    for failure in failures:
+        fail(operation, failure)
+    assert f"(a:1: {reason})" in str(final_error(operation))
+
+
+def test_a_good_status_ends_an_earlier_reason() -> None:
+    operation = put(routes("a:1"))
+    fail(operation, UNSERVED)
+    operation.probed(operation.next_attempt(0.0), node_status(1, 1, {1: "a:1"}), 0.0)
+    fail(operation, SILENT)
+    assert "(a:1: no answer in time)" in str(final_error(operation))
 
 
 def test_the_final_error_names_every_endpoint_with_its_last_reason() -> None:
