@@ -304,8 +304,9 @@ class Segments:
         return self._newest if is_due and not self._ahead else 0
 
     def make_ahead(self) -> None:
-        """Fill a segment for later. Blocks, long. Raises `DiskFull` or `DiskFailure`."""
-        if not self._folder.fill(self._next_bytes):
+        """Fill a segment for later, unless one waits already. Blocks, long. Raises `DiskFull` or `DiskFailure`."""
+        # Calls queue up while writes are faster than the filling.
+        if self._ahead or not self._folder.fill(self._next_bytes):
             return
         with self._changing_files:
             file = self._folder.adopt(self._last_ahead + 1)

@@ -161,10 +161,12 @@ def test_next_segment_is_made_before_it_is_needed(log: RaftLog) -> None:
 def filling(log: RaftLog, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """Keep the log filling a segment that was asked for by its first appends."""
     begun_to_fill, go_on = threading.Event(), threading.Event()
+    real_fill = SegmentFolder.fill
 
     def fill(folder: SegmentFolder, size_bytes: int) -> bool:
         begun_to_fill.set()
-        return not go_on.wait(30)
+        assert go_on.wait(30)
+        return real_fill(folder, size_bytes)
 
     monkeypatch.setattr(SegmentFolder, "fill", fill)
     append(log, entries_of(1, 1, padding_bytes=FIRST_SEGMENT_BYTES // 2), vote=1)
@@ -189,6 +191,17 @@ def test_cuts_do_not_wait_for_a_segment_to_be_filled(log: RaftLog, monkeypatch: 
         reset(log, 20, 1)
         append(log, entries_of(21, 21))
         assert (log.first_index(), log.last_index()) == (21, 21)
+
+
+def test_writes_that_outrun_the_filling_leave_one_spare_segment(
+    log: RaftLog, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with filling(log, monkeypatch):
+        for index in range(2, 16):
+            append(log, entries_of(index, index, padding_bytes=FIRST_SEGMENT_BYTES // 2))
+        in_use = set(tmp_path.glob("raft/*.segment"))
+    log._writer._file_thread.call(lambda: None)
+    assert len(set(tmp_path.glob("raft/*.segment")) - in_use) == 1
 
 
 def test_log_closes_while_a_segment_is_filled(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
