@@ -124,5 +124,5 @@ def test_history_that_breaks_a_promise_is_reported(changes, records, complaint):
 
 @pytest.mark.parametrize(("growth", "wrong"), [(0.0, []), (1.0, ["the memory grows from 173 to 203 MiB"])])
 def test_memory_that_grows_after_the_warm_up_is_reported(growth, wrong):
-    samples = [Sample(second, 100 + min(second, 40) * 0.1 + growth * second) for second in range(100)]
-    assert growth_of(*peaks(samples, 100)) == wrong
+    samples = [Sample(requests, 100 + min(requests, 40) * 0.1 + growth * requests) for requests in range(100)]
+    assert growth_of(*peaks(samples)) == wrong
