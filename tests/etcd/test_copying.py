@@ -18,7 +18,7 @@ from meteora.cli import run
 from meteora.client.core.login import Login
 from meteora.client.tls import target_of
 from meteora.config import MAX_KEY_BYTES
-from meteora.errors import ChangeRefused, InvalidRequest, NotApplied, RequestError
+from meteora.errors import ChangeRefused, HistoryGone, InvalidRequest, NotApplied, RequestError
 from meteora.migrate import etcd_store
 from meteora.migrate import feed as copy_feed
 from meteora.migrate.comparison import compare
@@ -418,6 +418,14 @@ def test_import_reports_a_source_that_is_gone(tmp_path, free_port, new_meteora, 
 def test_source_that_has_gone_back_ends_the_copy(store, cluster):
     with pytest.raises(RequestError, match="gone back"):
         with_stores(lambda source: Feed(source, store.revision + 1).next(), cluster.nodes[0].config.kv_address)
+
+
+def test_delete_at_the_compacted_revision_ends_the_copy(etcd, etcd_address):
+    # Before 3.5.18, an etcd's watch from there omits the delete.
+    revision = etcd.put(b"a").header.revision
+    etcd.compact(etcd.delete(b"a").header.revision)
+    with pytest.raises(HistoryGone):
+        with_stores(lambda source: Feed(source, revision).next(), etcd_address)
 
 
 def test_revision_that_never_arrives_ends_the_copy(etcd, etcd_address, new_meteora, monkeypatch):

@@ -64,8 +64,8 @@ class EtcdStore:
 
     def __init__(self, target: Target, login: Login, warn: Warn = lambda _: None) -> None:
         """`login` has a name and a password, or neither. `warn` reports when the store stops answering."""
-        self._calls = AsyncCalls(target, login, REQUEST_TIMEOUT_SECONDS)
-        self._name = ",".join(target.endpoints)
+        self.calls = AsyncCalls(target, login, REQUEST_TIMEOUT_SECONDS)
+        self.name = ",".join(target.endpoints)
         self._warn = warn
         self._is_silent = False
         self.cluster_id = 0
@@ -73,39 +73,39 @@ class EtcdStore:
 
     async def close(self) -> None:
         """End all connections."""
-        await self._calls.pool.close()
+        await self.calls.pool.close()
 
     async def ask(self, method: Method[RequestT, AnswerT], request: RequestT) -> AnswerT:
         """Return the response to a request. Raises a `RequestError`."""
         warning = asyncio.get_running_loop().call_later(SILENCE_SECONDS, self._note_silence, method.name)
         try:
-            response = await (self._calls.write if method.is_write else self._calls.ask)(method, request)
+            response = await (self.calls.write if method.is_write else self.calls.ask)(method, request)
         except RequestError as error:
-            raise type(error)(f"{self._name}: {error}") from None
+            raise type(error)(f"{self.name}: {error}") from None
         finally:
             warning.cancel()
         if self._is_silent:
             self._is_silent = False
-            self._warn(f"{self._name} answers again")
+            self._warn(f"{self.name} answers again")
         return response
 
     def _note_silence(self, name: str) -> None:
         if not self._is_silent:
             self._is_silent = True
-            self._warn(f"no answer to the {name} from {self._name}: trying for {REQUEST_TIMEOUT_SECONDS:g} s")
+            self._warn(f"no answer to the {name} from {self.name}: trying for {REQUEST_TIMEOUT_SECONDS:g} s")
 
     async def revision(self) -> int:
         """Return the latest revision. Raise a `RequestError`, also if another cluster answers than before."""
         header = (await self.ask(RANGE, rpc_pb2.RangeRequest(key=ALL, count_only=True))).header
         self.cluster_id = self.cluster_id or header.cluster_id
         if header.cluster_id != self.cluster_id:
-            raise RequestError(f"{self._name} is of cluster {header.cluster_id:x}, not {self.cluster_id:x}")
+            raise RequestError(f"{self.name} is of cluster {header.cluster_id:x}, not {self.cluster_id:x}")
         return header.revision
 
     async def has_auth(self) -> bool:
         """Return whether auth is enabled. Raise a `RequestError`."""
         await self.revision()
-        if self._calls.login.has_token:
+        if self.calls.login.has_token:
             return True
         # A certificate may name the user. etcd 3.4 has no AuthStatus, but says why it rejects a login.
         try:
@@ -155,5 +155,5 @@ class EtcdStore:
         self, method: Method[RequestT, ReplyT], request: RequestT, *, has_more: bool = False
     ) -> BidiStream[RequestT, ReplyT] | Failure:
         """Make one attempt to begin a call, at the member that the client asks first."""
-        endpoint = self._calls.routes.order(self._calls.clock(), is_read=True)[0]
-        return await open_stream(self._calls, endpoint, method, request, has_more=has_more)
+        endpoint = self.calls.routes.order(self.calls.clock(), is_read=True)[0]
+        return await open_stream(self.calls, endpoint, method, request, has_more=has_more)

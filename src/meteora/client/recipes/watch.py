@@ -44,6 +44,8 @@ _PROGRESS: Final = rpc_pb2.WatchRequest(progress_request=rpc_pb2.WatchProgressRe
 _OF_ALL: Final = -1
 """The watch id in the response to a request for progress."""
 
+_Watch = BidiStream[rpc_pb2.WatchRequest, rpc_pb2.WatchResponse]
+
 
 class AsyncChanges(AsyncIterator[Change]):
     """The changes of some keys, in their order. None is left out: the iteration raises `HistoryGone` before that."""
@@ -70,7 +72,7 @@ class ChangeStream(AsyncChanges):
         self._reading = asyncio.Lock()
         """Held by the task that waits for the next response."""
         self._endpoint = ""
-        self._stream: BidiStream[rpc_pb2.WatchRequest, rpc_pb2.WatchResponse] | None = None
+        self._stream: _Watch | None = None
         self._failures = 0
         """Failures since the last response."""
         self._next_question = 0.0
@@ -131,17 +133,21 @@ class ChangeStream(AsyncChanges):
         """Return the next events together. All events of a revision come at once."""
         while True:
             stream = self._stream or await self._open()
-            response = await stream.next(max(self._next_question - self._calls.clock(), 0.0))
+            if events := await self._read(stream, max(self._next_question - self._calls.clock(), 0.0)):
+                return events
             # Rounding may leave the clock just short of the time that was waited for.
-            is_due = response is None or self._calls.clock() >= self._next_question
-            if isinstance(response, rpc_pb2.WatchResponse):
-                self._failures = 0
-                if events := self._take(response):
-                    return events
-            elif response is not None or stream.is_over:
-                self._failed(response or Failure(AttemptOutcome.NOT_APPLIED, "the node has ended the watch"))
-            if is_due:
+            if events is None or self._calls.clock() >= self._next_question:
                 self._ask_progress()
+
+    async def _read(self, stream: _Watch, wait_seconds: float) -> Sequence[kv_pb2.Event] | None:
+        """Return the new events of the next response; None if there is no response."""
+        response = await stream.next(wait_seconds)
+        if isinstance(response, rpc_pb2.WatchResponse):
+            self._failures = 0
+            return self._take(response)
+        if response is not None or stream.is_over:
+            self._failed(response or Failure(AttemptOutcome.NOT_APPLIED, "the node has ended the watch"))
+        return None
 
     def pin_cluster(self) -> None:
         """Note that the client has just read the revision, so that another cluster can't pass for the first one."""
@@ -161,7 +167,7 @@ class ChangeStream(AsyncChanges):
             self.close()
             raise self._missing("another cluster is there")
         self._cluster_id = cluster_id
-        events: Sequence[kv_pb2.Event] = response.events
+        events = self._events_of(response)
         if self._is_etcd:
             self._seen_revision = max(self._seen_revision, response.header.revision)
             if events and events[0].kv.mod_revision <= self._revision:
@@ -176,6 +182,10 @@ class ChangeStream(AsyncChanges):
         elif response.watch_id == _OF_ALL:
             self._note_progress(response.header.revision)
         return events
+
+    def _events_of(self, response: rpc_pb2.WatchResponse) -> Sequence[kv_pb2.Event]:
+        """Return the events of whole revisions. Only a watch that asks for fragments gets others."""
+        return response.events
 
     def _note_progress(self, revision: int) -> None:
         if self._is_etcd and not self._is_created:
@@ -222,7 +232,7 @@ class ChangeStream(AsyncChanges):
         if self._is_etcd:
             self.on_etcd_asked()
 
-    async def _open(self) -> BidiStream[rpc_pb2.WatchRequest, rpc_pb2.WatchResponse]:
+    async def _open(self) -> _Watch:
         """Begin the watch at a node that serves, however long it takes to find one. Raises `RequestError`."""
         while True:
             if self._failures:
