@@ -3,8 +3,7 @@
 import signal
 import time
 import urllib.request
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
 import pytest
@@ -12,7 +11,7 @@ import pytest
 from meteora.archive import archiver, recording
 from meteora.archive.archiver import Archiver
 from meteora.archive.layout import Changes, lines_of
-from meteora.archive.location import Directory, Write
+from meteora.archive.location import Directory
 from meteora.archive.recording import read_claim
 from meteora.errors import ArchiveUnavailable
 from meteora.observability.archive_metrics import LAG
@@ -24,12 +23,13 @@ from tests.server.served import served_cluster, wait_until
 class FullDisk(Directory):
     is_full = False
 
-    @contextmanager
-    def create(self, name: str) -> Iterator[Write]:
-        with super().create(name) as write:
-            yield write
+    def write(self, name: str, parts: Iterable[bytes]) -> None:
+        def filling() -> Iterator[bytes]:
+            yield from parts
             if self.is_full:
                 raise ArchiveUnavailable("No space left on device")
+
+        super().write(name, filling())
 
 
 def lag_of(copy: Archiver) -> float:

@@ -9,7 +9,7 @@ import pytest
 
 from meteora.archive.bucket import PART_BYTES
 from meteora.archive.location import Location, location_of
-from meteora.errors import ArchiveDamaged, ArchiveUnavailable
+from meteora.errors import ArchiveDamaged, ArchiveUnavailable, ConfigurationError
 from tests.archive.seaweed import WEED, Seaweed
 from tests.archive.site import Site, keys_of
 
@@ -46,13 +46,12 @@ def test_file_is_read_as_written(location: Location, content: bytes) -> None:
 
 @pytest.mark.parametrize("content", [b"short", LONG], ids=len)
 def test_failed_write_leaves_no_file(location: Location, content: bytes) -> None:
-    def fail() -> None:
-        with location.create("a/b") as write:
-            write(content)
-            raise KeyError
+    def fail() -> Iterator[bytes]:
+        yield content
+        raise KeyError
 
     with pytest.raises(KeyError):
-        fail()
+        location.write("a/b", fail())
     assert location.sizes() == {}
 
 
@@ -70,6 +69,12 @@ def test_listing_has_more_than_one_page(location: Location) -> None:
         list(threads.map(location.put, [*names, "line/writer"]))
     assert sorted(location.sizes()) == [*names, "line/writer"]
     assert sorted(location.sizes("line/changes", names[20])) == names[21:]
+
+
+@pytest.mark.parametrize("text", ["s3:/x", "S3:x", "s3//x", "s3;//x", "gs:/x", "file:/x", "memory://", "memory:///"])
+def test_location_that_would_keep_nothing_is_refused(text: str) -> None:
+    with pytest.raises(ConfigurationError):
+        location_of(text)
 
 
 def test_wrong_key_is_no_damage(bucket: str, monkeypatch: pytest.MonkeyPatch) -> None:

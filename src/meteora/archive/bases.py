@@ -5,11 +5,12 @@ Only a backup has the hashes of passwords. So a change of users makes the archiv
 
 import io
 import time
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import closing, nullcontext
+from contextlib import closing
 
 from meteora.archive.layout import Backup, Base, Line, UsersFile
-from meteora.archive.location import Chunks, Write
+from meteora.archive.location import Chunks
 from meteora.client import Client
 from meteora.client.core.etcd_methods import REVISION_TIMES
 from meteora.errors import ArchiveDamaged, BackupDamaged, ChangeRefused
@@ -31,37 +32,58 @@ def take(client: Client, line: Line, check: Callable[[], object], *, with_keys: 
     `check` is called now and then, and may raise an error.
     """
     backup, location = Backup(time.time_ns()), line.location
-    sink = location.create(line.name(backup)) if with_keys else nullcontext(len)
-    with sink as write, closing(client.backup()) as parts:
-        reader = BackupReader(io.BufferedReader(Chunks(_copied((part.data for part in parts), write, check))))
+    with closing(client.backup()) as parts:
+        download = _Download((part.data for part in parts), check)
         # The node has chosen the instant before it sends the header.
-        taken_ms = now_ms()
-        if int(reader.header.cluster_id, 16) != line.cluster_id:
-            raise ChangeRefused(f"cluster {reader.header.cluster_id} has replaced {line.cluster_id:016x}")
-        wanted = (APPLIED_KEY, UNCONVERTED_KEY, USERS_PREFIX)
-        users = {key: record for key, record in reader.records() if key.startswith(wanted)}
-        revisions = decode_revisions(users.pop(APPLIED_KEY))
-        if revisions is None or UNCONVERTED_KEY in users:
-            raise ChangeRefused("the cluster is still converting the keys of an earlier release")
+        header, taken_ms = download.header, now_ms()
+        if int(header.cluster_id, 16) != line.cluster_id:
+            raise ChangeRefused(f"cluster {header.cluster_id} has replaced {line.cluster_id:016x}")
+        if with_keys:
+            location.write(line.name(backup), download)
+        else:
+            deque(download, maxlen=0)
     # This host's clock may be behind the cluster's, and no moment may have a later write.
-    request = maintenance_pb2.RevisionTimesReq(revisions=[revisions.latest])
+    request = maintenance_pb2.RevisionTimesReq(revisions=[download.revision])
     (written_ms,) = client._calls.ask(REVISION_TIMES, request).unix_ms  # noqa: SLF001  no public method has it
-    base = Base(revisions.latest, max(taken_ms, written_ms), *backup)
-    version, previous = users_version(users.items()), archived_users_version(line)
+    base = Base(download.revision, max(taken_ms, written_ms), *backup)
+    version, previous = users_version(download.users.items()), archived_users_version(line)
     if version > previous:
         writer = BackupWriter()
-        content = writer.begin(reader.header) + writer.add(users.items()) + writer.end(0, 0)
+        content = writer.begin(header) + writer.add(download.users.items()) + writer.end(0, 0)
         location.put(line.name(UsersFile(version, previous, base.revision, base.unix_ms)), content)
     if with_keys:
         location.put(line.name(base))
     return base
 
 
-def _copied(parts: Iterable[bytes], write: Write, check: Callable[[], object]) -> Iterator[bytes]:
-    for part in parts:
-        check()
-        write(part)
-        yield part
+class _Download:
+    """Yields the bytes of a backup while it checks them. It has their `revision` and `users` at the end."""
+
+    def __init__(self, parts: Iterable[bytes], check: Callable[[], object]) -> None:
+        self._check = check
+        self._read: deque[bytes] = deque()
+        self._reader = BackupReader(io.BufferedReader(Chunks(map(self._keep, parts))))
+        self.header = self._reader.header
+        self.revision = 0
+        self.users: dict[bytes, bytes] = {}
+
+    def _keep(self, part: bytes) -> bytes:
+        self._check()
+        self._read.append(part)
+        return part
+
+    def __iter__(self) -> Iterator[bytes]:
+        wanted = (APPLIED_KEY, UNCONVERTED_KEY, USERS_PREFIX)
+        for key, record in self._reader.records():
+            if key.startswith(wanted):
+                self.users[key] = record
+            while self._read:
+                yield self._read.popleft()
+        revisions = decode_revisions(self.users.pop(APPLIED_KEY))
+        if revisions is None or UNCONVERTED_KEY in self.users:
+            raise ChangeRefused("the cluster is still converting the keys of an earlier release")
+        self.revision = revisions.latest
+        yield from self._read
 
 
 def users_version(records: Iterable[Pair]) -> int:

@@ -1,20 +1,27 @@
 """A location in S3 or a similar store. The library takes its endpoint and credentials from the environment."""
 
 import io
-from collections.abc import Iterator
+import os
+import re
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import timedelta
+from itertools import chain
 from typing import Final
 
 import obstore
 from obstore.exceptions import BaseError
-from obstore.store import from_url
+from obstore.store import MemoryStore, ObjectStore, from_url
 
-from meteora.archive.location import Chunks, Location, Write, missing
+from meteora.archive.location import Chunks, Location, missing
 from meteora.errors import ArchiveUnavailable, ConfigurationError
 
 PART_BYTES: Final = 8 << 20
 """Bytes in one request. S3 takes 10,000 parts for a file."""
+
+SHORT_BYTES: Final = 1 << 20
+LONG_TIMEOUT: Final = "120s"
+"""Time for a request with more than `SHORT_BYTES`. The library's 30 s are too few for a part on a slow link."""
 
 RETRIES: Final = 5
 FIRST_PAUSE: Final = timedelta(milliseconds=100)
@@ -27,17 +34,14 @@ class Bucket(Location):
 
     def __init__(self, url: str) -> None:
         self._url = url.rstrip("/")
-        try:
-            self._store = from_url(
-                url,
-                retry_config={
-                    "max_retries": RETRIES,
-                    "backoff": {"init_backoff": FIRST_PAUSE, "max_backoff": LONGEST_PAUSE, "base": 2},
-                    "retry_timeout": timedelta(minutes=1),
-                },
-            )
-        except (BaseError, ValueError) as error:
-            raise ConfigurationError(f"{url} can't be used: {_first_line(error)}") from None
+        # The archive deletes one file at a time, and some servers lack the call for many.
+        self._store = _store_at(url, AWS_DISABLE_BULK_DELETE="true")
+        self._patient_store = _store_at(url, AWS_TIMEOUT=LONG_TIMEOUT)
+        if isinstance(self._store, MemoryStore):
+            raise ConfigurationError(f"{url} ends with this process: name a directory or a bucket")
+
+    def _store_for(self, size_bytes: int) -> ObjectStore:
+        return self._patient_store if size_bytes > SHORT_BYTES else self._store
 
     def sizes(self, folder: str = "", after: str = "") -> dict[str, int]:
         """See `Location`."""
@@ -56,18 +60,21 @@ class Bucket(Location):
                 size_bytes = obstore.head(self._store, name)["size"]
                 for start in range(0, size_bytes, PART_BYTES):
                     end = min(start + PART_BYTES, size_bytes)
-                    yield obstore.get_range(self._store, name, start=start, end=end).to_bytes()
+                    yield obstore.get_range(self._store_for(end - start), name, start=start, end=end).to_bytes()
             except FileNotFoundError:
                 raise missing(name) from None
 
-    @contextmanager
-    def create(self, name: str) -> Iterator[Write]:
-        """See `Location`."""
+    def write(self, name: str, parts: Iterable[bytes]) -> None:
+        """See `Location`. The library aborts an upload that fails."""
+        source = io.BufferedReader(Chunks(parts))
+        first = source.read(PART_BYTES)
         with self._errors(name):
-            # As a context manager, the writer would also complete the file after an error.
-            writer = obstore.open_writer(self._store, name, buffer_size=PART_BYTES, max_concurrency=2)
-            yield writer.write
-            writer.close()
+            if len(first) < PART_BYTES:
+                obstore.put(self._store_for(len(first)), name, first, use_multipart=False)
+                return
+            # Parts side by side would each take longer, and a node waits only a minute for the reader of a backup.
+            chunks = chain([first], iter(lambda: source.read(PART_BYTES), b""))
+            obstore.put(self._patient_store, name, chunks, chunk_size=PART_BYTES, max_concurrency=1)
 
     def delete(self, name: str) -> None:
         """See `Location`."""
@@ -82,7 +89,30 @@ class Bucket(Location):
         try:
             yield
         except (BaseError, OSError) as error:
-            raise ArchiveUnavailable(f"{self._url}/{name}: {_first_line(error)}") from error
+            reason = _first_line(error)
+            if re.search("content-md5|x-amz-checksum", reason, re.IGNORECASE):
+                reason += ". A bucket with Object Lock needs AWS_CHECKSUM_ALGORITHM=sha256"
+            raise ArchiveUnavailable(f"{self._url}/{name}: {reason}") from error
+
+
+def _store_at(url: str, **defaults: str) -> ObjectStore:
+    """Return a store with defaults for some variables. `client_options` would replace all those of the environment."""
+    added = {name: value for name, value in defaults.items() if name not in os.environ}
+    os.environ.update(added)
+    try:
+        return from_url(
+            url,
+            retry_config={
+                "max_retries": RETRIES,
+                "backoff": {"init_backoff": FIRST_PAUSE, "max_backoff": LONGEST_PAUSE, "base": 2},
+                "retry_timeout": timedelta(minutes=1),
+            },
+        )
+    except (BaseError, ValueError) as error:
+        raise ConfigurationError(f"{url} can't be used: {_first_line(error)}") from None
+    finally:
+        for name in added:
+            del os.environ[name]
 
 
 def _first_line(error: Exception) -> str:

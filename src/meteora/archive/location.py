@@ -2,11 +2,12 @@
 
 import io
 import os
+import re
 import tempfile
 import time
 from abc import abstractmethod
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import AbstractContextManager, contextmanager, suppress
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -18,7 +19,7 @@ PARTIAL: Final = ".partial"
 ABANDONED_SECONDS: Final = 120.0
 """Seconds without a write after which a partial file counts as that of a killed process."""
 
-Write = Callable[[bytes], object]
+_MISTYPED_URL: Final = re.compile(r"\s*(s3a?|gs|az|azure|abfss?|https?|file|memory)(:(?!//)|;?//)", re.IGNORECASE)
 
 
 class Location(Protocol):
@@ -33,8 +34,8 @@ class Location(Protocol):
         """Open a file. This or a later read raises `ArchiveDamaged` if there is no such file."""
 
     @abstractmethod
-    def create(self, name: str) -> AbstractContextManager[Write]:
-        """Yield a function that writes a file. The file appears whole and durable, or not at all."""
+    def write(self, name: str, parts: Iterable[bytes]) -> None:
+        """Store a file. It appears whole and durable, or not at all."""
 
     @abstractmethod
     def delete(self, name: str) -> None:
@@ -46,14 +47,15 @@ class Location(Protocol):
 
     def put(self, name: str, content: bytes = b"") -> None:
         """Store a short file."""
-        with self.create(name) as write:
-            write(content)
+        self.write(name, [content])
 
 
 def location_of(text: str) -> Location:
     """Return the location that a path or a URL names. Raises `ConfigurationError`."""
     if not text:
         raise ConfigurationError("the archive's location is empty: name a directory, or a URL such as s3://bucket/path")
+    if found := _MISTYPED_URL.match(text):
+        raise ConfigurationError(f"{text} is no URL: begin it with {found[1].lower()}://, or a directory with ./")
     if "://" not in text or text.startswith("file://"):
         return Directory(Path(text.removeprefix("file://")))
     try:
@@ -114,8 +116,7 @@ class Directory(Location):
             except FileNotFoundError:
                 raise missing(name) from None
 
-    @contextmanager
-    def create(self, name: str) -> Iterator[Write]:
+    def write(self, name: str, parts: Iterable[bytes]) -> None:
         """See `Location`."""
         path = self._root / name
         with self._errors(name):
@@ -125,7 +126,7 @@ class Directory(Location):
             descriptor, partial = tempfile.mkstemp(PARTIAL, dir=path.parent)
             try:
                 with os.fdopen(descriptor, "wb") as file:
-                    yield file.write
+                    file.writelines(parts)
                     file.flush()
                     os.fsync(descriptor)
                 Path(partial).replace(path)

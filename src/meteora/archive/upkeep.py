@@ -129,12 +129,15 @@ class Upkeep:
     def _join(self, line: Line, group: list[Changes]) -> None:
         file, last = group[0], group[-1]
         merged = file._replace(last=last.last, revision=last.revision, unix_ms=max(each.unix_ms for each in group))
+
+        def blocks() -> Iterator[bytes]:
+            nonlocal file
+            for file in group:
+                self._check()
+                yield from (block.encode() for block in read_blocks(line, file))
+
         try:
-            with line.location.create(line.name(merged)) as write:
-                for file in group:
-                    self._check()
-                    for block in read_blocks(line, file):
-                        write(block.encode())
+            line.location.write(line.name(merged), blocks())
         except ArchiveDamaged as error:
             self._note_damage(file, error)
 
