@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from meteora.archive import archiver, leases, recording
+from meteora.archive import archiver, continuity, leases, recording
 from meteora.migrate import feed
 from tests.archive.site import Site
 from tests.server.served import served_cluster
@@ -23,6 +23,8 @@ def short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
         for name in names:
             monkeypatch.setattr(module, name, 0.05)
     monkeypatch.setattr(recording, "BLOCK_SECONDS", 0.0)
+    # A busy machine may delay the time of a revision.
+    monkeypatch.setattr(continuity, "JITTER_MS", 60_000)
     for name in [each for each in os.environ if each.startswith(("METEORA_", "AWS_"))]:
         monkeypatch.delenv(name)
 

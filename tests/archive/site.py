@@ -3,6 +3,7 @@
 import asyncio
 import random
 import shutil
+import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
@@ -11,10 +12,11 @@ from typing import NamedTuple, Self
 import pytest
 
 from meteora.archive.archiver import Archiver
-from meteora.archive.bases import take
-from meteora.archive.layout import Base, Line, lines_of
+from meteora.archive.bases import Witness, take
+from meteora.archive.choice import Place, Target, place_of
+from meteora.archive.layout import Backup, Base, Line, lines_of
 from meteora.archive.location import Location, location_of
-from meteora.archive.moment import Target, line_at, moment_of
+from meteora.archive.moment import moment_of
 from meteora.cli import run
 from meteora.client import Client
 from meteora.client.core.etcd_methods import ETCD_PUT, LEASE_GRANT, RANGE, TRANSACTION
@@ -41,8 +43,12 @@ def keys_of(client: Client, revision: int = 0) -> Keys:
 
 def archived_keys(location: Location, revision: float, warn: Callable[[str], object] = pytest.fail) -> Keys:
     target = Target(revision)
-    with moment_of(line_at(location, target, warn), target, lambda _: True, warn) as moment:
+    with moment_of(place_of(location, target, warn), lambda _: True, warn) as moment:
         return [(key, value, *version[:3], version.lease) for key, version, value in moment.pairs()]
+
+
+class Lenient(Witness):
+    """Admits any backup."""
 
 
 class Site:
@@ -95,8 +101,8 @@ class Site:
             await asyncio.get_running_loop().shutdown_default_executor()
 
         def has_base() -> bool:
-            lines = lines_of(self.location)
-            return task.done() or any(each.cluster_id == archiver._cluster_id and each.bases for each in lines)
+            term = archiver._recording
+            return task.done() or bool(term and term.is_connected and term.line.listed_again().bases)
 
         with LoopThread() as thread:
             task = thread.run(start())
@@ -113,7 +119,7 @@ class Site:
 
     def wait_for_leases(self, leases: set[int]) -> None:
         def are_listed() -> bool:
-            with moment_of(self.line, Target(), lambda _: False, pytest.fail) as moment:
+            with moment_of(Place(self.line), lambda _: False, pytest.fail) as moment:
                 return bool(moment.line.changes) and moment._leases == leases
 
         wait_until(are_listed, "the leases are archived")
@@ -124,7 +130,7 @@ class Site:
         return next(line.name(each) for each in line.changes if each.after < revision <= each.revision)
 
     def take_base(self) -> Base:
-        return take(self.client, self.line, lambda: None, with_keys=True)
+        return take(self.client, self.line, Backup(time.time_ns()), Lenient(), with_keys=True)
 
     @contextmanager
     def put_back_later(self) -> Iterator[None]:

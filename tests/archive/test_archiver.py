@@ -1,6 +1,9 @@
 """The archiver across restarts, errors, compactions, other copies and other clusters."""
 
+import os
 import signal
+import subprocess
+import sys
 import time
 import urllib.request
 from collections.abc import Callable, Iterable, Iterator
@@ -10,12 +13,12 @@ import pytest
 
 from meteora.archive import archiver, recording
 from meteora.archive.archiver import Archiver
-from meteora.archive.layout import Changes, lines_of
+from meteora.archive.layout import Changes, Gap, lines_of
 from meteora.archive.location import Directory
-from meteora.archive.recording import read_claim
 from meteora.errors import ArchiveUnavailable
 from meteora.observability.archive_metrics import LAG
 from tests.archive.site import Site, archived_keys, keys_of
+from tests.cluster.earlier_release import RELEASE_0_5_0, unpacked
 from tests.cluster.forks import ForkedCommand
 from tests.server.served import served_cluster, wait_until
 
@@ -74,6 +77,7 @@ def test_old_line_makes_room_for_a_new_one(site: Site) -> None:
         site.put("key")
         old = site.root / site.line.name(site.line.bases[0])
         site.take_base()
+    site.location.put(site.line.claim_name, site.line.claim._replace(keep_ms=1).encode())
 
     class Disk(FullDisk):
         def delete(self, name: str) -> None:
@@ -110,12 +114,76 @@ def test_missing_file_brings_a_new_base(site: Site) -> None:
     assert archived_keys(site.location, revisions[2]) == keys_of(site.client)
 
 
+@pytest.mark.parametrize("folder", ["backups", "changes", "users"])
+def test_restart_replaces_what_verify_finds_damaged(site: Site, folder: str) -> None:
+    with site.archiving():
+        revision = site.put("key")
+        site.client.add_role("reader")
+        wait_until(lambda: site.line.users, "the users are archived")
+    for path in (site.root / site.line.folder / folder).iterdir():
+        path.write_bytes(path.read_bytes()[:-1])
+    assert site.command("archive", site.url, "--verify").status == 1
+    with site.archiving():
+        wait_until(lambda: len(site.line.bases) == 2, "there is a new base")
+    assert archived_keys(site.location, revision) == keys_of(site.client)
+
+
+def test_gap_without_a_base_fails_the_check(site: Site) -> None:
+    with site.archiving():
+        revision = site.put("key")
+    site.location.put(site.line.name(Gap(revision, revision + 5, site.line.unix_ms)))
+    result = site.command("archive", site.url, "--verify")
+    assert (result.status, "can't be restored" in result.output) == (1, True)
+
+
+def test_location_that_refuses_deletes_gets_its_bases(site: Site) -> None:
+    class Guarded(Directory):
+        def delete(self, name: str) -> None:
+            raise ArchiveUnavailable("Access denied")
+
+    with site.archiving(keep_seconds=0.2, location=Guarded(site.root)) as copy:
+        site.put("key")
+        wait_until(lambda: copy.progress.failures, "a delete fails")
+        revision = site.put("key")
+        wait_until(lambda: site.line.bases[-1].revision == revision, "there is a new base")
+
+
+def test_archiver_waits_for_an_archive_that_has_vanished(site: Site) -> None:
+    with site.archiving() as copy:
+        site.wait_for_leases(set())
+        away = site.root.rename(site.folder / "unmounted")
+        revision = site.client.put("key", "")
+        wait_until(lambda: copy.progress.failures > 2 and lag_of(copy) > 0, "the archiver fails")
+        assert not site.root.exists()
+        away.rename(site.root)
+        site.archived(revision)
+        wait_until(lambda: lag_of(copy) == 0, "there is no lag")
+
+
+@pytest.mark.long
+def test_archive_of_release_0_5_0_is_continued(site: Site) -> None:
+    environment = os.environ | {"PYTHONPATH": str(unpacked(site.folder, RELEASE_0_5_0))}
+    old = [sys.executable, "-m", "meteora", "archive", site.url]
+    with subprocess.Popen([*old, "-a", site.node.config.kv_address], env=environment) as process:
+        try:
+            wait_until(lambda: any(site.root.glob("*/bases/0*")), "the archive has a base")
+            revisions = site.write_files(3)
+        finally:
+            process.terminate()
+    with site.archiving():
+        revisions += site.write_files(3)
+    assert (site.line.breaks, len(site.line.bases)) == (0, 1)
+    for revision in revisions:
+        assert archived_keys(site.location, revision) == keys_of(site.client, revision)
+    subprocess.run([*old, "--verify"], env=environment, check=True)
+
+
 def test_one_copy_writes_and_the_other_takes_over(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(archiver, "STALL_SECONDS", 2.0)
     with site.archiving() as first:
-        claim = read_claim(site.line)
+        claim = site.line.claim
         with site.archiving():
-            wait_until(lambda: read_claim(site.line) != claim, "the second copy has claimed the line")
+            wait_until(lambda: site.line.claim != claim, "the second copy has claimed the line")
             revisions = site.write_files(5)
             wait_until(lambda: first.progress.role == "standby", "the first copy stands by")
             assert len({each.writer for each in site.line.changes if each.revision > each.after}) == 1
@@ -169,16 +237,6 @@ def test_other_cluster_is_refused(site: Site, tmp_path: Path, free_port: Callabl
             result = site.command(*command, "-a", other.nodes[0].config.kv_address)
             assert (result.status, "was not restored or recovered from that" in result.errors) == (1, True)
     assert site.location.sizes() == files
-
-
-@pytest.mark.parametrize("writes", [0, 3])
-def test_disk_that_was_put_back_is_refused(site: Site, writes: int) -> None:
-    with site.put_back_later(), site.archiving():
-        site.put("key", "lost")
-    for _ in range(writes):
-        site.client.put("key", "other")
-    result = site.command("archive", site.url, "-a", site.node.config.kv_address)
-    assert (result.status, "its disks were put back" in result.errors) == (1, True)
 
 
 def test_command_exports_its_lag_and_ends_on_a_signal(site: Site, free_port: Callable[[], int]) -> None:

@@ -6,8 +6,8 @@ import time
 from datetime import UTC, datetime
 from pathlib import Path
 
+from meteora.archive.choice import Target, place_of
 from meteora.archive.layout import Backup
-from meteora.archive.moment import Target, line_at
 from meteora.client import Client
 from tests.archive.site import Site, archived_keys, keys_of
 from tests.archives import extract
@@ -60,7 +60,7 @@ def test_time_before_the_first_base_of_a_line_warns(site: Site) -> None:
         with site.archiving(client=client):
             (base,) = site.line.bases
     warnings: list[str] = []
-    line_at(site.location, Target(unix_ms=base.unix_ms - 1), warnings.append)
+    place_of(site.location, Target(unix_ms=base.unix_ms - 1), warnings.append)
     assert [site.line.folder in each for each in warnings] == [True]
 
 
@@ -170,6 +170,13 @@ def test_earlier_base_replaces_a_damaged_one(site: Site) -> None:
 def test_later_format_is_refused(site: Site) -> None:
     site.location.put("v2-0123456789abcdef/writer")
     assert "has format 2" in site.command("archive", site.url, "--list").errors
+
+
+def test_stored_sample_with_a_break_is_read(site: Site, tmp_path: Path) -> None:
+    with tarfile.open(ROOT / "tests" / "data" / "archive-with-a-break.tar.xz") as tar:
+        extract(tar, tmp_path)
+    assert site.read("get", "schema").output == "other"
+    assert (site.line.breaks, site.line.claim.keep_ms) == (1, 7 * 86_400_000)
 
 
 def test_stored_sample_is_restored(site: Site, tmp_path: Path) -> None:

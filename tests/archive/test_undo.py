@@ -6,7 +6,7 @@ from contextlib import ExitStack
 import grpc
 import pytest
 
-from meteora.archive.moment import Target
+from meteora.archive.choice import Target
 from meteora.archive.undo import ArchiveUndo
 from meteora.client import Client, Permission, UndoConflict
 from meteora.errors import ArchiveRefused, PermissionDenied

@@ -10,15 +10,17 @@ from itertools import count
 import pytest
 
 from meteora.archive import upkeep
+from meteora.archive.choice import Place
+from meteora.archive.claim import Claim
 from meteora.archive.coverage import Coverage
 from meteora.archive.history import history_of
 from meteora.archive.layout import Backup, lines_of
-from meteora.archive.moment import Target, moment_of
+from meteora.archive.moment import moment_of
 from meteora.archive.upkeep import Upkeep
-from tests.archive.site import Site, archived_keys, keys_of
+from tests.archive.site import WEEK_SECONDS, Site, archived_keys, keys_of
 from tests.server.served import wait_until
 
-DAY_MS = 86_400_000
+KEEP_MS = WEEK_SECONDS * 1000
 
 
 class Killed(Exception):
@@ -32,10 +34,13 @@ def short_spans(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def tidy(site: Site, first_kept_ms: int = 0, check: Callable[[], object] = lambda: None) -> None:
     """Do two rounds: the second removes the files that the first has merged."""
-    keeper = Upkeep(DAY_MS, check)
+    keeper, now = Upkeep(check), Claim(b"", first_kept_ms + KEEP_MS, first_kept_ms + KEEP_MS, KEEP_MS)
     for _ in range(2):
         *others, line = lines_of(site.location)
-        keeper.remove(line, others, first_kept_ms + DAY_MS)
+        keeper.remove_copies(line)
+        keeper.trim(line, now)
+        for each in others:
+            keeper.retire(each, line, now)
         keeper.merge(line.listed_again())
 
 
@@ -104,7 +109,7 @@ def test_damaged_file_is_not_merged_and_needs_a_base(site: Site) -> None:
         revisions = site.write_files(9)
     path = site.root / site.name_with(revisions[0])
     path.write_bytes(path.read_bytes()[:-1])
-    keeper = Upkeep(DAY_MS, lambda: None)
+    keeper = Upkeep(lambda: None)
     keeper.merge(site.line)
     assert site.name_with(revisions[0]).endswith(path.name)
     assert keeper.lacks_base(site.line)
@@ -119,7 +124,7 @@ def test_readers_go_on_after_a_merge(site: Site) -> None:
     tidy(site)
     assert [newest, *changes] == whole
     assert Coverage(listed, reads_files=True).problems == []
-    with moment_of(listed, Target(), lambda _: True, pytest.fail) as moment:
+    with moment_of(Place(listed), lambda _: True, pytest.fail) as moment:
         assert moment.revision == last
 
 

@@ -1,26 +1,34 @@
 """Keeps the archive of a cluster until it is cancelled.
 
 A copy that starts becomes the writer. A writer that finds another's claim stands by, and claims the line again when the
-archive stalls. After any error, a writer begins a new term from a new listing, as it would after a kill.
+archive stalls. After any error or lost connection, a writer begins a new term from a new listing, as after a kill.
 """
 
 import asyncio
-import secrets
 import time
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
 from typing import Final
 
 from meteora.archive import bases
-from meteora.archive.layout import Changes, Line, ensure_related, lines_of, parse
+from meteora.archive.claim import Claim, Claimant
+from meteora.archive.continuity import Interrupted
+from meteora.archive.layout import Backup, Changes, Line, ensure_related, line_of, lines_of, parse
 from meteora.archive.location import Location
 from meteora.archive.progress import Progress
-from meteora.archive.recording import RENEW_SECONDS, Deposed, Recording, read_claim
+from meteora.archive.recording import RENEW_SECONDS, Deposed, Recording, TermWitness
 from meteora.archive.upkeep import Upkeep
 from meteora.client import Client
 from meteora.client.core.etcd_methods import REVISION_TIMES
 from meteora.client.errors import NotSupported
-from meteora.errors import ArchiveRefused, MeteoraError, PermissionDenied, Unauthenticated
+from meteora.errors import (
+    ArchiveRefused,
+    ArchiveUnavailable,
+    ConfigurationError,
+    MeteoraError,
+    PermissionDenied,
+    Unauthenticated,
+)
 from meteora.migrate.copying import store_of
 from meteora.migrate.etcd_store import EtcdStore
 from meteora.observability.logs import OnceLog, get_logger
@@ -54,17 +62,19 @@ class Archiver:
     """One copy of `meteora archive`."""
 
     def __init__(self, client: Client, location: Location, keep_seconds: float) -> None:
+        if location.timeline:
+            raise ConfigurationError(f"the archiver chooses its timeline: leave out /{location.timeline}")
         self.progress = Progress()
         self._client = client
         self._location = location
         self._keep_seconds = keep_seconds
-        self._upkeep = Upkeep(round(keep_seconds * 1000), self._ensure_running)
+        self._upkeep = Upkeep(self._ensure_running)
         self._failures = OnceLog(_log, again_after_seconds=60.0)
         self._is_stopped = False
-        self._copy = secrets.token_hex(8).encode()
-        """The name of this process in its claims."""
-        self._cluster_id = 0
-        """The cluster of the last term."""
+        self._claimant = Claimant(round(keep_seconds * 1000))
+        self._recording: Recording | None = None
+        """The last term."""
+        self._has_seen_files = False
         self._term_began = asyncio.Event()
         self._users_version = 0
 
@@ -86,60 +96,90 @@ class Archiver:
             try:
                 await work()
                 pause_seconds = RETRY_SECONDS
+            except Interrupted:
+                await asyncio.sleep(RETRY_SECONDS)
             except _FINAL:
                 raise
             except MeteoraError as error:
-                self.progress.failures += 1
-                self._failures.warning(failure, type(error).__name__, error=str(error))
+                self._report(failure, error)
                 await asyncio.sleep(pause_seconds)
                 pause_seconds = min(2 * pause_seconds, longest_pause_seconds)
+
+    def _report(self, failure: str, error: MeteoraError) -> None:
+        self.progress.failures += 1
+        self._failures.warning(failure, type(error).__name__, error=str(error))
 
     async def _term(self) -> None:
         """Stand by if another copy writes, and then write. Each term asks anew which cluster answers."""
         store = store_of(self._client)
         try:
             line = await self._line_of(store)
-            claim = await asyncio.to_thread(read_claim, line)
-            if line.cluster_id == self._cluster_id and claim and not claim.startswith(self._copy):
+            has_written = self._recording is not None and self._recording.line.cluster_id == line.cluster_id
+            if has_written and line.sizes and line.claim.copy not in (b"", self._claimant.copy):
                 await self._stand_by(store, line)
-                line = await asyncio.to_thread(line.listed_again)
-            recording = Recording(store, line, self.progress, self._copy)
-            await recording.ensure_same_history()
-            # The upkeep begins before the claim, for which a full disk has no space.
-            self._cluster_id, self.progress.role = line.cluster_id, "writer"
-            self._term_began.set()
-            await recording.run()
+                before, line = line, await self._line_of(store)
+                if line.id != before.id:
+                    return
+            recording = Recording(store, line, self.progress, self._claimant)
+            await recording.run(lambda: self._begin_upkeep(recording))
         except Deposed:
             self.progress.role = "standby"
         finally:
             await store.close()
+
+    def _begin_upkeep(self, recording: Recording) -> None:
+        """The upkeep begins before the claim, for which a full disk has no space."""
+        self._recording, self.progress.role = recording, "writer"
+        self._term_began.set()
 
     async def _line_of(self, store: EtcdStore) -> Line:
         """Return the cluster's line, which may be empty. Raise `ArchiveRefused` if the archive is another's."""
         await store.revision()
         # This fails on an etcd, and below the feature level that has times.
         await store.ask(REVISION_TIMES, maintenance_pb2.RevisionTimesReq())
-        lines = await asyncio.to_thread(lines_of, self._location)
+        lines = await asyncio.to_thread(self._lines)
         ensure_related(lines, store.cluster_id)
-        return self._line_among(lines, store.cluster_id)
+        return line_of(self._location, lines, store.cluster_id)
 
-    def _line_among(self, lines: list[Line], cluster_id: int) -> Line:
-        return next((each for each in lines if each.cluster_id == cluster_id), Line(self._location, cluster_id, {}))
+    def _lines(self) -> list[Line]:
+        """Return all lines, with their claims read. Blocks."""
+        had_files, lines = self._has_seen_files, lines_of(self._location)
+        has_files = any(each.bases or each.gaps for each in lines)
+        if had_files and not has_files:
+            self.progress.lose_present()
+            raise ArchiveUnavailable(
+                "the archive has vanished: mount its disk again, or restart the archiver to begin a new archive"
+            )
+        self._has_seen_files |= has_files
+        self._claimant.resume(max((each.running_ms for each in lines), default=0))
+        return lines
+
+    def _lacks_base(self, line: Line) -> bool:
+        """Return whether a line lacks a base, and let the lag show that."""
+        if lacks_base := self._upkeep.lacks_base(line):
+            self.progress.lose_present()
+        return lacks_base
 
     async def _stand_by(self, store: EtcdStore, line: Line) -> None:
         """Return when the archive lacks a revision and gets no file, or when the writer does not renew its claim."""
         progress = self.progress
-        progress.role, progress.revision, progress.lacks_base_since = "standby", line.recorded_revision, None
-        _log.info("another copy writes the archive", line=line.folder)
+        progress.role, progress.revision = "standby", line.recorded_revision
+        _log.info("another copy writes the archive", timeline=line.folder)
         newest = line.name(max(line.changes)) if line.changes else ""
-        claim, check_at = b"", 0.0
+        claim, check_at, lacks_base = Claim(), 0.0, True
         while True:
+            if lacks_base or time.monotonic() >= check_at:
+                lacks_base = self._lacks_base(await asyncio.to_thread(line.listed_again))
+            if not lacks_base:
+                progress.regain_present()
             if time.monotonic() >= check_at:
-                before, claim = claim, await asyncio.to_thread(read_claim, line)
+                before, claim = claim, await asyncio.to_thread(line.read_claim)
                 if claim == before:
                     return
                 check_at = time.monotonic() + 2 * RENEW_SECONDS
-            if await store.revision() <= progress.revision:
+            if (revision := await store.revision()) < progress.revision:
+                return
+            if revision == progress.revision:
                 progress.complete_until(time.monotonic() + 2 * STALL_SECONDS)
                 await asyncio.sleep(STALL_SECONDS)
                 continue
@@ -155,11 +195,11 @@ class Archiver:
     async def _keep_up(self) -> None:
         """Do one round of upkeep, and wait until the next is due."""
         self._term_began.clear()
-        if self.progress.role != "writer":
+        if self._recording is None or self.progress.role != "writer":
             await self._term_began.wait()
             return
         began_at, revision = time.monotonic(), self.progress.revision
-        await asyncio.to_thread(self._round, self._cluster_id)
+        await asyncio.to_thread(self._round, self._recording)
         while self.progress.role == "writer":
             seconds = IDLE_ROUND_SECONDS if self.progress.revision == revision else ROUND_SECONDS
             left_seconds = began_at + min(seconds, self._keep_seconds / 4) - time.monotonic()
@@ -170,23 +210,58 @@ class Archiver:
             if (await asyncio.to_thread(self._client.users_status)).revision > self._users_version:
                 return
 
-    def _round(self, cluster_id: int) -> None:
+    def _round(self, term: Recording) -> None:
         """Remove files first, because the disk may be full. Then take what is due, and merge. Blocks."""
-        lines, upkeep, progress = lines_of(self._location), self._upkeep, self.progress
-        line = self._line_among(lines, cluster_id)
-        upkeep.remove(line, [each for each in lines if each is not line], bases.now_ms())
-        if not line.revision:
-            return  # The first term has yet to begin the line.
+        lines, upkeep, now = self._lines(), self._upkeep, self._claimant.claim()
+        line = next((each for each in lines if each.id == term.line.id), term.line)
+        with self._duty("merged files can't be removed"):
+            upkeep.remove_copies(line)
+        for each in lines:
+            with self._duty("old files can't be removed"):
+                if each is line:
+                    upkeep.trim(line, now)
+                else:
+                    upkeep.retire(each, line, now)
+        if not term.is_connected:
+            return  # The next term brings the next round.
         line = line.listed_again()
-        lacks_base = upkeep.lacks_base(line)
-        progress.lacks_base_since = (progress.lacks_base_since or time.monotonic()) if lacks_base else None
-        with_keys = lacks_base or upkeep.is_base_due(line, bases.now_ms())
+        try:
+            self._secure_present(line, term)
+        finally:
+            with self._duty("files can't be merged"):
+                upkeep.merge(line)
+        if not upkeep.lacks_base(line):
+            with self._duty("files can't be checked"):
+                upkeep.audit(line, now)
+            if upkeep.lacks_base(line):
+                self._secure_present(line.listed_again(), term)
+
+    @contextmanager
+    def _duty(self, failure: str) -> Iterator[None]:
+        """Report an error of the location, and go on with the next duty."""
+        try:
+            yield
+        except ArchiveUnavailable as error:
+            self._report(failure, error)
+
+    def _secure_present(self, line: Line, term: Recording) -> None:
+        """Take a base, or store the users, if that is due."""
+        now, lacks_base = self._claimant.claim(), self._lacks_base(line)
+        with_keys = lacks_base or self._upkeep.is_base_due(line, now)
         version = self._client.users_status().revision
-        if with_keys or version > bases.archived_users_version(line):
-            base = bases.take(self._client, line, self._ensure_running, with_keys=with_keys)
+        if version > line.users_version:
+            self.progress.lose_present()
+        elif not lacks_base and term.is_connected:
+            self.progress.regain_present()
+        if with_keys or version > line.users_version:
+            backup, witness = Backup(self._claimant.running_ns()), TermWitness(term, self._ensure_running)
+            base = bases.take(self._client, line, backup, witness, with_keys=with_keys)
             _log.info("took a base" if with_keys else "archived the users", revision=base.revision)
-        progress.lacks_base_since, self._users_version = None, version
-        upkeep.merge(line)
+        if with_keys:
+            self._upkeep.note_fresh(now)
+        if term.is_connected:
+            self.progress.regain_present()
+        self._users_version = version
 
     def _ensure_running(self) -> None:
         if self._is_stopped:

@@ -4,11 +4,12 @@ Only a backup has the hashes of passwords. So a change of users makes the archiv
 """
 
 import io
-import time
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import closing
+from typing import Protocol
 
+from meteora.archive.claim import now_ms
 from meteora.archive.layout import Backup, Base, Line, UsersFile
 from meteora.archive.location import Chunks
 from meteora.client import Client
@@ -21,21 +22,27 @@ from meteora.state.records import APPLIED_KEY, decode_revisions
 from meteora.state.users import USERS_PREFIX, Users
 
 
-def now_ms() -> int:
-    """Return this host's time."""
-    return time.time_ns() // 1_000_000
+class Witness(Protocol):
+    """Says whether a backup belongs into a line. Each method raises an error if not, or if the archiver must stop."""
+
+    def note_beginning(self) -> None:
+        """The node has chosen the instant of the backup."""
+
+    def note_part(self) -> None:
+        """A part has arrived."""
+
+    def note_end(self, revision: int) -> None:
+        """All parts have arrived, and nothing of them is in the archive yet."""
 
 
-def take(client: Client, line: Line, check: Callable[[], object], *, with_keys: bool) -> Base:
-    """Store the users if they have changed, and a base if `with_keys`. Return the moment of both.
-
-    `check` is called now and then, and may raise an error.
-    """
-    backup, location = Backup(time.time_ns()), line.location
+def take(client: Client, line: Line, backup: Backup, witness: Witness, *, with_keys: bool) -> Base:
+    """Store the users if they have changed, and a base if `with_keys`. Return the moment of both."""
+    location = line.location
     with closing(client.backup()) as parts:
-        download = _Download((part.data for part in parts), check)
+        download = _Download((part.data for part in parts), witness)
         # The node has chosen the instant before it sends the header.
         header, taken_ms = download.header, now_ms()
+        witness.note_beginning()
         if int(header.cluster_id, 16) != line.cluster_id:
             raise ChangeRefused(f"cluster {header.cluster_id} has replaced {line.cluster_id:016x}")
         if with_keys:
@@ -46,7 +53,7 @@ def take(client: Client, line: Line, check: Callable[[], object], *, with_keys: 
     request = maintenance_pb2.RevisionTimesReq(revisions=[download.revision])
     (written_ms,) = client._calls.ask(REVISION_TIMES, request).unix_ms  # noqa: SLF001  no public method has it
     base = Base(download.revision, max(taken_ms, written_ms), *backup)
-    version, previous = users_version(download.users.items()), archived_users_version(line)
+    version, previous = users_version(download.users.items()), line.users_version
     if version > previous:
         writer = BackupWriter()
         content = writer.begin(header) + writer.add(download.users.items()) + writer.end(0, 0)
@@ -59,8 +66,8 @@ def take(client: Client, line: Line, check: Callable[[], object], *, with_keys: 
 class _Download:
     """Yields the bytes of a backup while it checks them. It has their `revision` and `users` at the end."""
 
-    def __init__(self, parts: Iterable[bytes], check: Callable[[], object]) -> None:
-        self._check = check
+    def __init__(self, parts: Iterable[bytes], witness: Witness) -> None:
+        self._witness = witness
         self._read: deque[bytes] = deque()
         self._reader = BackupReader(io.BufferedReader(Chunks(map(self._keep, parts))))
         self.header = self._reader.header
@@ -68,7 +75,7 @@ class _Download:
         self.users: dict[bytes, bytes] = {}
 
     def _keep(self, part: bytes) -> bytes:
-        self._check()
+        self._witness.note_part()
         self._read.append(part)
         return part
 
@@ -83,17 +90,13 @@ class _Download:
         if revisions is None or UNCONVERTED_KEY in self.users:
             raise ChangeRefused("the cluster is still converting the keys of an earlier release")
         self.revision = revisions.latest
+        self._witness.note_end(self.revision)
         yield from self._read
 
 
 def users_version(records: Iterable[Pair]) -> int:
     """Return the number of changes that have led to the users in these records."""
     return Users().load(records).revision
-
-
-def archived_users_version(line: Line) -> int:
-    """Return the version of the newest users in a line."""
-    return line.users[-1].version if line.users else 0
 
 
 def records_of(line: Line, file: Base | UsersFile) -> Iterator[Pair]:

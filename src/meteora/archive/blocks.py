@@ -9,7 +9,6 @@ import struct
 import zlib
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
-from itertools import takewhile
 from typing import Final, NamedTuple
 
 from meteora.archive.layout import Changes, Line
@@ -29,7 +28,10 @@ class Facts(NamedTuple):
     """The block has the revisions after `after` up to this one, or none if both are equal."""
     unix_ms: int
     times: Numbers
-    """Revisions with their times. A revision that is not listed has the time of the next one that is."""
+    """Revisions with their times. A revision that is not listed has the time of the next one that is.
+
+    A block without revisions may correct the time of `revision`.
+    """
     ttls: Numbers
     """The leases that the events name, with the seconds that they were granted for."""
     leases: Numbers
@@ -40,10 +42,6 @@ class Facts(NamedTuple):
     def time_of(self, revision: int) -> int:
         """Return the time of one of the block's revisions."""
         return self.times[bisect_left(self.times, revision, key=lambda each: each[0])][1]
-
-    def revision_at(self, unix_ms: float) -> int:
-        """Return the last revision up to which the block has no later time; `after` if there is none."""
-        return max((each[0] for each in takewhile(lambda each: each[1] <= unix_ms, self.times)), default=self.after)
 
 
 class Block(NamedTuple):

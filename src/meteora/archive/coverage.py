@@ -22,7 +22,9 @@ class Span(NamedTuple):
 class Coverage:
     """The result for one line. With `reads_files` it checks their content, and otherwise only their names."""
 
-    def __init__(self, line: Line, *, reads_files: bool) -> None:
+    def __init__(self, line: Line, *, reads_files: bool, has_ended: bool = False) -> None:
+        """A line that has ended needs no base for its last revision."""
+        self._has_ended = has_ended
         self._reads_files = reads_files
         self._whole: set[Base | Changes | UsersFile] = set()
         self.line = line
@@ -40,7 +42,7 @@ class Coverage:
         line = self.line
         usable = [each for each in line.bases if self._is_whole(each)]
         if not line.bases:
-            self.problems.append(f"{line.folder} has no complete base")
+            self.problems += [] if self._has_ended else [f"{line.folder} has no complete base"]
             return
         for file in line.users:
             self._is_whole(file)
@@ -53,6 +55,10 @@ class Coverage:
                 self.spans.append(_span_from(base, readable))
             elif (span := _span_from(base, readable))[1:] > self.spans[-1][1:]:
                 self.spans[-1] = span._replace(base=self.spans[-1].base)
+        if not self._has_ended and not (self.spans and self.spans[-1].revision >= line.revision):
+            self.problems.append(
+                f"the last moment of {line.folder} can't be restored: restart the archiver, which takes a new base"
+            )
 
     def _holes(self, files: list[Changes]) -> Iterator[str]:
         line, revision = self.line, self.line.bases[0].revision
@@ -97,5 +103,5 @@ def _span_from(base: Base, files: list[Changes]) -> Span:
     revision, unix_ms = base.revision, base.unix_ms
     for file in files:
         if file.after <= revision <= file.revision:
-            revision, unix_ms = file.revision, max(unix_ms, file.unix_ms)
+            revision, unix_ms = max((revision, unix_ms), (file.revision, file.unix_ms))
     return Span(base, revision, unix_ms)

@@ -4,7 +4,8 @@ from collections.abc import Iterator
 from math import inf
 
 from meteora.archive.blocks import read_blocks
-from meteora.archive.layout import Changes, Line, existing_lines
+from meteora.archive.choice import successive_lines
+from meteora.archive.layout import Changes, Line
 from meteora.archive.location import Location
 from meteora.archive.moment import Wants
 from meteora.client.past import PastChange, past_change
@@ -16,7 +17,7 @@ from meteora.pb.etcd import kv_pb2
 
 def history_of(location: Location, wants: Wants, warn: Warn) -> Iterator[PastChange]:
     """Yield the changes of the wanted keys in all lines. Warn of each place where changes are lacking."""
-    for line in reversed(existing_lines(location)):
+    for line in reversed(successive_lines(location)):
         yield from map(past_change, _of_line(line, wants, warn))
 
 

@@ -5,8 +5,11 @@ A name is a folder and the numbers of one of the tuples here. Times are millisec
 
 import re
 from collections.abc import Mapping
+from contextlib import suppress
+from functools import cached_property
 from typing import Final, NamedTuple, TypeVar
 
+from meteora.archive.claim import Claim, decode_claim
 from meteora.archive.location import Location
 from meteora.client.core.moments import time_text
 from meteora.client.past import time_of
@@ -36,6 +39,11 @@ class Base(NamedTuple):
     unix_ms: int
     backup: int
 
+    @property
+    def running_ms(self) -> int:
+        """The running time of the archive at which the backup began."""
+        return self.backup // 1_000_000
+
     def includes(self, file: Changes) -> bool:
         """Return whether the base makes a file unnecessary. Blocks after its revision's may list leases."""
         return (file.revision, file.unix_ms) <= (self.revision, self.unix_ms)
@@ -45,6 +53,7 @@ class Backup(NamedTuple):
     """A file of `meteora backup`."""
 
     began_ns: int
+    """By the running time of the archive."""
 
 
 class UsersFile(NamedTuple):
@@ -64,10 +73,23 @@ class Gap(NamedTuple):
     unix_ms: int
 
 
-File = Changes | Base | Backup | UsersFile | Gap
-_File = TypeVar("_File", Changes, Base, Backup, UsersFile, Gap)
+class Break(NamedTuple):
+    """An empty file, which says that this line begins after so many breaks in its cluster's history."""
 
-_FOLDERS: Final = {Changes: "changes", Base: "bases", Backup: "backups", UsersFile: "users", Gap: "gaps"}
+    number: int
+
+
+File = Changes | Base | Backup | UsersFile | Gap | Break
+_File = TypeVar("_File", Changes, Base, Backup, UsersFile, Gap, Break)
+
+_FOLDERS: Final = {
+    Changes: "changes",
+    Base: "bases",
+    Backup: "backups",
+    UsersFile: "users",
+    Gap: "gaps",
+    Break: "breaks",
+}
 
 
 def parse(kind: type[_File], name: str) -> _File | None:
@@ -84,18 +106,20 @@ def moment_text(revision: int, unix_ms: int) -> str:
 
 
 class Line:
-    """One listing of a line of history: the files of one cluster id."""
+    """One listing of a timeline: the files of one cluster, from one break of its history to the next."""
 
-    def __init__(self, location: Location, cluster_id: int, sizes: Mapping[str, int]) -> None:
+    def __init__(self, location: Location, line_id: int, sizes: Mapping[str, int]) -> None:
         """`sizes` is a listing that includes the line."""
         self.location = location
-        self.cluster_id = cluster_id
-        self.folder = f"v{FORMAT_VERSION}-{cluster_id:016x}"
-        self.claim = f"{self.folder}/writer"
-        """Name of the file that names the present writer."""
+        self.id = line_id
+        self.folder = f"v{FORMAT_VERSION}-{line_id:016x}"
+        self.claim_name = f"{self.folder}/writer"
         self.sizes = {name: size for name, size in sizes.items() if name.startswith(f"{self.folder}/")}
         self.bases, self.backups = self._all(Base), self._all(Backup)
         self.users, self.gaps = self._all(UsersFile), self._all(Gap)
+        self.users_version = self.users[-1].version if self.users else 0
+        self.breaks = max((each.number for each in self._all(Break)), default=0)
+        self.cluster_id = line_id ^ self.breaks
         self.changes: list[Changes] = []
         """In the order of their revisions, without those that are `merged`."""
         self.merged: list[Changes] = []
@@ -105,22 +129,46 @@ class Line:
             (self.merged if is_merged else self.changes).append(file)
         self.changes.sort(key=lambda each: each.after)
         stamped: list[Changes | Base | Gap] = [*self.changes, *self.bases, *self.gaps]
-        self.revision = max((each.revision for each in stamped), default=0)
-        """The latest revision that a name has."""
+        moments = [(each.revision, each.unix_ms) for each in stamped]
+        self.revision, self.unix_ms = max(moments, default=(0, 0))
+        """The latest moment that a name has."""
+        self.first_revision, self.first_ms = min(moments, default=(0, 0))
+        """The earliest one."""
         ends = (each.revision for each in stamped if not isinstance(each, Base))
         self.recorded_revision = max(ends, default=self.revision)
         """The revision after which a writer goes on. A base may be ahead of it."""
-        self.unix_ms = max((each.unix_ms for each in stamped), default=0)
-        """The latest time that a name has."""
-        self.first_ms = min((each.unix_ms for each in stamped), default=0)
-        """The earliest one."""
+
+    def read_claim(self) -> Claim:
+        """Return the present claim; blocks."""
+        with suppress(ArchiveDamaged), self.location.open(self.claim_name) as source:
+            return decode_claim(source.read(100))
+        return Claim()
+
+    @cached_property
+    def claim(self) -> Claim:
+        """The claim at the first use, which blocks."""
+        return self.read_claim()
+
+    @property
+    def running_ms(self) -> int:
+        """The latest running time that the line has; blocks."""
+        return max([self.claim.running_ms, *(each.running_ms for each in self.bases[-1:])])
+
+    def follows(self, earlier: "Line") -> bool:
+        """Return whether this line began after the last sign of life of one that `lines_of` puts before it; blocks."""
+        return self.first_ms > max(earlier.unix_ms, earlier.claim.unix_ms)
+
+    def record_break(self) -> None:
+        """Begin the cluster's next line; blocks."""
+        following = Line(self.location, self.cluster_id ^ (self.breaks + 1), {})
+        self.location.put(following.name(Break(self.breaks + 1)))
 
     def _all(self, kind: type[_File]) -> list[_File]:
         return sorted(filter(None, (parse(kind, name) for name in self.sizes)))
 
     def listed_again(self) -> "Line":
         """Return a new listing; blocks."""
-        return Line(self.location, self.cluster_id, self.location.sizes(self.folder))
+        return Line(self.location, self.id, self.location.sizes(self.folder))
 
     def name(self, file: File) -> str:
         """Return the name of a file. The names of one writer's changes sort as their numbers do."""
@@ -141,13 +189,20 @@ class Line:
 
 
 def lines_of(location: Location) -> list[Line]:
-    """Return all lines, in the order in which their bases begin; blocks. Raises `ArchiveRefused`."""
-    sizes = location.sizes()
+    """Return all lines, each after those that it may come from; blocks. Raises `ArchiveRefused`."""
+    sizes = location.sizes(location.timeline)
     found = {(int(match[1]), int(match[2], 16)) for name in sizes if (match := _LINE.match(name))}
     if newer := [version for version, _ in found if version != FORMAT_VERSION]:
         raise ArchiveRefused(f"the archive has format {max(newer)}: use the release that wrote it, or a later one")
-    lines = [Line(location, cluster_id, sizes) for _, cluster_id in found]
-    return sorted(lines, key=lambda line: line.bases[0].unix_ms if line.bases else line.unix_ms)
+    lines = [Line(location, line_id, sizes) for _, line_id in found]
+    # A restore raises the revision, whatever the clocks say. A break does not.
+    latest = {line.cluster_id: line.revision for line in sorted(lines, key=lambda line: line.revision)}
+    return sorted(lines, key=lambda line: (latest[line.cluster_id], line.cluster_id, line.breaks))
+
+
+def line_of(location: Location, lines: list[Line], cluster_id: int) -> Line:
+    """Return the latest line of a cluster, which may be empty."""
+    return next((each for each in reversed(lines) if each.cluster_id == cluster_id), Line(location, cluster_id, {}))
 
 
 def existing_lines(location: Location) -> list[Line]:

@@ -25,6 +25,9 @@ _MISTYPED_URL: Final = re.compile(r"\s*(s3a?|gs|az|azure|abfss?|https?|file|memo
 class Location(Protocol):
     """Files by name. Names have slashes between their parts."""
 
+    timeline: str = ""
+    """The folder of the only line that the user means; empty for all."""
+
     @abstractmethod
     def sizes(self, folder: str = "", after: str = "") -> dict[str, int]:
         """Return the bytes of each file below a folder whose name sorts after `after`."""
@@ -51,7 +54,14 @@ class Location(Protocol):
 
 
 def location_of(text: str) -> Location:
-    """Return the location that a path or a URL names. Raises `ConfigurationError`."""
+    """Return the location that a path or a URL names, perhaps with a timeline. Raises `ConfigurationError`."""
+    found = re.fullmatch(r"(.*/)?(v\d+-[0-9a-f]{16})/*", text)
+    location = _root_at((found[1] or ".") if found else text)
+    location.timeline = found[2] if found else ""
+    return location
+
+
+def _root_at(text: str) -> Location:
     if not text:
         raise ConfigurationError("the archive's location is empty: name a directory, or a URL such as s3://bucket/path")
     if found := _MISTYPED_URL.match(text):

@@ -8,13 +8,13 @@ from contextlib import closing, contextmanager, nullcontext
 from dataclasses import replace
 from math import inf
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 
 from meteora.archive.bases import records_of, users_version
 from meteora.archive.blocks import Block, read_blocks
-from meteora.archive.layout import Base, Changes, Line, existing_lines, moment_text
-from meteora.archive.location import Location
-from meteora.errors import ArchiveDamaged, ArchiveRefused
+from meteora.archive.choice import Place
+from meteora.archive.layout import Base, Changes, Line, moment_text
+from meteora.errors import ArchiveDamaged
 from meteora.migrate.etcd_store import Warn
 from meteora.migrate.leases import ENDED_TTL_SECONDS
 from meteora.offline.export import scratch_directory
@@ -50,33 +50,6 @@ Wants = Callable[[bytes], bool]
 """Returns whether the caller needs a key."""
 
 
-class Target(NamedTuple):
-    """The latest moment that is after neither limit. Without limits, it is the end of the archive."""
-
-    revision: float = inf
-    unix_ms: float = inf
-
-
-def line_at(location: Location, target: Target, warn: Warn) -> Line:
-    """Return the newest line that has a base for a moment. Raises `ArchiveRefused`."""
-    listed = existing_lines(location)
-    lines = [each for each in listed if each.bases]
-    begun = [each for each in lines if _bases_before(each, target)]
-    if found := [each for each in begun if target.revision == inf or target.revision <= each.revision]:
-        for later in listed[listed.index(found[-1]) + 1 :]:
-            if target.revision == inf and later.first_ms <= target.unix_ms:
-                warn(f"the newer line of history {later.folder} has no base for this moment: using the line before it")
-        return found[-1]
-    if not lines:
-        raise ArchiveRefused("the archive has no complete base: wait until `meteora archive` has taken one")
-    spans = (f"{moment_text(*each.bases[0][:2])} to {moment_text(each.revision, each.unix_ms)}" for each in lines)
-    raise ArchiveRefused(f"the archive lacks this moment: it reaches from {', and from '.join(spans)}")
-
-
-def _bases_before(line: Line, target: Target) -> list[Base]:
-    return [each for each in line.bases if each.revision <= target.revision and each.unix_ms <= target.unix_ms]
-
-
 def blocks_after(line: Line, base: Base) -> Iterator[tuple[Changes, Block]]:
     """Yield the blocks that lead from a base to the end of its line; some may overlap. Raises `ArchiveDamaged`.
 
@@ -103,25 +76,27 @@ def blocks_after(line: Line, base: Base) -> Iterator[tuple[Changes, Block]]:
 
 
 @contextmanager
-def moment_of(line: Line, target: Target, wants: Wants, warn: Warn, folder: Path | None = None) -> Iterator["Moment"]:
+def moment_of(place: Place, wants: Wants, warn: Warn, folder: Path | None = None) -> Iterator["Moment"]:
     """Yield a moment with the wanted keys. Its database is in `folder`, or in the system's temporary directory.
 
     An earlier base takes the place of a damaged one. Raises an `ArchiveError` or a `StorageError`.
     """
-    usable = _bases_before(line, target)
+    # A base of the same revision has the right keys, whatever its time.
+    bases = [each for each in place.line.bases if each.revision <= place.revision]
+    usable = sorted(bases, key=lambda each: place.includes(each.revision, each.unix_ms))
     with scratch_directory() if folder is None else nullcontext(folder) as scratch:
         path = scratch / "moment"
         while True:
             remove(path)
             with closing(Rocks(path, _SCRATCH)) as database:
                 try:
-                    moment = Moment(database, line, usable.pop(), wants)
+                    moment = Moment(database, place, usable.pop(), wants)
                 except ArchiveDamaged as error:
                     if not usable:
                         raise
                     warn(f"{error}; trying the base before it")
                     continue
-                moment.advance(target)
+                moment.advance()
                 yield moment
                 return
 
@@ -129,19 +104,19 @@ def moment_of(line: Line, target: Target, wants: Wants, warn: Warn, folder: Path
 class Moment:
     """The state of a line at `revision`."""
 
-    def __init__(self, database: Rocks, line: Line, base: Base, wants: Wants) -> None:
+    def __init__(self, database: Rocks, place: Place, base: Base, wants: Wants) -> None:
         """Use `moment_of`."""
-        self.line = line
+        self.line = place.line
         self.revision, self.unix_ms = base.revision, base.unix_ms
         self._database = database
         self._base = base
         self._wants = wants
-        self._target = Target()
+        self._place = place
         self._users: list[Pair] = []
         self._leases: set[int] = set()
         """The leases of the last list. The database has the seconds of each lease that was ever named."""
         write_all(database, self._of_base())
-        self._level = decode_level(Path(line.name(base)), database.get(LEVEL_KEY))
+        self._level = decode_level(Path(self.line.name(base)), database.get(LEVEL_KEY))
 
     def _of_base(self) -> Iterator[Pair]:
         for record_key, record in records_of(self.line, self._base):
@@ -157,22 +132,21 @@ class Moment:
             ):
                 yield record_key, record
 
-    def advance(self, target: Target) -> None:
-        """Apply the blocks up to a target. Raise `ArchiveDamaged`, which names the last moment, if one is lacking."""
-        self._target = target
+    def advance(self) -> None:
+        """Apply the blocks up to the place. Raise `ArchiveDamaged`, which names the last moment, if one is lacking."""
         try:
-            write_all(self._database, self._of_blocks(target))
+            write_all(self._database, self._of_blocks(self._place))
         except ArchiveDamaged as error:
             last = moment_text(self.revision, self.unix_ms)
             advice = f"The last moment before that is {last}: read or restore it by --revision {self.revision}"
             raise ArchiveDamaged(f"{error}. {advice}") from None
 
-    def _of_blocks(self, target: Target) -> Iterator[Write]:
+    def _of_blocks(self, place: Place) -> Iterator[Write]:
         writer = 0
         try:
             for file, block in blocks_after(self.line, self._base):
                 facts = block.facts
-                last = int(min(facts.revision_at(target.unix_ms), target.revision))
+                last = int(min(facts.revision, place.revision))
                 if last > self.revision:
                     yield from _of_leases(facts.ttls)
                     yield from self._of_events(block.events(), last)
@@ -180,13 +154,13 @@ class Moment:
                 if last < facts.revision:
                     return
                 # A deposed writer's list does not continue that of its successor.
-                if facts.unix_ms <= target.unix_ms and file.writer >= writer:
+                if place.includes(facts.revision, facts.unix_ms) and file.writer >= writer:
                     writer, self._leases = file.writer, set() if facts.has_all_leases else self._leases
                     self._leases.update(lease for lease, _ in facts.leases)
                     self._leases.difference_update(lease for lease, ttl_seconds in facts.leases if not ttl_seconds)
                     yield from _of_leases(facts.leases)
         except ArchiveDamaged:
-            if self.revision < target.revision and self.unix_ms < target.unix_ms:
+            if self.revision < place.revision or self.unix_ms < place.unix_ms < inf:
                 raise
 
     def _of_events(self, events: Iterable[kv_pb2.Event], last: int) -> Iterator[Write]:
@@ -245,14 +219,14 @@ class Moment:
         return latest is not None and records.value_key(key, latest) == record_key
 
     def _latest_users(self, warn: Warn) -> list[Pair]:
-        users, target = self._users, self._target
+        users = self._users
         version = users_version(users)
         for file in self.line.users:
             if file.version <= version:
                 continue
             if file.previous > version:
                 warn(f"the file before {self.line.name(file)} can't be used: check the users and roles")
-            if file.revision > target.revision or file.unix_ms > target.unix_ms:
+            if not self._place.includes(file.revision, file.unix_ms):
                 break
             try:
                 users, version = list(records_of(self.line, file)), file.version

@@ -17,8 +17,8 @@ class Progress:
         self.revision = 0
         """The last revision that is stored."""
         self.failures = 0
-        self.lacks_base_since: float | None = None
-        """Time since which the newest revisions can't be restored, by `monotonic`."""
+        self._lost_at: float | None = time.monotonic()
+        """Time since which the archive may lack a base or users for its newest revisions, by `monotonic`."""
         self._complete_at = time.monotonic()
         """Time up to which the archive has all writes. It is ahead while the cluster is quiet, up to the next check."""
 
@@ -30,6 +30,14 @@ class Progress:
         """Note that the cluster is not quiet."""
         self._complete_at = min(self._complete_at, time.monotonic())
 
+    def lose_present(self) -> None:
+        """Note that the newest revisions can't be restored, even when they are stored."""
+        self._lost_at = self._lost_at or min(self._complete_at, time.monotonic())
+
+    def regain_present(self) -> None:
+        """Note that they can."""
+        self._lost_at = None
+
     def stored(self, revision: int, unix_ms: int) -> None:
         """Note that the archive has a revision, which is of this time."""
         self.revision = revision
@@ -37,7 +45,7 @@ class Progress:
 
     def samples(self) -> Iterator[Sample]:
         """Yield the metrics."""
-        complete_at = min(self._complete_at, self.lacks_base_since or self._complete_at)
+        complete_at = min(self._complete_at, self._lost_at or self._complete_at)
         yield LAG, (), max(time.monotonic() - complete_at, 0)
         yield WRITER, (), self.role == "writer"
         yield FAILURES, (), self.failures

@@ -1,4 +1,4 @@
-"""One writer's term: from its claim on, it stores the cluster's revisions in blocks, until an error or its deposal.
+"""One writer's term: from its claim on, it stores the cluster's revisions in blocks, while one connection lasts.
 
 Rule: the writer stores one file at a time, and checks its claim before each. So its files leave no hole, and a deposed
 writer adds one file at most.
@@ -6,22 +6,26 @@ writer adds one file at most.
 
 import asyncio
 import secrets
+import threading
 import time
+from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import Final
 
-from meteora.archive.bases import now_ms
-from meteora.archive.blocks import Block, Facts, read_blocks
+from meteora.archive.blocks import Block, Facts
+from meteora.archive.claim import Claimant, now_ms
+from meteora.archive.continuity import TIMED_REVISIONS, Broken, CheckedFeed
 from meteora.archive.layout import Changes, Gap, Line
 from meteora.archive.leases import ArchivedLeases
 from meteora.archive.progress import Progress
-from meteora.client.core.etcd_methods import RANGE, REVISION_TIMES
-from meteora.errors import ArchiveDamaged, ArchiveRefused, HistoryGone
+from meteora.archive.times import JITTER_MS
+from meteora.client.core.etcd_methods import REVISION_TIMES
+from meteora.errors import ChangeRefused, HistoryGone
 from meteora.migrate.etcd_store import EtcdStore
 from meteora.migrate.feed import Feed
 from meteora.observability.logs import get_logger
 from meteora.pb import maintenance_pb2
-from meteora.pb.etcd import kv_pb2, rpc_pb2
+from meteora.pb.etcd import rpc_pb2
 
 BLOCK_SECONDS: Final = 0.5
 BLOCK_BYTES: Final = 3 << 20
@@ -36,9 +40,6 @@ QUIET_SECONDS: Final = 5.0
 RENEW_SECONDS: Final = 60.0
 """Seconds between renewals of the claim. They show other copies that the writer of an idle cluster is alive."""
 
-TIMED_REVISIONS: Final = 5_000
-"""Revisions in one request for their times."""
-
 _log = get_logger("archive")
 
 
@@ -46,74 +47,78 @@ class Deposed(Exception):
     """Another copy has claimed the line."""
 
 
-def read_claim(line: Line) -> bytes:
-    """Return the name of the writing process and the time of its last renewal; nothing if there is no claim. Blocks."""
-    with suppress(ArchiveDamaged), line.location.open(line.claim) as source:
-        return source.read(100)
-    return b""
-
-
 class Recording:
     """One term of this process as the writer of a line."""
 
-    def __init__(self, store: EtcdStore, line: Line, progress: Progress, copy: bytes) -> None:
-        """`copy` names this process."""
+    def __init__(self, store: EtcdStore, line: Line, progress: Progress, claimant: Claimant) -> None:
         self._store = store
-        self._line = line
+        self.line = line
         self._progress = progress
         self._leases = ArchivedLeases(store)
         earlier = max((each.writer for each in line.changes), default=0)
         self._writer = max(time.time_ns(), earlier + 1) + secrets.randbelow(1_000_000)
-        self._copy = copy
+        self._claimant = claimant
         self._blocks = 0
         self._renew_at = 0.0
         self._due_at = 0.0
         """The time of the next block. It counts from the end of the last one's events, not of its requests."""
-        self._revision = progress.revision = line.recorded_revision
+        self._revision = line.recorded_revision
         """The last revision that is in a block."""
+        self._unix_ms = line.unix_ms
+        """The time that the archive has for it."""
+        self.stored_revision = progress.revision = line.recorded_revision
+        """The last revision that is in a file, or in a gap."""
+        self.is_connected = False
+        """Whether the term has a connection to a cluster that continues the line."""
+        self.is_over = threading.Event()
 
-    async def run(self) -> None:
-        """Claim the line, and record. Return after a gap. Raises `Deposed`, or any `MeteoraError`."""
-        await asyncio.to_thread(self._renew)
-        if self._revision:
-            _log.info("archiving", line=self._line.folder, after=self._revision)
-            try:
-                async with asyncio.TaskGroup() as tasks:
-                    tasks.create_task(self._leases.keep_listing())
-                    await self._record(tasks)
-            except ExceptionGroup as errors:
-                if not isinstance(errors.exceptions[0], HistoryGone):
-                    raise errors.exceptions[0] from None
-                _log.warning("a compaction has overtaken the archive", after=self._progress.revision)
-        # A new line begins with a gap, too. The next term records from its end, while the base is being taken.
-        gap = Gap(self._progress.revision, await self._store.revision(), now_ms())
+    async def run(self, on_checked: Callable[[], object]) -> None:
+        """Check the cluster, claim the line, and record. Return after a gap or a break.
+
+        Raises `Deposed`, `Interrupted`, or any `MeteoraError`.
+        """
+        try:
+            with closing(CheckedFeed(self._store, self.line, QUIET_SECONDS)) as feed:
+                if self._revision:
+                    with suppress(HistoryGone):
+                        await feed.connect()
+                        self.is_connected = True
+                on_checked()
+                await asyncio.to_thread(self._renew)
+                if self.is_connected:
+                    await self._record(feed)
+            await self._record_gap()
+        except Broken as reason:
+            self._progress.lose_present()
+            on_checked()
+            await asyncio.to_thread(self.line.record_break)
+            _log.warning("the cluster's disks seem put back: a new timeline begins", reason=str(reason))
+        finally:
+            self.is_connected = False
+            self.is_over.set()
+
+    async def _record(self, feed: Feed) -> None:
+        """Make the next block while the last one is being stored. Return if the cluster has compacted it."""
+        _log.info("archiving", timeline=self.line.folder, after=self._revision)
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self._leases.keep_listing())
+                storing = tasks.create_task(asyncio.sleep(0))
+                while True:
+                    block = await self._next_block(feed)
+                    await storing
+                    storing = tasks.create_task(self._store_block(block))
+        except ExceptionGroup as errors:
+            if not isinstance(errors.exceptions[0], HistoryGone):
+                raise errors.exceptions[0] from None
+
+    async def _record_gap(self) -> None:
+        """A new line begins with a gap, too. The next term records from its end, while the base is being taken."""
+        if self.stored_revision:
+            _log.warning("a compaction has overtaken the archive", after=self.stored_revision)
+        self._progress.lose_present()
+        gap = Gap(self.stored_revision, await self._store.revision(), now_ms())
         await asyncio.to_thread(self._put, gap, b"")
-
-    async def ensure_same_history(self) -> None:
-        """Refuse a cluster whose disks were put back to an earlier state: it has the same id, and other revisions."""
-        line, revision = self._line, await self._store.revision()
-        is_same = revision >= line.revision
-        files = [each for each in line.changes if each.after < each.revision]
-        if is_same and files:
-            with suppress(ArchiveDamaged, HistoryGone):
-                event = await asyncio.to_thread(_last_event, line, files[-1])
-                request = rpc_pb2.RangeRequest(key=event.kv.key, revision=event.kv.mod_revision)
-                found = list((await self._store.ask(RANGE, request)).kvs)
-                is_same = found == ([] if event.type == kv_pb2.Event.DELETE else [event.kv])
-        if not is_same:
-            raise ArchiveRefused(
-                f"the cluster lacks revisions that {line.folder} has, up to {line.revision}: its disks were put back "
-                "to an earlier state. Choose a new location"
-            )
-
-    async def _record(self, tasks: asyncio.TaskGroup) -> None:
-        """Make the next block while the last one is being stored."""
-        storing = tasks.create_task(asyncio.sleep(0))
-        with closing(Feed(self._store, self._revision, QUIET_SECONDS)) as feed:
-            while True:
-                block = await self._next_block(feed)
-                await storing
-                storing = tasks.create_task(self._store_block(block))
 
     async def _next_block(self, feed: Feed) -> Block:
         """Return the next revisions, once they are due or many. Raises `HistoryGone`."""
@@ -133,6 +138,8 @@ class Recording:
                 self._progress.complete_until(feed.quiet_at + QUIET_SECONDS + 2 * BLOCK_SECONDS)
                 if time.monotonic() >= self._renew_at:
                     await asyncio.to_thread(self._check_claim)
+                    if correction := await self._correction():
+                        return correction
         self._due_at = time.monotonic() + BLOCK_SECONDS
         if len(revisions) != revision - self._revision:
             raise HistoryGone("some revisions have no events")
@@ -140,8 +147,19 @@ class Recording:
         ttls = await self._leases.ttls(leases - {0})
         unix_ms = max(times[-1][1] if times else 0, now_ms() if self._leases.has_news(revision) else 0)
         facts = Facts(self._revision, revision, unix_ms, times, ttls, *self._leases.take_news(revision))
-        self._revision = revision
+        self._revision, self._unix_ms = revision, times[-1][1] if times else self._unix_ms
         return Block(facts, bytes(encoded))
+
+    async def _correction(self) -> Block | None:
+        """Return a block with an earlier time for the last revision, if the cluster's clock was ahead.
+
+        Without a later revision, nothing else would show that to a reader.
+        """
+        ((revision, unix_ms),) = times = await self._times(range(self._revision, self._revision + 1))
+        if self._unix_ms <= max(unix_ms, now_ms()) + JITTER_MS:
+            return None
+        self._unix_ms = unix_ms
+        return Block(Facts(revision, revision, unix_ms, times, [], [], has_all_leases=False), b"")
 
     async def _times(self, revisions: range) -> list[tuple[int, int]]:
         """Return `Facts.times`. A revision that was compacted just now gets a later time."""
@@ -163,20 +181,45 @@ class Recording:
 
     def _put(self, file: Changes | Gap, content: bytes) -> None:
         self._check_claim()
-        self._line.location.put(self._line.name(file), content)
+        self.line.location.put(self.line.name(file), content)
+        self.stored_revision = max(self.stored_revision, file.revision)
 
     def _check_claim(self) -> None:
         """Raise `Deposed` if the claim is another writer's. Renew it if that is due."""
-        if not read_claim(self._line).startswith(self._copy):
+        if self.line.read_claim().copy != self._claimant.copy:
             raise Deposed
         if time.monotonic() >= self._renew_at:
             self._renew()
 
     def _renew(self) -> None:
         self._renew_at = time.monotonic() + RENEW_SECONDS
-        self._line.location.put(self._line.claim, b"%s %d\n" % (self._copy, now_ms()))
+        self.line.location.put(self.line.claim_name, self._claimant.claim().encode())
 
 
-def _last_event(line: Line, file: Changes) -> kv_pb2.Event:
-    last = max(read_blocks(line, file), key=lambda block: block.facts.revision)
-    return last.events()[-1]
+class TermWitness:
+    """Admits a backup only if it begins during a term's connection, and that term records up to its revision.
+
+    A backup has a connection of its own, which nobody has checked. See `bases.Witness`.
+    """
+
+    def __init__(self, term: Recording, check: Callable[[], object]) -> None:
+        """`check` raises an error if the archiver must stop."""
+        self._term = term
+        self._check = check
+        self._earliest = term.stored_revision
+
+    def note_beginning(self) -> None:
+        """See `bases.Witness`."""
+        if not self._term.is_connected:
+            raise ChangeRefused("the recording was interrupted at the beginning of a backup")
+
+    def note_part(self) -> None:
+        """See `bases.Witness`."""
+        self._check()
+
+    def note_end(self, revision: int) -> None:
+        """See `bases.Witness`."""
+        while self._term.stored_revision < revision and not self._term.is_over.wait(0.05):
+            self._check()
+        if not self._earliest <= revision <= self._term.stored_revision:
+            raise ChangeRefused("the recording was interrupted before the revision of a backup")

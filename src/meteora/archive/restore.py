@@ -5,8 +5,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from meteora.archive.choice import Target, place_of
 from meteora.archive.location import Location
-from meteora.archive.moment import Target, line_at, moment_of
+from meteora.archive.moment import moment_of
 from meteora.migrate.etcd_store import Warn
 from meteora.offline.restore import Saved, restore_records
 
@@ -16,14 +17,14 @@ def restore_archive(location: Location, target: Target, root: Path, warn: Warn, 
 
     `node` has the options of `restore_records`. Raises as that does, or an `ArchiveError`.
     """
-    line = line_at(location, target, warn)
+    place = place_of(location, target, warn)
     reached: list[int] = []
 
     @contextmanager
     def load(folder: Path) -> Iterator[Saved]:
-        with moment_of(line, target, lambda _: True, warn, folder) as moment:
+        with moment_of(place, lambda _: True, warn, folder) as moment:
             reached.extend((moment.revision, moment.unix_ms))
-            yield Saved(moment.state(warn), line.cluster_id, moment.unix_ms / 1000)
+            yield Saved(moment.state(warn), place.line.cluster_id, moment.unix_ms / 1000)
 
     first_revision = restore_records(load, root, **node)
     return reached[0], reached[1], first_revision

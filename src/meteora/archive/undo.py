@@ -11,12 +11,13 @@ from math import inf
 from os.path import commonprefix
 from typing import NamedTuple, TypeVar
 
-from meteora.archive.layout import Base, Line, ensure_related, moment_text
+from meteora.archive.choice import Place, Target, own_place_of
+from meteora.archive.layout import Base, Line, moment_text
 from meteora.archive.location import Location
-from meteora.archive.moment import Target, blocks_after, line_at, moment_of
+from meteora.archive.moment import blocks_after, moment_of
 from meteora.client import Client
 from meteora.client.core.arguments import key_text
-from meteora.client.core.etcd_methods import HISTORY, RANGE, REVERT
+from meteora.client.core.etcd_methods import HISTORY, LEASE_TIME_TO_LIVE, RANGE, REVERT
 from meteora.client.core.methods import MAX_BATCH_BYTES
 from meteora.client.core.outcome import AttemptOutcome, Failure
 from meteora.client.errors import NotSupported, UndoConflict
@@ -53,7 +54,7 @@ class ArchiveUndo:
         self._client = client
         self._location = location
         self._warn = warn
-        self._planned_at = 0
+        self._cluster_id = self._planned_at = 0
         self._changes: list[history_pb2.Reversal] = []
 
     def plan(self, prefix: bytes | None, target: Target) -> UndoPlan:
@@ -82,10 +83,11 @@ class ArchiveUndo:
         return asyncio.run(connected())
 
     async def _of_prefix(self, prefix: bytes, target: Target) -> UndoPlan:
-        line = line_at(self._location, target, self._warn)
-        with moment_of(line, target, lambda key: key.startswith(prefix), self._warn) as moment:
-            await self._begin(line, prefix_range(prefix)[0])
-            if line.unix_ms < target.unix_ms < inf and moment.revision < self._planned_at:
+        place = await self._place_of(target)
+        with moment_of(place, lambda key: key.startswith(prefix), self._warn) as moment:
+            await self._begin(prefix_range(prefix)[0])
+            is_after_end = moment.revision >= place.line.revision and moment.unix_ms < target.unix_ms < inf
+            if is_after_end and moment.revision < self._planned_at:
                 raise ArchiveRefused(
                     f"the archive has nothing from {moment_text(moment.revision, moment.unix_ms)} up to this time, and "
                     f"may lack writes. To return to that revision, use --to {moment.revision}"
@@ -94,12 +96,15 @@ class ArchiveUndo:
                 return await self._plan(self._joined(prefix, earlier), key_text(prefix), moment.revision)
 
     async def _of_revision(self, revision: int) -> UndoPlan:
-        line = line_at(self._location, Target(revision), self._warn)
+        line = (await self._place_of(Target(revision))).line
+        if revision == line.bases[0].revision:
+            raise ArchiveRefused(
+                f"the archive lacks this moment: {line.folder} has no state before revision {revision}"
+            )
         events, changed, archived = self._read_from(line, revision)
-        before = Target(revision - 1)
-        with moment_of(line_at(self._location, before, self._warn), before, events.__contains__, self._warn) as moment:
+        with moment_of(Place(line, revision - 1), events.__contains__, self._warn) as moment:
             earlier = {pair.key: pair for pair in moment.pairs()}
-        await self._begin(line, min(events))
+        await self._begin(min(events))
         deleted = {key for key, is_deleted in events.items() if is_deleted}
         changed |= await self._changed_after(archived, deleted - changed)
 
@@ -131,10 +136,17 @@ class ArchiveUndo:
             self._warn(f"{error}. The plan can't tell whether a key was created and deleted again there")
         return events, changed, last
 
-    async def _begin(self, line: Line, key: bytes) -> None:
+    async def _place_of(self, target: Target) -> Place:
+        # Any user may ask this, whichever keys it may read.
+        header = (await self._store.ask(LEASE_TIME_TO_LIVE, rpc_pb2.LeaseTimeToLiveRequest())).header
+        self._cluster_id = header.cluster_id
+        return own_place_of(self._location, target, header.cluster_id, header.revision, self._warn)
+
+    async def _begin(self, key: bytes) -> None:
         """Choose the revision of the plan. `key` is one that the user has to be allowed to read."""
         header = (await self._store.ask(RANGE, rpc_pb2.RangeRequest(key=key, count_only=True))).header
-        ensure_related([line], header.cluster_id)
+        if header.cluster_id != self._cluster_id:
+            raise ArchiveRefused(f"cluster {header.cluster_id:016x} has replaced {self._cluster_id:016x}")
         self._planned_at = header.revision
 
     async def _changed_after(self, revision: int, keys: set[bytes]) -> set[bytes]:

@@ -6,6 +6,7 @@ Rules, which hold at any kill, beside readers, and beside another process that d
 - A merged file holds successive blocks of one writer, so its name shows which files are within it.
 - No merge reaches across a base, or retention would keep deleted secrets for the whole time of that file.
 - Retention first reads the base that replaces the older files. It removes their bases first, and the rest after.
+- A file is old only if both the wall clock and the running time say so, and by the kept time of its own line, too.
 """
 
 from bisect import bisect_left
@@ -15,7 +16,8 @@ from typing import Final
 
 from meteora.archive import bases
 from meteora.archive.blocks import read_blocks
-from meteora.archive.layout import Backup, Base, Changes, File, Line
+from meteora.archive.claim import Claim
+from meteora.archive.layout import Backup, Base, Break, Changes, File, Line, UsersFile
 from meteora.errors import ArchiveDamaged
 from meteora.observability.logs import get_logger
 
@@ -24,6 +26,9 @@ BASE_MS: Final = 86_400_000
 
 BUSY_BASE_MS: Final = 3_600_000
 """The same if the changes since the base are larger than it: a restore has to read them all."""
+
+SILENCE_MS: Final = 600_000
+"""Age of its claim below which a line counts as live, however little time it keeps."""
 
 SPANS: Final = (32_768, 1_024, 32)
 """Blocks in a merged file at most, for each level: about five hours, ten minutes and 20 seconds of writes."""
@@ -35,72 +40,102 @@ _log = get_logger("archive")
 
 
 class Upkeep:
-    """The upkeep by one process. `check` is called between steps, and may raise an error."""
+    """The upkeep by one process. `check` is called between steps, and may raise an error. `now` is a fresh claim."""
 
-    def __init__(self, keep_ms: int, check: Callable[[], object]) -> None:
-        self._keep_ms = keep_ms
+    def __init__(self, check: Callable[[], object]) -> None:
         self._check = check
         self._damaged: set[File] = set()
         """Files that this process could not read."""
+        self._whole: set[Base] = set()
+        """Bases that retention has read since the last base or audit. It may fail to delete in every round."""
+        self._audit_at_ms = 0
 
     def lacks_base(self, line: Line) -> bool:
-        """Return whether no base leads to the latest revision."""
-        if (base := self._last_base(line, line.unix_ms)) is None:
+        """Return whether no base leads to the latest revision and users."""
+        if not (usable := self._usable_bases(line)):
             return True
-        revision = base.revision
+        revision = usable[-1].revision
         for file in line.changes:
-            if file.after <= revision and file not in self._damaged:
+            if file in self._damaged and not usable[-1].includes(file):
+                return True
+            if file.after <= revision:
                 revision = max(revision, file.revision)
-        return revision < line.revision
+        return revision < line.revision or not self._damaged.isdisjoint(_users_after(line, usable[-1]))
 
-    def is_base_due(self, line: Line, now_ms: int) -> bool:
+    def is_base_due(self, line: Line, now: Claim) -> bool:
         """Return whether the last base is old, and the cluster has changed since."""
-        base = line.bases[-1]
+        base = max(line.bases, key=lambda each: (each.revision, each.backup))
         later_bytes = sum(line.sizes[line.name(each)] for each in line.changes if not base.includes(each))
         is_busy = later_bytes > line.sizes.get(line.name(Backup(base.backup)), 0)
-        return later_bytes > 0 and now_ms - base.unix_ms >= min(BUSY_BASE_MS if is_busy else BASE_MS, self._keep_ms / 2)
+        due_ms = min(BUSY_BASE_MS if is_busy else BASE_MS, now.keep_ms / 2)
+        return later_bytes > 0 and now.running_ms - base.running_ms >= due_ms
 
-    def _last_base(self, line: Line, unix_ms: int) -> Base | None:
-        """Return the last base up to a time that seems whole."""
-        usable = (each for each in line.bases if each not in self._damaged and Backup(each.backup) in line.backups)
-        return max((each for each in usable if each.unix_ms <= unix_ms), default=None)
+    def _usable_bases(self, line: Line) -> list[Base]:
+        return [each for each in line.bases if each not in self._damaged and Backup(each.backup) in line.backups]
 
-    def remove(self, line: Line, others: list[Line], now_ms: int) -> None:
-        """Remove merged files, and all files that only moments before the kept time need, also of other lines."""
+    def audit(self, line: Line, now: Claim) -> None:
+        """Read the files that the present needs, unless this process has read or replaced them within a day."""
+        if now.running_ms < self._audit_at_ms or self.lacks_base(line):
+            return
+        base = self._usable_bases(line)[-1]
+        files: list[Base | UsersFile | Changes] = [base, *_users_after(line, base)]
+        for file in files + [each for each in line.changes if not base.includes(each)]:
+            self._is_whole(line, file)
+        self.note_fresh(now)
+
+    def note_fresh(self, now: Claim) -> None:
+        """Note that the present needs no unread file."""
+        self._audit_at_ms = now.running_ms + BASE_MS
+        self._whole.clear()
+
+    def remove_copies(self, line: Line) -> None:
+        """Remove partial and merged files."""
         line.location.remove_partial_files()
         self._delete(line, line.merged)
-        for each in others:
-            self._trim(each, now_ms)
-        first = self._trim(line, now_ms)
-        for ended in others:
-            if first is None or ended.unix_ms >= first.unix_ms or not self._is_whole(line, first):
-                continue
-            self._delete(ended, [*ended.bases, *ended.merged, *ended.changes, *ended.users, *ended.backups])
-            ended.location.delete(ended.claim)
-            self._delete(ended, ended.gaps)
 
-    def _trim(self, line: Line, now_ms: int) -> Base | None:
-        """Remove the files before the base of the first kept moment. Return that base; None if all are later."""
-        if (first := self._last_base(line, now_ms - self._keep_ms)) is None:
-            return None
+    def trim(self, line: Line, now: Claim) -> None:
+        """Remove the files before the base of the first kept moment."""
+        if (first := self._first_kept(line, now)) is None:
+            return
         needed = {each.backup for each in line.bases if each >= first}
         old: list[File] = [
             *(each for each in line.bases if each < first),
             *(each for each in line.changes if first.includes(each)),
-            *[each for each in line.users if each.unix_ms <= first.unix_ms][:-1],
+            *[each for each in line.users if (each.revision, each.unix_ms) <= first[:2]][:-1],
             *(each for each in line.gaps if each.revision < first.revision),
             *(each for each in line.backups if each.began_ns < first.backup and each.began_ns not in needed),
         ]
-        if old and not self._is_whole(line, first):
-            return None
-        self._delete(line, old)
-        return first
+        if old and self._replaces(line, first):
+            self._delete(line, old)
 
-    def _is_whole(self, line: Line, base: Base) -> bool:
+    def retire(self, other: Line, own: Line, now: Claim) -> None:
+        """Trim the line of another cluster or history. Remove it if it has no kept moment, and `own` has them all."""
+        now = now._replace(keep_ms=max(now.keep_ms, other.claim.keep_ms))
+        first = self._first_kept(own, now)
+        silent_ms = _age_ms(other.claim.unix_ms or other.unix_ms, other.running_ms, now)
+        if first is None or silent_ms < max(now.keep_ms, SILENCE_MS) or not self._replaces(own, first):
+            self.trim(other, now)
+            return
+        self._delete(other, [*other.bases, *other.merged, *other.changes, *other.users, *other.backups, *other.gaps])
+        other.location.delete(other.claim_name)
+        self._delete(other, [Break(other.breaks)])
+
+    def _first_kept(self, line: Line, now: Claim) -> Base | None:
+        """Return the base of the first kept moment; None if all are later."""
+        old = (each for each in self._usable_bases(line) if _age_ms(each.unix_ms, each.running_ms, now) >= now.keep_ms)
+        return max(old, default=None)
+
+    def _replaces(self, line: Line, base: Base) -> bool:
+        if base not in self._whole and self._is_whole(line, base):
+            self._whole.add(base)
+        return base in self._whole
+
+    def _is_whole(self, line: Line, file: Base | UsersFile | Changes) -> bool:
         try:
-            bases.verify(line, base)
+            for _ in read_blocks(line, file) if isinstance(file, Changes) else bases.records_of(line, file):
+                self._check()
         except ArchiveDamaged as error:
-            self._note_damage(base, error)
+            self._note_damage(file, error)
             return False
         return True
 
@@ -144,3 +179,13 @@ class Upkeep:
     def _note_damage(self, file: File, error: ArchiveDamaged) -> None:
         self._damaged.add(file)
         _log.error("a file of the archive can't be used", error=str(error))
+
+
+def _age_ms(unix_ms: int, running_ms: int, now: Claim) -> int:
+    """Return the lower age by the two clocks. A time that is far ahead must not keep a file for ever."""
+    return min(abs(now.unix_ms - unix_ms), now.running_ms - running_ms)
+
+
+def _users_after(line: Line, base: Base) -> list[UsersFile]:
+    """Return the file of the latest users, unless the base has them."""
+    return [each for each in line.users[-1:] if (each.revision, each.unix_ms) > base[:2]]

@@ -20,7 +20,8 @@ from meteora.durations import parse_duration
 
 if TYPE_CHECKING:
     from meteora.archive.archiver import Archiver
-    from meteora.archive.moment import Pairs, Target
+    from meteora.archive.choice import Target
+    from meteora.archive.moment import Pairs
     from meteora.client import Client
 
 with_archive = click.option(
@@ -66,7 +67,7 @@ def selecting(name: bytes, *, is_prefix: bool) -> Callable[[bytes], bool]:
 
 def target_of(revision: int | None, at: str | None) -> "Target":
     """Return the moment that --revision or --at names; the end of the archive without either."""
-    from meteora.archive.moment import Target  # noqa: PLC0415  takes long to load
+    from meteora.archive.choice import Target  # noqa: PLC0415  takes long to load
     from meteora.client.core.moments import past_time  # noqa: PLC0415  likewise
 
     if revision is not None and at is not None:
@@ -82,12 +83,13 @@ def archived_pairs(
     archive: str, wants: Callable[[bytes], bool], revision: int | None, at: str | None
 ) -> Iterator["Pairs"]:
     """Yield the wanted keys of a moment. Unless a revision names it, tell on stderr which moment that is."""
+    from meteora.archive.choice import place_of  # noqa: PLC0415  likewise
     from meteora.archive.layout import moment_text  # noqa: PLC0415  likewise
     from meteora.archive.location import location_of  # noqa: PLC0415  likewise
-    from meteora.archive.moment import line_at, moment_of  # noqa: PLC0415  likewise
+    from meteora.archive.moment import moment_of  # noqa: PLC0415  likewise
 
     target = target_of(revision, at)
-    with moment_of(line_at(location_of(archive), target, warn), target, wants, warn) as moment:
+    with moment_of(place_of(location_of(archive), target, warn), wants, warn) as moment:
         if revision is None:
             click.echo(f"meteora: as of {moment_text(moment.revision, moment.unix_ms)}", err=True)
         with closing(moment.pairs()) as pairs:
@@ -164,10 +166,14 @@ def _show(location: str, *, reads_files: bool) -> int:
     from meteora.archive.location import location_of  # noqa: PLC0415  likewise
 
     problems: list[str] = []
-    for listed in existing_lines(location_of(location)):
-        coverage = Coverage(listed, reads_files=reads_files)
+    lines = existing_lines(location_of(location))
+    for number, listed in enumerate(lines, start=1):
+        has_ended = any(each.follows(listed) for each in lines[number:])
+        coverage = Coverage(listed, reads_files=reads_files, has_ended=has_ended)
         line = coverage.line
         write_line(f"cluster {line.cluster_id:016x}: {len(line.sizes):,} files, {sum(line.sizes.values()):,} bytes")
+        if len(lines) > 1:
+            write_line(f"  timeline {line.folder}{', after a break' if line.breaks else ''}")
         for base, *end in coverage.spans:
             write_line(f"  from {moment_text(base.revision, base.unix_ms)} to {moment_text(*end)}")
             if line.is_gap(end[0]):

@@ -25,7 +25,7 @@ from meteora.config import SETTINGS, NodeConfig
 from meteora.errors import BackupDamaged
 
 if TYPE_CHECKING:
-    from meteora.archive.moment import Target
+    from meteora.archive.choice import Target
     from meteora.client import Client
     from meteora.offline.etcd.reading import Checked
     from meteora.offline.etcd.records import Contents

@@ -1,0 +1,105 @@
+"""Chooses the line and the revision of a moment. Blocks, and raises `ArchiveRefused`.
+
+Rule: a line takes the place of another only if it began after that had ended. If both ran side by side, one may be a
+drill's, and the user must choose.
+"""
+
+from itertools import combinations
+from math import inf
+from typing import NamedTuple
+
+from meteora.archive.layout import Line, ensure_related, existing_lines, line_of, moment_text
+from meteora.archive.location import Location
+from meteora.archive.times import revision_at
+from meteora.errors import ArchiveRefused
+from meteora.migrate.etcd_store import Warn
+
+
+class Target(NamedTuple):
+    """The moment that a user names, by one of both. Without either, it is the end of the archive."""
+
+    revision: float = inf
+    unix_ms: float = inf
+
+
+class Place(NamedTuple):
+    """A moment of a line. The time only tells apart the leases and users of one revision."""
+
+    line: Line
+    revision: float = inf
+    unix_ms: float = inf
+
+    def includes(self, revision: int, unix_ms: int) -> bool:
+        """Return whether another moment is not later."""
+        return (revision, unix_ms) <= (self.revision, self.unix_ms)
+
+
+def place_of(location: Location, target: Target, warn: Warn) -> Place:
+    """Return the place of a moment."""
+    lines = existing_lines(location)
+    place = _only(_places(lines, target), lines)
+    for other in lines[lines.index(place.line) + 1 :]:
+        if target.revision == inf and other.first_ms <= target.unix_ms:
+            warn(f"the newer timeline {other.folder} has no base for this moment: using {place.line.folder}")
+    return place
+
+
+def own_place_of(location: Location, target: Target, cluster_id: int, revision: int, warn: Warn) -> Place:
+    """Return the place of a moment in the past of a cluster, which is at `revision` now."""
+    lines = existing_lines(location)
+    ensure_related(lines, cluster_id)
+    if location.timeline:
+        return _only(_places(lines, target), lines)
+    own, latest = [each for each in lines if each.cluster_id == cluster_id], line_of(location, lines, cluster_id)
+    if places := _places(own, target):
+        if places[0].line is not latest:
+            raise _question("the cluster may have lost this moment at a break", own)
+        return _only(places, own)
+    # A restored cluster begins above the revisions of its source. So a line with higher ones is no source of this one.
+    sources = [each for each in lines if each not in own and each.first_revision < (latest.first_revision or revision)]
+    place = _only([place for each in sources for place in _places([each], target)], own + sources)
+    if own and not latest.follows(place.line):
+        raise _question("only a cluster that ran beside this one has this moment", [place.line])
+    warn(f"this moment is of cluster {place.line.cluster_id:016x}: check that this cluster was restored from that")
+    return place
+
+
+def successive_lines(location: Location) -> list[Line]:
+    """Return all lines, if each follows those before it."""
+    lines = [each for each in existing_lines(location) if each.revision]
+    if not all(later.follows(earlier) for earlier, later in combinations(lines, 2)):
+        raise _question("the archive has timelines that overlap", lines)
+    return lines
+
+
+def _places(lines: list[Line], target: Target) -> list[Place]:
+    """Return the moment in each line that has it, newest first. A time is in no line that such a line follows."""
+    places: list[Place] = []
+    for line in reversed(lines):
+        if not line.bases or (target.revision == inf and any(each.line.follows(line) for each in places)):
+            continue
+        revision = target.revision if target.unix_ms == inf else revision_at(line, target.unix_ms)
+        if line.bases[0].revision <= revision and not line.revision < target.revision < inf:
+            places.append(Place(line, revision, target.unix_ms))
+    return places
+
+
+def _only(places: list[Place], lines: list[Line]) -> Place:
+    if len(places) == 1:
+        return places[0]
+    if places:
+        raise _question("several timelines have this moment", [each.line for each in reversed(places)])
+    if spans := [_span(each) for each in lines if each.bases]:
+        raise ArchiveRefused(f"the archive lacks this moment: it reaches {', and '.join(spans)}")
+    raise ArchiveRefused("the archive has no complete base of the cluster: wait until `meteora archive` has taken one")
+
+
+def _question(reason: str, lines: list[Line]) -> ArchiveRefused:
+    choices = "".join(f"\n  /{each.folder}: cluster {each.cluster_id:016x}, {_span(each)}" for each in lines)
+    return ArchiveRefused(f"{reason}. Add the timeline that you mean to the location:{choices}")
+
+
+def _span(line: Line) -> str:
+    if not line.bases:
+        return "without a base"
+    return f"from {moment_text(*line.bases[0][:2])} to {moment_text(line.revision, line.unix_ms)}"

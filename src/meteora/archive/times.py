@@ -1,0 +1,87 @@
+"""Finds the revision of a time in a line, also after a clock was wrong for a while. Blocks.
+
+A clock that jumps away and back passes some times twice: once as it runs, and once within its jump forward. That jump
+is at least as long as the step back, so a shorter step is the true one. If none or several are, the time is refused.
+"""
+
+from bisect import bisect_right
+from collections.abc import Iterator, Sequence
+from itertools import pairwise
+from math import inf
+from typing import Final, NamedTuple
+
+from meteora.archive.blocks import read_blocks
+from meteora.archive.claim import now_ms
+from meteora.archive.layout import Line
+from meteora.errors import ArchiveDamaged, ArchiveRefused
+
+JITTER_MS: Final = 2_000
+"""The greatest difference between two readings of one revision's time, if no clock is wrong."""
+
+
+class Stamp(NamedTuple):
+    """A revision, and a time at which it was the latest."""
+
+    revision: int
+    unix_ms: float
+
+
+def revision_at(line: Line, unix_ms: float) -> int:
+    """Return the latest revision at a time; 0 if the line begins later. Raises `ArchiveRefused`."""
+    try:
+        stamps = list(_stamps_of_changes(line, unix_ms))
+    except ArchiveDamaged:
+        return revision_at(line.listed_again(), unix_ms)
+    # The changes date a revision better than a base does, whose time may be that of another host.
+    revisions, dated = [each.revision for each in line.bases], set[int]()
+    for file in line.changes:
+        dated.update(revisions[bisect_right(revisions, file.after) : bisect_right(revisions, file.revision)])
+    earliest = {each.revision: each.unix_ms for each in reversed(line.bases) if each.revision not in dated}
+    stamps = [*map(Stamp._make, earliest.items()), *stamps]
+    return choose_revision(sorted(stamps, key=lambda each: each.revision), unix_ms, now_ms())
+
+
+def _stamps_of_changes(line: Line, unix_ms: float) -> Iterator[Stamp]:
+    """Yield all stamps of the files in which the clock may pass a time, and one of each other file.
+
+    A name has the highest time of its file. Raises `ArchiveDamaged` if a merge has removed a file.
+    """
+    last = Stamp(0, -inf)
+    for file, next_ms in zip(line.changes, [*(each.unix_ms for each in line.changes[1:]), inf], strict=False):
+        steps_back = file.unix_ms < last.unix_ms - JITTER_MS or next_ms < file.unix_ms - JITTER_MS
+        stamps = [Stamp(file.revision, file.unix_ms)] if file.after < file.revision else []
+        if steps_back or next_ms == inf or min(last.unix_ms, file.unix_ms) <= unix_ms < max(file.unix_ms, next_ms):
+            read: list[Stamp] = []
+            try:
+                read.extend(Stamp(*each) for block in read_blocks(line, file) for each in block.facts.times)
+                stamps = read
+            except ArchiveDamaged:
+                if file not in line.listed_again().changes:
+                    raise
+                stamps = read + stamps
+        for stamp in stamps:
+            if stamp.revision >= last.revision:
+                yield (last := stamp)
+
+
+def choose_revision(stamps: Sequence[Stamp], unix_ms: float, present_ms: float) -> int:
+    """Return the latest revision at a time, among stamps in the order of their revisions. Raises `ArchiveRefused`."""
+    revisions, times = [0, *(each.revision for each in stamps)], [-inf]
+    for time in (*(each.unix_ms for each in stamps), max(present_ms, unix_ms + 1)):
+        times.append(max(time, times[-1]) if time >= times[-1] - JITTER_MS else time)
+    steps = [at for at, (time, later) in enumerate(pairwise(times)) if time <= unix_ms < later]
+    first, last = steps[0], steps[-1]
+    if first == last:
+        # A time within the jump is one at which the clock was wrong.
+        is_jump = times[first] < max(times[: first + 1]) or times[first + 1] > min(times[first + 1 :])
+        true = [] if is_jump and first else steps
+    else:
+        back_ms = max(time - later for time, later in pairwise(times[first : last + 2]))
+        true = [at for at in steps if times[at + 1] - times[at] < back_ms]
+    if len(found := {revisions[at] for at in true}) == 1:
+        return found.pop()
+    named = " or ".join(map(str, sorted({revisions[at] for at in steps} - {0})[:4]))
+    raise ArchiveRefused(
+        f"a clock was wrong near revision {named}, so the archive can't place this time. Name a revision: "
+        "`meteora history --from-archive` lists them"
+    )

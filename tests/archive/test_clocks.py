@@ -1,0 +1,90 @@
+"""Clocks that were wrong for a while: the times of readers, and retention."""
+
+import random
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from meteora.archive import recording
+from meteora.archive.blocks import Block, Facts
+from meteora.archive.claim import Claim, Claimant, decode_claim, now_ms
+from meteora.archive.layout import Base, Changes, Line
+from meteora.archive.location import Directory
+from meteora.archive.times import Stamp, choose_revision, revision_at
+from meteora.archive.upkeep import Upkeep
+from meteora.errors import ArchiveRefused
+from tests.archive.site import Site
+from tests.server.served import wait_until
+
+HOUR_MS = 3_600_000
+YEAR_MS = 365 * 24 * HOUR_MS
+
+
+@pytest.mark.parametrize("seed", range(24))
+def test_times_outside_a_wrong_stretch_are_exact(tmp_path: Path, seed: int) -> None:
+    chance, line = random.Random(seed), Line(Directory(tmp_path), 1, {})
+    true = {revision: now_ms() - HOUR_MS + revision * 5_000 for revision in range(1, 41)}
+    wrong = range(begin := chance.randrange(1, 30), begin + chance.randrange(1, 8))
+    offset = chance.choice((-1, 1)) * chance.choice((2 * HOUR_MS, YEAR_MS))
+    times = [(revision, unix_ms + offset * (revision in wrong)) for revision, unix_ms in true.items()]
+    line.location.put(line.name(Base(*times.pop(0), 0)))
+    while part := times[: chance.choice((1, 3, 10))]:
+        del times[: len(part)]
+        facts = Facts(part[0][0] - 1, part[-1][0], max(dict(part).values()), part, [], [], has_all_leases=False)
+        line.location.put(line.name(Changes(1, facts.after, facts.after, *facts[:3])), Block(facts, b"").encode())
+    line = line.listed_again()
+    for revision, unix_ms in true.items():
+        with suppress(*[ArchiveRefused] * (revision in wrong or revision + 1 in wrong)):
+            found = revision_at(line, unix_ms + 1_000)
+            # No earlier revision shows that the clock of the first ones was wrong.
+            assert found == revision or (begin == 1 and revision in wrong)
+
+
+def test_time_that_the_clock_ran_through_twice_is_refused() -> None:
+    stamps = [Stamp(revision, revision % 10 * 1_000) for revision in range(1, 20)]
+    with pytest.raises(ArchiveRefused, match="revision 5 or 15"):
+        choose_revision(stamps, 5_500, 10_000)
+
+
+def test_short_step_back_selects_no_later_write() -> None:
+    assert choose_revision([Stamp(1, 0), Stamp(2, 5_000), Stamp(3, 4_000)], 4_500, 10_000) == 1
+
+
+def test_writer_corrects_a_last_time_that_is_ahead(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(recording, "RENEW_SECONDS", 0.05)
+    with site.archiving():
+        pass
+    (base,) = site.line.bases
+    shift(site, base, YEAR_MS)
+    with site.archiving():
+        wait_until(lambda: revision_at(site.line, now_ms()) == base.revision, "the present has its revision")
+
+
+def shift(site: Site, base: Base, offset_ms: int) -> None:
+    line = site.line
+    (site.root / line.name(base)).rename(site.root / line.name(base._replace(unix_ms=base.unix_ms + offset_ms)))
+
+
+@pytest.mark.parametrize(
+    ("base_ms", "wall_ms", "running_ms", "bases"),
+    [(0, YEAR_MS, 0, 2), (0, 0, YEAR_MS, 2), (-YEAR_MS, 0, 0, 2), (0, HOUR_MS, HOUR_MS, 1), (YEAR_MS, 0, HOUR_MS, 1)],
+)
+def test_retention_needs_two_clocks(site: Site, base_ms: int, wall_ms: int, running_ms: int, bases: int) -> None:
+    with site.archiving():
+        site.put("key")
+    shift(site, site.take_base(), base_ms)
+    Upkeep(lambda: None).trim(site.line, Claim(b"", now_ms() + wall_ms, now_ms() + running_ms, HOUR_MS // 2))
+    assert len(site.line.bases) == bases
+
+
+def test_running_time_goes_on_from_the_archive() -> None:
+    claimant = Claimant(HOUR_MS)
+    for running_ms in (YEAR_MS, 1, 0):
+        claimant.resume(running_ms)
+    assert decode_claim(claimant.claim().encode()).running_ms // HOUR_MS == YEAR_MS // HOUR_MS
+
+
+@pytest.mark.parametrize(("content", "claim"), [(b"a 5\n", Claim(b"a", 5, 5)), (b"", Claim()), (b"a \xff", Claim())])
+def test_old_or_damaged_claim_is_read(content: bytes, claim: Claim) -> None:
+    assert decode_claim(content) == claim
