@@ -30,6 +30,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--count", type=int, default=4 * len(KINDS), help="mishaps in all")
     parser.add_argument("--workers", type=int, default=2, help="clusters side by side")
     parser.add_argument("--only", action="append", choices=KINDS, help="draw only this kind; can be repeated")
+    parser.add_argument("--archive", action="store_true", help="run two archivers, and check their archive")
     parser.add_argument("--release", metavar="COMMIT", help="run the nodes and commands of an earlier release")
     parser.add_argument("--logs", type=Path, default=ROOT / "build/mishaps", help="folder for the logs of failed seeds")
     return parser.parse_args()
@@ -41,13 +42,15 @@ def run_seed(arguments: argparse.Namespace, sources: Path, seed: int, count: int
     shutil.rmtree(logs, ignore_errors=True)
     logs.mkdir(parents=True)
     only = arguments.only or []
-    command = [*IN_NAMESPACES, sys.executable, "-m", "tests.mishaps.run", str(seed), str(count), str(logs), *only]
+    command = [*IN_NAMESPACES, sys.executable, "-m", "tests.mishaps.run", str(seed), str(count), str(logs)]
+    command += ["archive" if arguments.archive else "plain", *only]
     environment = os.environ | {"PYTHONPATH": str(sources)}
     if subprocess.run(command, cwd=ROOT, env=environment, check=False).returncode == 0:
         shutil.rmtree(logs)
         return True
     options = ["--seed", str(seed), "--count", str(count), *(f"--only={kind}" for kind in only)]
     options += ["--release", arguments.release] if arguments.release else []
+    options += ["--archive"] if arguments.archive else []
     print(f"seed {seed} FAILED. Logs: {logs}. Repeat it: python -m tests.mishaps {shlex.join(options)}", flush=True)
     return False
 
