@@ -24,9 +24,9 @@ YEAR_MS = 365 * 24 * HOUR_MS
 @pytest.mark.parametrize("seed", range(24))
 def test_times_outside_a_wrong_stretch_are_exact(tmp_path: Path, seed: int) -> None:
     chance, line = random.Random(seed), Line(Directory(tmp_path), 1, {})
-    true = {revision: now_ms() - HOUR_MS + revision * 5_000 for revision in range(1, 41)}
-    wrong = range(begin := chance.randrange(1, 30), begin + chance.randrange(1, 8))
-    offset = chance.choice((-1, 1)) * chance.choice((2 * HOUR_MS, YEAR_MS))
+    true = {revision: now_ms() - (41 - revision) * 24 * HOUR_MS for revision in range(1, 41)}
+    wrong = range(begin := chance.randrange(4, 30), begin + chance.randrange(1, 8))
+    offset = chance.choice((-1, 1)) * chance.choice((YEAR_MS // 4, YEAR_MS))
     times = [(revision, unix_ms + offset * (revision in wrong)) for revision, unix_ms in true.items()]
     line.location.put(line.name(Base(*times.pop(0), 0)))
     while part := times[: chance.choice((1, 3, 10))]:
@@ -36,15 +36,28 @@ def test_times_outside_a_wrong_stretch_are_exact(tmp_path: Path, seed: int) -> N
     line = line.listed_again()
     for revision, unix_ms in true.items():
         with suppress(*[ArchiveRefused] * (revision in wrong or revision + 1 in wrong)):
-            found = revision_at(line, unix_ms + 1_000)
-            # No earlier revision shows that the clock of the first ones was wrong.
-            assert found == revision or (begin == 1 and revision in wrong)
+            assert revision_at(line, unix_ms + 1_000) == revision
 
 
 def test_time_that_the_clock_ran_through_twice_is_refused() -> None:
     stamps = [Stamp(revision, revision % 10 * 1_000) for revision in range(1, 20)]
     with pytest.raises(ArchiveRefused, match="revision 5 or 15"):
         choose_revision(stamps, 5_500, 10_000)
+
+
+@pytest.mark.parametrize(
+    ("minutes", "wanted"),
+    [([0, 61, 70, 80, 90, 31, 32], 75), ([0, 100, 41, 45, 50, 111], 47), ([60, 70, 80, 21], 75)],
+    ids=["ahead", "behind", "start"],
+)
+def test_quiet_time_does_not_pass_for_the_jump(minutes: list[int], wanted: int) -> None:
+    stamps = [Stamp(revision, each * 60_000) for revision, each in enumerate(minutes, start=1)]
+    with pytest.raises(ArchiveRefused):
+        choose_revision(stamps, wanted * 60_000, 2 * HOUR_MS)
+
+
+def test_time_long_after_a_last_step_back_is_placed() -> None:
+    assert choose_revision([Stamp(1, 5_000), Stamp(2, 2_000)], HOUR_MS, 2 * HOUR_MS) == 2
 
 
 def test_short_step_back_selects_no_later_write() -> None:
@@ -59,6 +72,10 @@ def test_writer_corrects_a_last_time_that_is_ahead(site: Site, monkeypatch: pyte
     shift(site, base, YEAR_MS)
     with site.archiving():
         wait_until(lambda: revision_at(site.line, now_ms()) == base.revision, "the present has its revision")
+        newest = max(site.line.changes)
+        site.grant(600)
+        wait_until(lambda: max(site.line.changes) > newest, "another file follows the correction")
+    assert revision_at(site.line, now_ms()) == base.revision
 
 
 def shift(site: Site, base: Base, offset_ms: int) -> None:

@@ -58,6 +58,55 @@ def test_lost_user_is_a_break(site: Site) -> None:
         assert site.line.breaks == 1
 
 
+def test_other_users_of_the_same_version_are_archived(site: Site) -> None:
+    with site.put_back_later(), site.archiving():
+        site.client.add_user("lost", "a password")
+        wait_until(lambda: site.line.users, "the users are archived")
+    site.client.add_user("other", "a password")
+    with site.archiving():
+        wait_until(lambda: len(site.line.users) == 2, "the other users are archived")
+    with site.restored() as client:
+        assert client.users() == ("other",)
+
+
+def test_equal_events_before_a_gap_prove_nothing(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    with site.archiving():
+        site.put("common")
+    with site.put_back_later():
+        site.client.compact(upgrade(site.client, "lost"))
+        with site.archiving():
+            wait_until(lambda: len(site.line.bases) == 2, "there is a new base")
+    upgrade(site.client, "other")
+    monkeypatch.setattr(continuity, "JITTER_MS", 0)
+    with site.archiving():
+        assert site.line.breaks
+
+
+def test_undo_across_a_gap_warns(site: Site) -> None:
+    with site.archiving():
+        revision = site.put("key")
+    site.client.compact(upgrade(site.client, "unseen"))
+    with site.archiving():
+        assert "a gap follows" in site.read("undo", "--prefix", "", "--to", revision, "--dry-run").errors
+
+
+@pytest.mark.parametrize("upgrades", [0, 1])
+def test_undo_finds_a_break_by_itself(site: Site, upgrades: int) -> None:
+    with site.put_back_later(), site.archiving():
+        revision = site.archived(upgrade(site.client, "lost"))
+    for _ in range(upgrades):
+        upgrade(site.client, "other")
+    with pytest.raises(ArchiveRefused, match=site.line.folder):
+        ArchiveUndo(site.client, site.location, pytest.fail).plan(b"", Target(revision))
+
+
+def test_reader_names_an_idle_cluster_that_may_still_run(site: Site) -> None:
+    with site.archiving():
+        folder = site.line.folder
+        with site.restored() as client, site.archiving(client=client):
+            assert folder in site.read("export").errors
+
+
 def test_compacted_difference_shows_in_the_times(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     with site.put_back_later(), site.archiving():
         site.archived(upgrade(site.client, "lost"))

@@ -9,7 +9,7 @@ from itertools import count
 
 import pytest
 
-from meteora.archive import upkeep
+from meteora.archive import location, upkeep
 from meteora.archive.choice import Place
 from meteora.archive.claim import Claim
 from meteora.archive.coverage import Coverage
@@ -149,14 +149,18 @@ def test_damaged_base_keeps_the_old_line(site: Site) -> None:
     assert len(lines_of(site.location)) == 2
 
 
-def test_partial_file_goes_only_when_abandoned(site: Site) -> None:
+def test_partial_file_goes_only_when_abandoned(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     with site.archiving():
         pass
     old, fresh = (site.root / site.line.folder / "backups" / f"tmp{name}.partial" for name in ("old", "fresh"))
     old.touch()
     fresh.touch()
-    os.utime(old, (0, 0))
-    tidy(site)
+    monkeypatch.setattr(location, "ABANDONED_SECONDS", 0.0)
+    directory = site.location
+    directory.remove_partial_files()
+    fresh.write_bytes(b"more")
+    os.utime(fresh, (0, 0))
+    directory.remove_partial_files()
     assert (old.exists(), fresh.exists()) == (False, True)
 
 

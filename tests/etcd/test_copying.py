@@ -428,6 +428,19 @@ def test_delete_at_the_compacted_revision_ends_the_copy(etcd, etcd_address):
         with_stores(lambda source: Feed(source, revision).next(), etcd_address)
 
 
+def test_response_without_a_cluster_id_is_of_the_same_cluster(etcd, etcd_address):
+    # The gRPC proxy of etcd 3.5 confirms a shared watch so.
+    revision = etcd.put(b"a").header.revision
+
+    async def follow(source):
+        with closing(Feed(source, revision - 1)) as feed:
+            await feed.connect()
+            feed._take(pb.WatchResponse(created=True))
+            return await feed.next_batch()
+
+    assert [each.kv.key for each in with_stores(follow, etcd_address)] == [b"a"]
+
+
 def test_revision_that_never_arrives_ends_the_copy(etcd, etcd_address, new_meteora, monkeypatch):
     # The copy of this revision has no event, so a watch of the copy stays silent.
     last = copied(

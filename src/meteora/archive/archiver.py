@@ -11,12 +11,12 @@ from contextlib import contextmanager, suppress
 from typing import Final
 
 from meteora.archive import bases
-from meteora.archive.claim import Claim, Claimant
+from meteora.archive.claim import RENEW_SECONDS, Claim, Claimant
 from meteora.archive.continuity import Interrupted
 from meteora.archive.layout import Backup, Changes, Line, ensure_related, line_of, lines_of, parse
 from meteora.archive.location import Location
 from meteora.archive.progress import Progress
-from meteora.archive.recording import RENEW_SECONDS, Deposed, Recording, TermWitness
+from meteora.archive.recording import Deposed, Recording, TermWitness
 from meteora.archive.upkeep import Upkeep
 from meteora.client import Client
 from meteora.client.core.etcd_methods import REVISION_TIMES
@@ -253,7 +253,7 @@ class Archiver:
             self.progress.lose_present()
         elif not lacks_base and term.is_connected:
             self.progress.regain_present()
-        if with_keys or version > line.users_version:
+        if with_keys or version > line.users_version or term.doubts_users:
             backup, witness = Backup(self._claimant.running_ns()), TermWitness(term, self._ensure_running)
             base = bases.take(self._client, line, backup, witness, with_keys=with_keys)
             _log.info("took a base" if with_keys else "archived the users", revision=base.revision)
@@ -261,7 +261,7 @@ class Archiver:
             self._upkeep.note_fresh(now)
         if term.is_connected:
             self.progress.regain_present()
-        self._users_version = version
+        self._users_version, term.doubts_users = version, False
 
     def _ensure_running(self) -> None:
         if self._is_stopped:

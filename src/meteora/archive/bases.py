@@ -6,7 +6,7 @@ Only a backup has the hashes of passwords. So a change of users makes the archiv
 import io
 from collections import deque
 from collections.abc import Iterable, Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import Protocol
 
 from meteora.archive.claim import now_ms
@@ -54,13 +54,19 @@ def take(client: Client, line: Line, backup: Backup, witness: Witness, *, with_k
     (written_ms,) = client._calls.ask(REVISION_TIMES, request).unix_ms  # noqa: SLF001  no public method has it
     base = Base(download.revision, max(taken_ms, written_ms), *backup)
     version, previous = users_version(download.users.items()), line.users_version
-    if version > previous:
+    if version > previous or _has_other_users(line, download.users):
         writer = BackupWriter()
         content = writer.begin(header) + writer.add(download.users.items()) + writer.end(0, 0)
         location.put(line.name(UsersFile(version, previous, base.revision, base.unix_ms)), content)
     if with_keys:
         location.put(line.name(base))
     return base
+
+
+def _has_other_users(line: Line, users: dict[bytes, bytes]) -> bool:
+    with suppress(ArchiveDamaged):
+        return any(dict(records_of(line, each)) != users for each in line.users[-1:])
+    return False
 
 
 class _Download:

@@ -8,6 +8,7 @@ from itertools import combinations
 from math import inf
 from typing import NamedTuple
 
+from meteora.archive.claim import RENEW_SECONDS, now_ms
 from meteora.archive.layout import Line, ensure_related, existing_lines, line_of, moment_text
 from meteora.archive.location import Location
 from meteora.archive.times import revision_at
@@ -41,6 +42,9 @@ def place_of(location: Location, target: Target, warn: Warn) -> Place:
     for other in lines[lines.index(place.line) + 1 :]:
         if target.revision == inf and other.first_ms <= target.unix_ms:
             warn(f"the newer timeline {other.folder} has no base for this moment: using {place.line.folder}")
+    for other in lines[: lines.index(place.line)] if target.revision == inf else ():
+        if other.cluster_id != place.line.cluster_id and now_ms() - other.claim.unix_ms < 2_000 * RENEW_SECONDS:
+            warn(f"the cluster of timeline {other.folder} may still run: using the newer {place.line.folder}")
     return place
 
 
@@ -53,13 +57,15 @@ def own_place_of(location: Location, target: Target, cluster_id: int, revision: 
     own, latest = [each for each in lines if each.cluster_id == cluster_id], line_of(location, lines, cluster_id)
     if places := _places(own, target):
         if places[0].line is not latest:
-            raise _question("the cluster may have lost this moment at a break", own)
+            raise question("the cluster may have lost this moment at a break", own)
+        if any(gap.after >= places[0].revision for gap in latest.gaps):
+            warn("a gap follows this moment: if the cluster's disks were put back then, it is of the lost history")
         return _only(places, own)
     # A restored cluster begins above the revisions of its source. So a line with higher ones is no source of this one.
     sources = [each for each in lines if each not in own and each.first_revision < (latest.first_revision or revision)]
     place = _only([place for each in sources for place in _places([each], target)], own + sources)
     if own and not latest.follows(place.line):
-        raise _question("only a cluster that ran beside this one has this moment", [place.line])
+        raise question("only a cluster that ran beside this one has this moment", [place.line])
     warn(f"this moment is of cluster {place.line.cluster_id:016x}: check that this cluster was restored from that")
     return place
 
@@ -68,7 +74,7 @@ def successive_lines(location: Location) -> list[Line]:
     """Return all lines, if each follows those before it."""
     lines = [each for each in existing_lines(location) if each.revision]
     if not all(later.follows(earlier) for earlier, later in combinations(lines, 2)):
-        raise _question("the archive has timelines that overlap", lines)
+        raise question("the archive has timelines that overlap", lines)
     return lines
 
 
@@ -88,13 +94,14 @@ def _only(places: list[Place], lines: list[Line]) -> Place:
     if len(places) == 1:
         return places[0]
     if places:
-        raise _question("several timelines have this moment", [each.line for each in reversed(places)])
+        raise question("several timelines have this moment", [each.line for each in reversed(places)])
     if spans := [_span(each) for each in lines if each.bases]:
         raise ArchiveRefused(f"the archive lacks this moment: it reaches {', and '.join(spans)}")
     raise ArchiveRefused("the archive has no complete base of the cluster: wait until `meteora archive` has taken one")
 
 
-def _question(reason: str, lines: list[Line]) -> ArchiveRefused:
+def question(reason: str, lines: list[Line]) -> ArchiveRefused:
+    """Return the error that asks the user for one of these lines."""
     choices = "".join(f"\n  /{each.folder}: cluster {each.cluster_id:016x}, {_span(each)}" for each in lines)
     return ArchiveRefused(f"{reason}. Add the timeline that you mean to the location:{choices}")
 

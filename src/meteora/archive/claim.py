@@ -9,6 +9,9 @@ import time
 from contextlib import suppress
 from typing import Final, NamedTuple
 
+RENEW_SECONDS: Final = 60.0
+"""Seconds between renewals of the claim. They show other copies that the writer of an idle cluster is alive."""
+
 UNKNOWN_KEEP_MS: Final = 14 * 86_400_000
 """The kept time of a claim that does not state it: the default of release 0.5.0."""
 

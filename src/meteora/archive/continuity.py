@@ -52,7 +52,7 @@ class CheckedFeed(Feed):
         await _ensure_not_behind(self._source, self._line)
         # The watch comes first. If the disks change after the comparison, it has ended.
         await super().connect()
-        await _ensure_same_history(self._source, self._line)
+        await ensure_same_history(self._source, self._line)
 
 
 async def _ensure_not_behind(store: EtcdStore, line: Line) -> None:
@@ -62,10 +62,12 @@ async def _ensure_not_behind(store: EtcdStore, line: Line) -> None:
         raise Broken("the cluster has gone back to earlier users")
 
 
-async def _ensure_same_history(store: EtcdStore, line: Line) -> None:
+async def ensure_same_history(store: EtcdStore, line: Line) -> None:
+    """Compare a cluster that is not behind a line. Raises `Broken`, `HistoryGone` or `Interrupted`."""
     files = [each for each in line.changes if each.after < each.revision]
     archived = {each.revision: each.unix_ms for each in line.bases} | {each.revision: each.unix_ms for each in files}
-    revisions = sorted(archived)[-TIMED_REVISIONS:]
+    unbroken = _start_of_last_run(line)
+    revisions = sorted(each for each in archived if each >= unbroken)[-TIMED_REVISIONS:]
     reply = await store.ask(REVISION_TIMES, maintenance_pb2.RevisionTimesReq(revisions=revisions))
     kept = {revision: unix_ms for revision, unix_ms in zip(revisions, reply.unix_ms, strict=True) if unix_ms}
     # This raises `HistoryGone` if nothing is left to compare.
@@ -82,6 +84,15 @@ async def _ensure_same_history(store: EtcdStore, line: Line) -> None:
             await _compare(store, line, files, max(first - 1, files[0].after))
         except HistoryGone:
             raise Interrupted from None
+
+
+def _start_of_last_run(line: Line) -> int:
+    """Return the revision after which the line has all events. Equal ones before a hole say nothing of its end."""
+    start = line.revision
+    for file in reversed(line.changes):
+        if file.revision >= start:
+            start = min(start, file.after)
+    return start
 
 
 async def _compare(store: EtcdStore, line: Line, files: list[Changes], after: int) -> None:

@@ -104,6 +104,8 @@ class Directory(Location):
 
     def __init__(self, root: Path) -> None:
         self._root = root
+        self._partial_since: dict[tuple[Path, int], float] = {}
+        """When each partial file was first seen with its size. The file system's clock may be another host's."""
 
     def sizes(self, folder: str = "", after: str = "") -> dict[str, int]:
         """See `Location`."""
@@ -154,8 +156,11 @@ class Directory(Location):
     def remove_partial_files(self) -> None:
         """See `Location`."""
         with self._errors(""), suppress(FileNotFoundError):
-            for path in self._root.glob(f"v*-*/**/tmp*{PARTIAL}"):
-                if path.stat().st_mtime < time.time() - ABANDONED_SECONDS:
+            now, paths = time.monotonic(), self._root.glob(f"v*-*/**/tmp*{PARTIAL}")
+            found = [(path, path.stat().st_size) for path in paths]
+            self._partial_since = {each: self._partial_since.get(each, now) for each in found}
+            for (path, _), since in self._partial_since.items():
+                if now - since > ABANDONED_SECONDS:
                     path.unlink()
 
     @contextmanager

@@ -222,7 +222,7 @@ class Moment:
         users = self._users
         version = users_version(users)
         for file in self.line.users:
-            if file.version <= version:
+            if (file.version, file.revision, file.unix_ms) <= (version, *self._base[:2]):
                 continue
             if file.previous > version:
                 warn(f"the file before {self.line.name(file)} can't be used: check the users and roles")

@@ -13,7 +13,7 @@ from contextlib import closing, suppress
 from typing import Final
 
 from meteora.archive.blocks import Block, Facts
-from meteora.archive.claim import Claimant, now_ms
+from meteora.archive.claim import RENEW_SECONDS, Claimant, now_ms
 from meteora.archive.continuity import TIMED_REVISIONS, Broken, CheckedFeed
 from meteora.archive.layout import Changes, Gap, Line
 from meteora.archive.leases import ArchivedLeases
@@ -36,9 +36,6 @@ A revision is due in the archive within two seconds. The rest of that time is fo
 
 QUIET_SECONDS: Final = 5.0
 """Seconds between reads of a quiet cluster's revision."""
-
-RENEW_SECONDS: Final = 60.0
-"""Seconds between renewals of the claim. They show other copies that the writer of an idle cluster is alive."""
 
 _log = get_logger("archive")
 
@@ -70,6 +67,8 @@ class Recording:
         """The last revision that is in a file, or in a gap."""
         self.is_connected = False
         """Whether the term has a connection to a cluster that continues the line."""
+        self.doubts_users = any(each.revision >= line.revision for each in line.users)
+        """Whether the last users have yet to be compared: no later revision shows that the cluster still has them."""
         self.is_over = threading.Event()
 
     async def run(self, on_checked: Callable[[], object]) -> None:
@@ -92,7 +91,7 @@ class Recording:
             self._progress.lose_present()
             on_checked()
             await asyncio.to_thread(self.line.record_break)
-            _log.warning("the cluster's disks seem put back: a new timeline begins", reason=str(reason))
+            _log.warning("the cluster may have lost archived writes: a new timeline begins", reason=str(reason))
         finally:
             self.is_connected = False
             self.is_over.set()

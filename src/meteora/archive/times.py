@@ -1,7 +1,8 @@
 """Finds the revision of a time in a line, also after a clock was wrong for a while. Blocks.
 
 A clock that jumps away and back passes some times twice: once as it runs, and once within its jump forward. That jump
-is at least as long as the step back, so a shorter step is the true one. If none or several are, the time is refused.
+is at least as long as the step back, so a shorter step is the true one. But a quiet time looks like a jump. If the
+jump may be on either side of the step back, the time is refused.
 """
 
 from bisect import bisect_right
@@ -17,6 +18,9 @@ from meteora.errors import ArchiveDamaged, ArchiveRefused
 
 JITTER_MS: Final = 2_000
 """The greatest difference between two readings of one revision's time, if no clock is wrong."""
+
+WRONG_START_MS: Final = 86_400_000
+"""Time at the beginning of a line in which a step back may belong to a jump from before the line."""
 
 
 class Stamp(NamedTuple):
@@ -50,7 +54,9 @@ def _stamps_of_changes(line: Line, unix_ms: float) -> Iterator[Stamp]:
     for file, next_ms in zip(line.changes, [*(each.unix_ms for each in line.changes[1:]), inf], strict=False):
         steps_back = file.unix_ms < last.unix_ms - JITTER_MS or next_ms < file.unix_ms - JITTER_MS
         stamps = [Stamp(file.revision, file.unix_ms)] if file.after < file.revision else []
-        if steps_back or next_ms == inf or min(last.unix_ms, file.unix_ms) <= unix_ms < max(file.unix_ms, next_ms):
+        is_near = min(last.unix_ms, file.unix_ms) <= unix_ms < max(file.unix_ms, next_ms)
+        may_correct_base = last.revision < file.after == file.revision
+        if steps_back or is_near or may_correct_base or next_ms == inf:
             read: list[Stamp] = []
             try:
                 read.extend(Stamp(*each) for block in read_blocks(line, file) for each in block.facts.times)
@@ -73,11 +79,16 @@ def choose_revision(stamps: Sequence[Stamp], unix_ms: float, present_ms: float) 
     first, last = steps[0], steps[-1]
     if first == last:
         # A time within the jump is one at which the clock was wrong.
-        is_jump = times[first] < max(times[: first + 1]) or times[first + 1] > min(times[first + 1 :])
+        highest = max(times[: first + 1])
+        is_jump = unix_ms - highest < highest - times[first] or times[first + 1] > min(times[first + 1 :])
         true = [] if is_jump and first else steps
     else:
-        back_ms = max(time - later for time, later in pairwise(times[first : last + 2]))
-        true = [at for at in steps if times[at + 1] - times[at] < back_ms]
+        lengths = [later - time for time, later in pairwise(times)]
+        back = min(range(first, last), key=lengths.__getitem__)
+        short = [at for at in steps if lengths[at] < -lengths[back]]
+        begin = 0 if times[back] - times[1] < WRONG_START_MS else 1
+        sides = lengths[begin:back], lengths[back + 1 :]
+        true = [] if any(_has_jump(sides[at > back], -lengths[back]) for at in short) else short
     if len(found := {revisions[at] for at in true}) == 1:
         return found.pop()
     named = " or ".join(map(str, sorted({revisions[at] for at in steps} - {0})[:4]))
@@ -85,3 +96,8 @@ def choose_revision(stamps: Sequence[Stamp], unix_ms: float, present_ms: float) 
         f"a clock was wrong near revision {named}, so the archive can't place this time. Name a revision: "
         "`meteora history --from-archive` lists them"
     )
+
+
+def _has_jump(lengths: list[float], least_ms: float) -> bool:
+    """Return whether these steps have a long one forward without one back."""
+    return sum(each >= least_ms for each in lengths) > sum(each <= -least_ms / 2 for each in lengths)

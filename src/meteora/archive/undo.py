@@ -6,12 +6,13 @@ cluster's present keys, so it needs none of the cluster's history. A node checks
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from math import inf
 from os.path import commonprefix
 from typing import NamedTuple, TypeVar
 
-from meteora.archive.choice import Place, Target, own_place_of
+from meteora.archive.choice import Place, Target, own_place_of, question
+from meteora.archive.continuity import Broken, Interrupted, ensure_same_history
 from meteora.archive.layout import Base, Line, moment_text
 from meteora.archive.location import Location
 from meteora.archive.moment import blocks_after, moment_of
@@ -22,7 +23,7 @@ from meteora.client.core.methods import MAX_BATCH_BYTES
 from meteora.client.core.outcome import AttemptOutcome, Failure
 from meteora.client.errors import NotSupported, UndoConflict
 from meteora.client.past import UndoPlan, undo_step
-from meteora.errors import ArchiveDamaged, ArchiveRefused, OutcomeUnknown, RequestError
+from meteora.errors import ArchiveDamaged, ArchiveRefused, HistoryGone, OutcomeUnknown, PermissionDenied, RequestError
 from meteora.migrate.copying import store_of
 from meteora.migrate.etcd_store import REQUEST_TIMEOUT_SECONDS, EtcdStore, Warn
 from meteora.migrate.targets import in_parts
@@ -85,7 +86,7 @@ class ArchiveUndo:
     async def _of_prefix(self, prefix: bytes, target: Target) -> UndoPlan:
         place = await self._place_of(target)
         with moment_of(place, lambda key: key.startswith(prefix), self._warn) as moment:
-            await self._begin(prefix_range(prefix)[0])
+            await self._begin(place.line, prefix_range(prefix)[0])
             is_after_end = moment.revision >= place.line.revision and moment.unix_ms < target.unix_ms < inf
             if is_after_end and moment.revision < self._planned_at:
                 raise ArchiveRefused(
@@ -104,7 +105,7 @@ class ArchiveUndo:
         events, changed, archived = self._read_from(line, revision)
         with moment_of(Place(line, revision - 1), events.__contains__, self._warn) as moment:
             earlier = {pair.key: pair for pair in moment.pairs()}
-        await self._begin(min(events))
+        await self._begin(line, min(events))
         deleted = {key for key, is_deleted in events.items() if is_deleted}
         changed |= await self._changed_after(archived, deleted - changed)
 
@@ -142,12 +143,24 @@ class ArchiveUndo:
         self._cluster_id = header.cluster_id
         return own_place_of(self._location, target, header.cluster_id, header.revision, self._warn)
 
-    async def _begin(self, key: bytes) -> None:
+    async def _ensure_continued(self, line: Line) -> None:
+        """Look for a break that no archiver has found yet, as far as the history and the user's rights allow."""
+        if self._planned_at < line.revision:
+            raise question("the cluster has lost revisions of its timeline", [line])
+        try:
+            with suppress(HistoryGone, Interrupted, PermissionDenied):
+                await ensure_same_history(self._store, line)
+        except Broken as reason:
+            raise question(str(reason), [line]) from None
+
+    async def _begin(self, line: Line, key: bytes) -> None:
         """Choose the revision of the plan. `key` is one that the user has to be allowed to read."""
         header = (await self._store.ask(RANGE, rpc_pb2.RangeRequest(key=key, count_only=True))).header
         if header.cluster_id != self._cluster_id:
             raise ArchiveRefused(f"cluster {header.cluster_id:016x} has replaced {self._cluster_id:016x}")
         self._planned_at = header.revision
+        if line.cluster_id == self._cluster_id and not self._location.timeline:
+            await self._ensure_continued(line)
 
     async def _changed_after(self, revision: int, keys: set[bytes]) -> set[bytes]:
         """Return those of the keys that the cluster's history has changes of after a revision."""

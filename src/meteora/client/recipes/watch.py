@@ -162,7 +162,7 @@ class ChangeStream(AsyncChanges):
 
     def _take(self, response: rpc_pb2.WatchResponse) -> Sequence[kv_pb2.Event]:
         """Process a response, and return its new events."""
-        cluster_id = response.header.cluster_id
+        cluster_id = response.header.cluster_id or self._cluster_id  # etcd's gRPC proxy may leave it out.
         if self._cluster_id and cluster_id != self._cluster_id:
             self.close()
             raise self._missing("another cluster is there")
