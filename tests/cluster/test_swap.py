@@ -1,5 +1,6 @@
 """`meteora etcd` on the directories of a real etcd."""
 
+import shlex
 import shutil
 import signal
 import subprocess
@@ -18,8 +19,9 @@ import pytest
 from meteora.embedded.process import wait_until
 from meteora.pb.etcd import rpc_pb2 as pb
 from meteora.pb.etcd.rpc_pb2_grpc import KVStub, WatchStub
-from tests.cluster.processes import CHANNEL_OPTIONS
+from tests.cluster.processes import CHANNEL_OPTIONS, meteora
 from tests.cluster.swapping import ALL_KEYS, CALL_SECONDS, WAIT_SECONDS, Member
+from tests.etcd.real_etcd import etcdutl
 
 Make = Callable[[str], list[Member]]
 
@@ -386,3 +388,24 @@ def test_move_by_a_restore_on_one_member(make: Make, tmp_path: Path) -> None:
     for member in members:
         member.start_meteora(members)
     assert b.data()[1] == keys
+
+
+def test_printed_commands_lead_back_to_a_new_etcd(make: Make, tmp_path: Path) -> None:
+    members = a, b, _ = make("abc")
+    a.options.append(f"--wal-dir={a.directory / 'the log'}")
+    run_etcd(members)
+    old_id = a.call("KV.Range", ALL_KEYS).header.cluster_id
+    stop(members)
+    swap([a, b])
+    a.put(b"after")
+    before = b.data()
+    stop([a, b])
+    printed = meteora("etcd-snapshot", f"-d{a.directory}", f"-d{b.directory}", str(tmp_path / "etcd.db")).stdout
+    for member in (a, b):
+        shutil.rmtree(member.directory)
+        (command,) = (line for line in printed.splitlines() if f"--name {member.name} " in line)
+        etcdutl(*shlex.split(command)[1:])
+        # With this flag, an etcd that finds no log does not start.
+        member.start_etcd(members, "--initial-cluster-state=existing")
+    assert a.data() == b.data() == before
+    assert a.call("KV.Range", ALL_KEYS).header.cluster_id != old_id

@@ -1,6 +1,7 @@
 """The command that takes the data back to etcd."""
 
-from collections.abc import Iterator, Sequence
+import os
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -57,6 +58,7 @@ def etcd_snapshot(file: Path | None, directories: tuple[Path, ...], backup: Path
 
     The snapshot has keys with their revisions and history, leases, users and roles. Without FILE, the command only
     tells which member to take. It changes nothing in a member's directory, and writes FILE as `meteora backup` does.
+    It then prints the command that restores FILE on each member.
     """
     if bool(directories) == (backup is not None):
         raise click.UsageError("name the data either by -d or by --from-backup")
@@ -64,32 +66,41 @@ def etcd_snapshot(file: Path | None, directories: tuple[Path, ...], backup: Path
 
     raise_limit()
     if backup is None:
-        written = _from_members(directories, file, is_quiet)
+        _from_members(directories, file, is_quiet)
     else:
-        written = _from_backup(backup, file, is_quiet)
-    if written is not None:
-        _say(f"written: revision {written.revision}, {size_text(written.size_bytes)}", file)
-        _say("Restore this one file on every member with etcdutl snapshot restore.", file)
-        warn_of_passwords(written.unknown_to_etcd)
-        if written.size_bytes > ETCD_QUOTA_BYTES:
-            warn("the file exceeds etcd's default quota: start etcd with a higher --quota-backend-bytes")
+        _from_backup(backup, file, is_quiet)
     return SUCCESS
 
 
-def _from_backup(backup: Path, file: Path | None, is_quiet: bool) -> "Written":
+def _report(written: "Written", steps: Iterable[str], file: Path) -> None:
+    for line in (f"written: revision {written.revision}, {size_text(written.size_bytes)}", *steps):
+        _say(line, file)
+    warn_of_passwords(written.unknown_to_etcd)
+    if written.size_bytes > ETCD_QUOTA_BYTES:
+        warn("the file exceeds etcd's default quota: start etcd with a higher --quota-backend-bytes")
+
+
+def _in_commands(file: Path) -> str:
+    return "etcd.db" if str(file) == "-" else str(file)
+
+
+def _from_backup(backup: Path, file: Path | None, is_quiet: bool) -> None:
     from meteora.offline.to_etcd import convert_backup, copy_snapshot  # noqa: PLC0415  takes long to load
+    from meteora.offline.way_back import general_steps  # noqa: PLC0415  likewise
 
     if file is None:
         raise click.UsageError("name the FILE to write")
     if str(file) != "-" and file.exists() and backup.exists() and file.samefile(backup):
         raise click.UsageError("FILE would replace the backup: choose another one")
     with opened_backup(backup) as (source, _), _target(file, is_quiet) as target:
-        return copy_snapshot(source, target) if is_of_etcd(source) else convert_backup(source, target)
+        written = copy_snapshot(source, target) if is_of_etcd(source) else convert_backup(source, target)
+    _report(written, general_steps(_in_commands(file)), file)
 
 
-def _from_members(directories: Sequence[Path], file: Path | None, is_quiet: bool) -> "Written | None":
+def _from_members(directories: Sequence[Path], file: Path | None, is_quiet: bool) -> None:
     from meteora.offline.stopped_member import stopped_member  # noqa: PLC0415  takes long to load
     from meteora.offline.to_etcd import convert_member  # noqa: PLC0415  likewise
+    from meteora.offline.way_back import restore_steps  # noqa: PLC0415  likewise
 
     with ExitStack() as parts:
         members = [parts.enter_context(stopped_member(root)) for root in dict.fromkeys(directories)]
@@ -102,9 +113,10 @@ def _from_members(directories: Sequence[Path], file: Path | None, is_quiet: bool
         is_majority = best.is_majority([member.identity for member in members])
         _say(f"Take {_name(best)}: it has every acknowledged write." if is_majority else _RULE, file)
         if file is None:
-            return None
+            return
         with _target(file, is_quiet) as target:
-            return convert_member(best, target)
+            written = convert_member(best, target)
+        _report(written, restore_steps(_in_commands(file), best, members), file)
 
 
 def _name(member: "StoppedMember") -> str:
@@ -120,8 +132,11 @@ def _target(file: Path, is_quiet: bool) -> Iterator["Target"]:
     if str(file) == "-":
         yield Target(write_output, lambda _done, _all: None, None)
         return
+    existed = os.path.exists(file)  # noqa: PTH110  never raises
     with replaced(file) as output, progress("writing", is_quiet=is_quiet) as show:
         yield Target(output.write, show, file.parent)
+    if existed:
+        warn(f"{file} was overwritten: replace its copies, too, because all members must restore the same file")
 
 
 def _say(line: str, file: Path | None) -> None:

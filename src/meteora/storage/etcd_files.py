@@ -3,6 +3,7 @@
     member/snap/, member/wal/   etcd's database and log; with --wal-dir the log is elsewhere
     member/wal/fff...fff.wal    the *bar*: it looks like the newest file of the log, and etcd exits at its content
     member/METEORA              says that member/ is Meteora's, and has none of etcd's data
+    member/flags.json           see `meteora.storage.etcd_flags`
     has-member                  says that member/ had a bar. Without member/, the directory was reset
     etcd-YYYYmmdd-HHMMSS/       has etcd's member/ after a swap. Nothing reads it again
 

@@ -86,6 +86,18 @@ def test_member_with_the_latest_term_is_taken(run: Run, tmp_path: Path) -> None:
     assert sorted(each.name for each in tmp_path.iterdir()) == ["a", "b", "etcd.db"]
 
 
+def test_each_voter_gets_a_command_with_one_new_token(run: Run, tmp_path: Path) -> None:
+    root, file = make_member(tmp_path / "a", 1), str(tmp_path / "etcd.db")
+    first = run("etcd-snapshot", "-d", root, file)
+    (tmp_path / "a/member").mkdir()
+    (tmp_path / "a/member/flags.json").write_bytes((DATA / "etcd-flags.json").read_bytes())
+    second = run("etcd-snapshot", "-d", root, file)
+    assert [(b"unknown" in each.out, "overwritten" in each.err) for each in (first, second)] == [(1, 0), (0, 1)]
+    assert second.out.count(b"--wal-dir '/fast disk/wal' --initial-advertise-peer-urls https://raft:1") == 3
+    old, new = ({line.split()[-1] for line in each.out.splitlines() if b"-token" in line} for each in (first, second))
+    assert (len(old), len(new), old & new) == (1, 1, set())
+
+
 def test_member_and_a_replacement_are_no_majority(run: Run, tmp_path: Path) -> None:
     roots = make_member(tmp_path / "a", 1), make_member(tmp_path / "b", 2, instance_id=9)
     status, out, _ = run("etcd-snapshot", "-d", roots[0], "-d", roots[1])

@@ -28,6 +28,7 @@ from meteora.server.swap.moving import PAUSE_SECONDS, PROGRESS_SECONDS, Move, pl
 from meteora.server.swap.note import read_note, write_note
 from meteora.storage import etcd_files
 from meteora.storage.directory_lock import unusable
+from meteora.storage.etcd_flags import EtcdFlags, note_flags
 
 _log = get_logger("swap")
 
@@ -83,7 +84,9 @@ class Swap:
                 etcd_files.set_etcd_aside(self._root, self._note.aside)
                 _log.info("etcd's files set aside", moved_to=self._root / self._note.aside)
             if config.has_etcd_flags:
-                etcd_files.take_over(self._root, config.etcd_log_directory)
+                log = config.etcd_log_directory
+                etcd_files.take_over(self._root, log)
+                note_flags(self._root, EtcdFlags(config.peer_url.is_tls, str(log.absolute()) if log else ""))
         self.close()
 
     async def wait_for_majority(self, node: Node) -> None:

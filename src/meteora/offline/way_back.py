@@ -1,0 +1,57 @@
+"""The commands that restore a snapshot on each member of an etcd cluster.
+
+Rule: each snapshot gets a new cluster token. etcd derives its ids from the token and the peer URLs. With the old
+token, it would accept a member that still has its data from before the swap.
+"""
+
+import secrets
+import shlex
+from collections.abc import Iterator, Sequence
+
+from meteora.node.cluster.members import Members
+from meteora.offline.stopped_member import StoppedMember
+from meteora.storage.etcd_flags import read_flags
+
+
+def restore_steps(file: str, source: StoppedMember, given: Sequence[StoppedMember]) -> Iterator[str]:
+    """Yield the lines with each voter's command. A member that is not among `given` gets the paths of `source`."""
+    members, flags, token = source.members, read_flags(source.root), _new_token()
+    names, roots = _names_of_voters(members), {each.identity.node_id: each.root for each in given}
+    scheme = "https" if flags and flags.has_peer_tls else "http"
+    urls = {node_id: f"{scheme}://{members.by_id[node_id].raft_address}" for node_id in names}
+    cluster = ",".join(f"{name}={urls[node_id]}" for node_id, name in names.items())
+    yield "Copy this one file to every member. Move its directories away, and run its command as etcd's user."
+    for node_id, name in names.items():
+        root = roots.get(node_id, source.root)
+        own = read_flags(root)
+        paths = "" if node_id in roots else ", if its paths are the same as here"
+        unknown = "" if own and flags else " (its flags are unknown: add --wal-dir and https if etcd has them)"
+        yield f"On member {name}{paths}{unknown}:"
+        log_directory = own.log_directory if own else ""
+        yield _command(file, name, str(root.absolute()), log_directory, url=urls[node_id], cluster=cluster, token=token)
+    for node_id in sorted(members.by_id.keys() - names.keys()):
+        yield f"Add the learner at {members.by_id[node_id].raft_address} again once etcd runs."
+
+
+def general_steps(file: str) -> Iterator[str]:
+    """Yield the lines for a snapshot of a backup, which may be restored on any hosts."""
+    yield "Restore this one file on every member, with its own flags and this token. Omit --wal-dir if etcd has none."
+    yield _command(file, "NAME", "DIRECTORY", "LOG_DIRECTORY", url="URL", cluster="NAME=URL,...", token=_new_token())
+
+
+def _names_of_voters(members: Members) -> dict[int, str]:
+    """Return a different name for each voter: etcd takes two URLs with one name for one member."""
+    names = {node_id: each.name for node_id, each in members.by_id.items() if not members.is_replica(node_id)}
+    taken = list(names.values())
+    return {node_id: name if name and taken.count(name) == 1 else f"node-{node_id}" for node_id, name in names.items()}
+
+
+def _command(file: str, name: str, directory: str, log_directory: str, *, url: str, cluster: str, token: str) -> str:
+    words = ["etcdutl", "snapshot", "restore", file, "--name", name, "--data-dir", directory]
+    words += ["--wal-dir", log_directory] if log_directory else []
+    words += ["--initial-advertise-peer-urls", url, "--initial-cluster", cluster, "--initial-cluster-token", token]
+    return f"  {shlex.join(words)}"
+
+
+def _new_token() -> str:
+    return f"back-{secrets.token_hex(8)}"

@@ -1,0 +1,35 @@
+"""The file member/flags.json: the flags of the last `meteora etcd` that the way back needs, and no record has."""
+
+import json
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from meteora.storage.durable_files import replace_file
+
+_FILE: Final = "member/flags.json"
+
+
+class EtcdFlags(NamedTuple):
+    """The content of the file."""
+
+    has_peer_tls: bool
+    log_directory: str
+    """The absolute path of --wal-dir; empty without that flag."""
+
+
+def read_flags(root: Path) -> EtcdFlags | None:
+    """Return the flags in a data directory; None if the file is missing or damaged. Blocks."""
+    with suppress(OSError, ValueError):
+        match json.loads((root / _FILE).read_bytes()):
+            case {"has_peer_tls": bool(has_peer_tls), "log_directory": str(log_directory)}:
+                return EtcdFlags(has_peer_tls, log_directory)
+    return None
+
+
+def note_flags(root: Path, flags: EtcdFlags) -> None:
+    """Store the flags if they have changed. Blocks."""
+    if read_flags(root) != flags:
+        with suppress(OSError):  # A node starts on a full disk, too.
+            (root / _FILE).unlink(missing_ok=True)
+            replace_file(root / _FILE, json.dumps(flags._asdict()).encode() + b"\n")
