@@ -125,6 +125,12 @@ class Member:
         paths = (path for path in root.rglob("*") if path.is_file())
         return {str(path.relative_to(root)): (path.stat().st_size, path.stat().st_mtime_ns) for path in paths}
 
+    def damage(self, right: bytes, wrong: bytes) -> None:
+        """Change some bytes in the database of the stopped etcd."""
+        database = self.directory / "member/snap/db"
+        assert right in database.read_bytes()
+        database.write_bytes(database.read_bytes().replace(right, wrong))
+
     def save_snapshot(self, path: Path) -> None:
         with self.channel() as channel:
             parts = stubs.MaintenanceStub(channel).Snapshot(pb.SnapshotRequest(), timeout=WAIT_SECONDS)

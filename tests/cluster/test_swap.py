@@ -282,6 +282,7 @@ def test_member_that_missed_the_restore_is_refused(make: Make, tmp_path: Path) -
     members = a, b = make("ab")
     run_etcd(members)
     a.save_snapshot(tmp_path / "etcd.db")
+    a.put(b"after the snapshot")
     stop(members)
     shutil.rmtree(b.directory)
     b.restore(tmp_path / "etcd.db", members)
@@ -409,3 +410,56 @@ def test_printed_commands_lead_back_to_a_new_etcd(make: Make, tmp_path: Path) ->
         member.start_etcd(members, "--initial-cluster-state=existing")
     assert a.data() == b.data() == before
     assert a.call("KV.Range", ALL_KEYS).header.cluster_id != old_id
+
+
+def test_missed_restore_with_equal_data_swaps(make: Make, tmp_path: Path) -> None:
+    members = a, b = make("ab")
+    run_etcd(members)
+    before = a.data()
+    a.save_snapshot(tmp_path / "etcd.db")
+    stop(members)
+    shutil.rmtree(b.directory)
+    b.restore(tmp_path / "etcd.db", members)
+    swap(members)
+    assert b.data() == before
+
+
+def test_damaged_member_that_is_ahead_is_outvoted(make: Make) -> None:
+    members = a, b, c = make("abc")
+    run_etcd(members)
+    a.stop()
+    c.put(b"without a")
+    before = b.data()
+    stop([b, c])
+    c.damage(b"x" * 3000, b"y" * 3000)
+    swap([a, c])
+    a.wait_for_line("no majority decides: start Meteora on member b")
+    b.start_meteora()
+    assert a.data() == before
+    assert "move member/ to .member" in c.failure()
+    (c.directory / "member").rename(c.directory / ".member")
+    c.start_meteora(members)
+    assert c.data() == before
+
+
+OBSTACLES = {
+    "has 66000 bytes": lambda a: a.put(b"k" * 66_000),
+    "has a value of": lambda a: a.put(b"k", bytes(33 << 20)),
+    "could not log in": lambda a: a.call("Auth.UserAdd", pb.AuthUserAddRequest(name="u" * 129, password="secret")),
+    "alarm CORRUPT": lambda a: a.call("Maintenance.Alarm", pb.AlarmRequest(action="ACTIVATE", alarm="CORRUPT")),
+}
+
+
+@pytest.mark.parametrize("words", OBSTACLES)
+def test_obstacle_in_the_data_shows_while_etcd_runs(make: Make, tmp_path: Path, words: str) -> None:
+    members = a, _ = make("ab")
+    run_etcd(members, "--max-request-bytes=40000000")
+    OBSTACLES[words](a)
+    a.save_snapshot(tmp_path / "etcd.db")
+    verified = meteora("backup", "--verify", str(tmp_path / "etcd.db"))
+    assert (verified.returncode, words in verified.stderr) == (1, True)
+    a.stop()
+    files = a.files()
+    a.start_meteora()
+    assert words in a.failure()
+    assert a.files() == files

@@ -258,6 +258,8 @@ def _verified(file: Path, is_quiet: bool) -> str:
             return _summary(verify_backup(source, lambda position: show(position, size_bytes)))
         with seekable(source, None) as snapshot:
             found = verify_snapshot(snapshot, lambda position: show(position, size_bytes))
+    if found.obstacles and found.header is None:
+        raise click.ClickException(f"{file} is complete, but a swap would fail: {'; '.join(found.obstacles)}")
     warn_of_passwords(found.unknown_to_etcd)
     return _summary_of_etcd(found, change=found.changes)
 

@@ -205,18 +205,20 @@ class LeasesReply(_message.Message):
     def __init__(self, ttl_seconds: _Optional[_Iterable[int]] = ..., remaining_seconds: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class MeetReq(_message.Message):
-    __slots__ = ("initial_cluster", "cluster_id", "instance_id", "is_swapping", "witnesses")
+    __slots__ = ("initial_cluster", "cluster_id", "instance_id", "is_swapping", "witnesses", "revisions")
     INITIAL_CLUSTER_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     INSTANCE_ID_FIELD_NUMBER: _ClassVar[int]
     IS_SWAPPING_FIELD_NUMBER: _ClassVar[int]
     WITNESSES_FIELD_NUMBER: _ClassVar[int]
+    REVISIONS_FIELD_NUMBER: _ClassVar[int]
     initial_cluster: _containers.RepeatedScalarFieldContainer[str]
     cluster_id: int
     instance_id: int
     is_swapping: bool
     witnesses: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, initial_cluster: _Optional[_Iterable[str]] = ..., cluster_id: _Optional[int] = ..., instance_id: _Optional[int] = ..., is_swapping: _Optional[bool] = ..., witnesses: _Optional[_Iterable[int]] = ...) -> None: ...
+    revisions: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, initial_cluster: _Optional[_Iterable[str]] = ..., cluster_id: _Optional[int] = ..., instance_id: _Optional[int] = ..., is_swapping: _Optional[bool] = ..., witnesses: _Optional[_Iterable[int]] = ..., revisions: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class MeetReply(_message.Message):
     __slots__ = ("cluster_id", "instance_id", "node_id", "raft_addresses", "promises", "standing", "origin", "knows_witnesses")

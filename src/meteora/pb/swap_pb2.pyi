@@ -27,7 +27,7 @@ class Position(_message.Message):
     def __init__(self, term: _Optional[int] = ..., index: _Optional[int] = ...) -> None: ...
 
 class Report(_message.Message):
-    __slots__ = ("cluster_id", "member_id", "members", "applied_index", "last_change", "last_effective", "revision", "checksum", "checksum_scope", "first_index", "restored_ids")
+    __slots__ = ("cluster_id", "member_id", "members", "applied_index", "last_change", "last_effective", "revision", "checksum", "checksum_scope", "first_index", "restored_ids", "digests")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     MEMBER_ID_FIELD_NUMBER: _ClassVar[int]
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
@@ -39,6 +39,7 @@ class Report(_message.Message):
     CHECKSUM_SCOPE_FIELD_NUMBER: _ClassVar[int]
     FIRST_INDEX_FIELD_NUMBER: _ClassVar[int]
     RESTORED_IDS_FIELD_NUMBER: _ClassVar[int]
+    DIGESTS_FIELD_NUMBER: _ClassVar[int]
     cluster_id: int
     member_id: int
     members: _containers.RepeatedCompositeFieldContainer[Member]
@@ -50,24 +51,48 @@ class Report(_message.Message):
     checksum_scope: str
     first_index: int
     restored_ids: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, cluster_id: _Optional[int] = ..., member_id: _Optional[int] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., applied_index: _Optional[int] = ..., last_change: _Optional[_Union[Position, _Mapping]] = ..., last_effective: _Optional[_Union[Position, _Mapping]] = ..., revision: _Optional[int] = ..., checksum: _Optional[int] = ..., checksum_scope: _Optional[str] = ..., first_index: _Optional[int] = ..., restored_ids: _Optional[_Iterable[int]] = ...) -> None: ...
+    digests: Digests
+    def __init__(self, cluster_id: _Optional[int] = ..., member_id: _Optional[int] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., applied_index: _Optional[int] = ..., last_change: _Optional[_Union[Position, _Mapping]] = ..., last_effective: _Optional[_Union[Position, _Mapping]] = ..., revision: _Optional[int] = ..., checksum: _Optional[int] = ..., checksum_scope: _Optional[str] = ..., first_index: _Optional[int] = ..., restored_ids: _Optional[_Iterable[int]] = ..., digests: _Optional[_Union[Digests, _Mapping]] = ...) -> None: ...
+
+class Digests(_message.Message):
+    __slots__ = ("keys", "first_revision", "rights", "auth_revision", "rest")
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    FIRST_REVISION_FIELD_NUMBER: _ClassVar[int]
+    RIGHTS_FIELD_NUMBER: _ClassVar[int]
+    AUTH_REVISION_FIELD_NUMBER: _ClassVar[int]
+    REST_FIELD_NUMBER: _ClassVar[int]
+    keys: int
+    first_revision: int
+    rights: int
+    auth_revision: int
+    rest: int
+    def __init__(self, keys: _Optional[int] = ..., first_revision: _Optional[int] = ..., rights: _Optional[int] = ..., auth_revision: _Optional[int] = ..., rest: _Optional[int] = ...) -> None: ...
 
 class Standing(_message.Message):
-    __slots__ = ("report", "ballot", "is_converted", "pledge", "is_refusing")
+    __slots__ = ("report", "ballot", "is_converted", "pledge", "is_refusing", "keys_at")
+    class KeysAtEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: int
+        value: int
+        def __init__(self, key: _Optional[int] = ..., value: _Optional[int] = ...) -> None: ...
     REPORT_FIELD_NUMBER: _ClassVar[int]
     BALLOT_FIELD_NUMBER: _ClassVar[int]
     IS_CONVERTED_FIELD_NUMBER: _ClassVar[int]
     PLEDGE_FIELD_NUMBER: _ClassVar[int]
     IS_REFUSING_FIELD_NUMBER: _ClassVar[int]
+    KEYS_AT_FIELD_NUMBER: _ClassVar[int]
     report: Report
     ballot: int
     is_converted: bool
     pledge: int
     is_refusing: bool
-    def __init__(self, report: _Optional[_Union[Report, _Mapping]] = ..., ballot: _Optional[int] = ..., is_converted: _Optional[bool] = ..., pledge: _Optional[int] = ..., is_refusing: _Optional[bool] = ...) -> None: ...
+    keys_at: _containers.ScalarMap[int, int]
+    def __init__(self, report: _Optional[_Union[Report, _Mapping]] = ..., ballot: _Optional[int] = ..., is_converted: _Optional[bool] = ..., pledge: _Optional[int] = ..., is_refusing: _Optional[bool] = ..., keys_at: _Optional[_Mapping[int, int]] = ...) -> None: ...
 
 class Note(_message.Message):
-    __slots__ = ("instance_id", "pledge", "pledged_to", "origin", "cluster_id", "address", "is_joining", "is_complete", "aside")
+    __slots__ = ("instance_id", "pledge", "pledged_to", "origin", "cluster_id", "address", "is_joining", "is_complete", "aside", "replaces_replica")
     INSTANCE_ID_FIELD_NUMBER: _ClassVar[int]
     PLEDGE_FIELD_NUMBER: _ClassVar[int]
     PLEDGED_TO_FIELD_NUMBER: _ClassVar[int]
@@ -77,6 +102,7 @@ class Note(_message.Message):
     IS_JOINING_FIELD_NUMBER: _ClassVar[int]
     IS_COMPLETE_FIELD_NUMBER: _ClassVar[int]
     ASIDE_FIELD_NUMBER: _ClassVar[int]
+    REPLACES_REPLICA_FIELD_NUMBER: _ClassVar[int]
     instance_id: int
     pledge: int
     pledged_to: int
@@ -86,4 +112,5 @@ class Note(_message.Message):
     is_joining: bool
     is_complete: bool
     aside: str
-    def __init__(self, instance_id: _Optional[int] = ..., pledge: _Optional[int] = ..., pledged_to: _Optional[int] = ..., origin: _Optional[_Union[Report, _Mapping]] = ..., cluster_id: _Optional[int] = ..., address: _Optional[str] = ..., is_joining: _Optional[bool] = ..., is_complete: _Optional[bool] = ..., aside: _Optional[str] = ...) -> None: ...
+    replaces_replica: bool
+    def __init__(self, instance_id: _Optional[int] = ..., pledge: _Optional[int] = ..., pledged_to: _Optional[int] = ..., origin: _Optional[_Union[Report, _Mapping]] = ..., cluster_id: _Optional[int] = ..., address: _Optional[str] = ..., is_joining: _Optional[bool] = ..., is_complete: _Optional[bool] = ..., aside: _Optional[str] = ..., replaces_replica: _Optional[bool] = ...) -> None: ...

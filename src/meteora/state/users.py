@@ -29,6 +29,9 @@ USERS_PREFIX: Final = b"u"
 ROOT: Final = "root"
 """The role, and the user, that may do everything."""
 
+MAX_NAME_CHARACTERS: Final = 128
+"""Longest name of a user or a role."""
+
 SECRET_BYTES: Final = 32
 """Of what members know one another by."""
 

@@ -9,6 +9,7 @@ from tempfile import TemporaryFile
 from typing import BinaryIO, Final, NamedTuple
 
 from meteora.offline.etcd.bolt import Bolt
+from meteora.offline.etcd.obstacles import Obstacles
 from meteora.offline.etcd.origin import Origin
 from meteora.offline.etcd.snapshot import Snapshot, check_hash
 from meteora.state.backup import Header
@@ -40,6 +41,8 @@ class Checked(NamedTuple):
     """The users whose passwords etcd can't check."""
     header: Header | None
     """Where and when Meteora took the snapshot; None if etcd has written to it."""
+    obstacles: list[str]
+    """The contents that forbid a swap."""
 
 
 def verify_snapshot(file: BinaryIO, tell: Callable[[int], object]) -> Checked:
@@ -47,7 +50,9 @@ def verify_snapshot(file: BinaryIO, tell: Callable[[int], object]) -> Checked:
     bolt = Bolt(file)
     check_hash(bolt, lambda offset: tell(offset // 2))
     snapshot, changes = Snapshot(bolt), 0
-    for changes, _ in enumerate(snapshot.changes(), start=1):
+    obstacles = Obstacles(snapshot)
+    for changes, change in enumerate(snapshot.changes(), start=1):
+        obstacles.take(change)
         if not changes % 1_000:
             tell((bolt.size_bytes + bolt.walked_bytes) // 2)
     users, origin = dict(snapshot.users()), Origin.of(bolt)
@@ -60,6 +65,7 @@ def verify_snapshot(file: BinaryIO, tell: Callable[[int], object]) -> Checked:
         is_auth_enabled=snapshot.is_auth_enabled(),
         unknown_to_etcd=unknown_to_etcd(users),
         header=origin.header if origin else None,
+        obstacles=list(obstacles),
     )
 
 

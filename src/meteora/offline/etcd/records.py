@@ -20,6 +20,7 @@ from meteora.config import MAX_KEY_BYTES
 from meteora.errors import BackupDamaged
 from meteora.features import LEVEL_OF_BCRYPT
 from meteora.offline.etcd.bolt import Bolt
+from meteora.offline.etcd.obstacles import long_key_obstacle
 from meteora.offline.etcd.origin import Origin
 from meteora.offline.etcd.snapshot import Snapshot, check_hash
 from meteora.pb.etcd.kv_pb2 import KeyValue
@@ -142,10 +143,7 @@ class Conversion:
         for record_key, record in database.scan(*latest_range(b"", FROM_KEY), fills_cache=False):
             key, version = record_key[1:], decode_version(record)
             if len(key) > MAX_KEY_BYTES:
-                raise BackupDamaged(
-                    f"the key that begins with {key[:50]!r} has {len(key)} bytes, and a node takes {MAX_KEY_BYTES} at "
-                    "most: delete it in etcd, and save a new snapshot"
-                )
+                raise BackupDamaged(f"{long_key_obstacle(key)}, and save a new snapshot")
             is_orphan = version.lease != 0 and version.lease not in self._leases
             if is_orphan:
                 version = version._replace(lease=0)

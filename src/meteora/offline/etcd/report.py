@@ -4,11 +4,10 @@ etcd 3.4 stores its applied index only with a change of keys or users. So an ent
 the report says up to where the leases, the members and the state of auth show that.
 """
 
-import zlib
 from collections.abc import Callable, Collection, Iterator, Sequence
 from itertools import takewhile
 from pathlib import Path
-from typing import BinaryIO, Final
+from typing import BinaryIO
 
 from meteora.addresses import parse_url
 from meteora.errors import BackupDamaged, ConfigurationError
@@ -16,31 +15,29 @@ from meteora.observability.logs import get_logger
 from meteora.offline.etcd.bolt import Bolt
 from meteora.offline.etcd.log import Change, Log, read_log
 from meteora.offline.etcd.members import EtcdMembers
-from meteora.offline.etcd.snapshot import PUT_KEY_BYTES, Snapshot
+from meteora.offline.etcd.snapshot import Snapshot
+from meteora.offline.etcd.survey import Survey
 from meteora.pb import swap_pb2
 from meteora.pb.etcd.log_pb2 import MemberChange
-
-_TOLD_ITEMS: Final = 1000
-"""Items between two reports of the progress."""
 
 _log = get_logger("swap")
 
 
 def read_report(
     database: BinaryIO, snapshots: Path, log_directory: Path, tell: Callable[[int], object]
-) -> swap_pb2.Report:
+) -> tuple[swap_pb2.Report, Survey]:
     """Read a member's database, snapshot files and log; blocks. Without a usable log, the report has no ids.
 
     `tell` gets the bytes of the database that were read. Raises `BackupDamaged` or `OSError`.
     """
     bolt = Bolt(database)
     snapshot = Snapshot(bolt)
-    meta = {key: value for key, value, _ in bolt.bucket(b"meta") or ()}
-    report = swap_pb2.Report(applied_index=int.from_bytes(meta.get(b"consistent_index", b"")[:8]))
+    survey = Survey(bolt, tell)
+    report = survey.report_at(survey.revision)
     members = stored = EtcdMembers.of_database(bolt, report.applied_index)
     is_unused = False
     try:
-        base = stored if b"storageVersion" in meta else EtcdMembers.of_snapshots(snapshots)
+        base = stored if survey.has_storage_version else EtcdMembers.of_snapshots(snapshots)
         log = read_log(log_directory, min(base.index, report.applied_index), report.applied_index)
         # A restore that no etcd has run on names its members in its log, whichever release made the database.
         is_unused = 0 < len(log.restored_ids) == log.last_index
@@ -52,9 +49,9 @@ def read_report(
         members = base
         _describe_log(report, log, snapshot)
     report.members.extend(_listed(members, stored))
-    _describe_data(report, bolt, meta, tell, is_unused=is_unused)
-    report.revision = max(report.revision, snapshot.revision)
-    return report
+    if is_unused:
+        report.checksum_scope, report.checksum = "restored", survey.whole_checksum
+    return report, survey
 
 
 def _replay(members: EtcdMembers, stored_ids: Collection[int], log: Log, applied_index: int) -> None:
@@ -108,27 +105,3 @@ def _listed(members: EtcdMembers, stored: EtcdMembers) -> Iterator[swap_pb2.Memb
             raise BackupDamaged(f"member {member_id:x}: {error}; change it by etcdctl member update") from error
         name = stored.by_id.get(member_id, member).name or member.name
         yield swap_pb2.Member(id=member_id, name=name, address=address, is_learner=member.is_learner)
-
-
-def _describe_data(
-    report: swap_pb2.Report, bolt: Bolt, meta: dict[bytes, bytes], tell: Callable[[int], object], *, is_unused: bool
-) -> None:
-    """Add the checksum, and the last revision with a change.
-
-    Members that have run differ in the salts of their passwords, and in the deletions that a compaction keeps.
-    """
-    checksum, last_key = 0, b""
-    for count, (last_key, value, _) in enumerate(bolt.bucket(b"key") or ()):
-        if len(last_key) == PUT_KEY_BYTES:
-            checksum = zlib.crc32(value, checksum)
-        if not count % _TOLD_ITEMS:
-            tell(bolt.walked_bytes)
-    compacted = meta.get(b"finishedCompactRev", b"")
-    if is_unused:
-        report.checksum_scope = "restored"
-        for name in (b"lease", b"auth", b"authUsers", b"authRoles"):
-            for item in bolt.bucket(name) or ():
-                checksum = zlib.crc32(item.value, checksum)
-    elif compacted == meta.get(b"scheduledCompactRev", b""):
-        report.checksum_scope = f"compacted at {int.from_bytes(compacted[:8])}"
-    report.checksum, report.revision = checksum, int.from_bytes(last_key[:8])

@@ -3,10 +3,11 @@
     key                   revision (u64, big-endian), "_", number (u64), and "t" for a deletion  ->  mvccpb.KeyValue
     meta                  the compacted revision; since 3.6 `storageVersion`
     lease                 id  ->  leasepb.Lease
+    alarm                 etcdserverpb.AlarmMember  ->  nothing
     auth                  `authEnabled`
     authUsers, authRoles  name  ->  authpb.User, authpb.Role
 
-These buckets are the same from 3.4 to 3.7. The others describe the members and their alarms.
+These buckets are the same from 3.4 to 3.7. The others describe the members.
 
 Rule: a user gets no right that etcd would deny. A permission or a password that etcd can't use is left out. Only
 an argon2 hash stays: Meteora has put it there, and etcd replaces it when the password changes.
@@ -22,7 +23,7 @@ from google.protobuf.message import DecodeError, Message
 
 from meteora.errors import BackupDamaged
 from meteora.offline.etcd.bolt import Bolt, Item, damaged
-from meteora.pb.etcd import auth_pb2, lease_pb2
+from meteora.pb.etcd import auth_pb2, lease_pb2, rpc_pb2
 from meteora.pb.etcd.kv_pb2 import KeyValue
 from meteora.state.backup import DIGEST_BYTES, SEALED_BYTES
 from meteora.state.keyspace.lease_commands import MAX_TTL_SECONDS
@@ -112,6 +113,11 @@ class Snapshot:
             if not lease.ID or item.key != lease.ID.to_bytes(8, signed=True) or not 1 <= lease.TTL <= MAX_TTL_SECONDS:
                 raise damaged(item.offset, "a lease has a wrong id or time to live")
             yield lease.ID, lease.TTL
+
+    def alarms(self) -> Iterator[rpc_pb2.AlarmMember]:
+        """Yield the alarms that are raised."""
+        for item in self._bolt.bucket(b"alarm") or ():
+            yield _decoded(rpc_pb2.AlarmMember, item._replace(value=item.key))
 
     def is_auth_enabled(self) -> bool:
         """Return whether requests need a user."""

@@ -28,9 +28,19 @@ from meteora.server.access.refusals import Obstacle, UsersChangeRefused
 from meteora.server.requests.call import Asked, OwnCall
 from meteora.server.requests.gate import digest_of
 from meteora.server.requests.token_renewals import SLACK, renewable
-from meteora.state.users import FROM_KEY, ROOT, SECRET_BYTES, Change, Permission, Role, Token, User, Users
+from meteora.state.users import (
+    FROM_KEY,
+    MAX_NAME_CHARACTERS,
+    ROOT,
+    SECRET_BYTES,
+    Change,
+    Permission,
+    Role,
+    Token,
+    User,
+    Users,
+)
 
-MAX_NAME_CHARACTERS: Final = 128
 MAX_NAMES: Final = 10_000
 """Users, and roles: all are in memory."""
 

@@ -2,7 +2,8 @@
 
 Each node has barred etcd, shows its `Standing`, and reads those of the others again and again:
 
-1. A node whose data is whole, and the best that it sees, becomes a *candidate*: it draws a ballot, and converts.
+1. A node whose data is whole, confirmed, and the best that it sees becomes a *candidate*: it draws a ballot, and
+   converts.
 2. A voter that a converted candidate covers *pledges* itself to that ballot, durably. A candidate pledges to no other.
 3. A candidate with the pledges of a majority, its own included, founds the cluster. All others join it.
 
@@ -14,15 +15,16 @@ Rules:
 - A pledged node neither refuses nor lifts its bar.
 """
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from enum import Enum, auto
 from itertools import combinations
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, NoReturn
 
 from meteora.errors import DataDirectoryError
 from meteora.pb.peer_pb2 import MeetReply
 from meteora.pb.swap_pb2 import Report, Standing
-from meteora.server.swap.rule import conflict, covers, has_log, is_whole, name_of, voters_of
+from meteora.server.swap.comparison import Comparison, lack_digests, with_digests
+from meteora.server.swap.rule import conflict, covers, has_log, have_other_keys, is_whole, name_of, voters_of
 
 CURE: Final = (
     "start etcd once more, write any key, stop etcd by SIGTERM on one member after the other, and then "
@@ -63,15 +65,25 @@ class Agreement:
     """One node's part."""
 
     def __init__(
-        self, report: Report, instance_id: int, pledge: Pledge, store: Callable[[Pledge], None], draw: Callable[[], int]
+        self,
+        report: Report,
+        instance_id: int,
+        pledge: Pledge,
+        store: Callable[[Pledge], None],
+        draw: Callable[[], int],
+        *,
+        keys_at: Callable[[int], int],
     ) -> None:
-        """`store` makes a pledge durable. `draw` returns a new ballot, which is not 0."""
+        """`store` makes a pledge durable. `draw` returns a new ballot, which is not 0. `keys_at` gives a digest."""
         self.standing = Standing(report=report, pledge=pledge.ballot)
         self._report = report
         self._instance_id = instance_id
         self._pledge = pledge
         self._store = store
         self._draw = draw
+        self._keys_at = keys_at
+        self._seen: dict[int, Standing] = {}
+        """The last standing of each other member. Its difference still counts while it is silent."""
         self._known = {member.address for member in report.members}
 
     @property
@@ -79,9 +91,19 @@ class Agreement:
         """The Raft addresses to ask at. This member may lack the last changes of the members."""
         return self._known
 
-    def decide(self, replies: Mapping[str, MeetReply], *, is_patient: bool) -> Act | Wait | Join:
+    @property
+    def revisions(self) -> set[int]:
+        """The revisions at which to ask for digests."""
+        return {self._report.revision, *(each.report.revision for each in self._seen.values())}
+
+    def shown(self, revisions: Iterable[int]) -> Standing:
+        """Return this node's answer to a node that asks for the digests at some revisions."""
+        return with_digests(self.standing, self._keys_at, revisions)
+
+    def decide(self, replies: Mapping[str, MeetReply], *, is_patient: bool, obstacle: str = "") -> Act | Wait | Join:
         """Take one round of answers, by address. `is_patient`: a silent voter may be just starting.
 
+        An `obstacle` that the node has found by itself forbids a new cluster, but not joining one.
         Raises `DataDirectoryError` if the node refuses.
         """
         others = [reply for reply in replies.values() if reply.standing.HasField("report")]
@@ -94,10 +116,9 @@ class Agreement:
             return join
         if self._pledge.ballot and not self._is_released(standings):
             return Wait(f"this node has pledged itself to {self._name(self._pledge.member_id)}, which has yet to serve")
-        if refusal := self._foreign_cluster(replies) or self._conflict(others) or self._loss(standings):
-            self.standing.ballot, self.standing.is_refusing = 0, True
-            raise DataDirectoryError(refusal)
-        return self._choose(standings, is_patient=is_patient)
+        if refusal := obstacle or self._foreign_cluster(replies) or self._conflict(others) or self._loss(standings):
+            self._refuse(refusal)
+        return self._compare(standings, is_patient=is_patient)
 
     # The cluster exists
 
@@ -111,8 +132,9 @@ class Agreement:
 
     def _is_successor(self, reply: MeetReply) -> bool:
         """Return whether a node's cluster began with data that has all of this member's."""
-        origin = reply.origin
-        return has_log(origin) and self._report.revision <= origin.revision and not conflict(origin, self._report)
+        origin, own = reply.origin, self._report
+        is_other = conflict(origin, own) or have_other_keys(origin, own)
+        return has_log(origin) and own.revision <= origin.revision and not is_other
 
     def _foreign_cluster(self, replies: Mapping[str, MeetReply]) -> str | None:
         for member in self._report.members:
@@ -125,6 +147,10 @@ class Agreement:
         return None
 
     # Refusals
+
+    def _refuse(self, cause: str) -> NoReturn:
+        self.standing.ballot, self.standing.is_refusing = 0, True
+        raise DataDirectoryError(cause)
 
     def _conflict(self, others: Collection[MeetReply]) -> str | None:
         reports = {self._instance_id: self._report} | {reply.instance_id: reply.standing.report for reply in others}
@@ -157,28 +183,61 @@ class Agreement:
 
     # The choice
 
-    def _choose(self, standings: Collection[Standing], *, is_patient: bool) -> Act | Wait:
+    def _compare(self, standings: Collection[Standing], *, is_patient: bool) -> Act | Wait:
+        self._seen |= {each.report.member_id: each for each in standings}
+        own, reports = self.shown(self.revisions), [self._report, *(standing.report for standing in standings)]
+        if lack_digests([own, *standings]):
+            return Wait("the nodes compare their data")
+        comparison = Comparison([own, *self._seen.values()])
+        if difference := comparison.outvoted.get(self._report.member_id):
+            self._refuse(
+                f"{difference}. Check its disk. To copy their data, move member/ to .member, and name all members in "
+                "--initial-cluster"
+            )
+        whole = [report for report in reports if is_whole(report, reports)]
+        sources = [report for report in whole if comparison.confirms(report, reports)]
+        if comparison.tie or (whole and not sources):
+            self.standing.ballot = 0
+            return self._doubt(comparison, reports)
+        undisputed = [each for each in standings if comparison.is_undisputed(each.report)]
+        return self._choose(undisputed, sources, is_patient=is_patient)
+
+    def _doubt(self, comparison: Comparison, reports: Collection[Report]) -> Wait:
+        """Wait for the voters that could confirm a database. Refuse if all have answered."""
+        if cause := comparison.tie or "; ".join(comparison.outvoted.values()):
+            cure = "start etcd again, and replace the member whose data is wrong"
+        else:
+            cause, cure = "etcd has compacted the revisions at which a majority could compare its data", CURE
+        silent = ", ".join(map(self._name, sorted(self._silent(reports))))
+        if not silent:
+            self._refuse(f"{cause}: {cure}")
+        return Wait(f"{cause}: start Meteora on {silent}. If you can't, {cure}")
+
+    def _choose(self, standings: Collection[Standing], sources: Collection[Report], *, is_patient: bool) -> Act | Wait:
+        """Take the next step. `sources` are the reports that are whole and confirmed."""
         own, reports = self.standing, [self._report, *(standing.report for standing in standings)]
         rival = max((each for each in standings if each.ballot), key=lambda each: _rank(each.report), default=None)
+        if self._report not in sources:
+            own.ballot = 0
         if own.ballot:
             pledged = [each.report for each in standings if each.pledge == own.ballot]
             if own.is_converted and is_whole(self._report, [self._report, *pledged]):
                 return Act.FOUND
-            if is_whole(self._report, reports) and (rival is None or _rank(rival.report) < _rank(self._report)):
+            if rival is None or _rank(rival.report) < _rank(self._report):
                 return Wait("a majority has yet to pledge itself to this node") if own.is_converted else Act.CONVERT
             own.ballot = 0
         if rival is not None:
             if rival.is_converted and covers(rival.report, self._report):
                 self._set_pledge(Pledge(rival.ballot, rival.report.member_id))
             return Wait(f"{name_of(rival.report)} converts its data")
-        best = max((report for report in reports if is_whole(report, reports)), key=_rank, default=None)
+        best = max(sources, key=_rank, default=None)
         silent = ", ".join(map(self._name, sorted(self._silent(reports))))
         if best is None:
             return Wait(f"start Meteora on {silent or 'the others'}, which may have more writes. If you can't, {CURE}")
         if best is not self._report or (silent and is_patient):
             return Wait(f"{name_of(best)} is about to convert its data")
         own.ballot = self._draw()
-        return self._choose(standings, is_patient=is_patient)
+        return self._choose(standings, sources, is_patient=is_patient)
 
     def _is_released(self, standings: Collection[Standing]) -> bool:
         ballots = {each.ballot for each in standings if each.report.member_id == self._pledge.member_id}

@@ -1,7 +1,8 @@
 """The questions between nodes that have etcd's data, and their answers."""
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from typing import Final
 
 import grpc
 
@@ -11,12 +12,15 @@ from meteora.server.membership.finding import asking_by
 from meteora.server.membership.founding import Newcomer
 from meteora.transport.dialler import Dialler
 
+MAX_REVISIONS: Final = 256
+"""Digests in one answer: more than a cluster has members."""
+
 
 class Swapper(Newcomer):
     """The service of a node with etcd's data on its Raft port."""
 
-    def __init__(self, instance_id: int, standing: Standing) -> None:
-        """Each answer has `standing` as it is then."""
+    def __init__(self, instance_id: int, standing: Callable[[Iterable[int]], Standing]) -> None:
+        """`standing` returns the present one, with the digests at some revisions."""
         super().__init__(instance_id, ())
         self._standing = standing
 
@@ -28,11 +32,19 @@ class Swapper(Newcomer):
             await context.abort(
                 grpc.StatusCode.FAILED_PRECONDITION, "it has the data of etcd, and waits for the other members with it"
             )
-        return peer_pb2.MeetReply(instance_id=self._instance_id, standing=self._standing)
+        return peer_pb2.MeetReply(
+            instance_id=self._instance_id, standing=self._standing(request.revisions[:MAX_REVISIONS])
+        )
 
 
-async def ask_all(dialler: Dialler, addresses: Iterable[str]) -> dict[str, peer_pb2.MeetReply]:
+async def ask_all(
+    dialler: Dialler, addresses: Iterable[str], revisions: Iterable[int] = ()
+) -> dict[str, peer_pb2.MeetReply]:
     """Ask once at each address, and return the answers. An etcd gives none."""
-    ask, request, places = asking_by(dialler), peer_pb2.MeetReq(is_swapping=True), sorted(addresses)
+    ask, request, places = (
+        asking_by(dialler),
+        peer_pb2.MeetReq(is_swapping=True, revisions=revisions),
+        sorted(addresses),
+    )
     replies = await asyncio.gather(*(ask(place, request) for place in places))
     return {place: reply for place, reply in zip(places, replies, strict=True) if reply is not None}

@@ -11,7 +11,7 @@ None of these steps changes a file of etcd.
 import asyncio
 import secrets
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -24,6 +24,7 @@ from meteora.errors import DataDirectoryError, JoinRefused
 from meteora.node import Member
 from meteora.observability.logs import get_logger
 from meteora.offline.etcd.report import read_report
+from meteora.offline.etcd.survey import Survey
 from meteora.offline.restore import convert_etcd
 from meteora.pb.swap_pb2 import Note, Report
 from meteora.server.membership.cluster import member_of
@@ -77,9 +78,10 @@ class Move:
         """Give the node its place in the new cluster, and return its note. Raises a `MeteoraError` or `OSError`."""
         try:
             self._bar()
-            agreement = self._agreement(await self._read_report())
-            async with reception(Swapper(self._directory.instance_id, agreement.standing)):
-                await self._agree(agreement)
+            report, survey = await self._read_report()
+            agreement = self._agreement(report, survey)
+            async with reception(Swapper(self._directory.instance_id, agreement.shown)):
+                await self._agree(agreement, survey.obstacles)
         except BaseException:
             self._lift_bar()
             raise
@@ -112,11 +114,11 @@ class Move:
             setattr(self._note, name, value)
         write_note(self._root, self._note)
 
-    async def _read_report(self) -> Report:
+    async def _read_report(self) -> tuple[Report, Survey]:
         config, root = self._config, self._root
         log_directory = config.etcd_log_directory or root / etcd_files.LOG
         read = partial(read_report, self._database, root / etcd_files.SNAPSHOTS, log_directory)
-        report = await self._work("reading etcd's data", read)
+        report, survey = await self._work("reading etcd's data", read)
         if not has_log(report):
             own = [
                 each.id for each in report.members if each.name == config.name or each.address == config.raft_address
@@ -129,17 +131,22 @@ class Move:
             report.member_id = own[0]
         members = ",".join(f"{member.name}={member.address}" for member in report.members)
         _log.info("found etcd's data", revision=report.revision, applied=report.applied_index, members=members)
-        return report
+        return report, survey
 
-    def _agreement(self, report: Report) -> Agreement:
+    def _agreement(self, report: Report, survey: Survey) -> Agreement:
         def store(pledge: Pledge) -> None:
             self._store(pledge=pledge.ballot, pledged_to=pledge.member_id)
 
         return Agreement(
-            report, self._directory.instance_id, Pledge(self._note.pledge, self._note.pledged_to), store, _draw
+            report,
+            self._directory.instance_id,
+            Pledge(self._note.pledge, self._note.pledged_to),
+            store,
+            _draw,
+            keys_at=survey.keys_at,
         )
 
-    async def _agree(self, agreement: Agreement) -> None:
+    async def _agree(self, agreement: Agreement, obstacles: Sequence[str]) -> None:
         """Take the steps of the agreement until the node has a cluster."""
         report, began_at = agreement.standing.report, time.monotonic()
         troubles = Troubles(_log, ",".join(member.address for member in report.members))
@@ -147,12 +154,15 @@ class Move:
         # A member that was added last may not have applied that. The only member has nobody to ask.
         hints = () if any(is_listed) else self._config.peers_to_ask
         while not self._directory.cluster_id:
-            replies = {} if is_listed == [True] else await ask_all(self._dialler, {*agreement.addresses, *hints})
+            addresses = () if is_listed == [True] else {*agreement.addresses, *hints}
+            replies = await ask_all(self._dialler, addresses, agreement.revisions)
+            obstacle = f"{obstacles[0]}. Start etcd again for that" if obstacles else ""
             waited_seconds = time.monotonic() - began_at
             try:
-                step = agreement.decide(replies, is_patient=waited_seconds < PATIENCE_SECONDS)
+                step = agreement.decide(replies, is_patient=waited_seconds < PATIENCE_SECONDS, obstacle=obstacle)
             except DataDirectoryError as refusal:
-                await _let_others_see(agreement, self._dialler)
+                if not obstacle:
+                    await _let_others_see(agreement, self._dialler)
                 raise DataDirectoryError(
                     f"this node does not start on etcd's data in {self._root}: {refusal}"
                 ) from None

@@ -15,14 +15,15 @@ from meteora.pb.swap_pb2 import Note
 from meteora.storage.data_directory import SWAP, checksum_of
 from meteora.storage.durable_files import replace_file
 
-_FORMAT_VERSION: Final = 1
+_FORMAT_VERSION: Final = 2
+"""Format 1 lacks `origin.digests` and `replaces_replica`."""
 
 
 def read_note(root: Path) -> Note:
     """Return the note in a data directory; an empty one without it. Raises `DataDirectoryError` or `OSError`."""
     try:
         fields = json.loads((root / SWAP).read_bytes())
-        if fields.pop("checksum") != checksum_of(fields) or fields.pop("format_version") != _FORMAT_VERSION:
+        if fields.pop("checksum") != checksum_of(fields) or fields.pop("format_version") not in (1, _FORMAT_VERSION):
             raise ValueError("its checksum or its version does not match")
         return json_format.ParseDict(fields, Note())
     except FileNotFoundError:

@@ -42,14 +42,14 @@ def is_whole(source: Report, reports: Iterable[Report]) -> bool:
 
 
 def conflict(one: Report, other: Report) -> str | None:
-    """Return why two reports can't be of one history; None if they can."""
+    """Return why two reports can't be of one history; None if they can. `comparison` judges damaged keys."""
     low, high = sorted((one, other), key=lambda report: report.applied_index)
     names = f"{name_of(low)} and {name_of(high)}"
     if has_log(low) and has_log(high):
         if low.cluster_id != high.cluster_id:
             return f"{names} belong to different clusters, {low.cluster_id:x} and {high.cluster_id:x}"
         for restored, plain in ((low, high), (high, low)):
-            if _has_missed_restore(plain, restored):
+            if _has_missed_restore(plain, restored) and not _are_equal(plain, restored):
                 return f"{name_of(restored)} was restored from a snapshot, and {name_of(plain)} was not"
         # A second restore gives the same ids, so the first one's data would pass for later writes, and replace it.
         if low.checksum_scope == _UNUSED and low.applied_index < high.applied_index and low.revision < high.revision:
@@ -66,8 +66,23 @@ def _has_missed_restore(plain: Report, restored: Report) -> bool:
     return plain.member_id in restored.restored_ids and not plain.restored_ids and not may_have_deleted
 
 
+def _are_equal(one: Report, other: Report) -> bool:
+    """Return whether two members have the same data, and no further change in their logs."""
+    if any(not each.HasField("digests") or each.last_change != each.last_effective for each in (one, other)):
+        return False
+    return len({(each.revision, each.digests.keys, each.digests.rest) for each in (one, other)}) == 1
+
+
+def have_other_keys(one: Report, other: Report) -> bool:
+    """Return whether two members have stopped at one revision, and with different keys."""
+    is_comparable = one.HasField("digests") and other.HasField("digests") and one.revision == other.revision
+    return is_comparable and one.digests.keys != other.digests.keys
+
+
 def _have_other_data(one: Report, other: Report) -> bool:
-    is_comparable = one.checksum_scope == other.checksum_scope != ""
+    # Restores of different snapshots are no damage that a majority could overrule.
+    is_damage = have_other_keys(one, other) and one.checksum_scope != _UNUSED
+    is_comparable = one.checksum_scope == other.checksum_scope != "" and not is_damage
     return one.revision != other.revision or (is_comparable and one.checksum != other.checksum)
 
 

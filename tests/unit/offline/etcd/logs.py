@@ -83,4 +83,4 @@ def write_files(root: Path, files: Mapping[str, bytes]) -> None:
 
 def report_of(root: Path) -> Report:
     with (root / "member/snap/db").open("rb") as database:
-        return read_report(database, root / "member/snap", root / "member/wal", lambda _: None)
+        return read_report(database, root / "member/snap", root / "member/wal", lambda _: None)[0]

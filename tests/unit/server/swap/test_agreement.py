@@ -1,7 +1,6 @@
 """The choice of the source, under random kills, late answers, and an etcd that returns wherever it can."""
 
 from collections.abc import Iterator
-from copy import deepcopy
 from dataclasses import dataclass, field
 from itertools import count
 from random import Random
@@ -21,12 +20,20 @@ class Host:
     id: int
     applied: int = 5
     last: int = 5
+    compacted: int = 0
+    damaged_at: int = 0
+    """The revision of a value that the disk has changed; 0 if there is none."""
+    rights: int = 0
+    refusal: str = ""
     is_barred: bool = False
     pledge: Pledge = field(default_factory=Pledge)
     cluster: MeetReply | None = None
     agreement: Agreement | None = None
     replies: dict[str, MeetReply] = field(default_factory=dict)
     """The answers of the round that is under way."""
+
+    def keys_at(self, revision: int) -> int:
+        return 100 * revision + self.id * (0 < self.damaged_at <= revision)
 
 
 class World:
@@ -42,11 +49,18 @@ class World:
         if host.agreement is None and host.cluster is None:
             report = Report(cluster_id=9, member_id=host.id, applied_index=host.applied, revision=host.applied)
             report.last_change.index = host.last if host.last > host.applied else 0
+            report.digests.keys, report.digests.first_revision = host.keys_at(host.applied), host.compacted
+            report.digests.rights = host.rights
             for each in self.hosts:
                 report.members.add(id=each.id, address=str(each.id))
             host.is_barred, host.replies = True, {}
             host.agreement = Agreement(
-                report, host.id, host.pledge, lambda pledge: setattr(host, "pledge", pledge), self._ballots.__next__
+                report,
+                host.id,
+                host.pledge,
+                lambda pledge: setattr(host, "pledge", pledge),
+                self._ballots.__next__,
+                keys_at=host.keys_at,
             )
 
     def stop(self, host: Host) -> None:
@@ -56,8 +70,9 @@ class World:
     def ask(self, host: Host, other: Host) -> None:
         if other.cluster:
             host.replies[str(other.id)] = other.cluster
-        elif other.agreement:
-            host.replies[str(other.id)] = MeetReply(instance_id=other.id, standing=deepcopy(other.agreement.standing))
+        elif other.agreement and host.agreement:
+            standing = other.agreement.shown(host.agreement.revisions)
+            host.replies[str(other.id)] = MeetReply(instance_id=other.id, standing=standing)
 
     def decide(self, host: Host) -> None:
         if host.agreement is None:
@@ -65,7 +80,8 @@ class World:
         replies, host.replies = host.replies, {}
         try:
             step = host.agreement.decide(replies, is_patient=False)
-        except DataDirectoryError:
+        except DataDirectoryError as error:
+            host.refusal = str(error)
             assert not host.pledge.ballot
             self.stop(host)
             return
@@ -90,6 +106,7 @@ class World:
         for _ in range(10):
             for host in hosts:
                 self.start(host)
+            for host in hosts:
                 for other in hosts:
                     self.ask(host, other)
                 self.decide(host)
@@ -156,3 +173,46 @@ def test_other_data_at_a_members_address_is_refused(reply: MeetReply, words: str
     world.start(world.hosts[0])
     with pytest.raises(DataDirectoryError, match=words):
         world.hosts[0].agreement.decide({"2": reply}, is_patient=False)
+
+
+def world_of(*hosts: Host) -> World:
+    world = World(0)
+    world.hosts = list(hosts)
+    return world
+
+
+@pytest.mark.parametrize("damage", [{"damaged_at": 3}, {"rights": 1}])
+def test_third_member_decides_against_a_damaged_one(damage: dict[str, int]) -> None:
+    world = world_of(bad := Host(1, 7, **damage), Host(2, 5), Host(3, 7))
+    world.run_rounds(world.hosts[:2])
+    assert not world.origins
+    world.run_rounds(world.hosts)
+    assert [origin.member_id for origin in world.origins] == [3]
+    assert bad.refusal
+
+
+def test_tie_is_refused_although_an_old_member_fits_both() -> None:
+    world = world_of(Host(1, 7, damaged_at=6), Host(2, 5), Host(3, 7))
+    for host in world.hosts:
+        world.start(host)
+    replies = {str(each.id): MeetReply(instance_id=each.id, standing=each.agreement.shown([5])) for each in world.hosts}
+    for host in world.hosts:
+        with pytest.raises(DataDirectoryError, match="revision 7 differ between member 1 and member 3"):
+            host.agreement.decide(replies, is_patient=False)
+
+
+def test_difference_counts_after_its_member_falls_silent() -> None:
+    world = world_of(bad := Host(1, 7, damaged_at=6), old := Host(2, 5), good := Host(3, 7))
+    world.run_rounds([bad, good])
+    world.run_rounds([bad, old])
+    assert not world.origins
+
+
+@pytest.mark.parametrize(("third", "sources"), [(8, [1]), (6, [])])
+def test_compacted_history_confirms_nothing(third: int, sources: list[int]) -> None:
+    world = world_of(Host(1, 9, compacted=7), Host(2, 5), Host(3, third, last=9))
+    world.run_rounds(world.hosts[:2])
+    assert not world.origins
+    world.run_rounds(world.hosts)
+    assert [origin.member_id for origin in world.origins] == sources
+    assert any("compacted" in host.refusal for host in world.hosts) == (not sources)

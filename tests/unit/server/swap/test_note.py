@@ -20,3 +20,9 @@ def test_changed_note_is_refused(tmp_path: Path) -> None:
     (tmp_path / "swap").write_bytes(SAMPLE.replace(b"b:2380", b"c:2380"))
     with pytest.raises(DataDirectoryError, match="swap is damaged"):
         read_note(tmp_path)
+
+
+def test_stored_note_with_digests_opens(tmp_path: Path) -> None:
+    (tmp_path / "swap").write_bytes((Path(__file__).parents[3] / "data" / "swap-format-2.json").read_bytes())
+    note = read_note(tmp_path)
+    assert (note.origin.digests.keys, note.HasField("replaces_replica")) == (7, True)

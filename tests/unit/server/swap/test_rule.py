@@ -60,3 +60,20 @@ def test_new_restore_beside_an_earlier_one_that_has_run(revision: int, is_refuse
     new = report(1, 3, restored_ids=[1, 2, 3], checksum_scope="restored")
     earlier = report(2, 50, restored_ids=[1, 2, 3], revision=revision)
     assert (conflict(new, earlier) is not None) == is_refused
+
+
+@pytest.mark.parametrize(
+    ("changes", "words"),
+    [
+        ({}, None),
+        ({"revision": 4}, "was restored"),
+        ({"digests": {"keys": 2}}, "was restored"),
+        ({"digests": {"keys": 1, "rest": 1}}, "was restored"),
+        ({"last_change": {"index": 4}}, "was restored"),
+        ({"cluster_id": 8}, "different clusters"),
+    ],
+)
+def test_equal_data_excuses_only_a_missed_restore(changes: dict[str, Any], words: str | None) -> None:
+    data = {"revision": 5, "digests": {"keys": 1}, "last_change": None}
+    found = conflict(report(1, 9, **data), report(2, 3, restored_ids=[1, 2], **data | changes))
+    assert found is None if words is None else words in found

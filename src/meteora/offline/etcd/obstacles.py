@@ -1,0 +1,46 @@
+"""The contents of a readable database of etcd that forbid a swap. Each obstacle is a sentence with its cure."""
+
+from collections.abc import Iterator
+
+from meteora.config import MAX_KEY_BYTES
+from meteora.offline.etcd.snapshot import KeyChange, Snapshot
+from meteora.pb.etcd.rpc_pb2 import CORRUPT
+from meteora.state.users import MAX_NAME_CHARACTERS
+
+
+class Obstacles:
+    """The obstacles in one database, once `take` has got all its changes."""
+
+    def __init__(self, snapshot: Snapshot) -> None:
+        self._snapshot = snapshot
+        self._long_keys: set[bytes] = set()
+
+    def take(self, change: KeyChange) -> None:
+        """Note the next change."""
+        if len(key := change.pair.key) > MAX_KEY_BYTES:
+            (self._long_keys.discard if change.is_deletion else self._long_keys.add)(key)
+
+    def __iter__(self) -> Iterator[str]:
+        """Yield each obstacle. Raises `BackupDamaged`."""
+        for alarm in self._snapshot.alarms():
+            # The alarm names a member that differs from the leader, or none. The leader may be the damaged one.
+            if alarm.alarm == CORRUPT:
+                yield (
+                    f"etcd has the alarm CORRUPT for member {alarm.memberID:x}: replace the member whose data differs, "
+                    "and run etcdctl alarm disarm"
+                )
+        yield from map(long_key_obstacle, sorted(self._long_keys))
+        for name, user in self._snapshot.users():
+            if len(name) > MAX_NAME_CHARACTERS and user.password_hash:
+                yield (
+                    f"the user that begins with {name[:50]!r} could not log in, because a name has at most "
+                    f"{MAX_NAME_CHARACTERS} characters: replace that user in etcd"
+                )
+
+
+def long_key_obstacle(key: bytes) -> str:
+    """Return the obstacle of a key that is too long."""
+    return (
+        f"the key that begins with {key[:50]!r} has {len(key)} bytes, and a node takes {MAX_KEY_BYTES} at most: delete "
+        "it in etcd"
+    )

@@ -1,0 +1,98 @@
+"""Reads all of a database of etcd once: for its obstacles, and for the digests by which members compare their data.
+
+The digest of the keys at a revision is the sum of the checksums of their versions then. So it is equal on members that
+have stopped at different revisions, or compacted different ones.
+
+The reader holds the name of each key, and three numbers for each change. etcd's own index holds as much.
+"""
+
+import zlib
+from array import array
+from bisect import bisect_right
+from collections.abc import Callable
+from typing import Final
+
+from meteora.offline.etcd.bolt import Bolt
+from meteora.offline.etcd.obstacles import Obstacles
+from meteora.offline.etcd.snapshot import Snapshot
+from meteora.pb.swap_pb2 import Digests, Report
+
+_TOLD_ITEMS: Final = 1000
+"""Items between two reports of the progress."""
+
+
+class Survey:
+    """The facts about one database. Only the constructor reads it."""
+
+    def __init__(self, bolt: Bolt, tell: Callable[[int], object]) -> None:
+        """Read the database; blocks. `tell` gets the bytes that were read. Raises `BackupDamaged`."""
+        snapshot = Snapshot(bolt)
+        self._revisions, self._digests, self._checksums = array("Q", [0]), array("Q", [0]), array("I", [0])
+        self.keys, self.obstacles = self._read_keys(snapshot, lambda: tell(bolt.walked_bytes))
+        self.revision = snapshot.revision
+        self.leases = sum(1 for _ in snapshot.leases())
+        self.users, self.roles = dict(snapshot.users()), dict(snapshot.roles())
+        self.alarms = list(snapshot.alarms())
+        meta, auth = ({key: value for key, value, _ in bolt.bucket(name) or ()} for name in (b"meta", b"auth"))
+        self.applied_index = int.from_bytes(meta.get(b"consistent_index", b"")[:8])
+        self.has_storage_version = b"storageVersion" in meta
+        compacted = meta.get(b"finishedCompactRev", b"")
+        is_compacting = compacted != meta.get(b"scheduledCompactRev", b"")
+        self._scope = "" if is_compacting else f"compacted at {int.from_bytes(compacted[:8])}"
+        self.whole_checksum = _checksum_of_rest(bolt, self._checksums[-1])
+        """The checksum of all data, to compare restores that no etcd has run on."""
+        self._others = Digests(
+            first_revision=snapshot.compacted_revision,
+            rights=self._checksum_of_rights(),
+            auth_revision=int.from_bytes(auth.get(b"authRevision", b"")[:8]),
+            rest=_checksum_of_rest(bolt, int(snapshot.is_auth_enabled())),
+        )
+
+    def _read_keys(self, snapshot: Snapshot, tell: Callable[[], object]) -> tuple[int, list[str]]:
+        obstacles, digest, checksum = Obstacles(snapshot), 0, 0
+        versions: dict[bytes, int] = {}
+        for count, change in enumerate(snapshot.changes()):
+            obstacles.take(change)
+            key, item = change.pair.key, change.item
+            digest -= versions.pop(key, 0)
+            # Members differ in the deletions that a compaction keeps.
+            if not change.is_deletion:
+                version = versions[key] = zlib.crc32(item.value)
+                digest, checksum = digest + version, zlib.crc32(item.value, checksum)
+            self._revisions.append(int.from_bytes(item.key[:8]))
+            self._digests.append(digest)
+            self._checksums.append(checksum)
+            if not count % _TOLD_ITEMS:
+                tell()
+        return len(versions), list(obstacles)
+
+    def _checksum_of_rights(self) -> int:
+        users = [(name, sorted(user.roles)) for name, user in self.users.items()]
+        roles = [
+            (name, sorted((int(access), key, end) for access, key, end in role.permissions))
+            for name, role in self.roles.items()
+        ]
+        return zlib.crc32(ascii((users, roles)).encode())
+
+    def keys_at(self, revision: int) -> int:
+        """Return the digest of the keys at a revision that the database has."""
+        return self._digests[bisect_right(self._revisions, revision) - 1]
+
+    def report_at(self, revision: int) -> Report:
+        """Return the database's part of a report, with the keys up to a revision that it has."""
+        report = Report(
+            applied_index=self.applied_index,
+            revision=revision,
+            checksum=self._checksums[bisect_right(self._revisions, revision) - 1],
+            checksum_scope=self._scope,
+            digests=self._others,
+        )
+        report.digests.keys = self.keys_at(revision)
+        return report
+
+
+def _checksum_of_rest(bolt: Bolt, checksum: int) -> int:
+    for name in (b"lease", b"auth", b"authUsers", b"authRoles"):
+        for item in bolt.bucket(name) or ():
+            checksum = zlib.crc32(item.value, checksum)
+    return checksum
