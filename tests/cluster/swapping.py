@@ -67,9 +67,11 @@ class Member:
         command = [program("etcd"), *self._arguments(members or [self]), *options]
         self.process = Process(command, self._new_log(), neutral_environment()).start()
 
-    def start_meteora(self, members: Iterable["Member"] = (), *options: str) -> None:
+    def start_meteora(self, members: Iterable["Member"] = (), *options: str, **variables: str) -> None:
         """Start Meteora; by default with a list of one, as kubeadm writes it."""
-        self.process = MeteoraEtcd([*self._arguments(members or [self]), *options], self._new_log()).start()
+        self.process = MeteoraEtcd([*self._arguments(members or [self]), *options], self._new_log())
+        self.process.environment = {**self.process.environment, **variables}
+        self.process.start()
 
     def stop(self) -> None:
         self.process.stop(signal.SIGTERM, WAIT_SECONDS)

@@ -463,3 +463,34 @@ def test_obstacle_in_the_data_shows_while_etcd_runs(make: Make, tmp_path: Path, 
     a.start_meteora()
     assert words in a.failure()
     assert a.files() == files
+
+
+def test_no_cluster_is_founded_beside_etcds_log(make: Make, tmp_path: Path) -> None:
+    (a,) = make("a")
+    a.options.append(f"--wal-dir={a.directory / 'log'}")
+    run_etcd([a])
+    a.stop()
+    files = a.files()
+    a.start_meteora((), f"--data-dir={tmp_path / 'unmounted'}")
+    assert "founds no empty cluster" in a.failure()
+    assert (a.files(), (tmp_path / "unmounted").exists()) == (files, False)
+
+
+def test_volume_from_before_the_swap_is_an_old_copy(make: Make, tmp_path: Path) -> None:
+    members = a, _, c = make("abc")
+    run_etcd(members)
+    stop(members)
+    shutil.copytree(c.directory, tmp_path / "before")
+    swap(members)
+    c.wait_for_line("ready to serve client requests")
+    old_id = c.call("KV.Range", ALL_KEYS).header.member_id
+    c.stop()
+    a.put(b"after")
+    shutil.rmtree(c.directory)
+    (tmp_path / "before").rename(c.directory)
+    c.start_meteora()
+    assert "is an old copy" in c.failure()
+    c.start_meteora(members, METEORA_AUTO_REPLACE="true")
+    assert c.data() == a.data()
+    assert c.call("KV.Range", ALL_KEYS).header.member_id != old_id
+    wait_until(lambda: a.listed() == dict.fromkeys("abc", False), "all vote", WAIT_SECONDS)

@@ -145,7 +145,7 @@ class SnapshotWanted(_message.Message):
     def __init__(self, table_number: _Optional[int] = ..., offset_bytes: _Optional[int] = ..., is_complete: _Optional[bool] = ..., refusal: _Optional[str] = ..., is_damaged: _Optional[bool] = ...) -> None: ...
 
 class JoinReq(_message.Message):
-    __slots__ = ("node_id", "address", "instance_id", "level", "version", "learner", "name", "client_urls", "needs_announcement", "run_id", "replaces", "former_instance_id", "is_trial")
+    __slots__ = ("node_id", "address", "instance_id", "level", "version", "learner", "name", "client_urls", "needs_announcement", "run_id", "replaces", "former_instance_id", "is_trial", "is_swapping")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     INSTANCE_ID_FIELD_NUMBER: _ClassVar[int]
@@ -159,6 +159,7 @@ class JoinReq(_message.Message):
     REPLACES_FIELD_NUMBER: _ClassVar[int]
     FORMER_INSTANCE_ID_FIELD_NUMBER: _ClassVar[int]
     IS_TRIAL_FIELD_NUMBER: _ClassVar[int]
+    IS_SWAPPING_FIELD_NUMBER: _ClassVar[int]
     node_id: int
     address: _common_pb2.NodeAddress
     instance_id: int
@@ -172,7 +173,8 @@ class JoinReq(_message.Message):
     replaces: bool
     former_instance_id: int
     is_trial: bool
-    def __init__(self, node_id: _Optional[int] = ..., address: _Optional[_Union[_common_pb2.NodeAddress, _Mapping]] = ..., instance_id: _Optional[int] = ..., level: _Optional[int] = ..., version: _Optional[str] = ..., learner: _Optional[bool] = ..., name: _Optional[str] = ..., client_urls: _Optional[_Iterable[str]] = ..., needs_announcement: _Optional[bool] = ..., run_id: _Optional[int] = ..., replaces: _Optional[bool] = ..., former_instance_id: _Optional[int] = ..., is_trial: _Optional[bool] = ...) -> None: ...
+    is_swapping: bool
+    def __init__(self, node_id: _Optional[int] = ..., address: _Optional[_Union[_common_pb2.NodeAddress, _Mapping]] = ..., instance_id: _Optional[int] = ..., level: _Optional[int] = ..., version: _Optional[str] = ..., learner: _Optional[bool] = ..., name: _Optional[str] = ..., client_urls: _Optional[_Iterable[str]] = ..., needs_announcement: _Optional[bool] = ..., run_id: _Optional[int] = ..., replaces: _Optional[bool] = ..., former_instance_id: _Optional[int] = ..., is_trial: _Optional[bool] = ..., is_swapping: _Optional[bool] = ...) -> None: ...
 
 class JoinReply(_message.Message):
     __slots__ = ("cluster_id", "node_id", "replaces_replica")

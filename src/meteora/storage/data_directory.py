@@ -57,8 +57,6 @@ FIRST_FORMAT: Final = 1
 FORMAT_WITH_LEVELS: Final = 2
 """Releases that know no feature level refuse this format, and say why."""
 
-_HIDDEN_ETCD: Final = ".member"
-
 _CATCHING_UP: Final = "catching-up"
 """A file of its own, because earlier releases reject an unknown field of the identity, and a full disk can delete."""
 
@@ -524,7 +522,7 @@ def refuse_etcd(path: Path) -> None:
 
 def _hiding(path: Path) -> str:
     """Return the command that hides etcd's data. It then counts as nothing here, and stays on its volume."""
-    return f"mv {_quoted(path / etcd_files.MEMBER)} {_quoted(path / _HIDDEN_ETCD)}"
+    return f"mv {_quoted(path / etcd_files.MEMBER)} {_quoted(path / etcd_files.HIDDEN)}"
 
 
 def _quoted(path: Path) -> str:
@@ -548,11 +546,6 @@ def _refuse_two_stores(path: Path, identity: Identity | None, *, is_etcds: bool)
             refuse_etcd(path)
     except OSError as error:
         raise unusable(path, error) from error
-
-
-def has_hidden_etcd(path: Path) -> bool:
-    """Return whether etcd's data are in the directory, under the name that `refuse_etcd` advises."""
-    return os.path.isdir(path / _HIDDEN_ETCD)  # noqa: PTH112  `Path.is_dir` raises for a directory without access
 
 
 def refuse_unfinished_restore(path: Path) -> None:

@@ -13,14 +13,17 @@ All functions block, and raise `OSError`.
 """
 
 import errno
+import os
 import re
 from contextlib import suppress
+from glob import glob
 from pathlib import Path
 from typing import Final
 
 from meteora.storage.durable_files import OWNER_ONLY, make_directory, move, replace_file, sync_directory
 
 MEMBER: Final = "member"
+HIDDEN: Final = ".member"
 SNAPSHOTS: Final = "member/snap"
 DATABASE: Final = "member/snap/db"
 LOG: Final = "member/wal"
@@ -42,7 +45,11 @@ _LOG_FILE: Final = re.compile(r"[0-9a-f]{16}-[0-9a-f]{16}\.wal")
 
 def log_files(directory: Path) -> list[Path]:
     """Return the files of etcd's log, oldest first."""
-    return sorted(path for path in directory.glob("*.wal") if _LOG_FILE.fullmatch(path.name) and path.name != BAR)
+    return sorted(filter(_is_log_file, directory.glob("*.wal")))
+
+
+def _is_log_file(path: Path) -> bool:
+    return _LOG_FILE.fullmatch(path.name) is not None and path.name != BAR
 
 
 def has_etcd_data(root: Path) -> bool:
@@ -50,6 +57,26 @@ def has_etcd_data(root: Path) -> bool:
     if log_files(root / LOG):
         return True
     return any((root / SNAPSHOTS).glob("*.snap")) if is_taken_over(root) else (root / SNAPSHOTS).exists()
+
+
+def trace_of_etcd(root: Path, log_directory: Path | None) -> str:
+    """Return a directory with data of etcd that a swap would not find; empty if there is none. Never raises.
+
+    A path below `root` is relative. The files that a swap has set aside don't count after a reset.
+    """
+
+    def found(directory: Path, *patterns: str) -> list[Path]:
+        # `Path.glob` gives up at a directory without access, such as lost+found.
+        return [Path(name) for each in patterns for name in sorted(glob(each, root_dir=directory, include_hidden=True))]  # noqa: PTH207
+
+    if os.path.isdir(root / HIDDEN):  # noqa: PTH112  `Path.is_dir` raises for a directory without access
+        return HIDDEN
+    if log_directory and any(map(_is_log_file, found(log_directory, "*.wal"))):
+        return str(log_directory.absolute())
+    databases = found(root, "snap/db", "*/snap/db", f"*/{DATABASE}")
+    logs = filter(_is_log_file, found(root, "*.wal", "*/*.wal", "*/wal/*.wal", f"*/{LOG}/*.wal"))
+    ignored = {Path(MEMBER), *(found(root, "etcd-[0-9]*") if found(root, "reset-[0-9]*") else ())}
+    return next((str(path.parent) for path in (*databases, *logs) if ignored.isdisjoint(path.parents)), "")
 
 
 def is_barred(root: Path) -> bool:

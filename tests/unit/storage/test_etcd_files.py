@@ -128,3 +128,23 @@ def test_log_on_a_bind_mount_is_set_aside_in_its_own_directory(tmp_path: Path) -
         assert files_in(log) == {f"aside/{Path(FIRST).name}": b"log"}
     finally:
         subprocess.run(["umount", log], check=True)
+
+
+@pytest.mark.parametrize(
+    ("files", "trace"),
+    [
+        ([".member/snap/db"], ".member"),
+        (["member.old/snap/db"], "member.old/snap"),
+        (["default.etcd/member/snap/db"], "default.etcd/member/snap"),
+        (["snap/db"], "snap"),
+        ([f"log/{0:016}-{0:016}.wal"], "log"),
+        (["etcd-20260101-000000/member/snap/db"], "etcd-20260101-000000/member/snap"),
+        (["etcd-20260101-000000/member/snap/db", "reset-20260102-000000/identity"], ""),
+        ([f"member/wal/{etcd_files.BAR}", "member/METEORA", "member/snap/db", "before.db"], ""),
+    ],
+)
+def test_traces_of_etcds_data(tmp_path: Path, files: list[str], trace: str) -> None:
+    for name in files:
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).touch()
+    assert etcd_files.trace_of_etcd(tmp_path, None) == trace

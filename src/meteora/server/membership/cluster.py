@@ -157,7 +157,7 @@ class Cluster:
             known = self._known_as(node_id, newcomer.instance_id)
             is_new = known is None or known.instance_id == 0
             if is_new and (known is None or known.raft_address != newcomer.raft_address):
-                self._ensure_vacant(newcomer.raft_address)
+                self._ensure_vacant(newcomer.raft_address, is_swapping=request.is_swapping)
             if known is None:
                 is_wished = request.needs_announcement
                 self._ensure_needs_no_announcement(node_id, newcomer.raft_address, is_wished=is_wished)
@@ -194,12 +194,18 @@ class Cluster:
                 f"this cluster has feature level {level}, and this node runs {release}: start it with {since(level)}"
             )
 
-    def _ensure_vacant(self, raft_address: str) -> None:
+    def _ensure_vacant(self, raft_address: str, *, is_swapping: bool = False) -> None:
         """Raise `ChangeRefused` if a member was announced at an address; `NotApplied` if one has run there."""
         for node_id, member in self._node.members.by_id.items():
             if member.raft_address != raft_address:
                 continue
             remedy = f"remove that member first: meteora leave -i {node_id}"
+            if member.instance_id and is_swapping:
+                raise ChangeRefused(
+                    f"its data of etcd is an old copy: node {node_id} at {raft_address} was swapped already. Start the "
+                    "member with its latest directory. If that is lost, set METEORA_AUTO_REPLACE=true; or run etcdctl "
+                    f"member remove {node_id:x} and etcdctl member add, and start it again{self._role_advice(node_id)}"
+                )
             if member.instance_id:
                 # It may have moved, and be about to say so: the newcomer asks again.
                 raise NotApplied(f"{raft_address} is the address of node {node_id}; if it is lost for good, {remedy}")

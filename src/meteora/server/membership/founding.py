@@ -52,10 +52,10 @@ class Newcomer(PeerServiceServicer):
         initial_cluster: Sequence[str],
         former: Former | None = None,
         *,
-        has_etcd_data: bool = False,
+        etcd_trace: str = "",
     ) -> None:
-        """`former`: as of `meet`."""
-        self._has_etcd_data = has_etcd_data
+        """`former`: as of `meet`. `etcd_trace`: the directory in which this node has data of etcd."""
+        self._etcd_trace = etcd_trace
         self._instance_id = instance_id
         self._initial_cluster = list(initial_cluster)
         self._former = former
@@ -75,11 +75,12 @@ class Newcomer(PeerServiceServicer):
                 f"it was removed from cluster {self._former.cluster_id:016x}, where it is to be let in again first; if "
                 "that is gone for good, start it with an empty directory",
             )
-        if self._has_etcd_data:
+        if self._etcd_trace:
             await context.abort(
                 grpc.StatusCode.FAILED_PRECONDITION,
-                "it has the data of etcd in .member, and joins only a restored member: start that one; if there is "
-                "none, stop one node, leave only .member in its directory, and run meteora restore there",
+                f"it has the data of etcd in {self._etcd_trace}, and joins only a restored member: start that one; if "
+                "there is none, give each node etcd's directories, or stop one node, leave only .member in its "
+                "directory, and run meteora restore there",
             )
         return peer_pb2.MeetReply(instance_id=self._instance_id)
 

@@ -15,10 +15,10 @@ from meteora.observability.logs import get_logger
 from meteora.server.start.plan import beside_etcd_error
 from meteora.state.installation import current_state_path, remove_leftovers
 from meteora.state.machine import StateMachine
-from meteora.storage.data_directory import DataDirectory, finish_reset, has_hidden_etcd, read_identity
+from meteora.storage.data_directory import DataDirectory, finish_reset, read_identity
 from meteora.storage.disk_space import DiskSpace, disk_space
 from meteora.storage.disk_thread import DiskThread
-from meteora.storage.etcd_files import has_etcd_data
+from meteora.storage.etcd_files import has_etcd_data, trace_of_etcd
 from meteora.storage.legacy.log_migration import has_log, migrate_log
 from meteora.storage.raft_log import RaftLog
 
@@ -34,8 +34,9 @@ def lock_directory(config: NodeConfig, *, is_damaged: bool) -> DataDirectory:
     if aside := finish_reset(path, datetime.now(UTC)):
         _log.warning("member/ was deleted: old state set aside", moved_to=aside)
     # This refusal comes before the lock, whose file would keep a restore out of the directory.
-    if not config.peers_to_ask and has_hidden_etcd(path) and not has_etcd_data(path) and read_identity(path) is None:
-        raise beside_etcd_error(config)
+    trace = "" if config.peers_to_ask else trace_of_etcd(path, config.etcd_log_directory)
+    if trace and not has_etcd_data(path) and read_identity(path) is None:
+        raise beside_etcd_error(config, trace)
     if is_damaged:
         return DataDirectory.open_damaged(path)
     return DataDirectory.open(path, config.node_id, is_etcds=config.has_etcd_flags)

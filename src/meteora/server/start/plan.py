@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 from meteora.config import NodeConfig
 from meteora.errors import ConfigurationError, DataDirectoryError, DirectoryDamaged, MeteoraError
 from meteora.storage.data_directory import Identity
+from meteora.storage.etcd_files import HIDDEN
 
 MAX_DAMAGED_STATES: Final = 3
 """Damaged states in one data directory. More would fill a disk that keeps damaging them."""
@@ -25,8 +26,8 @@ class Findings(NamedTuple):
     has_log: bool = False
     has_only_etcd: bool = False
     """Whether the directory has etcd's data, and no member's."""
-    has_hidden_etcd: bool = False
-    """Whether etcd's data are in `.member`."""
+    etcd_trace: str = ""
+    """A directory with data of etcd that no swap would find, such as `.member`."""
     damage: MeteoraError | None = None
     """The damage that has ended the last run of a node with `--auto-replace`."""
     damaged_states: Sequence[str] = ()
@@ -109,8 +110,8 @@ def needs_announcement(config: NodeConfig, former: Identity | None) -> bool:
 
 def ensure_may_found(config: NodeConfig, found: Findings) -> None:
     """Raise `DataDirectoryError` or `ConfigurationError` if this node must found no cluster."""
-    if found.has_hidden_etcd:
-        raise beside_etcd_error(config)
+    if found.etcd_trace:
+        raise beside_etcd_error(config, found.etcd_trace)
     if config.learner:
         raise ConfigurationError("a node with --learner can't found a cluster: give -p the Raft address of a member")
 
@@ -149,9 +150,14 @@ def removed_error(config: NodeConfig, identity: Identity) -> DataDirectoryError:
     )
 
 
-def beside_etcd_error(config: NodeConfig) -> DataDirectoryError:
+def beside_etcd_error(config: NodeConfig, trace: str) -> DataDirectoryError:
     """Return the error of a node that would found an empty cluster beside etcd's data."""
     path = config.data_directory
+    if trace != HIDDEN:
+        return DataDirectoryError(
+            f"data directory {path} has no member's data, but {path / trace} has data of etcd, so this node founds no "
+            "empty cluster. Mount etcd's volume, or correct --data-dir. For an empty cluster, move that data away"
+        )
     return DataDirectoryError(
         f"data directory {path} has the data of etcd in .member, so this node founds no empty cluster there. If "
         "another member was restored, name it and this one in --initial-cluster. If none was, leave only .member in "

@@ -30,7 +30,8 @@ from meteora.server.start.plan import (
     plan_start,
 )
 from meteora.server.swap.start import Swap
-from meteora.storage.data_directory import Identity, has_hidden_etcd
+from meteora.storage.data_directory import Identity
+from meteora.storage.etcd_files import trace_of_etcd
 
 JOIN_SECONDS: Final = 2 * ATTEMPT_SECONDS
 """For each member that `--initial-cluster` has led to: a trial and a request. Then the node asks the list again."""
@@ -49,6 +50,7 @@ class Start:
         self.disk = disk
         self._directory = disk.directory
         self._damage = damage
+        self._etcd_log = config.etcd_log_directory
         self.swap = Swap(disk)
         try:
             self._plan = plan_start(config, self._findings())
@@ -91,7 +93,7 @@ class Start:
             former=None if directory.cluster_id or self._damage else directory.former,
             has_log=self.disk.has_log(),
             has_only_etcd=self.swap.is_due,
-            has_hidden_etcd=has_hidden_etcd(directory.path),
+            etcd_trace="" if directory.cluster_id else trace_of_etcd(directory.path, self._etcd_log),
             damage=self._damage,
             damaged_states=[each.name for each in directory.damaged_states],
         )
@@ -191,7 +193,7 @@ async def _meet(config: NodeConfig, host: Host, identity: Identity, found: Findi
     """Return the Raft addresses of members; none if this node is to found a cluster."""
     left = None if found.former is None else Former(found.former.cluster_id, found.former.peers)
     # The other nodes of the list ask this one the same question at the same time.
-    newcomer = Newcomer(identity.instance_id, config.initial_cluster, left, has_etcd_data=found.has_hidden_etcd)
+    newcomer = Newcomer(identity.instance_id, config.initial_cluster, left, etcd_trace=found.etcd_trace)
     async with host.reception(newcomer):
         return await meet(host.dialler, config.initial_cluster, config.raft_address, identity.instance_id, left)
 

@@ -13,6 +13,7 @@ import secrets
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from copy import copy
 from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
@@ -26,6 +27,7 @@ from meteora.observability.logs import get_logger
 from meteora.offline.etcd.report import read_report
 from meteora.offline.etcd.survey import Survey
 from meteora.offline.restore import convert_etcd
+from meteora.pb.peer_pb2 import JoinReply, JoinReq
 from meteora.pb.swap_pb2 import Note, Report
 from meteora.server.membership.cluster import member_of
 from meteora.server.membership.joining import ATTEMPT_SECONDS, Troubles, join, join_request
@@ -214,9 +216,10 @@ class Move:
         request = join_request(
             placed(self._config, found.origin, address), self._directory.instance_id, needs_announcement=True
         )
+        request.is_swapping = True
         try:
             async with asyncio.timeout(2 * ATTEMPT_SECONDS):
-                reply = await join(self._dialler, found.addresses, request)
+                reply = await self._ask_to_join(found, request)
         except TimeoutError:
             return
         except JoinRefused as refusal:
@@ -225,6 +228,28 @@ class Move:
         if reply.cluster_id == found.cluster_id:
             self._directory.begin_catch_up()
             self._directory.set_cluster(reply.cluster_id, node_id=reply.node_id)
+
+    async def _ask_to_join(self, found: Join, request: JoinReq) -> JoinReply:
+        """Join; with `--auto-replace`, also in the place of the member that this directory is an old copy of.
+
+        The note keeps that member's role: once the leader has removed the member, no record has it.
+        """
+        ask = partial(join, self._dialler, found.addresses)
+        if not self._note.HasField("replaces_replica"):
+            try:
+                return await ask(request)
+            except JoinRefused as refusal:
+                if not self._config.auto_replace:
+                    raise
+                trial = copy(request)
+                trial.instance_id, trial.replaces, trial.is_trial = 0, True, True
+                try:
+                    self._store(replaces_replica=(await ask(trial)).replaces_replica)
+                except JoinRefused as cause:
+                    raise JoinRefused(f"{refusal}. --auto-replace has changed nothing, because {cause}") from None
+        _log.warning("this node replaces its former self", cause="its data of etcd is an old copy")
+        request.replaces, request.needs_announcement, request.learner = True, False, self._note.replaces_replica
+        return await ask(request)
 
     async def _work(self, what: str, work: Callable[[Callable[[int], None]], _Result]) -> _Result:
         """Run work on etcd's database on a thread, and log its progress. After a cancellation, wait for its end."""

@@ -48,7 +48,7 @@ def test_plan(config, found, plan):
         (ALONE, Findings(replace(MEMBER, claimed="old copy"), has_log=True), DirectoryDamaged, "old copy"),
         (ALONE, Findings(replace(MEMBER, recovering=True), has_log=True), DataDirectoryError, "recover"),
         (ALONE, Findings(REMOVED), DataDirectoryError, "was removed"),
-        (ALONE, Findings(has_hidden_etcd=True), DataDirectoryError, "data of etcd"),
+        (ALONE, Findings(etcd_trace=".member"), DataDirectoryError, "data of etcd"),
         (replace(ALONE, learner=True), Findings(), ConfigurationError, "--learner"),
         (replace(EXISTING, address="n3"), Findings(), ConfigurationError, "lacks n3:7000"),
         (WITH_PEER, Findings(damage=DAMAGE, damaged_states=["x"] * MAX_DAMAGED_STATES), DataDirectoryError, "again"),
