@@ -61,6 +61,14 @@ def swap(members: Sequence[Member]) -> None:
         member.start_meteora()
 
 
+def obstacles_of(endpoints: str, *arguments: str) -> str:
+    """Return the obstacles that `meteora check-etcd` finds."""
+    checked = meteora("check-etcd", "-a", endpoints, *arguments)
+    obstacles = "\n".join(line for line in checked.stdout.splitlines() if line.startswith("obstacle: "))
+    assert checked.returncode == bool(obstacles), checked
+    return obstacles
+
+
 def test_three_members_keep_keys_revisions_and_names(make: Make) -> None:
     members = a, b, _ = make("abc")
     run_etcd(members)
@@ -142,6 +150,7 @@ def test_members_swap_in_turn_while_etcd_writes(make: Make) -> None:
     a.stop()
     a.start_meteora()
     a.wait_for_line("found etcd's data")
+    a.wait_for_line("etcd runs on member")
     b.put(b"without a")
     before = b.data()
     with pytest.raises(grpc.RpcError):
@@ -455,6 +464,7 @@ def test_obstacle_in_the_data_shows_while_etcd_runs(make: Make, tmp_path: Path, 
     members = a, _ = make("ab")
     run_etcd(members, "--max-request-bytes=40000000")
     OBSTACLES[words](a)
+    assert words in obstacles_of(a.address)
     a.save_snapshot(tmp_path / "etcd.db")
     verified = meteora("backup", "--verify", str(tmp_path / "etcd.db"))
     assert (verified.returncode, words in verified.stderr) == (1, True)
@@ -494,3 +504,79 @@ def test_volume_from_before_the_swap_is_an_old_copy(make: Make, tmp_path: Path) 
     assert c.data() == a.data()
     assert c.call("KV.Range", ALL_KEYS).header.member_id != old_id
     wait_until(lambda: a.listed() == dict.fromkeys("abc", False), "all vote", WAIT_SECONDS)
+
+
+def test_stale_peer_url_shows_while_etcd_serves(make: Make, free_port: Callable[[], int]) -> None:
+    members = a, b, moved = make("abc")
+    run_etcd(members)
+    moved.stop()
+    words = f"member c runs, but not at its peer URL {moved.peer_url.removeprefix('http://')}"
+    moved.peer_url = f"http://127.0.0.1:{free_port()}"
+    moved.start_etcd(members)
+    moved.data()
+    assert words in obstacles_of(a.address)
+    for first in (a, moved):
+        first.stop()
+        first.start_meteora()
+        assert words in first.failure()
+        first.start_etcd(members)
+        b.put(b"etcd serves")
+
+
+def test_check_reports_a_sound_cluster_and_changes_nothing(make: Make) -> None:
+    members = a, _, c = make("abc")
+    run_etcd(members, "--bcrypt-cost=4")
+    c.stop()
+    before = a.data()
+    a.call("Auth.UserAdd", pb.AuthUserAddRequest(name="root", password="secret"))
+    a.call("Auth.UserGrantRole", pb.AuthUserGrantRoleRequest(user="root", role="root"))
+    a.call("Auth.AuthEnable", pb.AuthEnableRequest())
+    names = a.files().keys()
+    checked = meteora(
+        "check-etcd", "-a", a.address, "--user=root", "--", "etcd", *a.flags(members), METEORA_PASSWORD="secret"
+    )
+    assert checked.returncode == 0, checked
+    facts = (
+        "member b: etcd 3.",
+        "member b: hash",
+        "alarms: none",
+        "space: ",
+        "pause: ",
+        "not seen: the data of member c",
+    )
+    assert [each for each in facts if each not in checked.stdout] == []
+    a.metadata = (("token", a.call("Auth.Authenticate", pb.AuthenticateRequest(name="root", password="secret")).token),)
+    assert (a.data(), a.files().keys()) == (before, names)
+
+
+def test_check_names_a_damaged_member(make: Make) -> None:
+    members = a, _, c = make("abc")
+    run_etcd(members)
+    c.stop()
+    c.damage(b"x" * 3000, b"y" * 3000)
+    c.start_etcd(members)
+    c.data()
+    assert "member c has other keys" in obstacles_of(a.address)
+
+
+def test_check_names_wrong_flags_files_and_endpoints(make: Make, tmp_path: Path) -> None:
+    a, other = make("ab")
+    run_etcd([a])
+    run_etcd([other])
+    (empty := tmp_path / "empty").mkdir()
+    for flags, words in {
+        "--force-new-cluster": "--force-new-cluster is not supported",
+        f"--wal-dir={empty}": "is missing or damaged",
+        f"--data-dir={empty}": "has no data of etcd",
+        f"--data-dir={a.directory / 'member'}": "founds no empty cluster",
+        f"--listen-client-urls=https://{a.address} --cert-file={empty}/c.pem --key-file={empty}/c.key": "c.pem",
+    }.items():
+        assert words in obstacles_of(a.address, "--", *a.flags([a]), *flags.split())
+    assert "different clusters" in obstacles_of(f"{a.address},{other.address}")
+    other.stop()
+    other.start_meteora()
+    other.data()
+    shutil.copy(other.directory / "identity", a.directory)
+    found = obstacles_of(f"{a.address},{other.address}", "--", *a.flags([a]))
+    assert f"Meteora serves at {other.address}" in found
+    assert "has both Meteora's data and etcd's" in found

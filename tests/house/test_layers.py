@@ -91,6 +91,8 @@ WIRING: dict[str, set[str]] = {
     "meteora.server.start.disk": {"state", "storage"},
     "meteora.server.start.plan": {"storage.data_directory", "storage.etcd_files"},
     "meteora.server.start.steps": {"storage.data_directory", "storage.etcd_files"},
+    "meteora.server.swap.forecast": {"offline"},
+    "meteora.server.swap.host_forecast": {"storage"},
     "meteora.server.swap.moving": {"offline", "storage"},
     "meteora.server.swap.note": {"storage"},
     "meteora.server.swap.start": {"storage"},

@@ -5,7 +5,7 @@ use keys. `cluster` shows and changes the members, and `users` the users and rol
 node, or makes a new cluster of it. `backup` takes and restores backups, `export` writes and reads keys as lines of
 JSON, and `etcd_snapshot` data for etcd. `inspection` shows what fills the store, and who uses it. `history` lists and
 undoes changes. `configuration` shows a node's settings, and `completion` is for shells. `menu` lays out the help.
-`archive` keeps a continuous backup.
+`archive` keeps a continuous backup. `check_etcd` finds the obstacles of a swap.
 
 Rule: an error is one line on stderr that begins with `meteora: error:`, and an exit status that gives its kind
 (`exit_status`). A command imports slow modules only when it needs them.
@@ -22,6 +22,7 @@ import click
 from meteora import __version__
 from meteora.cli.archive import archive
 from meteora.cli.backup import backup, restore
+from meteora.cli.check_etcd import check_etcd
 from meteora.cli.cluster import add_member, leave, status, transfer
 from meteora.cli.completion import completion
 from meteora.cli.configuration import config
@@ -95,7 +96,7 @@ commands.offer(
         "Inspect the cluster": (status, du, top),
         "Change the members": (add_member, leave, transfer),
         "Manage access": (auth, user, role),
-        "Back up and move data": (backup, archive, restore, etcd_snapshot, export, import_),
+        "Back up and move data": (backup, archive, restore, check_etcd, etcd_snapshot, export, import_),
         "Check and repair a stopped node": (verify, recover, downgrade),
         "Set up the shell": (completion,),
     }

@@ -75,6 +75,8 @@ class Ports:
         await self.raft.stop(0.0)
         reception = self._raft_server()
         add_PeerServiceServicer_to_server(newcomer, reception)  # type: ignore[arg-type]  # it registers handlers alone
+        if newcomer.pages is not None:
+            reception.serve_web(newcomer.pages, serves_calls=False)
         try:
             await reception.start()
             yield

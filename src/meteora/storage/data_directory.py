@@ -537,15 +537,20 @@ def _refuse_two_stores(path: Path, identity: Identity | None, *, is_etcds: bool)
         if is_member and not is_swapping and etcd_files.has_etcd_data(path):
             # The operator who now removes member/ wants to keep this node's state.
             etcd_files.forget_member(path)
-            raise DataDirectoryError(
-                f"data directory {path} has both Meteora's data and etcd's, and this node can't tell which counts. If "
-                "etcd was started here by accident, move member/ out of the directory: Meteora's data is unchanged. "
-                "If member/ was restored to replace that data, move everything else out"
-            )
+            raise two_stores_error(path)
         if not is_etcds:
             refuse_etcd(path)
     except OSError as error:
         raise unusable(path, error) from error
+
+
+def two_stores_error(path: Path) -> DataDirectoryError:
+    """Return the error of a directory that has etcd's data beside a member's state."""
+    return DataDirectoryError(
+        f"data directory {path} has both Meteora's data and etcd's, and this node can't tell which counts. If "
+        "etcd was started here by accident, move member/ out of the directory: Meteora's data is unchanged. "
+        "If member/ was restored to replace that data, move everything else out"
+    )
 
 
 def refuse_unfinished_restore(path: Path) -> None:

@@ -21,6 +21,8 @@ EtcdResponse = (
     | rpc_pb2.LeaseKeepAliveResponse
     | rpc_pb2.LeaseTimeToLiveResponse
     | rpc_pb2.LeaseLeasesResponse
+    | rpc_pb2.MemberListResponse
+    | rpc_pb2.StatusResponse
 )
 """Responses to single requests. The header of each has the node's term."""
 
@@ -42,6 +44,7 @@ AnswerT = TypeVar("AnswerT", bound=Answer)
 _KV, _AUTH, _WATCH, _LEASE, _CLUSTER = (
     (rpc_pb2.DESCRIPTOR, name) for name in ("KV", "Auth", "Watch", "Lease", "Cluster")
 )
+_MAINTENANCE: Final = rpc_pb2.DESCRIPTOR, "Maintenance"
 _HISTORY: Final = history_pb2.DESCRIPTOR, "HistoryService"
 _ROUNDS: Final = round_pb2.DESCRIPTOR, "RoundService"
 
@@ -107,6 +110,8 @@ ETCD_PROBE: Final = replace(
     names_cluster=False,
 )
 """Finds out which cluster an etcd belongs to."""
+ETCD_STATUS: Final = _method(_MAINTENANCE, "Status", "status request", rpc_pb2.StatusRequest, rpc_pb2.StatusResponse)
+ETCD_SNAPSHOT: Final = _method(_MAINTENANCE, "Snapshot", "snapshot", rpc_pb2.SnapshotRequest, rpc_pb2.SnapshotResponse)
 WATCH: Final = _method(_WATCH, "Watch", "watch", rpc_pb2.WatchRequest, rpc_pb2.WatchResponse)
 LEASE_GRANT: Final = _method(
     _LEASE, "LeaseGrant", "grant of a lease", rpc_pb2.LeaseGrantRequest, rpc_pb2.LeaseGrantResponse

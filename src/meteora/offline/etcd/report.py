@@ -48,7 +48,7 @@ def read_report(
     else:
         members = base
         _describe_log(report, log, snapshot)
-    report.members.extend(_listed(members, stored))
+    report.members.extend(listed(members, stored))
     if is_unused:
         report.checksum_scope, report.checksum = "restored", survey.whole_checksum
     return report, survey
@@ -97,7 +97,8 @@ def _effective(changes: Sequence[Change], log: Log, snapshot: Snapshot) -> Seque
     return checkable if all(lease in leases for lease in granted) else ()
 
 
-def _listed(members: EtcdMembers, stored: EtcdMembers) -> Iterator[swap_pb2.Member]:
+def listed(members: EtcdMembers, stored: EtcdMembers) -> Iterator[swap_pb2.Member]:
+    """Yield the members for a report, with the names in `stored`. Raise `BackupDamaged` for an unusable peer URL."""
     for member_id, member in sorted(members.by_id.items()):
         try:
             address = str(parse_url(member.peer_urls[0]).address)

@@ -28,6 +28,7 @@ from meteora.pb import peer_pb2
 from meteora.pb.peer_pb2_grpc import PeerServiceServicer, PeerServiceStub
 from meteora.server.membership.joining import PAUSE_SECONDS, Troubles, cause_of
 from meteora.transport.dialler import Dialler
+from meteora.web import WebApplication
 
 ANSWER_SECONDS = 2.0
 """For one answer: who is asked needs nobody else for it."""
@@ -45,6 +46,9 @@ class Former(NamedTuple):
 
 class Newcomer(PeerServiceServicer):
     """The service of a node without a cluster on its Raft port."""
+
+    pages: WebApplication | None = None
+    """Its answers to plain HTTP."""
 
     def __init__(
         self,

@@ -31,6 +31,8 @@ CURE: Final = (
     "start Meteora again"
 )
 
+CURE_OF_CONFLICT: Final = "Restore one snapshot on all members, or move the wrong member/ out of its directory"
+
 
 class Pledge(NamedTuple):
     """A node's promise to keep etcd barred, and to follow one candidate."""
@@ -158,7 +160,7 @@ class Agreement:
             if one.member_id == other.member_id:
                 return f"two nodes have the data of {name_of(one)}: give each member its own"
             if why := conflict(one, other):
-                return f"{why}. Restore one snapshot on all members, or move the wrong member/ out of its directory"
+                return f"{why}. {CURE_OF_CONFLICT}"
         return None
 
     def _loss(self, standings: Collection[Standing]) -> str | None:
@@ -205,7 +207,7 @@ class Agreement:
     def _doubt(self, comparison: Comparison, reports: Collection[Report]) -> Wait:
         """Wait for the voters that could confirm a database. Refuse if all have answered."""
         if cause := comparison.tie or "; ".join(comparison.outvoted.values()):
-            cure = "start etcd again, and replace the member whose data is wrong"
+            cure = "start etcd again, and replace the member whose data is wrong, as meteora check-etcd shows"
         else:
             cause, cure = "etcd has compacted the revisions at which a majority could compare its data", CURE
         silent = ", ".join(map(self._name, sorted(self._silent(reports))))

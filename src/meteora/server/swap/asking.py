@@ -10,6 +10,7 @@ from meteora.pb import peer_pb2
 from meteora.pb.swap_pb2 import Standing
 from meteora.server.membership.finding import asking_by
 from meteora.server.membership.founding import Newcomer
+from meteora.server.swap.reach import Reach
 from meteora.transport.dialler import Dialler
 
 MAX_REVISIONS: Final = 256
@@ -19,15 +20,18 @@ MAX_REVISIONS: Final = 256
 class Swapper(Newcomer):
     """The service of a node with etcd's data on its Raft port."""
 
-    def __init__(self, instance_id: int, standing: Callable[[Iterable[int]], Standing]) -> None:
+    def __init__(self, instance_id: int, standing: Callable[[Iterable[int]], Standing], reach: Reach) -> None:
         """`standing` returns the present one, with the digests at some revisions."""
         super().__init__(instance_id, ())
         self._standing = standing
+        self._reach = reach
+        self.pages = reach.pages
 
     async def Meet(  # noqa: N802  the method's name in the proto
         self, request: peer_pb2.MeetReq, context: grpc.aio.ServicerContext[peer_pb2.MeetReq, peer_pb2.MeetReply]
     ) -> peer_pb2.MeetReply:
         """Show this node's standing. A node without data must found no cluster, and gets an error."""
+        self._reach.is_reached = True
         if not request.is_swapping:
             await context.abort(
                 grpc.StatusCode.FAILED_PRECONDITION, "it has the data of etcd, and waits for the other members with it"

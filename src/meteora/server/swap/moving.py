@@ -17,6 +17,7 @@ from copy import copy
 from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
+from pathlib import Path
 from typing import BinaryIO, Final, TypeVar
 
 from meteora.addresses import Url, parse_address
@@ -29,6 +30,7 @@ from meteora.offline.etcd.survey import Survey
 from meteora.offline.restore import convert_etcd
 from meteora.pb.peer_pb2 import JoinReply, JoinReq
 from meteora.pb.swap_pb2 import Note, Report
+from meteora.server.background import cancel
 from meteora.server.membership.cluster import member_of
 from meteora.server.membership.joining import ATTEMPT_SECONDS, Troubles, join, join_request
 from meteora.server.start.disk import NodeDisk
@@ -36,6 +38,7 @@ from meteora.server.start.host import Reception
 from meteora.server.swap.agreement import CURE, Act, Agreement, Join, Pledge, Wait
 from meteora.server.swap.asking import Swapper, ask_all
 from meteora.server.swap.note import read_note, write_note
+from meteora.server.swap.reach import Reach
 from meteora.server.swap.rule import has_log, name_of
 from meteora.storage import etcd_files
 from meteora.storage.data_directory import SWAP
@@ -82,8 +85,13 @@ class Move:
             self._bar()
             report, survey = await self._read_report()
             agreement = self._agreement(report, survey)
-            async with reception(Swapper(self._directory.instance_id, agreement.shown)):
-                await self._agree(agreement, survey.obstacles)
+            reach = Reach(self._config, report)
+            async with reception(Swapper(self._directory.instance_id, agreement.shown, reach)):
+                checking = asyncio.create_task(reach.run())
+                try:
+                    await self._agree(agreement, survey.obstacles, reach)
+                finally:
+                    await cancel(checking)
         except BaseException:
             self._lift_bar()
             raise
@@ -126,10 +134,7 @@ class Move:
                 each.id for each in report.members if each.name == config.name or each.address == config.raft_address
             ]
             if not own:
-                raise DataDirectoryError(
-                    f"etcd's log in {log_directory} is missing or damaged. Give this node the --wal-dir that etcd had. "
-                    f"Otherwise {CURE}"
-                )
+                raise DataDirectoryError(missing_log_obstacle(log_directory))
             report.member_id = own[0]
         members = ",".join(f"{member.name}={member.address}" for member in report.members)
         _log.info("found etcd's data", revision=report.revision, applied=report.applied_index, members=members)
@@ -148,7 +153,7 @@ class Move:
             keys_at=survey.keys_at,
         )
 
-    async def _agree(self, agreement: Agreement, obstacles: Sequence[str]) -> None:
+    async def _agree(self, agreement: Agreement, obstacles: Sequence[str], reach: Reach) -> None:
         """Take the steps of the agreement until the node has a cluster."""
         report, began_at = agreement.standing.report, time.monotonic()
         troubles = Troubles(_log, ",".join(member.address for member in report.members))
@@ -158,7 +163,7 @@ class Move:
         while not self._directory.cluster_id:
             addresses = () if is_listed == [True] else {*agreement.addresses, *hints}
             replies = await ask_all(self._dialler, addresses, agreement.revisions)
-            obstacle = f"{obstacles[0]}. Start etcd again for that" if obstacles else ""
+            obstacle = next((f"{each}. Start etcd again for that" for each in (*obstacles, *reach.obstacles)), "")
             waited_seconds = time.monotonic() - began_at
             try:
                 step = agreement.decide(replies, is_patient=waited_seconds < PATIENCE_SECONDS, obstacle=obstacle)
@@ -173,7 +178,7 @@ class Move:
                 await self._join(step, report)
             elif isinstance(step, Wait):
                 if waited_seconds > PROGRESS_SECONDS:
-                    troubles.tell(step.cause)
+                    troubles.tell(f"etcd runs on {reach.etcds}; {step.cause}" if reach.etcds else step.cause)
                 await asyncio.sleep(PAUSE_SECONDS if len(replies) > 1 else LONE_PAUSE_SECONDS)
             elif step is Act.CONVERT:
                 await self._convert(report)
@@ -271,6 +276,13 @@ class Move:
         finally:
             is_cancelled = True
             await asyncio.gather(working, return_exceptions=True)
+
+
+def missing_log_obstacle(directory: Path) -> str:
+    """Return the obstacle of a member whose log can't be read."""
+    return (
+        f"etcd's log in {directory} is missing or damaged. Give this node the --wal-dir that etcd had. Otherwise {CURE}"
+    )
 
 
 async def _let_others_see(agreement: Agreement, dialler: Dialler) -> None:

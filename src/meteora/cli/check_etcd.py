@@ -1,0 +1,77 @@
+"""The command that finds the obstacles of a swap while etcd still serves."""
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import ExitStack
+from pathlib import Path
+from tempfile import TemporaryFile
+from typing import TYPE_CHECKING
+
+import click
+
+from meteora.cli.connection import with_async_client
+from meteora.cli.etcd.command import configured
+from meteora.cli.etcd.sources import parse_arguments
+from meteora.cli.exit_status import FAILED, SUCCESS
+from meteora.cli.help_text import examples
+from meteora.cli.output import write_line
+from meteora.errors import ConfigurationError
+
+if TYPE_CHECKING:
+    from meteora.client import AsyncClient
+    from meteora.server.swap.forecast import Forecast
+
+
+@click.command(
+    "check-etcd",
+    epilog=examples(
+        "meteora check-etcd -a 10.0.0.1:2379",
+        "meteora check-etcd -a 10.0.0.1:2379 --user root -- etcd --config-file /etc/etcd/etcd.conf.yml",
+    ),
+)
+@click.argument("command", nargs=-1, type=click.UNPROCESSED)
+@with_async_client
+async def check_etcd(client: "AsyncClient", command: tuple[str, ...]) -> int:
+    """Check whether a running etcd can be swapped for Meteora.
+
+    The command reads a snapshot of each voter into TMPDIR, runs the checks of a swap on them, and changes nothing.
+    Given etcd's COMMAND after --, it also checks the flags, the ETCD_ variables and this host's files. It exits with
+    status 1 if it finds an obstacle.
+    """
+    from meteora.migrate.etcd_members import fetch_members  # noqa: PLC0415  takes long to load
+    from meteora.server.swap.forecast import Forecast, check_cluster  # noqa: PLC0415  likewise
+
+    with ExitStack() as files:
+        try:
+            fetched = await fetch_members(client, lambda: files.enter_context(TemporaryFile()))
+        except OSError as error:
+            raise click.ClickException(f"the snapshots can't be saved: {error.strerror}. Set TMPDIR") from error
+        forecast = Forecast(unseen=fetched.silent)
+        forecast.obstacles += [
+            f"Meteora serves at {each}: name only etcds, or stop that node" for each in fetched.nodes
+        ]
+        if fetched.snapshots:
+            await check_cluster(forecast, fetched.members, fetched.snapshots)
+    await asyncio.to_thread(_check_flags, forecast, command)
+    for label, lines in (("", forecast.facts), ("not seen: ", forecast.unseen), ("obstacle: ", forecast.obstacles)):
+        for line in dict.fromkeys(lines):
+            write_line(label + line)
+    write_line("Remove the obstacles before the swap." if forecast.obstacles else "No obstacle found.")
+    return FAILED if forecast.obstacles else SUCCESS
+
+
+def _check_flags(forecast: "Forecast", command: Sequence[str]) -> None:
+    from meteora.server.swap.host_forecast import check_host  # noqa: PLC0415  takes long to load
+
+    if not command:
+        forecast.unseen.append("flags, files and free space: on each member's host, add -- and etcd's command line")
+        return
+    forecast.unseen.append("the flags, files and free space of the other members")
+    has_program = not command[0].startswith("-") and Path(command[0]).name.startswith("etcd")
+    try:
+        config, warnings = configured(parse_arguments(command[has_program:]))
+    except ConfigurationError as error:
+        forecast.obstacles.append(str(error))
+        return
+    forecast.facts += [f"flags: {each}" for each in warnings or ["all are honoured"]]
+    check_host(forecast, config)

@@ -1,0 +1,88 @@
+"""Reads the status and a snapshot of each voter of a running etcd. No request changes its data."""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import AsyncExitStack, closing
+from typing import BinaryIO, NamedTuple
+from urllib.parse import urlsplit
+
+from meteora.client import AsyncClient
+from meteora.client.aio.calls import AsyncCalls
+from meteora.client.aio.streams import open_stream
+from meteora.client.core.etcd_methods import ETCD_PROBE, ETCD_SNAPSHOT, ETCD_STATUS, RANGE
+from meteora.client.core.outcome import Failure
+from meteora.errors import NotApplied, PermissionDenied, RequestError, Unauthenticated
+from meteora.migrate.etcd_store import ALL, REQUEST_TIMEOUT_SECONDS
+from meteora.pb.etcd import rpc_pb2
+
+
+class Fetched(NamedTuple):
+    """The answers of a cluster."""
+
+    members: list[rpc_pb2.Member]
+    snapshots: list[tuple[rpc_pb2.StatusResponse, BinaryIO]]
+    """One for each member that has answered."""
+    silent: list[str]
+    """The endpoints without an answer, each with the cause."""
+    nodes: list[str]
+    """The endpoints at which Meteora serves."""
+
+
+async def fetch_members(client: AsyncClient, new_file: Callable[[], BinaryIO]) -> Fetched:
+    """Ask the client's endpoints, and then the other voters' client URLs. Raises a `RequestError` or `OSError`."""
+    given, fetched = client._calls, Fetched([], [], [], [])  # noqa: SLF001  the same TLS and login
+    found: dict[tuple[int, int], tuple[AsyncCalls, rpc_pb2.StatusResponse]] = {}
+
+    async def visit(endpoint: str) -> None:
+        calls = AsyncCalls(given.target._replace(endpoints=(endpoint,)), given.login, given.timeout_seconds)
+        parts.push_async_callback(calls.pool.close)
+        try:
+            status = await calls.ask(ETCD_STATUS, rpc_pb2.StatusRequest())
+            members = (await calls.ask(ETCD_PROBE, rpc_pb2.MemberListRequest())).members
+        except (Unauthenticated, PermissionDenied):
+            raise
+        except RequestError as error:
+            fetched.silent.append(f"{endpoint}: {error}")
+            return
+        if calls.routes.etcd_id:
+            fetched.members[:] = fetched.members or members
+            found.setdefault((status.header.cluster_id, status.header.member_id), (calls, status))
+        else:
+            fetched.nodes.append(endpoint)
+
+    async with AsyncExitStack() as parts:
+        for endpoint in given.target.endpoints:
+            await visit(endpoint)
+        if not found and not fetched.nodes:
+            raise NotApplied(f"no etcd answers: {'; '.join(fetched.silent)}")
+        for member in fetched.members:
+            for endpoint in (urlsplit(url).netloc for url in member.clientURLs if url.startswith("http")):
+                is_needed = not member.isLearner and all(member_id != member.ID for _, member_id in found)
+                if is_needed and endpoint not in given.target.endpoints:
+                    await visit(endpoint)
+        # All at once, so that no compaction comes between them.
+        files = await asyncio.gather(*(_save(calls, new_file()) for calls, _ in found.values()))
+    fetched.snapshots.extend(zip((status for _, status in found.values()), files, strict=True))
+    return fetched
+
+
+async def _save(calls: AsyncCalls, file: BinaryIO) -> BinaryIO:
+    (endpoint,) = calls.target.endpoints
+    try:
+        # A stream does not log in. With the alarm CORRUPT, this read fails after its login.
+        await calls.ask(RANGE, rpc_pb2.RangeRequest(key=ALL, count_only=True))
+    except RequestError as error:
+        if isinstance(error, Unauthenticated):
+            raise
+    part: rpc_pb2.SnapshotResponse | Failure | None
+    call = await open_stream(calls, endpoint, ETCD_SNAPSHOT, rpc_pb2.SnapshotRequest())
+    if isinstance(call, Failure):
+        part = call
+    else:
+        with closing(call):
+            while isinstance(part := await call.next(REQUEST_TIMEOUT_SECONDS), rpc_pb2.SnapshotResponse):
+                await asyncio.to_thread(file.write, part.blob)
+            if part is None and call.is_over:
+                return file
+    cause = part.reason if part else "no answer"
+    raise RequestError(f"{endpoint} gives no snapshot: {cause}. With auth, --user needs the role root")

@@ -1,0 +1,47 @@
+"""Runs the checks of a start on the files that etcd's flags name, for `meteora check-etcd`. It changes none of them."""
+
+from collections.abc import Iterator
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from meteora.config import NodeConfig
+from meteora.errors import MeteoraError
+from meteora.observability.sizes import size_text
+from meteora.server.start.plan import beside_etcd_error
+from meteora.server.swap.forecast import Forecast
+from meteora.server.swap.moving import missing_log_obstacle
+from meteora.server.tls import open_tls
+from meteora.storage import etcd_files
+from meteora.storage.data_directory import read_identity, two_stores_error
+from meteora.storage.disk_space import disk_space
+
+
+def check_host(forecast: Forecast, config: NodeConfig) -> None:
+    """Add the findings about one member's directories and certificates. Blocks."""
+    root = config.data_directory
+    try:
+        if not root.exists() and not etcd_files.trace_of_etcd(root, config.etcd_log_directory):
+            forecast.unseen.append(f"the member's files, because {root} is not here: run this command on its host")
+            return
+        forecast.obstacles.extend(_obstacles_on_disk(config, forecast.space_bytes))
+        with TemporaryDirectory() as scratch:
+            open_tls(config, Path(scratch))
+    except OSError as error:
+        forecast.unseen.append(f"the member's files ({error}): run this command as etcd's user")
+    except MeteoraError as error:
+        forecast.obstacles.append(str(error))
+
+
+def _obstacles_on_disk(config: NodeConfig, space_bytes: int) -> Iterator[str]:
+    root = config.data_directory
+    if not etcd_files.has_etcd_data(root):
+        trace = etcd_files.trace_of_etcd(root, config.etcd_log_directory)
+        yield str(beside_etcd_error(config, trace)) if trace else f"{root} has no data of etcd: correct --data-dir"
+        return
+    if (identity := read_identity(root)) and identity.cluster_id:
+        yield str(two_stores_error(root))
+    log_directory = config.etcd_log_directory or root / etcd_files.LOG
+    if not etcd_files.log_files(log_directory):
+        yield missing_log_obstacle(log_directory)
+    if (free_bytes := disk_space(root).free_bytes) < space_bytes:
+        yield f"{root} has only {size_text(free_bytes)} free: free {size_text(space_bytes - free_bytes)} more"

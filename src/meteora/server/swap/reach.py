@@ -1,0 +1,102 @@
+"""Finds the members that still run etcd, and peer URLs that lead nowhere.
+
+etcd works with a stale peer URL, because both ends of a link dial. A node must reach each member at its recorded URL.
+A closed port alone proves nothing, because the member may be down. But a running etcd calls its peers ten times a
+second, at a path with its own id.
+"""
+
+import asyncio
+from collections import Counter
+from functools import partial
+from typing import Final
+
+from meteora.config import NodeConfig
+from meteora.pb.swap_pb2 import Member, Report
+from meteora.server.swap.rule import name_of
+from meteora.transport.dialler import Dialler
+from meteora.web import Request, Response, WebApplication, text_response
+
+CHECK_SECONDS: Final = 0.5
+"""Seconds between two checks."""
+
+CONNECT_SECONDS: Final = 3.0
+
+FAILURES: Final = 3
+"""Checks in a row in which a member calls and can't be reached. An etcd that stops fails one."""
+
+OWN_FAILURES: Final = 10
+"""Checks in a row in which a peer runs, and no call has reached this node."""
+
+
+async def why_closed(dialler: Dialler, address: str) -> str:
+    """Return why an address takes no connection; empty if it takes one."""
+    try:
+        async with asyncio.timeout(CONNECT_SECONDS):
+            (await dialler.connect(address)).abort()
+    except (ConnectionError, TimeoutError) as error:
+        return str(error) or "no answer"
+    return ""
+
+
+def stale_url_obstacle(member: Member, cause: str) -> str:
+    """Return the obstacle of a member that runs, and can't be reached."""
+    return (
+        f"{_name(member)} runs, but not at its peer URL {member.address} ({cause}): open that address, or run etcdctl "
+        f"member update {member.id:x} --peer-urls URL"
+    )
+
+
+class Reach:
+    """The observations of one waiting node."""
+
+    def __init__(self, config: NodeConfig, report: Report) -> None:
+        self.obstacles: list[str] = []
+        self.etcds = ""
+        """The names of the members that ran etcd at the last check."""
+        self.is_reached = False
+        """Whether any call has arrived at this node's peer port."""
+        self.pages = WebApplication(0)
+        """The service for etcd's calls on that port."""
+        self._dialler = Dialler(None, config.peer_routes)
+        self._peers = [each for each in report.members if each.id != report.member_id]
+        # Not every network leads back to the node itself, so only other flags make its own URL suspect.
+        own = (each for each in report.members if each.id == report.member_id and each.address != config.raft_address)
+        self._moved = next(own, None)
+        self._callers: set[int] = set()
+        self._open: set[int] = set()
+        self._failures: Counter[int] = Counter()
+        for peer in self._peers:
+            self.pages.add("GET", f"/raft/stream/message/{peer.id:x}", partial(self._called, peer.id))
+
+    async def _called(self, member_id: int, _: Request) -> Response:
+        self._callers.add(member_id)
+        self.is_reached = True
+        return text_response(503, "this member runs Meteora, and waits for the others")
+
+    async def run(self) -> None:
+        """Check the members, until cancelled."""
+        while True:
+            await asyncio.sleep(CHECK_SECONDS)
+            callers, self._callers = [each for each in self._peers if each.id in self._callers], set()
+            self.etcds = ", ".join(map(_name, callers))
+            found = [(each, await self._why_closed(each), FAILURES) for each in callers if not each.is_learner]
+            if self._moved and not self.is_reached and await self._has_running_peer():
+                found.append((self._moved, "no peer reaches this node", OWN_FAILURES))
+            self._failures = Counter({each.id: self._failures[each.id] + 1 for each, cause, _ in found if cause})
+            self.obstacles = [
+                stale_url_obstacle(each, cause) for each, cause, limit in found if self._failures[each.id] >= limit
+            ]
+
+    async def _why_closed(self, member: Member) -> str:
+        """Try an address only until it has worked: an etcd with TLS logs each attempt."""
+        cause = "" if member.id in self._open else await why_closed(self._dialler, member.address)
+        if not cause:
+            self._open.add(member.id)
+        return cause
+
+    async def _has_running_peer(self) -> bool:
+        return not all(await asyncio.gather(*(why_closed(self._dialler, each.address) for each in self._peers)))
+
+
+def _name(member: Member) -> str:
+    return name_of(Report(member_id=member.id, members=[member]))
