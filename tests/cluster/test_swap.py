@@ -3,12 +3,14 @@
 import shlex
 import shutil
 import signal
+import ssl
 import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import closing, suppress
+from http.client import HTTPConnection, HTTPSConnection
 from itertools import count
 from pathlib import Path
 from random import Random
@@ -19,6 +21,7 @@ import pytest
 from meteora.embedded.process import wait_until
 from meteora.pb.etcd import rpc_pb2 as pb
 from meteora.pb.etcd.rpc_pb2_grpc import KVStub, WatchStub
+from tests.certificates import Authority
 from tests.cluster.processes import CHANNEL_OPTIONS, meteora
 from tests.cluster.swapping import ALL_KEYS, CALL_SECONDS, WAIT_SECONDS, Member
 from tests.etcd.real_etcd import etcdutl
@@ -580,3 +583,32 @@ def test_check_names_wrong_flags_files_and_endpoints(make: Make, tmp_path: Path)
     found = obstacles_of(f"{a.address},{other.address}", "--", *a.flags([a]))
     assert f"Meteora serves at {other.address}" in found
     assert "has both Meteora's data and etcd's" in found
+
+
+def test_waiting_node_is_alive_and_takes_no_calls(make: Make, tmp_path: Path, free_port: Callable[[], int]) -> None:
+    members = a, b = make("ab")
+    run_etcd(members)
+    stop(members)
+    authority, metrics = Authority(tmp_path / "certificates"), f"127.0.0.1:{free_port()}"
+    pair, context = authority.issue("node"), ssl.create_default_context(cafile=authority.ca)
+    context.set_alpn_protocols(["h2", "http/1.1"])
+    a.start_meteora(
+        (), f"--listen-metrics-urls=https://{metrics}", f"--cert-file={pair.cert}", f"--key-file={pair.key}"
+    )
+    a.wait_for_line("found etcd's data")
+
+    def status_of(connection: HTTPConnection, path: str) -> int:
+        with closing(connection):
+            connection.request("GET", path)
+            if isinstance(connection, HTTPSConnection):
+                assert connection.sock.selected_alpn_protocol() == "http/1.1"
+            return connection.getresponse().status
+
+    expected = {"/livez": 200, "/health?serializable=true": 200, "/readyz": 503, "/health": 503}
+    for connection in (HTTPConnection(a.address), HTTPSConnection(metrics, context=context)):
+        assert {path: status_of(connection, path) for path in expected} == expected
+    with pytest.raises(grpc.RpcError, match="failed to connect"):
+        a.call("KV.Range", ALL_KEYS)
+    b.start_meteora()
+    assert a.data() == b.data()
+    assert status_of(HTTPConnection(a.address), "/version") == 200

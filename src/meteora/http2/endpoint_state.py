@@ -66,6 +66,8 @@ class Protocols:
         self.routes = KnownRoutes(route)
         self.open_other = open_other
         """Takes over connections whose clients speak another protocol. Without it, they are rejected."""
+        self.speaks_http2 = True
+        """Otherwise a client of HTTP/2 loses its connection before it gets the settings."""
 
 
 class EndpointState(Protocols, Generic[ConnectionT]):

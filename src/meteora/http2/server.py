@@ -116,6 +116,9 @@ class ServerConnection(Responder):
             self._missing_preface = self._missing_preface[len(expected) :]
             if self._missing_preface:
                 return
+            if not self._protocols.speaks_http2:
+                self.abort()
+                return
             # Not before, because a client of another protocol needs an answer in that.
             self._write(opening_frames({Setting.MAX_CONCURRENT_STREAMS: MAX_STREAMS}))
             data = data[len(expected) :]

@@ -3,7 +3,7 @@
 1. The data directory is locked, and the start is planned: a node that may not start must touch nothing else.
 2. Certificates are read, and all ports are bound: if one is taken, nothing has been promised to anybody yet.
 3. The member gets its place in a cluster, and opens its disk (`meteora.server.local_member`).
-4. The node takes part; last, the ports begin to answer.
+4. The node takes part; last, the ports begin to answer. In a swap they answer probes from step 3 on.
 
 On the way down a node first leaves the cluster, if it was told to, or hands over leadership; then nothing new is taken
 in; and the disk is closed when nobody can write to it any more.
@@ -12,7 +12,7 @@ in; and the disk is closed when nobody can write to it any more.
 import asyncio
 import os
 from collections.abc import Callable
-from contextlib import AsyncExitStack, closing
+from contextlib import AsyncExitStack, closing, nullcontext
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -42,7 +42,7 @@ from meteora.server.start.steps import Start
 from meteora.server.tls import NodeTls, open_tls
 from meteora.server.web.etcd_metrics import EtcdMetrics
 from meteora.server.web.metrics import NodeMetrics
-from meteora.server.web.site import serve_web
+from meteora.server.web.site import serve_web, site_of_swap
 from meteora.storage.data_directory import Identity as StoredIdentity
 from meteora.transport.dialler import Dialler
 from meteora.transport.interface import Identity, Inbox
@@ -133,20 +133,25 @@ class Server:
             parts.callback(asyncio.get_running_loop().call_later(ADMISSION_SECONDS, self._on_started).cancel)
         config = replace(self._config, bound_client_port=ports.client_port)
         member = self.member = LocalMember(config, start, self._host(), parts, self._tasks)
-        await member.open()
-        if self._audit_log is not None:
-            self._audit_log.node_id = member.config.node_id
-        member.begin()
-        self._register()
-        await ports.raft.start()
-        parts.push_async_callback(ports.raft.stop, STREAM_GRACE_SECONDS)
-        await member.wait_until_it_may_serve()
+        is_swapping = start.swap.is_due or start.swap.is_under_way
+        async with ports.only_probes(site_of_swap()) if is_swapping else nullcontext():
+            await self._take_part(member)
         await ports.kv.start()
         parts.push_async_callback(self._stop_answering)
         if ports.metrics is not None:
             await ports.metrics.start()
             parts.push_async_callback(ports.metrics.stop, 0.0)
         self._announce()
+
+    async def _take_part(self, member: LocalMember) -> None:
+        await member.open()
+        if self._audit_log is not None:
+            self._audit_log.node_id = member.config.node_id
+        member.begin()
+        self._register()
+        await self.ports.raft.start()
+        self._parts.push_async_callback(self.ports.raft.stop, STREAM_GRACE_SECONDS)
+        await member.wait_until_it_may_serve()
 
     def _lock_and_plan(self) -> Start:
         directory = lock_directory(self._config, is_damaged=self._damage is not None)

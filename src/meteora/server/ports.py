@@ -1,5 +1,6 @@
 """The servers of a node's ports, with their limits: for clients, for peers, and for metrics."""
 
+import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
@@ -9,12 +10,14 @@ from meteora.config import MAX_KEY_BYTES, NodeConfig
 from meteora.observability.logs import get_logger
 from meteora.pb.peer_pb2_grpc import add_PeerServiceServicer_to_server
 from meteora.rpc.host import Bounds, RpcServer
+from meteora.server.background import cancel
 from meteora.server.membership.founding import Newcomer
 from meteora.server.process import file_handles
 from meteora.server.requests.errors import NOT_APPLIED_METADATA
 from meteora.server.requests.methods import Trait, services_with
-from meteora.server.tls import NodeTls
+from meteora.server.tls import NodeTls, for_http1
 from meteora.tls import IncomingTls
+from meteora.web import WebApplication
 
 MESSAGE_OVERHEAD_BYTES = 448 * 1024
 """Beside key and value in a request: generous, so that what is a little too long gets our error and not the host's."""
@@ -83,6 +86,37 @@ class Ports:
         finally:
             await reception.stop(STREAM_GRACE_SECONDS)
         self.raft.bind()
+
+    @asynccontextmanager
+    async def only_probes(self, probes: WebApplication) -> AsyncIterator[None]:
+        """Answer probes at the ports for clients and metrics, before their own servers start.
+
+        A gRPC client must get no connection: it would send this node a share of its calls, while etcd still serves.
+        """
+        config = self._config
+        listeners = {
+            self.kv: (*config.client_listeners, *config.http_listeners),
+            self.metrics: config.metrics_listeners,
+        }
+        # A port that the system has chosen would be lost, and no probe knows it.
+        lent = [
+            server
+            for server, urls in listeners.items()
+            if server and all(url.address.port or url.address.is_unix for url in urls)
+        ]
+        async with AsyncExitStack() as parts:
+            tls = self._tls.kv and await asyncio.to_thread(for_http1, config, self._tls.kv)
+            if tls:
+                parts.push_async_callback(cancel, asyncio.create_task(tls.certificates.keep_current()))
+            for server in lent:
+                await server.stop(0.0)
+                stand_in = self._server_at(listeners[server], tls, max_message_bytes=0, bounds=METRICS_BOUNDS)
+                stand_in.serve_only_http1(probes)
+                parts.push_async_callback(stand_in.stop, 0.0)
+                await stand_in.start()
+            yield
+        for server in lent:
+            server.bind()
 
     def _raft_server(self) -> RpcServer:
         return self._server_at(

@@ -43,7 +43,7 @@ def open_tls(config: NodeConfig, data_directory: Path) -> NodeTls:
     Raises `ConfigurationError` or `DataDirectoryError`.
     """
     kv, raft = _kv_files(config, data_directory), _raft_files(config, data_directory)
-    restrictions = Restrictions(config.tls_min_version, config.tls_max_version, config.cipher_suites)
+    restrictions = _restrictions(config)
     incoming = None
     if kv is not None:
         of_kv = Certificates(kv, alpn=_SPOKEN_ON_KV, serves_clients=True, restrictions=restrictions)
@@ -65,6 +65,16 @@ def open_tls(config: NodeConfig, data_directory: Path) -> NodeTls:
         if config.peer_url.is_tls
         else None,
     )
+
+
+def for_http1(config: NodeConfig, kv: IncomingTls) -> IncomingTls:
+    """Return the TLS of the KV port without its offer of HTTP/2; blocks. Raises `ConfigurationError`."""
+    certificates = Certificates(kv.certificates.files, alpn=(HTTP1,), restrictions=_restrictions(config))
+    return IncomingTls(certificates, service="kv", allowed_names=kv.allowed_names)
+
+
+def _restrictions(config: NodeConfig) -> Restrictions:
+    return Restrictions(config.tls_min_version, config.tls_max_version, config.cipher_suites)
 
 
 def _have_one_authority(one: Certificates, other: Certificates) -> bool:

@@ -116,6 +116,11 @@ class RpcServer:
         else:
             self._application.route_other, self._endpoint.open_other = route, self._http1.open
 
+    def serve_only_http1(self, application: WebApplication) -> None:
+        """Serve a web application by HTTP/1.1, and nothing else. For gRPC clients, the port is as good as closed."""
+        self.serve_web(application, serves_calls=False)
+        self._endpoint.speaks_http2 = False
+
     @property
     def call_counts(self) -> Mapping[str, CallCounts]:
         """Return the counters of each method, by its path."""

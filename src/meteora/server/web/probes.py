@@ -123,8 +123,7 @@ class Probes:
         reasons = [reason for reason in [await check() for check in checks.values()] if reason]
         if self._node.disk_space.alarms and "NOSPACE" not in request.query.get("exclude", ()):
             reasons.insert(0, "ALARM NOSPACE")
-        health = {"health": "false" if reasons else "true", "reason": "; ".join(reasons)}
-        return json_response(503 if reasons else 200, health)
+        return _health_response(reasons)
 
     async def _version(self, _: Request) -> Response:
         return json_response(
@@ -138,6 +137,29 @@ class Probes:
                 "cluster_id": f"{self._cluster_id:016x}",
             },
         )
+
+
+def add_probes_of_swap(application: WebApplication) -> None:
+    """Serve the probes of a node that waits in a swap: it is alive, and not ready."""
+
+    async def alive() -> str:
+        return ""
+
+    async def waiting() -> str:
+        return "the swap from etcd is not complete: see the node's log"
+
+    async def health(request: Request) -> Response:
+        return _health_response([] if request.query.get("serializable") == ["true"] else [await waiting()])
+
+    for path in ("/livez", "/livez/serializable_read"):
+        application.add("GET", path, partial(_probe, "livez", {"serializable_read": alive}))
+    application.add("GET", "/readyz", partial(_probe, "readyz", {"swap": waiting}))
+    application.add("GET", "/health", health)
+
+
+def _health_response(reasons: list[str]) -> Response:
+    health = {"health": "false" if reasons else "true", "reason": "; ".join(reasons)}
+    return json_response(503 if reasons else 200, health)
 
 
 def json_response(status: int, value: object) -> Response:

@@ -11,7 +11,7 @@ from meteora.server.ports import Ports
 from meteora.server.services.etcd.routes import ROUTES
 from meteora.server.web.metrics import NodeMetrics
 from meteora.server.web.peer_statuses import PeerStatuses
-from meteora.server.web.probes import Probes
+from meteora.server.web.probes import Probes, add_probes_of_swap
 from meteora.server.web.recent import RecentWork
 from meteora.server.web.status_page import StatusPage
 from meteora.transport.dialler import Dialler
@@ -20,6 +20,13 @@ from meteora.web import WebApplication
 
 IGNORED_BODY_BYTES = 64 << 10
 """Longest body of a request to `--metrics-address`. None has an effect, but some probes send one."""
+
+
+def site_of_swap() -> WebApplication:
+    """Return the pages of a node that waits in a swap."""
+    application = WebApplication(IGNORED_BODY_BYTES)
+    add_probes_of_swap(application)
+    return application
 
 
 def serve_web(
