@@ -1,6 +1,7 @@
 """Members that run as etcd or as Meteora, on the same directories and with the same flags."""
 
 import signal
+import sys
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
@@ -11,7 +12,7 @@ import grpc
 from meteora.embedded.process import Process, neutral_environment, wait_until
 from meteora.pb.etcd import rpc_pb2 as pb
 from meteora.pb.etcd import rpc_pb2_grpc as stubs
-from tests.cluster.forks import ForkedCommand
+from tests.cluster.forks import ForkedCommand, have_same_modules
 from tests.cluster.processes import CHANNEL_OPTIONS, NodeProcess
 from tests.etcd.real_etcd import etcdutl, program
 
@@ -26,6 +27,9 @@ class MeteoraEtcd(NodeProcess):
 
     def _spawn(self) -> Any:
         self.started.append(self)
+        if not have_same_modules(self.environment):
+            self.command = [sys.executable, "-m", "meteora", "etcd", *self.arguments]
+            return Process._spawn(self)
         fork = ForkedCommand(["etcd", *self.arguments], self.log, self.log, self.environment)
         fork.start()
         return fork

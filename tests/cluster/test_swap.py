@@ -18,10 +18,12 @@ from random import Random
 import grpc
 import pytest
 
+from meteora.client import Client
 from meteora.embedded.process import wait_until
 from meteora.pb.etcd import rpc_pb2 as pb
 from meteora.pb.etcd.rpc_pb2_grpc import KVStub, WatchStub
 from tests.certificates import Authority
+from tests.cluster.earlier_release import RELEASE_0_5_0, unpacked
 from tests.cluster.processes import CHANNEL_OPTIONS, meteora
 from tests.cluster.swapping import ALL_KEYS, CALL_SECONDS, WAIT_SECONDS, Member
 from tests.etcd.real_etcd import etcdutl
@@ -612,3 +614,42 @@ def test_waiting_node_is_alive_and_takes_no_calls(make: Make, tmp_path: Path, fr
     b.start_meteora()
     assert a.data() == b.data()
     assert status_of(HTTPConnection(a.address), "/version") == 200
+
+
+def voters_at(member: Member) -> int:
+    with Client(member.address, timeout_seconds=WAIT_SECONDS) as client:
+        return sum(each.is_voter for each in client.status().members)
+
+
+def test_absent_voters_count_until_they_join_or_are_removed(make: Make) -> None:
+    members = a, b, c, d, _ = make("abcde")
+    run_etcd(members)
+    stop(members[::-1])
+    swap([a, b, c])
+    a.put(b"after")
+    assert voters_at(a) == 5
+    d.start_meteora()
+    d.wait_for_line("ready to serve client requests")
+    c.stop()
+    (gone,) = (each for each in a.insist("Cluster.MemberList", pb.MemberListRequest()).members if not each.clientURLs)
+    a.put(b"with the vote of d")
+    a.insist("Cluster.MemberRemove", pb.MemberRemoveRequest(ID=gone.ID))
+    assert a.data() == d.data()
+    assert voters_at(a) == 4
+
+
+def test_cluster_that_0_5_0_has_swapped_stays_as_it_is(make: Make, tmp_path: Path) -> None:
+    sources = unpacked(tmp_path / "release", RELEASE_0_5_0)
+    members = a, b, c = make("abc")
+    run_etcd(members)
+    stop([c, b, a])
+    for member in (a, b):
+        member.start_meteora(PYTHONPATH=str(sources))
+    a.put(b"after")
+    before = b.data()
+    stop([a, b])
+    assert '"format_version": 1' in (a.directory / "swap").read_text()
+    swap([a, b])
+    assert (a.data(), voters_at(a)) == (before, 2)
+    c.start_meteora()
+    assert c.data() == before

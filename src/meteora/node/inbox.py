@@ -113,9 +113,10 @@ class PeerInbox:
 
         Another directory with a member's id is that member's successor, and this node is behind. The successor lacks
         the member's term and vote, so it is no part of this node's majorities. It may be the leader, though.
+        A sender with an absent member's id may be such a successor, too.
         """
         known = self._membership.members.by_id.get(sender)
-        if instance_id and known is not None and known.instance_id not in (0, instance_id):
+        if instance_id and known is not None and (known.instance_id not in (0, instance_id) or known.is_absent):
             if self._raw.leads:
                 return
             messages = [message for message in messages if message.reject or message.kind not in _VOTES]

@@ -123,7 +123,7 @@ class Node:
         )
         self._releases = Releases(settings.node_id, settings.instance_id, settings.release)
         self.feature_level = FeatureLevel(raw, self._state_machine, self._membership, self._releases, settings.release)
-        self.opening = Opening(lifecycle, self.catch_up, settings.note_caught_up)
+        self.opening = Opening(lifecycle, self.catch_up, settings.note_caught_up, lambda: bool(self.members.uncounted))
 
     def _build_requests(self) -> None:
         settings = self.settings

@@ -135,16 +135,24 @@ class MembershipChanges:
         return frozenset() if is_same or after.has_majority(heard) else after.voters - heard
 
     def promote_learners(self) -> None:
-        """Make a voter of a learner that asked for it and has caught up."""
+        """Make a voter of a learner that asked for it and has caught up, or that is absent after a swap.
+
+        An absent member may still vote in etcd. Once it counts here too, both sides can't have a majority.
+        """
         members = self._membership.members
         if not self._raw.leads or not members.configuration.learners:
             return
         status = self._raw.status()
         for learner in sorted(status.configuration.learners):
             member, peer = members.by_id[learner], status.peers[learner]
-            if not (member.promote and peer.recent_active and self._knows_itself_in(learner)):
+            if not member.promote:
                 continue
-            if peer.match_index + PROMOTION_LAG_ENTRIES >= status.commit_index:
+            if member.is_absent:
+                is_due = members.has_most_voters
+            else:
+                is_near = peer.match_index + PROMOTION_LAG_ENTRIES >= status.commit_index
+                is_due = is_near and peer.recent_active and self._knows_itself_in(learner)
+            if is_due:
                 context = encode_context({learner: member._replace(promote=False)})
                 # If the core refuses it, the next tick tries again.
                 with suppress(InvalidConfChange, ProposalDropped):

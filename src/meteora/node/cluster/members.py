@@ -10,7 +10,7 @@ below that level it is not written.
 
 import json
 from collections.abc import Mapping
-from typing import Any, NamedTuple, Self
+from typing import Any, Final, NamedTuple, Self
 
 from meteora.errors import Corruption
 from meteora.features import LEVEL_OF_NAMES
@@ -26,6 +26,9 @@ _OPTIONAL = frozenset({"name", "client_urls", "moved_from"})
 
 MAX_REMOVED = 1_000
 """Former members that are remembered, so that they can be told; an older one is only not answered."""
+
+ABSENT: Final = ("etcd:",)
+"""The `client_urls` of a voter of etcd that has yet to join the swapped cluster. No node can state them."""
 
 
 class Member(NamedTuple):
@@ -44,6 +47,11 @@ class Member(NamedTuple):
     """The URLs that the member advertises; empty if `kv_address` says it all."""
     moved_from: str = ""
     """The Raft address that an operator has replaced, for as long as the member itself states no other."""
+
+    @property
+    def is_absent(self) -> bool:
+        """Whether this is the place of a voter that may still run etcd. It counts for majorities, and casts no vote."""
+        return not self.instance_id and self.client_urls == ABSENT
 
     def at_level(self, level: int) -> "Member":
         """Return this record without the fields that a cluster at the feature level can't store."""
@@ -102,6 +110,20 @@ class Members(NamedTuple):
     def is_replica(self, node_id: int) -> bool:
         """Return whether a member is a read replica: a learner that does not become a voter by itself."""
         return node_id not in self.configuration.voters and not self.by_id[node_id].promote
+
+    @property
+    def uncounted(self) -> list[int]:
+        """The absent members that have yet to count as voters. No node of a swap serves while there are any."""
+        return [each for each in self._voters_to_come if self.by_id[each].is_absent]
+
+    @property
+    def has_most_voters(self) -> bool:
+        """Whether more members are voters than have yet to become ones."""
+        return len(self.configuration.voters) > len(self._voters_to_come)
+
+    @property
+    def _voters_to_come(self) -> list[int]:
+        return [each for each in sorted(self.configuration.learners) if self.by_id[each].promote]
 
     def free_id(self) -> int:
         """Return the lowest id that no node has, or has run with."""

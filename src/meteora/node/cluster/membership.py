@@ -111,8 +111,11 @@ class Membership:
         return not was_removed and not self._is_own(self.members.by_id.get(self._node_id))
 
     def _is_own(self, member: Member | None) -> bool:
-        """Return whether the record under this node's id is about this data directory."""
-        return member is not None and member.instance_id in (0, self._instance_id)
+        """Return whether the record under this node's id is about this data directory.
+
+        An absent member's record is not: another directory may have taken that place, and voted, before this one.
+        """
+        return member is not None and member.instance_id in (0, self._instance_id) and not member.is_absent
 
     def refusal_of(self, sender: int, instance_id: int) -> Refusal | None:
         """Return why the messages of a former member are refused; None if `sender` is not known to be one."""

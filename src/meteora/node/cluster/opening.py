@@ -26,12 +26,17 @@ class Opening:
         lifecycle: Lifecycle,
         catch_up: Callable[[float], Awaitable[None]],
         note_caught_up: Callable[[], Awaitable[bool]] | None,
+        is_swapping: Callable[[], bool],
     ) -> None:
-        """`catch_up` is `Node.catch_up`. Only a new member has `note_caught_up`, which is False if the node stops."""
+        """`catch_up` is `Node.catch_up`. Only a new member has `note_caught_up`, which is False if the node stops.
+
+        `is_swapping` is true until the absent voters of a swap count. An empty directory can join before that.
+        """
         self.is_open = note_caught_up is None
         """Whether the node serves clients. An open node never closes."""
         self._lifecycle = lifecycle
         self._catch_up = catch_up
+        self._is_swapping = is_swapping
         self._note_caught_up = note_caught_up
 
     def start(self) -> None:
@@ -41,7 +46,10 @@ class Opening:
             self._lifecycle.own(self._open(self._note_caught_up))
 
     async def _open(self, note_caught_up: Callable[[], Awaitable[bool]]) -> None:
-        if await self.catch_up() and await note_caught_up():
+        has_caught_up = await self.catch_up()
+        while self._is_swapping() and not self._lifecycle.is_over:
+            await self._lifecycle.next_tick()
+        if has_caught_up and not self._is_swapping() and await note_caught_up():
             self.is_open = True
             _log.info("caught up and open to clients")
 

@@ -24,6 +24,7 @@ from meteora.addresses import Url, parse_address
 from meteora.config import NodeConfig
 from meteora.errors import DataDirectoryError, JoinRefused
 from meteora.node import Member
+from meteora.node.cluster.members import ABSENT
 from meteora.observability.logs import get_logger
 from meteora.offline.etcd.report import read_report
 from meteora.offline.etcd.survey import Survey
@@ -189,7 +190,13 @@ class Move:
     async def _convert(self, report: Report) -> None:
         ids, address = _node_ids(report), _address_in(report, report.member_id)
         members = {
-            ids[each.id]: Member("", each.address, promote=not each.is_learner, name=each.name)
+            ids[each.id]: Member(
+                "",
+                each.address,
+                promote=not each.is_learner,
+                name=each.name,
+                client_urls=() if each.is_learner else ABSENT,
+            )
             for each in report.members
         }
         request = join_request(placed(self._config, report, address), self._directory.instance_id)

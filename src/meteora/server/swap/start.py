@@ -3,7 +3,8 @@
 1. A node with etcd's data and no cluster locks etcd's database, and gets its place in the new cluster (`moving`).
 2. etcd's files move aside, and member/ keeps only the bar. After a crash, the next start finishes that.
 3. The node runs, and the others copy the source's state. It serves once a majority of the members votes, so no write
-   depends on one disk. Until then, leases keep their time.
+   depends on one disk, and once the absent voters count, so etcd has no majority beside it. Until then,
+   leases keep their time.
 
 Each other node of `meteora etcd` only gets a member/ with the bar.
 """
@@ -132,8 +133,8 @@ def _locked_database(root: Path) -> BinaryIO:
 
 
 def _has_majority(node: Node) -> bool:
-    """Return whether the node has its own record, and more members vote than have yet to."""
+    """Return whether the node has its own record, a majority of the members votes, and all absent ones count."""
     members = node.members
-    own, voters = members.by_id.get(node.node_id), members.configuration.voters
-    to_come = sum(member.promote for node_id, member in members.by_id.items() if node_id not in voters)
-    return own is not None and own.instance_id == node.settings.instance_id and len(voters) > to_come
+    own = members.by_id.get(node.node_id)
+    is_admitted = own is not None and own.instance_id == node.settings.instance_id
+    return is_admitted and members.has_most_voters and not members.uncounted
