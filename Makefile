@@ -144,7 +144,7 @@ soak: $(bench_ready) ## 30 minutes under load and random kills: whether memory, 
 endure: $(develop_ready) ## programs that use a cluster for long, and losses of power, 40 minutes; ARGS="watches --seconds 60"
 	$(python) -m tests.endurance $(ARGS)
 
-mishaps: $(develop_ready) ## real clusters whose operator mounts late, copies, rolls back and wipes; needs root; ARGS="--count 300"
+mishaps: $(develop_ready) $(named_etcd) ## real clusters whose operator mounts late, copies, rolls back and wipes; needs root; ARGS="--count 300"
 	$(python) -m tests.mishaps $(ARGS)
 
 .PHONY: scale round-trip instructions

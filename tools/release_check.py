@@ -55,6 +55,9 @@ PARTS: Final = {
     "fuzz": Part("make fuzz"),
     "mishaps": Part("make mishaps ARGS='--count 300 --workers 4'", ("faketime",), needs_root=True),
     "archive-mishaps": Part("make mishaps ARGS='--archive --count 100 --workers 4'", ("faketime",), needs_root=True),
+    "swap-mishaps": Part(
+        "make mishaps ETCD=3.7 ARGS='--swap --count 100 --workers 4'", ("faketime", "go"), needs_root=True
+    ),
     "soak": Part("make soak"),
     # A part of this run that the machine can't do fails it only if it is named.
     "endurance": Part("make endure ARGS='coordination watches memory power'", ("mkfs.ext4",), needs_root=True),

@@ -111,6 +111,15 @@ CURES = {
 
 def recover_newest(cluster: Cluster) -> None:
     """Follow "A majority is lost" of the manual."""
+    newest = recover_one(cluster)
+    for host in cluster.hosts:
+        if host is not newest:
+            _join_empty(cluster, host, "")
+            host.node.start()
+
+
+def recover_one(cluster: Cluster) -> Host:
+    """Stop all nodes, and start the one with the newest log as a new cluster."""
     for host in cluster.hosts:
         host.stop()
     ends = {}
@@ -124,7 +133,4 @@ def recover_newest(cluster: Cluster) -> None:
     assert recovered.returncode == 0, recovered.stderr
     cluster.has_old_majority = False
     newest.node.start().wait_for_line("serving", PATIENCE_SECONDS)
-    for host in cluster.hosts:
-        if host is not newest:
-            _join_empty(cluster, host, "")
-            host.node.start()
+    return newest

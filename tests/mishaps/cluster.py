@@ -27,12 +27,14 @@ def _peer_tls() -> list[str]:
 class Cluster:
     """A cluster from `with` to its end."""
 
+    new_host = Host
+
     def __init__(self, logs: Path, *, auto_replace: bool, has_peer_tls: bool) -> None:
         options = [*SETTINGS, "--initial-cluster", ",".join(f"127.0.0.1:{7000 + number}" for number in NUMBERS)]
         options += ["--auto-replace"] if auto_replace else []
         options += _peer_tls() if has_peer_tls else []
         self.has_peer_tls = has_peer_tls
-        self.hosts = [Host(number, logs, options) for number in NUMBERS]
+        self.hosts = [self.new_host(number, logs, options) for number in NUMBERS]
         self.endpoints = [host.endpoint for host in self.hosts]
         self.model = Model()
         self.load = Load(self.model, self.endpoints)
@@ -42,6 +44,13 @@ class Cluster:
         """The story of the present mishap."""
 
     def __enter__(self) -> Self:
+        self.found()
+        self.load.start()
+        self.load.wait_for_each_node()
+        return self
+
+    def found(self) -> None:
+        """Start all members, and enable auth."""
         for host in self.hosts:
             host.node.start()
         wait_until(self.is_whole, "the cluster forms", PATIENCE_SECONDS)
@@ -53,9 +62,6 @@ class Cluster:
             client.grant_permission("app", Permission("readwrite", PREFIX.encode(), end_of_prefix(PREFIX.encode())))
             client.grant_role(LOGIN["username"], "app")
             client.enable_users()
-        self.load.start()
-        self.load.wait_for_each_node()
-        return self
 
     def __exit__(self, *error: object) -> None:
         for host in self.hosts:

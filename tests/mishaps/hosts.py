@@ -98,6 +98,8 @@ def remove(directory: Path) -> None:
 class Host:
     """The host of one member. `volume` always leads to its disk, and `mount_point` while that is mounted."""
 
+    volume_bytes = VOLUME_BYTES
+
     def __init__(self, number: int, logs: Path, options: Sequence[str]) -> None:
         self.number = number
         self.raft_address, self.endpoint = f"127.0.0.1:{7000 + number}", f"127.0.0.1:{5000 + number}"
@@ -109,7 +111,7 @@ class Host:
         self._logs, self._options = logs, options
         for path in (self.volume, self.mount_point):
             path.mkdir(parents=True)
-        system("mount", "-t", "tmpfs", "-o", f"size={VOLUME_BYTES},mode=755", "none", self.volume)
+        system("mount", "-t", "tmpfs", "-o", f"size={self.volume_bytes},mode=755", "none", self.volume)
         for path in (self.volume, self.mount_point):
             os.chown(path, USER, USER)
         self.mount(self.volume)
