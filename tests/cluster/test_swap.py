@@ -511,6 +511,36 @@ def test_volume_from_before_the_swap_is_an_old_copy(make: Make, tmp_path: Path) 
     wait_until(lambda: a.listed() == dict.fromkeys("abc", False), "all vote", WAIT_SECONDS)
 
 
+def test_old_volume_of_a_lone_member_founds_nothing(make: Make, tmp_path: Path) -> None:
+    members = a, b = make("ab")
+    run_etcd([a])
+    a.stop()
+    shutil.copytree(a.directory, tmp_path / "before")
+    a.start_meteora()
+    a.insist("Cluster.MemberAdd", pb.MemberAddRequest(peerURLs=[b.peer_url]))
+    b.start_meteora(members, "--initial-cluster-state=existing")
+    b.data()
+    a.stop()
+    shutil.rmtree(a.directory)
+    (tmp_path / "before").rename(a.directory)
+    a.start_meteora(members)
+    assert "did not begin with this data" in a.failure()
+
+
+def test_source_waits_for_a_witness_of_its_last_writes(make: Make) -> None:
+    members = a, b, c = make("abc")
+    run_etcd(members)
+    a.stop()
+    b.put(b"without a", b"right" * 100)
+    c.data()
+    stop([b, c])
+    b.damage(b"right" * 100, b"wrong" * 100)
+    swap([a, b])
+    b.wait_for_line("is about to convert")
+    c.start_meteora()
+    assert "no majority decides" in b.failure()
+
+
 def test_stale_peer_url_shows_while_etcd_serves(make: Make, free_port: Callable[[], int]) -> None:
     members = a, b, moved = make("abc")
     run_etcd(members)

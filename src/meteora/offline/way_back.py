@@ -25,10 +25,10 @@ def restore_steps(file: str, source: StoppedMember, given: Sequence[StoppedMembe
         root = roots.get(node_id, source.root)
         own = read_flags(root)
         paths = "" if node_id in roots else ", if its paths are the same as here"
-        unknown = "" if own and flags else " (its flags are unknown: add --wal-dir and https if etcd has them)"
+        unknown = "" if own and flags else " (its flags are unknown: check --data-dir, --wal-dir and https)"
         yield f"On member {name}{paths}{unknown}:"
-        log_directory = own.log_directory if own else ""
-        yield _command(file, name, str(root.absolute()), log_directory, url=urls[node_id], cluster=cluster, token=token)
+        directories = (own.data_directory, own.log_directory) if own else (str(root.absolute()), "")
+        yield _command(file, name, *directories, url=urls[node_id], cluster=cluster, token=token)
     for node_id in sorted(members.by_id.keys() - names.keys()):
         yield f"Add the learner at {members.by_id[node_id].raft_address} again once etcd runs."
 

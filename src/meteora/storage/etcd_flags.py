@@ -14,6 +14,8 @@ class EtcdFlags(NamedTuple):
     """The content of the file."""
 
     has_peer_tls: bool
+    data_directory: str
+    """The absolute path of --data-dir. The reader may have a copy at another path."""
     log_directory: str
     """The absolute path of --wal-dir; empty without that flag."""
 
@@ -22,8 +24,8 @@ def read_flags(root: Path) -> EtcdFlags | None:
     """Return the flags in a data directory; None if the file is missing or damaged. Blocks."""
     with suppress(OSError, ValueError):
         match json.loads((root / _FILE).read_bytes()):
-            case {"has_peer_tls": bool(has_peer_tls), "log_directory": str(log_directory)}:
-                return EtcdFlags(has_peer_tls, log_directory)
+            case {"has_peer_tls": bool(has_peer_tls), "data_directory": str(data), "log_directory": str(log)}:
+                return EtcdFlags(has_peer_tls, data, log)
     return None
 
 

@@ -93,7 +93,9 @@ def test_each_voter_gets_a_command_with_one_new_token(run: Run, tmp_path: Path) 
     (tmp_path / "a/member/flags.json").write_bytes((DATA / "etcd-flags.json").read_bytes())
     second = run("etcd-snapshot", "-d", root, file)
     assert [(b"unknown" in each.out, "overwritten" in each.err) for each in (first, second)] == [(1, 0), (0, 1)]
-    assert second.out.count(b"--wal-dir '/fast disk/wal' --initial-advertise-peer-urls https://raft:1") == 3
+    assert (
+        second.out.count(b"/var/lib/etcd --wal-dir '/fast disk/wal' --initial-advertise-peer-urls https://raft:1") == 3
+    )
     old, new = ({line.split()[-1] for line in each.out.splitlines() if b"-token" in line} for each in (first, second))
     assert (len(old), len(new), old & new) == (1, 1, set())
 

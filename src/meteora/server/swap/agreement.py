@@ -98,6 +98,11 @@ class Agreement:
         """The revisions at which to ask for digests."""
         return {self._report.revision, *(each.report.revision for each in self._seen.values())}
 
+    def is_ahead_of(self, replies: Mapping[str, MeetReply]) -> bool:
+        """Return whether other members answer, and none of them has this one's last revision."""
+        others = [each.standing.report.revision for each in replies.values() if each.instance_id != self._instance_id]
+        return bool(others) and max(others) < self._report.revision
+
     def shown(self, revisions: Iterable[int]) -> Standing:
         """Return this node's answer to a node that asks for the digests at some revisions."""
         return with_digests(self.standing, self._keys_at, revisions)
@@ -139,13 +144,20 @@ class Agreement:
         return has_log(origin) and own.revision <= origin.revision and not is_other
 
     def _foreign_cluster(self, replies: Mapping[str, MeetReply]) -> str | None:
-        for member in self._report.members:
-            if member.address in replies and (cluster_id := replies[member.address].cluster_id):
+        for address, reply in replies.items():
+            if not reply.cluster_id:
+                continue
+            if reply.origin.cluster_id == self._report.cluster_id and have_other_keys(reply.origin, self._report):
                 return (
-                    f"a node of cluster {cluster_id:016x} runs at {member.address}, and did not begin with this data. "
-                    "To keep this data, stop that node. To join that cluster, move member/ to .member, and "
-                    "name that node in --initial-cluster"
+                    f"the cluster at {address} began with other keys at revision {self._report.revision}, from "
+                    f"{name_of(reply.origin)}: one of the two databases is damaged. Keep a copy of member/. To join "
+                    "that cluster, move member/ to .member, and name all members in --initial-cluster"
                 )
+            return (
+                f"a node of cluster {reply.cluster_id:016x} runs at {address}, and did not begin with this data. "
+                "To keep this data, stop that node. To join that cluster, move member/ to .member, and "
+                "name that node in --initial-cluster"
+            )
         return None
 
     # Refusals
@@ -208,6 +220,8 @@ class Agreement:
         """Wait for the voters that could confirm a database. Refuse if all have answered."""
         if cause := comparison.tie or "; ".join(comparison.outvoted.values()):
             cure = "start etcd again, and replace the member whose data is wrong, as meteora check-etcd shows"
+        elif earlier := ", ".join(name_of(each) for each in reports if not each.HasField("digests")):
+            cause, cure = f"an earlier release runs on {earlier}", "run one release on all members"
         else:
             cause, cure = "etcd has compacted the revisions at which a majority could compare its data", CURE
         silent = ", ".join(map(self._name, sorted(self._silent(reports))))

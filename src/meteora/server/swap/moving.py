@@ -56,6 +56,9 @@ LONE_PAUSE_SECONDS: Final = 0.5
 PATIENCE_SECONDS: Final = 2.0
 """For all voters to answer, before a majority goes on without the rest."""
 
+WITNESS_SECONDS: Final = 20.0
+"""The same while only this node has its last revisions: a silent voter has them too, and may show damage in them."""
+
 FAREWELL_SECONDS: Final = 10.0
 """Longest time that a refusing node still answers, so that the others see the cause, too."""
 
@@ -159,15 +162,20 @@ class Move:
         report, began_at = agreement.standing.report, time.monotonic()
         troubles = Troubles(_log, ",".join(member.address for member in report.members))
         is_listed = [member.id == report.member_id for member in report.members]
-        # A member that was added last may not have applied that. The only member has nobody to ask.
+        # A member that was added last may not have applied that.
         hints = () if any(is_listed) else self._config.peers_to_ask
         while not self._directory.cluster_id:
-            addresses = () if is_listed == [True] else {*agreement.addresses, *hints}
-            replies = await ask_all(self._dialler, addresses, agreement.revisions)
+            if is_listed == [True]:
+                # The only member needs nobody. But this may be an old copy, of a cluster that has grown since.
+                replies = await ask_all(self._dialler, self._config.peers_to_ask)
+                replies = {address: reply for address, reply in replies.items() if reply.cluster_id}
+            else:
+                replies = await ask_all(self._dialler, {*agreement.addresses, *hints}, agreement.revisions)
             obstacle = next((f"{each}. Start etcd again for that" for each in (*obstacles, *reach.obstacles)), "")
             waited_seconds = time.monotonic() - began_at
+            is_patient = waited_seconds < (WITNESS_SECONDS if agreement.is_ahead_of(replies) else PATIENCE_SECONDS)
             try:
-                step = agreement.decide(replies, is_patient=waited_seconds < PATIENCE_SECONDS, obstacle=obstacle)
+                step = agreement.decide(replies, is_patient=is_patient, obstacle=obstacle)
             except DataDirectoryError as refusal:
                 if not obstacle:
                     await _let_others_see(agreement, self._dialler)
@@ -185,6 +193,8 @@ class Move:
                 await self._convert(report)
                 agreement.standing.is_converted = True
             else:
+                if agreement.is_ahead_of(replies):
+                    _log.warning("no other node has the last writes, so they were not compared")
                 self._found(report)
 
     async def _convert(self, report: Report) -> None:

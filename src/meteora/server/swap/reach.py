@@ -52,7 +52,7 @@ class Reach:
     def __init__(self, config: NodeConfig, report: Report) -> None:
         self.obstacles: list[str] = []
         self.etcds = ""
-        """The names of the members that ran etcd at the last check."""
+        """The names of the members that ran etcd at the last check; empty while one of them is out of reach."""
         self.is_reached = False
         """Whether any call has arrived at this node's peer port."""
         self.pages = WebApplication(0)
@@ -78,11 +78,12 @@ class Reach:
         while True:
             await asyncio.sleep(CHECK_SECONDS)
             callers, self._callers = [each for each in self._peers if each.id in self._callers], set()
-            self.etcds = ", ".join(map(_name, callers))
             found = [(each, await self._why_closed(each), FAILURES) for each in callers if not each.is_learner]
             if self._moved and not self.is_reached and await self._has_running_peer():
                 found.append((self._moved, "no peer reaches this node", OWN_FAILURES))
             self._failures = Counter({each.id: self._failures[each.id] + 1 for each, cause, _ in found if cause})
+            # The operator takes these names as the sign to go on.
+            self.etcds = "" if self._failures else ", ".join(map(_name, callers))
             self.obstacles = [
                 stale_url_obstacle(each, cause) for each, cause, limit in found if self._failures[each.id] >= limit
             ]

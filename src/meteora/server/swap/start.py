@@ -87,7 +87,8 @@ class Swap:
             if config.has_etcd_flags:
                 log = config.etcd_log_directory
                 etcd_files.take_over(self._root, log)
-                note_flags(self._root, EtcdFlags(config.peer_url.is_tls, str(log.absolute()) if log else ""))
+                data = str(config.data_directory.absolute())
+                note_flags(self._root, EtcdFlags(config.peer_url.is_tls, data, str(log.absolute()) if log else ""))
         self.close()
 
     async def wait_for_majority(self, node: Node) -> None:
