@@ -12,6 +12,8 @@ from tests.mishaps import advice
 from tests.mishaps.hosts import PATIENCE_SECONDS, remove, system
 from tests.mishaps.swap_cluster import SwapCluster, SwapHost
 
+POLL_SECONDS = 1.0
+
 STALL_SECONDS = 25.0
 """Seconds without a leader, after which the operator gives a lost member up."""
 
@@ -26,12 +28,16 @@ def finish_swap(cluster: SwapCluster) -> None:
         for host in cluster.hosts:
             if _has_followed_advice(cluster, host):
                 hopeful_at = time.monotonic()
-        if cluster.has_leader():
+        if cluster.has_leader() or any(_is_starting(host) for host in cluster.hosts if host is not cluster.lost):
             hopeful_at = time.monotonic()
         elif cluster.lost and time.monotonic() > hopeful_at + STALL_SECONDS:
             _go_on_without_lost_data(cluster)
             hopeful_at = time.monotonic()
-        time.sleep(advice.POLL_SECONDS)
+        time.sleep(POLL_SECONDS)
+
+
+def _is_starting(host: SwapHost) -> bool:
+    return not re.search(r"can't join yet|serving +kv=", host.node.output_since_start)
 
 
 def _has_followed_advice(cluster: SwapCluster, host: SwapHost) -> bool:
