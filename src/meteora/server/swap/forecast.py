@@ -67,7 +67,7 @@ async def check_cluster(
     forecast.space_bytes = SPACE_FACTOR * used_bytes
     forecast.facts += [
         f"space: each member needs up to {size_text(forecast.space_bytes)} free",
-        f"pause: about {START_SECONDS + SECONDS_PER_GIGABYTE * used_bytes / 1e9:.0f} s, once a majority runs Meteora",
+        f"pause: about {START_SECONDS + SECONDS_PER_GIGABYTE * used_bytes / 1e9:.0f} s on idle hosts, plus your steps",
     ]
     forecast.unseen += [
         "etcd's logs: whether they are whole, show a missed restore, and will end by a clean stop",
