@@ -167,6 +167,7 @@ class Site:
         return revisions
 
     def command(self, *arguments: object) -> Result:
+        """Run a command in this process. Not for the archiver, which takes over the log of its process."""
         self._capture.readouterr()
         status = run(list(map(str, arguments)))
         return Result(status, *self._capture.readouterr())

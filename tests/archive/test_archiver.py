@@ -20,6 +20,7 @@ from meteora.observability.archive_metrics import LAG
 from tests.archive.site import Site, archived_keys, keys_of
 from tests.cluster.earlier_release import RELEASE_0_5_0, unpacked
 from tests.cluster.forks import ForkedCommand
+from tests.cluster.processes import meteora
 from tests.server.served import served_cluster, wait_until
 
 
@@ -233,9 +234,9 @@ def test_other_cluster_is_refused(site: Site, tmp_path: Path, free_port: Callabl
         pass
     files = site.location.sizes()
     with served_cluster(tmp_path / "other", free_port, 1) as other:
-        for command in (("archive", site.url), ("undo", "--from-archive", site.url, "--prefix", "", "--to", 1)):
-            result = site.command(*command, "-a", other.nodes[0].config.kv_address)
-            assert (result.status, "was not restored or recovered from that" in result.errors) == (1, True)
+        for command in (("archive", site.url), ("undo", "--from-archive", site.url, "--prefix", "", "--to", "1")):
+            result = meteora(*command, "-a", other.nodes[0].config.kv_address)
+            assert (result.returncode, "was not restored or recovered from that" in result.stderr) == (1, True)
     assert site.location.sizes() == files
 
 

@@ -15,6 +15,7 @@ from meteora.archive.upkeep import Upkeep
 from meteora.client import Client
 from meteora.errors import ArchiveRefused, ChangeRefused
 from tests.archive.site import WEEK_SECONDS, Site, archived_keys, keys_of
+from tests.cluster.processes import meteora
 from tests.server.served import wait_until
 
 
@@ -208,5 +209,5 @@ def test_drill_removes_nothing_that_its_source_keeps(site: Site, days: int, is_l
 
 
 def test_archiver_takes_no_timeline(site: Site) -> None:
-    result = site.command("archive", f"{site.url}/v1-0123456789abcdef", "-a", site.node.config.kv_address)
-    assert "leave out /v1-" in result.errors
+    result = meteora("archive", f"{site.url}/v1-0123456789abcdef", "-a", site.node.config.kv_address)
+    assert "leave out /v1-" in result.stderr
