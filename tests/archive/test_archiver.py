@@ -1,5 +1,6 @@
 """The archiver across restarts, errors, compactions, other copies and other clusters."""
 
+import fcntl
 import os
 import signal
 import subprocess
@@ -254,3 +255,19 @@ def test_command_exports_its_lag_and_ends_on_a_signal(site: Site, free_port: Cal
     finally:
         command.kill()
     assert {path.stat().st_mode & 0o077 for path in (site.root, *site.root.rglob("*"))} == {0}
+
+
+def test_command_goes_on_while_nobody_reads_its_log(site: Site) -> None:
+    pipe = site.folder / "pipe"
+    os.mkfifo(pipe)
+    with pipe.open("r+b", buffering=0) as full:
+        full.write(bytes(fcntl.fcntl(full, fcntl.F_GETPIPE_SZ)))
+        command = ForkedCommand(["archive", site.url, "-a", site.node.config.kv_address], pipe, pipe, {})
+        command.start()
+        try:
+            wait_until(lambda: any(site.root.glob("*/bases/0*")), "the archive has a base")
+            site.write_files(2)
+            command.send_signal(signal.SIGTERM)
+            assert command.wait(30) == 0
+        finally:
+            command.kill()

@@ -143,8 +143,9 @@ def archive(location: str, is_list: bool, is_check: bool, **options: Any) -> int
 def _keep(client: "Client", location: str, keep_seconds: float, metrics_address: str | None) -> int:
     from meteora.archive.archiver import Archiver  # noqa: PLC0415  takes long to load
     from meteora.archive.location import location_of  # noqa: PLC0415  likewise
-    from meteora.observability import archive_metrics, logs  # noqa: PLC0415  likewise
+    from meteora.observability import archive_metrics, logs, standard_streams  # noqa: PLC0415  likewise
 
+    standard_streams.unblock_stderr()
     logs.configure("info", "text")
     archiver = Archiver(client, location_of(location), keep_seconds)
     with archive_metrics.serving(metrics_address, archiver.progress.samples) if metrics_address else nullcontext():

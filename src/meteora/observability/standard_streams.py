@@ -1,4 +1,4 @@
-"""Standard input, output and error of a node. No program at their other ends can stop the node.
+"""Standard input, output and error of a node or an archiver. No program at their other ends can stop it.
 
 Standard error can block: a pipe without a reader, a slow disk, a terminal that was stopped by Ctrl-S. So a thread of
 its own writes all that Python prints there, above all the log.
