@@ -29,7 +29,7 @@ def test_key_ends_with_the_block_of_its_lease(run, no_leaked_tasks):
 def test_block_is_cancelled_when_its_lease_ends(run):
     async def scenario(client):
         async def hold():
-            async with client.lease(ttl_seconds=1) as lease:
+            async with client.lease(ttl_seconds=10) as lease:
                 await revoke(client, lease)
                 await asyncio.Event().wait()
 
@@ -88,7 +88,7 @@ def test_block_is_cancelled_when_its_client_is_closed(endpoints):
         client = AsyncClient(endpoints)
 
         async def hold():
-            async with client.lease(ttl_seconds=1):
+            async with client.lease(ttl_seconds=10):
                 await client.close()
                 await asyncio.Event().wait()
 

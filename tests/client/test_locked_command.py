@@ -81,7 +81,10 @@ def test_sigint_without_a_terminal_ends_all_work(endpoints):
 
 @pytest.mark.parametrize(("ending", "survives"), [("exit 0", True), ("exit 3", True), ("kill -9 $$", False)])
 def test_background_job_survives_only_a_normal_exit(run, ending, survives):
-    job = int(run("lock", "work/job", "sh", "-c", f"sleep 60 & echo $!; {ending}")[1])
+    script = f"sleep 60 & echo $!; {ending}"
+    _, output, errors = run("lock", "--timeout", str(PATIENT_SECONDS), "work/job", "sh", "-c", script)
+    assert output, errors
+    job = int(output)
     assert is_alive(job) == survives
     if survives:
         os.kill(job, signal.SIGKILL)
