@@ -78,8 +78,9 @@ func removeFailuresWithoutEffect(reports []report.ClientReport, persisted []mode
 		}
 	}
 	isLostPut := func(operation model.EtcdOperation) bool {
-		return operation.Type == model.PutOperation && !logged[operation.Put]
+		return len(persisted) > 0 && operation.Type == model.PutOperation && !logged[operation.Put]
 	}
+	knownAsGone := map[int64]bool{}
 	for i := range reports {
 		reports[i].KeyValue = slices.DeleteFunc(reports[i].KeyValue, func(operation porcupine.Operation) bool {
 			request, failure := operation.Input.(model.EtcdRequest), operation.Output.(model.MaybeEtcdResponse).Error
@@ -89,7 +90,13 @@ func removeFailuresWithoutEffect(reports []report.ClientReport, persisted []mode
 			case model.LeaseGrant:
 				return failure != ""
 			case model.LeaseRevoke:
-				return failure == rpctypes.ErrLeaseNotFound.Error()
+				// etcd's client repeats a revocation whose answer is lost. So the first call that finds no lease
+				// may have revoked it.
+				if lease := request.LeaseRevoke.LeaseID; failure == rpctypes.ErrLeaseNotFound.Error() {
+					wasKnown := knownAsGone[lease]
+					knownAsGone[lease] = true
+					return wasKnown
+				}
 			}
 			return false
 		})
