@@ -584,13 +584,14 @@ def test_check_reports_a_sound_cluster_and_changes_nothing(make: Make) -> None:
     assert (a.data(), a.files().keys()) == (before, names)
 
 
-def test_check_at_a_learner_asks_for_a_voter(make: Make) -> None:
+def test_commands_at_a_learner_ask_for_a_voter(make: Make) -> None:
     members = a, b = make("ab")
     run_etcd([a])
     a.insist("Cluster.MemberAdd", pb.MemberAddRequest(peerURLs=[b.peer_url], isLearner=True))
     b.start_etcd(members, "--initial-cluster-state=existing")
     b.insist("KV.Range", pb.RangeRequest(key=b"a", serializable=True))
-    assert "name only voters in -a" in meteora("check-etcd", "-a", b.address).stderr
+    for command in (["get", "a"], ["put", "a", "1"], ["check-etcd"]):
+        assert "the address of a voter" in meteora(*command, "-a", b.address).stderr
 
 
 def test_check_names_a_damaged_member(make: Make) -> None:

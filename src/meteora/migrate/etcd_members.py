@@ -42,9 +42,7 @@ async def fetch_members(client: AsyncClient, new_file: Callable[[], BinaryIO]) -
         except (Unauthenticated, PermissionDenied):
             raise
         except RequestError as error:
-            is_learner = "not supported for learner" in str(error)
-            cause = "a learner gives no snapshot, so name only voters in -a" if is_learner else error
-            fetched.silent.append(f"{endpoint}: {cause}")
+            fetched.silent.append(f"{endpoint}: {error}")
             return
         if calls.routes.etcd_id:
             fetched.members[:] = fetched.members or members

@@ -96,6 +96,9 @@ _ETCD: Final = "etcdserver: "
 
 _COMPACTED: Final = f"{_ETCD}mvcc: required revision has been compacted"
 
+AT_LEARNER: Final = "rpc not supported for learner"
+"""The reason of a failure at an etcd that does not vote. It does not last: the learner may be promoted."""
+
 _OF_ETCD: Final[Mapping[str, type[RequestError]]] = {
     f"{_ETCD}user name is empty": Unauthenticated,
     f"{_ETCD}invalid auth token": Unauthenticated,
@@ -116,7 +119,7 @@ _UNPROPOSED: Final[Mapping[str, AttemptOutcome]] = {
     f"{_ETCD}not capable": AttemptOutcome.NOT_APPLIED,
     "raft proposal dropped": AttemptOutcome.NOT_APPLIED,
     f"{_ETCD}too many requests": AttemptOutcome.OVERLOADED,
-    f"{_ETCD}rpc not supported for learner": AttemptOutcome.UNSERVED,
+    f"{_ETCD}{AT_LEARNER}": AttemptOutcome.UNSERVED,
 }
 """An etcd reports no outcome. It returns these errors only for a request that is in no log."""
 

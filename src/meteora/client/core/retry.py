@@ -28,6 +28,7 @@ from meteora.client.core.etcd_methods import Answer, AnswerT, EtcdResponse, Plai
 from meteora.client.core.login import NO_LOGIN
 from meteora.client.core.methods import MemberReply, Method, RequestT
 from meteora.client.core.outcome import (
+    AT_LEARNER,
     UNVERIFIED,
     AttemptOutcome,
     Failure,
@@ -346,10 +347,10 @@ class Attempts:
                 f"no node can serve the {self._method.name} ({asked}). {self._advice('correct that first')}"
             )
         needed = MAJORITY_RUNS if self._needs_majority and self._is_reached else "a node runs there"
-        return NotApplied(
-            f"no node served the {self._method.name} {when} ({asked})."
-            f" {self._advice(f'check that {needed} and can be reached, then try again')}"
-        )
+        step = f"check that {needed} and can be reached, then try again"
+        if {self._causes.get(endpoint) for endpoint in self._reasons} == {AT_LEARNER}:
+            step = "use the address of a voter"
+        return NotApplied(f"no node served the {self._method.name} {when} ({asked}). {self._advice(step)}")
 
     def _advice(self, step: str) -> str:
         """Return the next step for the user. A write's advice begins with the fact that nothing was done."""
