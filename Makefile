@@ -166,6 +166,7 @@ test-judges: $(develop_ready) $(needed_etcd) ## etcd's robustness model and Kube
 	go vet -C $(judges)/robustness .
 	go vet -C $(judges)/kubernetes/server ./...
 	unformatted=$$(gofmt -d $(judges)) && test -z "$$unformatted" || { echo "Run gofmt -w $(judges)" >&2; exit 1; }
+	go test -C $(judges)/robustness .
 	go build -C $(judges)/robustness -o "$(abspath build/judges/robustness)"
 	go test -C $(judges)/kubernetes -c -vet=off -o "$(abspath build/judges/kubernetes)" k8s.io/apiserver/pkg/storage/etcd3
 	$(python) -m pytest --verbose --capture=no --tb=short $(judges)/histories.py $(judges)/storage.py $(ARGS)

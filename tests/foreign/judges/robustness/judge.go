@@ -46,9 +46,8 @@ func judge(logger *zap.Logger, arguments []string) error {
 		return fmt.Errorf("the history is too thin: it needs %+v", enough)
 	}
 
-	removeFailuresWithoutEffect(reports, persisted)
 	config := validate.Config{ExpectRevisionUnique: detail.ExpectUniqueRevision}
-	result := validate.ValidateAndReturnVisualize(logger, config, reports, persisted, *timeout)
+	result := check(logger, config, reports, persisted, *timeout)
 	if order := result.Linearization; order.Status == validate.Failure {
 		_ = porcupine.VisualizePath(order.Model, order.Info, filepath.Join(folder, "history.html"))
 	}
@@ -63,6 +62,29 @@ func judge(logger *zap.Logger, arguments []string) error {
 	}
 	fmt.Println("passed: linearization, watch, serializable")
 	return nil
+}
+
+// check runs etcd's checks, once it has settled the failed requests whose outcome is known.
+func check(
+	logger *zap.Logger, config validate.Config, reports []report.ClientReport, persisted []model.EtcdRequest,
+	timeout time.Duration,
+) validate.RobustnessResult {
+	settleRevocations(reports)
+	removeFailuresWithoutEffect(reports, persisted)
+	return validate.ValidateAndReturnVisualize(logger, config, reports, persisted, timeout)
+}
+
+// settleRevocations counts a revocation that finds no lease as applied, so the lease must be gone when the call returns.
+// The call may have revoked the lease itself, because etcd's client repeats a revocation whose answer is lost.
+func settleRevocations(reports []report.ClientReport) {
+	for _, client := range reports {
+		for i, operation := range client.KeyValue {
+			request, failure := operation.Input.(model.EtcdRequest), operation.Output.(model.MaybeEtcdResponse).Error
+			if request.Type == model.LeaseRevoke && failure == rpctypes.ErrLeaseNotFound.Error() {
+				client.KeyValue[i].Output = model.MaybeEtcdResponse{Persisted: true}
+			}
+		}
+	}
 }
 
 // removeFailuresWithoutEffect removes what the search would try at every later place, in every combination. etcd's own
@@ -80,7 +102,6 @@ func removeFailuresWithoutEffect(reports []report.ClientReport, persisted []mode
 	isLostPut := func(operation model.EtcdOperation) bool {
 		return len(persisted) > 0 && operation.Type == model.PutOperation && !logged[operation.Put]
 	}
-	knownAsGone := map[int64]bool{}
 	for i := range reports {
 		reports[i].KeyValue = slices.DeleteFunc(reports[i].KeyValue, func(operation porcupine.Operation) bool {
 			request, failure := operation.Input.(model.EtcdRequest), operation.Output.(model.MaybeEtcdResponse).Error
@@ -89,14 +110,6 @@ func removeFailuresWithoutEffect(reports []report.ClientReport, persisted []mode
 				return failure != "" && slices.ContainsFunc(request.Txn.AllOperations(), isLostPut)
 			case model.LeaseGrant:
 				return failure != ""
-			case model.LeaseRevoke:
-				// etcd's client repeats a revocation whose answer is lost. So the first call that finds no lease
-				// may have revoked it.
-				if lease := request.LeaseRevoke.LeaseID; failure == rpctypes.ErrLeaseNotFound.Error() {
-					wasKnown := knownAsGone[lease]
-					knownAsGone[lease] = true
-					return wasKnown
-				}
 			}
 			return false
 		})
