@@ -54,7 +54,7 @@ async def fetch_members(client: AsyncClient, new_file: Callable[[], BinaryIO]) -
         for endpoint in given.target.endpoints:
             await visit(endpoint)
         if not found and not fetched.nodes:
-            raise NotApplied(f"no etcd answers: {'; '.join(fetched.silent)}")
+            raise NotApplied(f"no voter of etcd answers: {'; '.join(fetched.silent)}")
         for member in fetched.members:
             for endpoint in (urlsplit(url).netloc for url in member.clientURLs if url.startswith("http")):
                 is_needed = not member.isLearner and all(member_id != member.ID for _, member_id in found)

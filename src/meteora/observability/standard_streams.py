@@ -7,7 +7,7 @@ Invariants:
 
 - A writer waits for a reader that keeps up, `FLUSH_SECONDS` at most, and never for a slow one. So the last lines before
   a crash are out.
-- Lines leave in the order in which they came. The node counts lost lines, and logs the loss at their place.
+- Lines leave in the order in which they came. The process counts lost lines, and logs the loss at their place.
 - When the process ends, all lines leave as long as there is a reader.
 """
 
