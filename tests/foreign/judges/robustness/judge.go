@@ -64,7 +64,7 @@ func judge(logger *zap.Logger, arguments []string) error {
 	return nil
 }
 
-// check runs etcd's checks, once it has settled the failed requests whose outcome is known.
+// check runs etcd's checks, once it has settled revocations and removed failures without effect.
 func check(
 	logger *zap.Logger, config validate.Config, reports []report.ClientReport, persisted []model.EtcdRequest,
 	timeout time.Duration,
