@@ -1,4 +1,5 @@
 import asyncio
+import gc
 import sys
 from collections.abc import Callable
 from typing import Any
@@ -276,11 +277,13 @@ def lines_run(function: Callable[[], object]) -> int:
         return trace
 
     before = sys.gettrace()
+    gc.disable()  # A collection would add the lines of its callbacks and finalizers.
     sys.settrace(trace)
     try:
         function()
     finally:
         sys.settrace(before)
+        gc.enable()
     return lines
 
 
