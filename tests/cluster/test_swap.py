@@ -497,7 +497,9 @@ def test_volume_from_before_the_swap_is_an_old_copy(make: Make, tmp_path: Path) 
     stop(members)
     shutil.copytree(c.directory, tmp_path / "before")
     swap(members)
-    c.wait_for_line("ready to serve client requests")
+    for member in members:
+        member.wait_for_line("ready to serve client requests")
+    wait_until(lambda: a.listed() == dict.fromkeys("abc", False), "all vote", WAIT_SECONDS)
     old_id = c.call("KV.Range", ALL_KEYS).header.member_id
     c.stop()
     a.put(b"after")
