@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import meteora.client
-from meteora.client.recipes.handles import AsyncLockHandle, LockHandle
+from meteora.client.recipes.lock_handles import AsyncLockHandle, LockHandle
 from meteora.embedded.cluster import Cluster, Member
 from meteora.embedded.node import Node
 from meteora.testing import History, Operation, OperationKind, Verdict, check_history, check_key

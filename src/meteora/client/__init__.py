@@ -15,7 +15,10 @@ from meteora.client.inspection import Activity, LaggingWatch, Load, PrefixUsage,
 from meteora.client.past import PastChange, UndoPlan, UndoStep
 from meteora.client.reading import SerializableRead
 from meteora.client.recipes.announcement import AsyncAnnouncement
-from meteora.client.recipes.blocking import Announcement, Changes, Job, Lease, Lock, Mirror, Shared
+from meteora.client.recipes.blocking import Announcement, Changes
+from meteora.client.recipes.blocking_lock import Lease, Lock
+from meteora.client.recipes.blocking_mirror import Mirror, Shared
+from meteora.client.recipes.job import Job
 from meteora.client.recipes.jobs import AsyncJob
 from meteora.client.recipes.lease import AsyncLease
 from meteora.client.recipes.lock import AsyncLock

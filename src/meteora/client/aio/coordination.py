@@ -7,10 +7,11 @@ from typing import TypeVar, overload
 from meteora.client.aio.batching import BatchingCalls
 from meteora.client.aio.calls import AsyncCalls
 from meteora.client.recipes.announcement import AsyncAnnouncement, announcing
-from meteora.client.recipes.handles import AsyncHandle, AsyncLockHandle
+from meteora.client.recipes.handles import AsyncHandle
 from meteora.client.recipes.jobs import AsyncJob, taking
 from meteora.client.recipes.lease import AsyncLease, leasing
 from meteora.client.recipes.lock import AsyncLock, Stop, lead
+from meteora.client.recipes.lock_handles import AsyncLockHandle
 from meteora.client.recipes.lock_kinds import READER, one_of
 from meteora.client.recipes.mirror import AsyncMirror, mirror_source
 from meteora.client.recipes.settings import Parse

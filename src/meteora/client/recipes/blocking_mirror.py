@@ -1,0 +1,165 @@
+"""The mirrors and the shared state of the blocking client."""
+
+from collections.abc import Callable, Generator
+from contextlib import AbstractContextManager, suppress
+from functools import partial
+from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
+
+from meteora.client.core.processes import Home
+from meteora.client.recipes.background import Background
+from meteora.client.recipes.blocks import block
+from meteora.client.recipes.handles import IN_BLOCK, Source
+from meteora.client.recipes.mirror import AsyncMirror, LiveMapping, State
+from meteora.client.recipes.residents import F, is_following
+from meteora.client.recipes.shared import AsyncShared
+from meteora.client.recipes.shared_calls import SharedCall
+from meteora.client.recipes.shared_state import SharedMapping, Snapshot
+from meteora.clocks import monotonic
+from meteora.errors import NotApplied
+
+
+class _Lasting(Generic[F]):
+    """A mirror or shared state that is open in its block. Without a block, it opens on first use in each process."""
+
+    _name: str
+
+    def __init__(self, background: Background, source: Source[F]) -> None:
+        self._background = background
+        self._source = source
+        self._opened: tuple[Home, F] | None = None
+        self._block: AbstractContextManager[F] | None = None
+        self._has_had_block = False
+
+    def __enter__(self) -> Self:
+        if self._block is not None:
+            raise RuntimeError(IN_BLOCK)
+        opening = _staying(self._background, self._source)
+        self._opened = Home(), opening.__enter__()
+        self._block, self._has_had_block = opening, True
+        return self
+
+    def __exit__(self, *ending: Any) -> None:
+        opened, self._block = self._block, None
+        assert opened is not None
+        opened.__exit__(*ending)
+
+    def _open(self) -> tuple[Home, F]:
+        opened = self._opened
+        if opened is None or not (self._has_had_block or (opened[0].is_here and is_following(opened[1]))):
+            opened = self._opened = Home(), self._background.follow(self._source)
+        return opened
+
+    def _here(self) -> F:
+        """Return the asyncio object. Raise in a child process that was forked in the block."""
+        home, value = self._open()
+        if self._has_had_block:
+            home.ensure_here(self._name)
+        return value
+
+
+@block("client.mirror(...) as mirror")
+def _staying(background: Background, source: Source[F]) -> Generator[F, None, None]:
+    yield from background.stay(source.context, lambda value, _: value)
+
+
+class Mirror(_Lasting[AsyncMirror], LiveMapping):
+    """The entries under a prefix, by their keys without it, kept up to date."""
+
+    _name = "mirror"
+
+    @property
+    def now(self) -> State:
+        """Return all entries at one revision. Later changes make another state."""
+        return self._here().now
+
+    @property
+    def settings(self) -> Any:
+        """Return the last valid result of `parse`. Raises the error of `parse` if no values were valid so far."""
+        return self._here().settings
+
+    @property
+    def age_seconds(self) -> float:
+        """Return how old the state may be. It has all changes that were acknowledged earlier than that.
+
+        The age stays below about ten seconds, and rises while no node answers.
+        """
+        return self._open()[1].age_seconds
+
+    @property
+    def revision(self) -> int:
+        """Return the revision up to which the state has all changes."""
+        return self._open()[1].revision
+
+    def reach(self, revision: object, wait_seconds: float | None = None) -> State:
+        """Return the state once it has all changes up to a write. Pass what the write has returned.
+
+            settings.reach(client.put("settings/greeting", "Hello"))
+
+        Anything but a revision stands for all writes that were acknowledged before this call. Raises `TimeoutError`
+        after `wait_seconds`.
+        """
+        return self._background.run(partial(self._here().reach, revision, wait_seconds))
+
+    def next_state(self, seen: State | None = None, wait_seconds: float | None = None) -> State:
+        """Return the state once it is another one than `seen`. Raises `TimeoutError` after `wait_seconds`."""
+        return self._background.run(partial(self._here().next_state, seen, wait_seconds))
+
+    def states(self, wait_seconds: float | None = None) -> Generator[State, None, None]:
+        """Yield the state, and then the newest one whenever it has changed.
+
+        A slow reader misses states between, and never the last. The iteration ends after `wait_seconds` without a
+        change.
+        """
+        seen: State | None = None
+        while True:
+            try:
+                seen = self.next_state(seen, wait_seconds)
+            except TimeoutError:
+                return
+            yield seen
+
+    def until(self, condition: Callable[[State], object], wait_seconds: float | None = None) -> State:
+        """Return the first state for which `condition` is true. Raises `TimeoutError` after `wait_seconds`."""
+        end_seconds = None if wait_seconds is None else monotonic() + wait_seconds
+        state = self.now
+        while not condition(state):
+            left_seconds = None if end_seconds is None else max(0.0, end_seconds - monotonic())
+            if left_seconds == 0:
+                raise TimeoutError
+            state = self.next_state(state, left_seconds)
+        return state
+
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+class Shared(_Lasting[AsyncShared], SharedMapping):
+    """The JSON values under a prefix, by their keys without it. Reads are local, and include this object's writes."""
+
+    _name = "shared state"
+
+    def __init__(self, background: Background, shared: Source[AsyncShared]) -> None:
+        super().__init__(background, shared)
+
+    @property
+    def now(self) -> Snapshot:
+        """Return all values at one instant. Later changes make another snapshot."""
+        return self._here().now
+
+    @property
+    def settings(self) -> Any:
+        """Return the last valid result of `parse`. Raises the error of `parse` if no values were valid so far."""
+        return self._here().settings
+
+    def run(self, function: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        """Call `function(state, ...)`, commit its changes of `state` atomically, and return its result.
+
+        The function runs in the client's own thread, and again after a conflict. So it must be short, and change
+        nothing but `state`. If it raises, nothing changes. At the deadline, raises `NotApplied` or `OutcomeUnknown`.
+        """
+        shared, call = self._here(), SharedCall(function, args, kwargs)
+        # If the client is closed, only the call knows whether its writes were sent.
+        with suppress(NotApplied):
+            self._background.run(lambda: shared._submit(call))  # noqa: SLF001  it is the same state
+        return call.outcome()
