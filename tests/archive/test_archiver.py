@@ -162,6 +162,22 @@ def test_archiver_waits_for_an_archive_that_has_vanished(site: Site) -> None:
         wait_until(lambda: lag_of(copy) == 0, "there is no lag")
 
 
+def test_archive_goes_on_when_its_disk_is_mounted_late(site: Site, caplog: pytest.LogCaptureFixture) -> None:
+    with site.archiving():
+        first = site.put("first")
+    away = site.root.rename(site.folder / "unmounted")
+    caplog.clear()
+    with site.archiving():
+        assert "a new archive begins" in caplog.text
+        site.wait_for_leases(set())
+        site.put("second")
+        site.root.rename(site.folder / "hidden")
+        away.rename(site.root)
+        last = site.put("third")
+    for revision in range(first, last + 1):
+        assert archived_keys(site.location, revision) == keys_of(site.client, revision)
+
+
 @pytest.mark.long
 def test_archive_of_release_0_5_0_is_continued(site: Site) -> None:
     environment = os.environ | {"PYTHONPATH": str(unpacked(site.folder, RELEASE_0_5_0))}

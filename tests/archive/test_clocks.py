@@ -78,6 +78,50 @@ def test_writer_corrects_a_last_time_that_is_ahead(site: Site, monkeypatch: pyte
     assert revision_at(site.line, now_ms()) == base.revision
 
 
+@pytest.mark.parametrize("is_old", [False, True])
+def test_base_that_is_ahead_hides_no_lease(site: Site, is_old: bool) -> None:
+    ended = site.grant(500)
+    with site.archiving():
+        site.put("key")
+        base = site.take_base()
+        site.client.revoke_lease(ended)
+        site.wait_for_leases({later := site.grant(600)})
+    with site.archiving():
+        wait_until(lambda: len({each.writer for each in site.line.changes}) == 2, "the first files can be merged")
+    shift(site, base, YEAR_MS)
+    if is_old:
+        upkeep = Upkeep(lambda: None)
+        upkeep.merge(site.line)
+        upkeep.remove_copies(site.line)
+        upkeep.trim(site.line, Claim(b"", now_ms() + HOUR_MS, now_ms() + HOUR_MS, 1))
+    site.location.delete(site.line.name(max(site.line.changes)))
+    with site.restored() as client:
+        assert [each.lease_id for each in client.leases()] == [later]
+
+
+def test_base_replaces_a_damaged_list_of_its_revision(site: Site) -> None:
+    with site.archiving():
+        site.wait_for_leases(set())
+        site.wait_for_leases({lease := site.grant(600)})
+    site.location.put(site.line.name(max(site.line.changes)), b"damaged")
+    site.take_base()
+    with site.restored() as client:
+        assert [each.lease_id for each in client.leases()] == [lease]
+
+
+def test_base_that_is_ahead_hides_no_users_of_its_version(site: Site) -> None:
+    with site.put_back_later():
+        site.client.add_user("lost", "a password")
+        with site.archiving():
+            pass
+    shift(site, *site.line.bases, YEAR_MS)
+    site.client.add_user("other", "a password")
+    with site.archiving():
+        wait_until(lambda: len(site.line.users) == 2, "the other users are archived")
+    with site.restored() as client:
+        assert client.users() == ("other",)
+
+
 def shift(site: Site, base: Base, offset_ms: int) -> None:
     line = site.line
     (site.root / line.name(base)).rename(site.root / line.name(base._replace(unix_ms=base.unix_ms + offset_ms)))

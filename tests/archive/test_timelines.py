@@ -108,6 +108,14 @@ def test_reader_names_an_idle_cluster_that_may_still_run(site: Site) -> None:
             assert folder in site.read("export").errors
 
 
+def test_reader_names_a_cluster_whose_archiver_was_down_during_a_drill(site: Site) -> None:
+    with site.archiving():
+        production = site.line
+    site.location.put(production.claim_name, Claim(b"down", now_ms() - 3_600_000).encode())
+    with site.restored() as client, site.archiving(client=client):
+        assert f"/{production.folder}" in site.read("export").errors
+
+
 def test_compacted_difference_shows_in_the_times(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     with site.put_back_later(), site.archiving():
         site.archived(upgrade(site.client, "lost"))

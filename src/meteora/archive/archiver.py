@@ -139,6 +139,8 @@ class Archiver:
         await store.ask(REVISION_TIMES, maintenance_pb2.RevisionTimesReq())
         lines = await asyncio.to_thread(self._lines)
         ensure_related(lines, store.cluster_id)
+        if not lines:
+            self._failures.warning("a new archive begins", "", remedy="if this location had one, mount its disk")
         return line_of(self._location, lines, store.cluster_id)
 
     def _lines(self) -> list[Line]:

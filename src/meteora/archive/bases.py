@@ -53,14 +53,21 @@ def take(client: Client, line: Line, backup: Backup, witness: Witness, *, with_k
     request = maintenance_pb2.RevisionTimesReq(revisions=[download.revision])
     (written_ms,) = client._calls.ask(REVISION_TIMES, request).unix_ms  # noqa: SLF001  no public method has it
     base = Base(download.revision, max(taken_ms, written_ms), *backup)
-    version, previous = users_version(download.users.items()), line.users_version
-    if version > previous or _has_other_users(line, download.users):
+    version = users_version(download.users.items())
+    if version > line.users_version or _has_other_users(line, download.users):
         writer = BackupWriter()
         content = writer.begin(header) + writer.add(download.users.items()) + writer.end(0, 0)
-        location.put(line.name(UsersFile(version, previous, base.revision, base.unix_ms)), content)
+        location.put(line.name(_users_file(line, version, base)), content)
     if with_keys:
         location.put(line.name(base))
     return base
+
+
+def _users_file(line: Line, version: int, moment: Base) -> UsersFile:
+    """Return the name for new users. It sorts after the others of their version, whatever the clock has said."""
+    others: list[Base | UsersFile] = [*line.bases, *line.users] if version == line.users_version else []
+    unix_ms = max([moment.unix_ms, *(each.unix_ms + 1 for each in others if each.revision == moment.revision)])
+    return UsersFile(version, line.users_version, moment.revision, unix_ms)
 
 
 def _has_other_users(line: Line, users: dict[bytes, bytes]) -> bool:

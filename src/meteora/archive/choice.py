@@ -8,7 +8,6 @@ from itertools import combinations
 from math import inf
 from typing import NamedTuple
 
-from meteora.archive.claim import RENEW_SECONDS, now_ms
 from meteora.archive.layout import Line, ensure_related, existing_lines, line_of, moment_text
 from meteora.archive.location import Location
 from meteora.archive.times import revision_at
@@ -43,8 +42,12 @@ def place_of(location: Location, target: Target, warn: Warn) -> Place:
         if target.revision == inf and other.first_ms <= target.unix_ms:
             warn(f"the newer timeline {other.folder} has no base for this moment: using {place.line.folder}")
     for other in lines[: lines.index(place.line)] if target.revision == inf else ():
-        if other.cluster_id != place.line.cluster_id and now_ms() - other.claim.unix_ms < 2_000 * RENEW_SECONDS:
-            warn(f"the cluster of timeline {other.folder} may still run: using the newer {place.line.folder}")
+        # A cluster may run although its archiver does not.
+        if other.cluster_id != place.line.cluster_id and other.bases:
+            warn(
+                f"using timeline {place.line.folder}, of a restored cluster. If that was a drill, add "
+                f"/{other.folder} to the location"
+            )
     return place
 
 

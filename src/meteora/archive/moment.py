@@ -58,10 +58,12 @@ def blocks_after(line: Line, base: Base) -> Iterator[tuple[Changes, Block]]:
     revision, failed_at = base.revision, None
     while True:
         try:
+            included = _included_blocks(line, base)
             for file in line.changes:
                 if file.after > revision:
                     raise line.hole(revision, file.after)
-                for block in () if file.revision < revision or base.includes(file) else read_blocks(line, file):
+                is_needed = file.revision >= revision and not base.includes(file)
+                for block in read_blocks(line, file) if is_needed else included.get(file, ()):
                     if block.facts.revision >= revision:
                         yield file, block
                         revision = block.facts.revision
@@ -73,6 +75,21 @@ def blocks_after(line: Line, base: Base) -> Iterator[tuple[Changes, Block]]:
             line, failed_at = line.listed_again(), revision
         else:
             return
+
+
+def _included_blocks(line: Line, base: Base) -> dict[Changes, list[Block]]:
+    """Return the blocks of a base's revision that are older than it by the clock; none if one of them is damaged.
+
+    The clock may have been wrong. A list of leases that is truly older does no harm, because later lists correct it.
+    """
+    files = [each for each in line.changes if each.revision == base.revision and base.includes(each)]
+    try:
+        return {
+            file: [block for block in read_blocks(line, file) if block.facts.revision == base.revision]
+            for file in files
+        }
+    except ArchiveDamaged:
+        return {}
 
 
 @contextmanager

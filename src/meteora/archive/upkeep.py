@@ -5,6 +5,7 @@ Rules, which hold at any kill, beside readers, and beside another process that d
 - A merge only adds a file. A later round removes the files within it, after a listing has shown both.
 - A merged file holds successive blocks of one writer, so its name shows which files are within it.
 - No merge reaches across a base, or retention would keep deleted secrets for the whole time of that file.
+- The lists of leases at the revision of a kept base stay, because only a clock says that they are older than it.
 - Retention first reads the base that replaces the older files. It removes their bases first, and the rest after.
 - A file is old only if both the wall clock and the running time say so, and by the kept time of its own line, too.
 """
@@ -100,7 +101,7 @@ class Upkeep:
         needed = {each.backup for each in line.bases if each >= first}
         old: list[File] = [
             *(each for each in line.bases if each < first),
-            *(each for each in line.changes if first.includes(each)),
+            *(each for each in line.changes if first.includes(each) and each.after < first.revision),
             *[each for each in line.users if (each.revision, each.unix_ms) <= first[:2]][:-1],
             *(each for each in line.gaps if each.revision < first.revision),
             *(each for each in line.backups if each.began_ns < first.backup and each.began_ns not in needed),
@@ -154,8 +155,12 @@ class Upkeep:
 
     def _groups(self, line: Line, files: list[Changes], span: int) -> Iterator[list[Changes]]:
         revisions = [base.revision for base in line.bases]
-        groups = groupby(files, lambda each: (each.writer, each.first // span, bisect_left(revisions, each.revision)))
-        for group in [list(each) for _, each in groups][:-1]:
+
+        def part_of(file: Changes) -> tuple[int, ...]:
+            is_list_of_base = file.after == file.revision and file.revision in revisions
+            return file.writer, file.first // span, bisect_left(revisions, file.revision), is_list_of_base
+
+        for group in [list(each) for _, each in groupby(files, part_of)][:-1]:
             is_whole = all(one.last + 1 == other.first for one, other in pairwise(group))
             is_small = sum(line.sizes[line.name(each)] for each in group) <= MERGED_BYTES
             if len(group) > 1 and is_whole and is_small and self._damaged.isdisjoint(group):
