@@ -491,6 +491,14 @@ def test_no_cluster_is_founded_beside_etcds_log(make: Make, tmp_path: Path) -> N
     assert (a.files(), (tmp_path / "unmounted").exists()) == (files, False)
 
 
+def test_no_cluster_is_founded_within_etcds_directory(make: Make) -> None:
+    (a,) = make("a")
+    run_etcd([a])
+    a.stop()
+    a.start_meteora((), f"--data-dir={a.directory / 'default.etcd'}")
+    assert "founds no empty cluster" in a.failure()
+
+
 def test_volume_from_before_the_swap_is_an_old_copy(make: Make, tmp_path: Path) -> None:
     members = a, _, c = make("abc")
     run_etcd(members)

@@ -44,7 +44,7 @@ def check_nodes(cluster: Cluster, _: Sequence[Message]) -> None:
         members = machine.node.members
         absent = {node_id for node_id, each in members.by_id.items() if each.is_absent}
         if machine.node_id in absent:
-            assert machine._core.is_stranger, f"{machine.name} votes before its admission"
+            assert machine.is_stranger, f"{machine.name} votes before its admission"
         if machine.node_id > 1 and machine.node.opening.is_open:
             assert absent <= members.configuration.voters, f"{machine.name} serves beside a majority of etcd"
 
@@ -80,6 +80,24 @@ async def swap_under_faults(cluster: Cluster) -> None:
 def test_members_come_late_under_faults(seed: int) -> None:
     story = Story(swap_under_faults, machines=1, snapshot_catchup_entries=5_000 if seed % 3 else 10)
     assert Simulation(seed, story=story).run().summary == ""
+
+
+def test_members_that_leave_while_they_copy_still_count() -> None:
+    async def story(cluster: Cluster) -> None:
+        second, third, *leaving = await announce(cluster, 5)
+        source = cluster.machines[1].node
+        for machine in leaving:
+            machine.start()
+            while not source.members.by_id[machine.node_id].instance_id:
+                await asyncio.sleep(0.0001)
+            machine.kill()
+        second.start()
+        third.start()
+        await until(lambda: second.node and second.node.opening.is_open, "the swap ends")
+        assert voters(cluster) == {1, 2, 3, 4, 5}
+        assert [each.client_urls for each in source.members.by_id.values()] == [()] * 5
+
+    assert Simulation(1, story=Story(story, machines=1)).run().summary == ""
 
 
 def test_two_of_five_elect_nobody_even_with_a_newcomer() -> None:

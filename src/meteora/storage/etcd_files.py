@@ -59,10 +59,11 @@ def has_etcd_data(root: Path) -> bool:
     return any((root / SNAPSHOTS).glob("*.snap")) if is_taken_over(root) else (root / SNAPSHOTS).exists()
 
 
-def trace_of_etcd(root: Path, log_directory: Path | None) -> str:
+def trace_of_etcd(root: Path, log_directory: Path | None, *, is_etcds: bool = False) -> str:
     """Return a directory with data of etcd that a swap would not find; empty if there is none. Never raises.
 
     A path below `root` is relative. The files that a swap has set aside don't count after a reset.
+    `is_etcds`: the node takes etcd's place. Any other may share a volume with an etcd, so nothing above it counts.
     """
 
     def found(directory: Path, *patterns: str) -> list[Path]:
@@ -73,6 +74,9 @@ def trace_of_etcd(root: Path, log_directory: Path | None) -> str:
         return HIDDEN
     if log_directory and any(map(_is_log_file, found(log_directory, "*.wal"))):
         return str(log_directory.absolute())
+    for above in Path(os.path.realpath(root)).parents if is_etcds else ():
+        if any(map(_is_log_file, found(above, f"{LOG}/*.wal"))) or found(above, DATABASE):
+            return str(above / MEMBER)
     databases = found(root, "snap/db", "*/snap/db", f"*/{DATABASE}")
     logs = filter(_is_log_file, found(root, "*.wal", "*/*.wal", "*/wal/*.wal", f"*/{LOG}/*.wal"))
     ignored = {Path(MEMBER), *(found(root, "etcd-[0-9]*") if found(root, "reset-[0-9]*") else ())}

@@ -172,6 +172,11 @@ class Machine:
         """Of the core."""
         return self._core.configuration
 
+    @property
+    def is_stranger(self) -> bool:
+        """Whether the core has yet to learn of its admission, and so casts no vote."""
+        return self._core.is_stranger
+
     def holders(self, index: int, term: int) -> list[int]:
         """Return the ids of the machines that have made an entry durable."""
         machines = self._cluster.machines.values()

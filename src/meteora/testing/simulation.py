@@ -367,7 +367,9 @@ class Simulation:
         up = {machine.node_id for machine in self.cluster.machines.values() if machine.is_up}
         to_promote = {node_id for node_id in members.configuration.learners if members.by_id[node_id].promote}
         moved = {each for each in members.by_id if members.by_id[each].raft_address != self._address_of(each)}
-        is_complete = up == members.by_id.keys() and not moved and not to_promote
+        # After a swap, a member counts as a voter before it can vote.
+        admitted = {each.node_id for each in self.cluster.running() if not each.is_stranger}
+        is_complete = up == members.by_id.keys() == admitted and not moved and not to_promote
         # Until a majority knows of a promotion, the new voter can't make up for the loss of the leader.
         knowing = {each.node_id for each in self.cluster.running() if each.configuration == members.configuration}
         return is_complete and not members.configuration.is_joint and members.configuration.has_majority(knowing)

@@ -135,9 +135,9 @@ class MembershipChanges:
         return frozenset() if is_same or after.has_majority(heard) else after.voters - heard
 
     def promote_learners(self) -> None:
-        """Make a voter of a learner that asked for it and has caught up, or that is absent after a swap.
+        """Make a voter of a learner that asked for it and has caught up, or that was a voter of etcd.
 
-        An absent member may still vote in etcd. Once it counts here too, both sides can't have a majority.
+        Such a member may still vote in etcd, or return there. Once it counts here, both sides can't have a majority.
         """
         members = self._membership.members
         if not self._raw.leads or not members.configuration.learners:
@@ -147,13 +147,10 @@ class MembershipChanges:
             member, peer = members.by_id[learner], status.peers[learner]
             if not member.promote:
                 continue
-            if member.is_absent:
-                is_due = members.has_most_voters
-            else:
-                is_near = peer.match_index + PROMOTION_LAG_ENTRIES >= status.commit_index
-                is_due = is_near and peer.recent_active and self._knows_itself_in(learner)
-            if is_due:
-                context = encode_context({learner: member._replace(promote=False)})
+            is_near = not member.is_absent and peer.match_index + PROMOTION_LAG_ENTRIES >= status.commit_index
+            has_caught_up = is_near and peer.recent_active and self._knows_itself_in(learner)
+            if has_caught_up or (member.is_uncounted and members.has_most_voters):
+                context = encode_context({learner: member.promoted()})
                 # If the core refuses it, the next tick tries again.
                 with suppress(InvalidConfChange, ProposalDropped):
                     self._raw.propose_conf_change(ConfChange((Change(ChangeKind.ADD_VOTER, learner),), context=context))

@@ -28,7 +28,10 @@ MAX_REMOVED = 1_000
 """Former members that are remembered, so that they can be told; an older one is only not answered."""
 
 ABSENT: Final = ("etcd:",)
-"""The `client_urls` of a voter of etcd that has yet to join the swapped cluster. No node can state them."""
+"""The `client_urls` of a voter of etcd that has yet to join the swapped cluster. No node can state them.
+
+A voter that joins before it counts keeps them after its own, until it counts.
+"""
 
 
 class Member(NamedTuple):
@@ -53,6 +56,16 @@ class Member(NamedTuple):
         """Whether this is the place of a voter that may still run etcd. It counts for majorities, and casts no vote."""
         return not self.instance_id and self.client_urls == ABSENT
 
+    @property
+    def is_uncounted(self) -> bool:
+        """Whether this is a voter of etcd that has yet to count as a voter here."""
+        return self.promote and self.client_urls[-1:] == ABSENT
+
+    def promoted(self) -> "Member":
+        """Return this record for a member that has reached its role."""
+        has_joined = self.is_uncounted and not self.is_absent
+        return self._replace(promote=False, client_urls=self.client_urls[:-1] if has_joined else self.client_urls)
+
     def at_level(self, level: int) -> "Member":
         """Return this record without the fields that a cluster at the feature level can't store."""
         return self if level >= LEVEL_OF_NAMES else self._replace(name="", client_urls=(), moved_from="")
@@ -65,6 +78,7 @@ class Member(NamedTuple):
             moved_from=place.moved_from,
             instance_id=self.instance_id,
             promote=self.promote,
+            client_urls=stated.client_urls + (ABSENT if self.is_uncounted else ()),
         )
 
 
@@ -113,8 +127,8 @@ class Members(NamedTuple):
 
     @property
     def uncounted(self) -> list[int]:
-        """The absent members that have yet to count as voters. No node of a swap serves while there are any."""
-        return [each for each in self._voters_to_come if self.by_id[each].is_absent]
+        """The voters of etcd that have yet to count here. No node of a swap serves while there are any."""
+        return [each for each in self._voters_to_come if self.by_id[each].is_uncounted]
 
     @property
     def has_most_voters(self) -> bool:

@@ -166,7 +166,7 @@ class Cluster:
             else:
                 # A member keeps its role; its address may be new. An announced node votes only if both sides want that.
                 promote = known.promote and (newcomer.promote or not is_new)
-                member = known.restated(newcomer)._replace(instance_id=newcomer.instance_id, promote=promote)
+                member = known._replace(instance_id=newcomer.instance_id, promote=promote).restated(newcomer)
             return None if member == known else _change_of(self._kind_of(node_id), node_id, member)
 
         if await self._change(admission, asked):

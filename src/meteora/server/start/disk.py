@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack, closing, contextmanager
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import TypeVar, TypeVarTuple
 
 from meteora.config import NodeConfig
@@ -28,13 +29,18 @@ T = TypeVar("T")
 _log = get_logger("server")
 
 
+def etcd_trace_of(config: NodeConfig, root: Path) -> str:
+    """Return `trace_of_etcd` for a node's data directory."""
+    return trace_of_etcd(root, config.etcd_log_directory, is_etcds=config.has_etcd_flags)
+
+
 def lock_directory(config: NodeConfig, *, is_damaged: bool) -> DataDirectory:
     """Carry out a reset, and lock the data directory. Raises `DataDirectoryError`."""
     path = config.data_directory
     if aside := finish_reset(path, datetime.now(UTC)):
         _log.warning("member/ was deleted: old state set aside", moved_to=aside)
     # This refusal comes before the lock, whose file would keep a restore out of the directory.
-    trace = "" if config.peers_to_ask else trace_of_etcd(path, config.etcd_log_directory)
+    trace = "" if config.peers_to_ask else etcd_trace_of(config, path)
     if trace and not has_etcd_data(path) and read_identity(path) is None:
         raise beside_etcd_error(config, trace)
     if is_damaged:

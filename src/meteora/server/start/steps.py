@@ -9,6 +9,7 @@ import secrets
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
+from functools import partial
 from typing import Final
 
 from meteora.config import ANY_NODE_ID, NodeConfig
@@ -19,7 +20,7 @@ from meteora.pb import peer_pb2
 from meteora.server.membership.cluster import member_of
 from meteora.server.membership.founding import Former, Newcomer, meet
 from meteora.server.membership.joining import ATTEMPT_SECONDS, join, join_request
-from meteora.server.start.disk import NodeDisk
+from meteora.server.start.disk import NodeDisk, etcd_trace_of
 from meteora.server.start.host import Host
 from meteora.server.start.plan import (
     Findings,
@@ -31,7 +32,6 @@ from meteora.server.start.plan import (
 )
 from meteora.server.swap.start import Swap
 from meteora.storage.data_directory import Identity
-from meteora.storage.etcd_files import trace_of_etcd
 
 JOIN_SECONDS: Final = 2 * ATTEMPT_SECONDS
 """For each member that `--initial-cluster` has led to: a trial and a request. Then the node asks the list again."""
@@ -50,7 +50,7 @@ class Start:
         self.disk = disk
         self._directory = disk.directory
         self._damage = damage
-        self._etcd_log = config.etcd_log_directory
+        self._etcd_trace = partial(etcd_trace_of, config)
         self.swap = Swap(disk)
         try:
             self._plan = plan_start(config, self._findings())
@@ -93,7 +93,7 @@ class Start:
             former=None if directory.cluster_id or self._damage else directory.former,
             has_log=self.disk.has_log(),
             has_only_etcd=self.swap.is_due,
-            etcd_trace="" if directory.cluster_id else trace_of_etcd(directory.path, self._etcd_log),
+            etcd_trace="" if directory.cluster_id else self._etcd_trace(directory.path),
             damage=self._damage,
             damaged_states=[each.name for each in directory.damaged_states],
         )

@@ -7,6 +7,7 @@ from tempfile import TemporaryDirectory
 from meteora.config import NodeConfig
 from meteora.errors import MeteoraError
 from meteora.observability.sizes import size_text
+from meteora.server.start.disk import etcd_trace_of
 from meteora.server.start.plan import beside_etcd_error
 from meteora.server.swap.forecast import Forecast
 from meteora.server.swap.moving import missing_log_obstacle
@@ -20,7 +21,7 @@ def check_host(forecast: Forecast, config: NodeConfig) -> None:
     """Add the findings about one member's directories and certificates. Blocks."""
     root = config.data_directory
     try:
-        if not root.exists() and not etcd_files.trace_of_etcd(root, config.etcd_log_directory):
+        if not root.exists() and not etcd_trace_of(config, root):
             forecast.unseen.append(f"the member's files, because {root} is not here: run this command on its host")
             return
         forecast.obstacles.extend(_obstacles_on_disk(config, forecast.space_bytes))
@@ -35,7 +36,7 @@ def check_host(forecast: Forecast, config: NodeConfig) -> None:
 def _obstacles_on_disk(config: NodeConfig, space_bytes: int) -> Iterator[str]:
     root = config.data_directory
     if not etcd_files.has_etcd_data(root):
-        trace = etcd_files.trace_of_etcd(root, config.etcd_log_directory)
+        trace = etcd_trace_of(config, root)
         yield str(beside_etcd_error(config, trace)) if trace else f"{root} has no data of etcd: correct --data-dir"
         return
     if (identity := read_identity(root)) and identity.cluster_id:
