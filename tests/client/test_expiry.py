@@ -3,10 +3,11 @@
 import asyncio
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 
 import pytest
 
-from meteora.client import Client, Conflict, LockLost
+from meteora.client import Client, Conflict, LeaseLost, LockLost, Put, absent
 from meteora.errors import ConfigurationError
 from tests.client.conftest import PATIENT_SECONDS
 from tests.client.test_blocking import run_apart
@@ -95,3 +96,52 @@ def test_expiring_put_of_a_lock_is_fenced(run):
 def test_wrong_time_to_live_is_refused(endpoints, options, error):
     with Client(endpoints) as client, pytest.raises(error, match="ttl_seconds"):
         client.put("wrong", "", **options)
+
+
+def test_transaction_writes_an_expiring_key_and_a_lasting_one(run):
+    async def scenario(client):
+        writes = Put("order/job", ""), Put("order/seen", "", ttl_seconds=DAY), Put("order/x", "", ttl_seconds=9 * DAY)
+        revision = await client.transaction(*writes, when=[absent("order/seen")])
+        with pytest.raises(Conflict):
+            await client.transaction(*writes, when=[absent("order/seen")])
+        days = {0: 0} | {each.lease_id: each.ttl_seconds // DAY for each in await client.leases()}
+        found = [(each.revision, days[each.lease_id]) for each in await client.entries("order/")]
+        assert found == [(revision, 0), (revision, 1), (revision, 9)]
+
+    run(scenario)
+
+
+def test_transaction_with_a_lost_lease_of_the_program_says_so(run):
+    async def scenario(client):
+        async with client.lease() as lease:
+            pass
+        with pytest.raises(LeaseLost):
+            await client.transaction(Put("lost/a", "", lease), Put("lost/b", "", ttl_seconds=DAY))
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("exists", [False, True])
+def test_update_gives_a_time_only_to_a_key_without_one(endpoints, exists):
+    key = f"window/{exists}"
+    with Client(endpoints, timeout_seconds=PATIENT_SECONDS) as client:
+        if exists:
+            client.put(key, "")
+        client.update(key, lambda _: "1", ttl_seconds=DAY)
+        first = client.entry(key).lease_id
+        client.update(key, lambda _: "2", ttl_seconds=2 * DAY)
+        assert client.entry(key).lease_id == first != 0
+
+
+@pytest.mark.parametrize("ttl_seconds", [DAY, None])
+def test_key_that_expires_during_an_update_gets_a_time_or_a_warning(endpoints, ttl_seconds):
+    def count(old):
+        if old is not None:
+            client.revoke_lease(client.entry("tries").lease_id)
+        return "1"
+
+    with Client(endpoints, timeout_seconds=PATIENT_SECONDS) as client:
+        client.put("tries", "0", ttl_seconds=DAY)
+        with nullcontext() if ttl_seconds else pytest.warns(RuntimeWarning, match="ttl_seconds"):
+            client.update("tries", count, ttl_seconds=ttl_seconds)
+        assert bool(client.entry("tries").lease_id) == bool(ttl_seconds)

@@ -6,7 +6,7 @@ from itertools import pairwise
 
 import pytest
 
-from meteora.client import OutcomeUnknown
+from meteora.client import OutcomeUnknown, Put
 from meteora.client.core.etcd_methods import LEASE_KEEP_ALIVE, TRANSACTION
 from tests.simulation.test_clients import world  # noqa: F401  a fixture
 
@@ -58,6 +58,26 @@ def test_slow_put_does_not_shorten_the_life_of_its_key(world, monkeypatch, delay
 
         monkeypatch.setattr(client._calls, "write", slow)
         assert await lifetime(world, client, "slow", 5) >= 5
+
+    world.tell(world.run(use))
+
+
+def test_slow_transaction_puts_only_its_unchanged_expiring_keys_again(world, monkeypatch):
+    async def use(client):
+        write, delays = client._calls.write, [3]
+
+        async def answers_late(method, *arguments):
+            response = await write(method, *arguments)
+            if method is TRANSACTION and delays:
+                await asyncio.sleep(delays.pop())
+                await client.put("changed", "other")
+                await client.delete("job")
+            return response
+
+        monkeypatch.setattr(client._calls, "write", answers_late)
+        await client.transaction(Put("job", ""), Put("changed", "", ttl_seconds=5), Put("seen", "", ttl_seconds=5))
+        await asyncio.sleep(4.9)
+        assert {each.key: each.text for each in await client.entries("")} == {"changed": "other", "seen": ""}
 
     world.tell(world.run(use))
 

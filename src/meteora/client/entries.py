@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-from meteora.client.core.arguments import as_bytes, checked_int, key_text
+from meteora.client.core.arguments import as_bytes, checked_int, checked_seconds, key_text
 from meteora.client.errors import Conflict
 from meteora.pb.etcd import kv_pb2, rpc_pb2
 
@@ -124,9 +124,19 @@ class Put:
     """The lease of the key. Without one, the key stays."""
     keep_lease: bool = False
     """Leave the lease as it is. The key must exist."""
+    ttl_seconds: float | None = None
+    """The key expires after this time, and never earlier."""
+
+    def __post_init__(self) -> None:
+        if self.ttl_seconds is not None:
+            if self.lease is not None or self.keep_lease:
+                raise ValueError("a key has one lease: give only one of lease, keep_lease and ttl_seconds")
+            checked_seconds("ttl_seconds", self.ttl_seconds)
 
     def to_message(self) -> rpc_pb2.RequestOp:
         """Return the put as etcd's API has it."""
+        if self.ttl_seconds is not None:
+            raise ValueError("etcd's API has no ttl_seconds: pass this put to `transaction`, which gives it a lease")
         lease_id = 0 if self.lease is None else getattr(self.lease, "lease_id", None)
         if lease_id is None:
             raise TypeError(f"lease is {self.lease!r}: expected a lease, a lock or a job")

@@ -31,15 +31,15 @@ class AsyncFencedWriter(AsyncWriter):
         """The condition that the lock is held, for transactions of others."""
         return Condition(self.key, created=self.fence)
 
-    async def transaction(self, *writes: Write, when: Sequence[Condition] = ()) -> int:
-        """Do as `Client.transaction`, but apply the writes only while the lock is held. Raise `LockLost` otherwise."""
+    async def _commit(self, writes: Sequence[Write], when: Sequence[Condition]) -> int:
+        """Apply the writes only while the lock is held. Raise `LockLost` otherwise."""
         if not self._home.is_here:
             raise LockLost(f"lock {self.name} is lost: {FORKED}", self.lease_id)
         queue = as_bytes(f"{self.name}/")
         if any(as_bytes(write.key).startswith(queue) for write in checked_writes(writes)):
             raise ValueError(printable(f"keys under {self.name}/ are the queue of lock {self.name}: write elsewhere"))
         try:
-            return await super().transaction(*writes, when=[self.held, *when])
+            return await super()._commit(writes, [self.held, *when])
         except Conflict as conflict:
             own = conflict.found[self.key]
             if own is None or own.created != self.fence:

@@ -2,7 +2,8 @@
 
 import secrets
 import time
-from collections.abc import Callable, Sequence
+import warnings
+from collections.abc import Callable, Mapping, Sequence
 from math import inf
 from typing import Final
 
@@ -15,6 +16,7 @@ from meteora.client.core.retry import TURN_SECONDS
 from meteora.client.entries import (
     Condition,
     Delete,
+    Entry,
     HasLeaseId,
     Put,
     Write,
@@ -37,6 +39,8 @@ MAX_SLOW_CONFLICTS: Final = 30
 LEASE_ATTEMPTS: Final = 3
 """Leases that a put with a time to live tries, if each has ended before the put arrives."""
 
+_NOW_LASTS: Final = "a key has ended during its update, which creates it again for good: give `update` ttl_seconds"
+
 
 class AsyncWriter:
     """A store that can be written to."""
@@ -50,6 +54,12 @@ class AsyncWriter:
 
         Raises `Conflict` with what is there if one of the conditions `when` does not hold.
         """
+        if any(map(_ttl_of, writes)):
+            return await self._commit_expiring(writes, when)
+        return await self._commit(writes, when)
+
+    async def _commit(self, writes: Sequence[Write], when: Sequence[Condition]) -> int:
+        """Send one transaction, whose puts have their leases. A lock adds its condition here."""
         return revision_of(await self._calls.write(TRANSACTION, transaction_of(writes, when)), when)
 
     async def put(
@@ -71,48 +81,56 @@ class AsyncWriter:
         """
         if if_absent and if_revision is not None:
             raise ValueError("a key that is absent has no revision: give if_absent or if_revision")
-        when = _at(key, 0 if if_absent else if_revision)
-        if ttl_seconds is None:
-            return await self.transaction(Put(key, value, lease), when=when)
-        if lease is not None:
-            raise ValueError("a key has one lease: give lease or ttl_seconds")
-        return await self._put_expiring(
-            as_bytes(key), as_bytes(value), when, checked_seconds("ttl_seconds", ttl_seconds)
-        )
+        put = Put(key, value, lease, ttl_seconds=ttl_seconds)
+        return await self.transaction(put, when=_at(key, 0 if if_absent else if_revision))
 
-    async def _put_expiring(self, key: bytes, value: bytes, when: Sequence[Condition], ttl_seconds: float) -> int:
-        """Put a key that lasts for `ttl_seconds` after the return. After a slow put, move it to a later lease."""
+    async def _commit_expiring(self, writes: Sequence[Write], when: Sequence[Condition]) -> int:
+        """Commit writes whose keys last for their `ttl_seconds` after the return.
+
+        After a slow commit, move the unchanged keys to later leases. Only a single write returns that later revision.
+        """
         clock = self._calls.lease_clock
         began_at = clock()
-        revision, ends_at = await self._put_with_lease(key, value, when, ttl_seconds)
-        while ends_at < (now := clock()) + ttl_seconds:
-            seconds, began_at = ttl_seconds + 2 * (now - began_at), now
+        first, leases = await self._commit_with_leases(writes, when)
+        revision, left = first, [each for each in writes if _ttl_of(each)]
+        while any(leases[_ttl_of(each)].ends_at < clock() + _ttl_of(each) for each in left):
+            extra_seconds, began_at = 2 * (clock() - began_at), clock()
+            unchanged = [Condition(each.key, revision=revision) for each in left]
             try:
-                revision, ends_at = await self._put_with_lease(key, value, _at(key, revision), seconds)
+                revision, leases = await self._commit_with_leases(left, unchanged, extra_seconds)
             except Conflict as conflict:
-                if conflict.found[key_text(key)] is None and clock() >= ends_at:
+                found = [(each, conflict.found.get(key_text(as_bytes(each.key)))) for each in left]
+                if any(entry is None and clock() >= leases[_ttl_of(each)].ends_at for each, entry in found):
                     raise OutcomeUnknown("the key was put so slowly that it has expired") from None
-                break
+                left = [each for each, entry in found if entry is not None and entry.revision == revision]
             except RequestError as error:
                 raise OutcomeUnknown(f"the key was put slowly, and may expire early: {error}") from error
-        return revision
+        return revision if len(writes) == 1 else first
 
-    async def _put_with_lease(
-        self, key: bytes, value: bytes, when: Sequence[Condition], ttl_seconds: float
-    ) -> tuple[int, float]:
-        """Put a key with a lease that it shares. Return the revision, and the earliest end of the lease."""
-        for _ in range(LEASE_ATTEMPTS):
-            lease = await self._shared_lease(ttl_seconds)
+    async def _commit_with_leases(
+        self, writes: Sequence[Write], when: Sequence[Condition], extra_seconds: float = 0.0
+    ) -> tuple[int, dict[float, SharedLease]]:
+        """Give each expiring key a lease that it shares. Return the revision, and the leases by `ttl_seconds`."""
+        for attempt in range(1, LEASE_ATTEMPTS + 1):
+            leases = {ttl: await self._shared_lease(ttl + extra_seconds) for ttl in filter(None, map(_ttl_of, writes))}
             try:
-                revision = await self.transaction(Put(key, value, lease), when=when)
-            except (LeaseLost, PermissionDenied) as error:
-                # A put needs permission for all keys of its lease, and the user may have lost that for an earlier one.
-                if isinstance(error, LockLost) or (isinstance(error, PermissionDenied) and not lease.has_keys):
+                revision = await self._commit([_with_lease(each, leases) for each in writes], when)
+            except LockLost:
+                raise
+            except LeaseLost:
+                # The cluster does not say which lease has ended.
+                if attempt == LEASE_ATTEMPTS and any(isinstance(each, Put) and each.lease for each in writes):
                     raise
-                self._calls.shared_leases.drop(ttl_seconds, lease)
+            except PermissionDenied:
+                # A put needs permission for all keys of its lease, and the user may have lost that for an earlier one.
+                if not any(each.has_keys for each in leases.values()):
+                    raise
             else:
-                lease.has_keys = True
-                return revision, lease.ends_at
+                for lease in leases.values():
+                    lease.has_keys = True
+                return revision, leases
+            for ttl, lease in leases.items():
+                self._calls.shared_leases.drop(ttl + extra_seconds, lease)
         raise NotApplied(f"nothing was done: {LEASE_ATTEMPTS} leases were unusable before the put arrived")
 
     async def _shared_lease(self, ttl_seconds: float) -> SharedLease:
@@ -143,34 +161,48 @@ class AsyncWriter:
         return await self.transaction(Delete(key), when=_at(key, if_revision))
 
     async def update(
-        self, key: bytes | str, change: Callable[[bytes | None], bytes | str], *, wait_seconds: float | None = None
+        self,
+        key: bytes | str,
+        change: Callable[[bytes | None], bytes | str],
+        *,
+        wait_seconds: float | None = None,
+        ttl_seconds: float | None = None,
     ) -> bytes:
         """Replace a value by what `change` makes of it, and return that.
 
             await client.update("hits", lambda old: str(int(old or 0) + 1))
 
         No change gets lost: if another client writes the key meanwhile, `change` is called again with the new value. It
-        gets None if there is no such key. If it raises, nothing is done. The key keeps its lease.
+        gets None if there is no such key. If it raises, nothing is done.
+
+        The key keeps its lease, and so its time to live. A key without one, also a new key, gets `ttl_seconds`.
 
         Raises `Conflict` if other writers keep winning for `wait_seconds`. Without that limit, it does so after 500
         conflicts, or 30 with a slow `change`; but never before the client's `timeout_seconds`.
         """
+        if ttl_seconds is not None:
+            checked_seconds("ttl_seconds", ttl_seconds)
         left_seconds = inf if wait_seconds is None else max(checked_number("wait_seconds", wait_seconds), 0.0)
         end = self._calls.clock() + left_seconds
         async with self._calls.pool.turn(as_bytes(key), min(left_seconds, TURN_SECONDS)):
-            return await self._update(key, change, end)
+            return await self._update(key, change, end, ttl_seconds)
 
-    async def _update(self, key: bytes | str, change: Callable[[bytes | None], bytes | str], end: float) -> bytes:
+    async def _update(
+        self, key: bytes | str, change: Callable[[bytes | None], bytes | str], end: float, ttl_seconds: float | None
+    ) -> bytes:
         name, entry = key_text(as_bytes(key)), await read_entry(self._calls, key)
         clock, timeout_seconds = self._calls.clock, self._calls.timeout_seconds
         conflicts, change_seconds, deadline = 0, 0.0, clock() + timeout_seconds
+        had_lease = entry is not None and entry.lease_id != 0
         while True:
+            if had_lease and entry is None and ttl_seconds is None:
+                warnings.warn(_NOW_LASTS, RuntimeWarning, stacklevel=3)
             called_at = clock()
             value = as_bytes(change(None if entry is None else entry.value))
             change_seconds += clock() - called_at
             condition = absent(key) if entry is None else entry.unchanged
             try:
-                await self.transaction(Put(key, value, keep_lease=entry is not None), when=[condition])
+                await self.transaction(_updating(key, value, entry, ttl_seconds), when=[condition])
             except Conflict as conflict:
                 conflicts += 1
                 max_conflicts = MAX_CONFLICTS if change_seconds < timeout_seconds else MAX_SLOW_CONFLICTS
@@ -188,3 +220,21 @@ class AsyncWriter:
 
 def _at(key: bytes | str, revision: int | None) -> Sequence[Condition]:
     return [] if revision is None else [Condition(key, revision=checked_int("if_revision", revision))]
+
+
+def _ttl_of(write: Write) -> float:
+    """Return the time to live of a write; 0 for none."""
+    return (write.ttl_seconds or 0.0) if isinstance(write, Put) else 0.0
+
+
+def _with_lease(write: Write, leases: Mapping[float, SharedLease]) -> Write:
+    if isinstance(write, Put) and write.ttl_seconds:
+        return Put(write.key, write.value, leases[write.ttl_seconds])
+    return write
+
+
+def _updating(key: bytes | str, value: bytes, entry: Entry | None, ttl_seconds: float | None) -> Put:
+    """Return the put of an update that has read `entry`."""
+    if entry is not None and (entry.lease_id or ttl_seconds is None):
+        return Put(key, value, keep_lease=True)
+    return Put(key, value, ttl_seconds=ttl_seconds)
