@@ -48,6 +48,8 @@ wheel_python ?= $(python)
 wheel_platform = manylinux_2_28_$(shell uname -m)
 wheel = dist/*-$(shell $(wheel_python) -c 'import sys; print("cp%d%d" % sys.version_info[:2])')-*manylinux*.whl
 installed := build/installed
+build_client = $(python) -m uv build --quiet --python $(python) --wheel meteora-kv-client --out-dir
+small := build/small
 
 export PYTHON
 
@@ -229,9 +231,10 @@ check: $(develop_ready) ## lint, format, types, layers, generated code, document
 docs: $(document_ready) ## the documentation as a site in build/site; fails at the first warning, such as a link to nowhere
 	NO_MKDOCS_2_WARNING=1 $(python) -m mkdocs build --quiet $(ARGS)
 
-dist: $(release_ready) ## the source package, a pure wheel and a compiled one in dist/; wheel_python=python3.14
+dist: $(release_ready) ## the source package, a pure wheel, a compiled one and that of the client in dist/; wheel_python=python3.14
 	rm -rf build/wheel
 	METEORA_COMPILE=0 $(python) -m uv build --quiet --python $(python)
+	$(build_client) dist
 	METEORA_COMPILE=1 $(python) -m uv build --quiet --python $(wheel_python) --wheel --out-dir build/wheel \
 		dist/meteora_kv-$$($(python) -c 'import meteora; print(meteora.__version__)').tar.gz
 	rm -f $(wheel)
@@ -243,6 +246,16 @@ test-dist: $(release_ready) ## installs the compiled wheel of make dist without 
 	$(installed)/bin/python tools/check_installation.py
 	$(python) -m uv pip install --quiet --python $(installed) "$$(echo $(wheel))[dev]"
 	$(installed)/bin/python -m pytest -p tests.compiled $(or $(ARGS),$(side_by_side) $(wheel_tests))
+
+.PHONY: test-small
+test-small: $(develop_ready) ## the client's tests on the wheel meteora-kv-client, with the nodes of .venv; wheel_python as above
+	rm -rf $(small)
+	$(python) -m uv venv --quiet --python $(wheel_python) $(small)
+	$(build_client) $(small)
+	$(python) -m uv pip install --quiet --compile-bytecode --python $(small) $(small)/*.whl
+	$(python) -m pytest --verbose tests/small_wheel/installation.py
+	$(python) -m uv pip install --quiet --python $(small) gevent hypothesis pydantic pytest pytest-timeout pytest-xdist
+	SERVER_PYTHON="$(abspath $(python))" $(small)/bin/python -m pytest $(or $(ARGS),$(side_by_side) tests/client)
 
 fix: $(develop_ready) ## mends what `check` finds, as far as a machine can
 	$(python) tools/generate_pb.py

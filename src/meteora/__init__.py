@@ -8,18 +8,25 @@ PYTEST_DONT_REWRITE: without this word, pytest warns if a program has imported t
 
 from typing import TYPE_CHECKING
 
+from meteora import installation as _installation
+
 if TYPE_CHECKING:
     from meteora.client import AsyncClient, Client
-    from meteora.embedded.node import Node
+    from meteora.embedded.node import Node  # type: ignore[import, unused-ignore]  # meteora-kv-client lacks it
 
 __version__ = "0.5.0"
 
 __all__ = ["AsyncClient", "Client", "Node", "__version__"]
 
 if not TYPE_CHECKING:
+    _installation.warn_of_both()
+    if not _installation.has_server():
+        __all__.remove("Node")
 
     def __getattr__(name: str) -> type:
         """Load the classes when they are first asked for: nodes have no need of them."""
+        if name == "Node" and name not in __all__:
+            raise ImportError(_installation.LACKS_SERVER)
         if name not in __all__:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         from importlib import import_module  # noqa: PLC0415  only this function needs it

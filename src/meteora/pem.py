@@ -90,12 +90,10 @@ def certificates_in(file: PemFile) -> "list[x509.Certificate]":
     # Takes longer to load than a command runs, and only TLS needs it.
     from cryptography import x509  # noqa: PLC0415
 
-    if file.has_key and not file.has_certificate:
-        raise ConfigurationError(f"{file.name} holds a private key, and no certificate: were the two files swapped?")
     try:
         return x509.load_pem_x509_certificates(file.content)
     except ValueError as error:
-        raise ConfigurationError(f"{file.name} holds no certificate in PEM that can be read") from error
+        raise ConfigurationError(_why_no_certificate(file)) from error
 
 
 def load_authorities(context: ssl.SSLContext, file: PemFile) -> None:
@@ -103,8 +101,7 @@ def load_authorities(context: ssl.SSLContext, file: PemFile) -> None:
     try:
         context.load_verify_locations(cadata=file.content.decode("ascii"))
     except (ssl.SSLError, ValueError) as error:
-        certificates_in(file)
-        raise ConfigurationError(f"{file.name} holds no certificate in PEM that can be read") from error
+        raise ConfigurationError(_why_no_certificate(file)) from error
 
 
 def load_pair(context: ssl.SSLContext, cert: PemFile, key: PemFile) -> None:
@@ -171,22 +168,40 @@ def _without_pem(path: Path, data: bytes) -> str:
     return f"is in {form}, not in PEM: convert it by `openssl {command} -in {_quoted(path)} -out NEW_FILE`"
 
 
-def _why_no_pair(cert: PemFile, key: PemFile, error: Exception) -> str:
-    from cryptography.exceptions import UnsupportedAlgorithm  # noqa: PLC0415
-    from cryptography.hazmat.primitives.serialization import load_pem_private_key  # noqa: PLC0415
+def _why_no_certificate(file: PemFile) -> str:
+    if file.has_key and not file.has_certificate:
+        return f"{file.name} holds a private key, and no certificate: were the two files swapped?"
+    return f"{file.name} holds no certificate in PEM that can be read"
 
-    chain = certificates_in(cert)
+
+def _why_no_pair(cert: PemFile, key: PemFile, error: Exception) -> str:
+    if not cert.has_certificate:
+        return _why_no_certificate(cert)
     if not key.has_key:
         return f"{key.name} holds no private key{', but a certificate' if key.has_certificate else ''}"
     if b"OPENSSH PRIVATE KEY" in key.labels:
         return f"{key.name} is in the form of OpenSSH: convert a copy of it by `ssh-keygen -p -m PEM -f COPY`"
+    reason = getattr(error, "reason", None) or "OpenSSL gives no reason"
+    reason = _REASONS.get(reason, reason.lower().replace("_", " "))
+    try:
+        return _mismatch(cert, key) or f"{cert.name} can't be used: {reason}"
+    except ModuleNotFoundError:
+        # meteora-kv-client does not install cryptography.
+        return f"{cert.name} can't be used with {key.name}: {reason}"
+
+
+def _mismatch(cert: PemFile, key: PemFile) -> str | None:
+    """Return why a key is not that of the first certificate; None if it is."""
+    from cryptography.exceptions import UnsupportedAlgorithm  # noqa: PLC0415
+    from cryptography.hazmat.primitives.serialization import load_pem_private_key  # noqa: PLC0415
+
+    chain = certificates_in(cert)
     try:
         public_key = load_pem_private_key(key.content, None).public_key()
     except (ValueError, TypeError, UnsupportedAlgorithm):
         return f"{key.name} holds no private key in PEM that can be read"
     if public_key == chain[0].public_key():
-        reason = getattr(error, "reason", None) or "OpenSSL gives no reason"
-        return f"{cert.name} can't be used: {_REASONS.get(reason, reason.lower().replace('_', ' '))}"
+        return None
     if any(public_key == each.public_key() for each in chain):
         return (
             f"{cert.name} has its certificates in the wrong order: the one that belongs to {key.name} must be the "
@@ -221,7 +236,7 @@ def _as_path(content: bytes) -> Iterator[str]:
             file.write(content)
             yield f"/proc/self/fd/{file.fileno()}"
     else:
-        with tempfile.NamedTemporaryFile() as file:
-            file.write(content)
-            file.flush()
-            yield file.name
+        # Windows lets nobody else open a temporary file that is still open.
+        with tempfile.TemporaryDirectory() as folder:
+            (path := Path(folder, "pem")).write_bytes(content)
+            yield str(path)

@@ -12,6 +12,7 @@ import codecs
 import os
 import select
 import stat
+import sys
 from pathlib import Path
 from typing import BinaryIO, Final
 
@@ -52,7 +53,7 @@ def read_file(path: Path, max_bytes: int) -> bytes:
     try:
         with open(path, "rb", opener=_open_at_once) as file:
             head = b""
-            if _NO_WAIT:
+            if sys.platform != "win32" and _NO_WAIT:
                 head = _head_of_pipe(path, file.fileno()) if stat.S_ISFIFO(os.fstat(file.fileno()).st_mode) else b""
                 os.set_blocking(file.fileno(), True)
             data = head + file.read(max_bytes + 1)
@@ -67,18 +68,20 @@ def _open_at_once(path: str, flags: int) -> int:
     return os.open(path, flags | _NO_WAIT)
 
 
-def _head_of_pipe(path: Path, descriptor: int) -> bytes:
-    """Wait for the writer of a pipe, and return what it has written so far."""
-    pipe = select.poll()
-    pipe.register(descriptor, select.POLLIN)
-    has_spoken = pipe.poll(PIPE_SECONDS * 1000)
-    try:
-        head = os.read(descriptor, select.PIPE_BUF)
-    except BlockingIOError:
-        return b""  # The writer has not written anything yet.
-    if not (head or has_spoken):
-        raise ConfigurationError(f"{path} is a pipe that no process writes to: start the writer, or name a file")
-    return head
+if sys.platform != "win32":
+
+    def _head_of_pipe(path: Path, descriptor: int) -> bytes:
+        """Wait for the writer of a pipe, and return what it has written so far."""
+        pipe = select.poll()
+        pipe.register(descriptor, select.POLLIN)
+        has_spoken = pipe.poll(PIPE_SECONDS * 1000)
+        try:
+            head = os.read(descriptor, select.PIPE_BUF)
+        except BlockingIOError:
+            return b""  # The writer has not written anything yet.
+        if not (head or has_spoken):
+            raise ConfigurationError(f"{path} is a pipe that no process writes to: start the writer, or name a file")
+        return head
 
 
 def decoded(data: bytes, name: str) -> str:

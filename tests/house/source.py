@@ -10,7 +10,19 @@ from typing import NamedTuple
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 PACKAGE = ROOT / "src" / "meteora"
-FOLDERS = [".ci", ".github", "bench", "deploy", "docs", "examples", "meteora-proto", "src", "tests", "tools"]
+FOLDERS = [
+    ".ci",
+    ".github",
+    "bench",
+    "deploy",
+    "docs",
+    "examples",
+    "meteora-kv-client",
+    "meteora-proto",
+    "src",
+    "tests",
+    "tools",
+]
 
 
 class Import(NamedTuple):

@@ -64,6 +64,7 @@ ROOMS: dict[str, set[str]] = {
     "observability": set(),
     "addresses": set(),
     "clocks": set(),
+    "installation": set(),
     "config": {"settings"},
     "descriptors": set(),
     "directory_names": set(),
