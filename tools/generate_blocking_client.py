@@ -14,7 +14,7 @@ from pathlib import Path
 
 CLIENT = Path(__file__).resolve().parent.parent / "src" / "meteora" / "client"
 SOURCES = {
-    **{part: f"aio/{part}.py" for part in ("admin", "calls", "fence", "history", "reader", "writer")},
+    **{part: f"aio/{part}.py" for part in ("admin", "calls", "fence", "history", "reader", "sender", "writer")},
     "client": "async_client.py",
 }
 """The files that are written by hand, by the modules of `_generated` that are their twins."""

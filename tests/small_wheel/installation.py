@@ -71,7 +71,8 @@ def test_tls_and_its_errors_need_no_other_library(tmp_path):
     program = """
 import sys
 from meteora.client import Client, TlsConfig
-with Client(sys.argv[1], tls=TlsConfig(*sys.argv[2:]), timeout_seconds=30) as client:
+files = dict(zip(("ca_file", "cert_file", "key_file"), sys.argv[2:]))
+with Client(sys.argv[1], tls=TlsConfig(**files), timeout_seconds=30) as client:
     print(client.get("absent"))
 """
     authority = Authority(tmp_path)

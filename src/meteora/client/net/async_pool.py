@@ -15,16 +15,16 @@ from weakref import WeakValueDictionary
 from google.protobuf.message import Message
 
 from meteora.addresses import parse_address
-from meteora.client.core.etcd import METEORA, Status
+from meteora.client.aio.sender import AsyncSender
+from meteora.client.core.etcd import METEORA
 from meteora.client.core.login import Login
-from meteora.client.core.messages import made, reply_of
+from meteora.client.core.messages import reply_of
 from meteora.client.core.methods import Method, ReplyT, RequestT
 from meteora.client.core.outcome import (
     CLIENT_CLOSED,
     CLIENT_CLOSING,
     UNVERIFIED,
     Failure,
-    failure_of,
     not_connected,
     not_taken,
 )
@@ -39,7 +39,7 @@ from meteora.clocks import monotonic
 from meteora.http2 import Header, StreamEnded
 from meteora.http2.dialling import connect_protocol
 from meteora.http2.headers import encode_headers
-from meteora.rpc.client.call import ClientCall, request_headers
+from meteora.rpc.client.call import ClientCall
 from meteora.rpc.wire.status import CallFailed
 
 STANDSTILL_SECONDS: Final = 4 * KEEPALIVE_SECONDS
@@ -123,22 +123,14 @@ class _Links:
             await self._until_loop_ends.aclose()
 
 
-class AsyncPool:
+class AsyncPool(AsyncSender[NodeConnection]):
     """The connections of a client: one per endpoint, opened on first use, and more if the node takes no more calls."""
 
     def __init__(
         self, target: Target, login: Login, on_lost: Callable[[], object], cluster_id: Callable[[], int] = lambda: 0
     ) -> None:
-        """`on_lost` is called after a connection has ended that this end did not close.
-
-        `cluster_id` returns the cluster that requests name; 0 for none.
-        """
-        self._cluster_id = cluster_id
-        self._target = target
-        self._login = login
-        self._on_lost = on_lost
+        super().__init__(target, login, on_lost, cluster_id)
         self._links_by_loop: PerProcess[dict[asyncio.AbstractEventLoop, _Links]] = PerProcess(dict)
-        self._is_closed = False
 
     @property
     def logging_in(self) -> asyncio.Lock:
@@ -207,44 +199,6 @@ class AsyncPool:
         task.add_done_callback(finishing.discard)
         return task
 
-    async def send(
-        self,
-        endpoint: str,
-        method: Method[RequestT, ReplyT],
-        request: Callable[[], RequestT],
-        timeout_seconds: float,
-        metadata: Callable[[], Sequence[Header]] | None = None,
-        *,
-        etcd_id: int = METEORA,
-    ) -> ReplyT | Failure:
-        """Return the reply to one attempt, or why there is none.
-
-        `request` and `metadata` are called once there is a connection. `etcd_id` is the server that the request is for.
-        """
-        end_seconds = monotonic() + timeout_seconds
-        connection = await self._connection(self._links(), endpoint, end_seconds)
-        if isinstance(connection, Failure):
-            return connection
-        if method.is_etcds and not connection.may_carry(method, etcd_id):
-            return UNVERIFIED
-        message = made(lambda: request().SerializeToString())
-        if isinstance(message, Failure):
-            return message
-        left_seconds = max(end_seconds - monotonic(), 0.0)
-        try:
-            headers = self._headers(endpoint, method, left_seconds, etcd_id)
-            if metadata is not None:
-                headers += encode_headers(metadata())
-            answer = await _call(connection, headers, message, left_seconds)
-        except StreamEnded as ended:
-            return not_taken(ended)
-        reply = answer if isinstance(answer, CallFailed) else reply_of(method, answer)
-        if isinstance(reply, CallFailed):
-            return CLIENT_CLOSING if self._has_closed() else failure_of(reply)
-        if isinstance(reply, Status):
-            connection.note_status(reply, self._target.authority_of(endpoint))
-        return reply
-
     def begin(
         self,
         endpoint: str,
@@ -305,7 +259,7 @@ class AsyncPool:
 
         `has_more`: other requests may follow.
         """
-        connection = await self._connection(self._links(), endpoint, monotonic() + 2 * DIAL_SECONDS)
+        connection = await self._connection(endpoint, monotonic() + 2 * DIAL_SECONDS)
         if isinstance(connection, Failure):
             return connection
         if not connection.may_carry(method, etcd_id):
@@ -337,27 +291,24 @@ class AsyncPool:
         self._is_closed = True
         await links.close()
 
-    @property
-    def is_closed(self) -> bool:
-        """Whether the client was closed."""
-        return self._is_closed
+    async def _exchange(
+        self, connection: NodeConnection, headers: bytes, message: bytes, timeout_seconds: float
+    ) -> bytes | CallFailed:
+        reply: asyncio.Future[bytes | CallFailed] = asyncio.get_running_loop().create_future()
 
-    def _has_closed(self) -> bool:
-        """A method, so that type checkers expect the value to change: another task may close the client."""
-        return self._is_closed
+        def settle(answer: bytes | CallFailed) -> None:
+            if not reply.done():
+                reply.set_result(answer)
 
-    def _headers(
-        self, endpoint: str, method: Method[Any, Any], timeout_seconds: float | None, etcd_id: int = METEORA
-    ) -> bytes:
-        authority = self._target.authority_of(endpoint)
-        cluster_id = self._cluster_id() if method.names_cluster else 0
-        token = "" if etcd_id else self._login.token  # An etcd gets it in other metadata.
-        return request_headers(
-            self._target.scheme, authority, method.path, timeout_seconds, token, cluster_id=cluster_id
-        )
+        give_up = _begin_call(connection, headers, message, timeout_seconds, settle)
+        try:
+            return await reply
+        except asyncio.CancelledError:
+            give_up()
+            raise
 
-    async def _connection(self, links: _Links, endpoint: str, end_seconds: float) -> NodeConnection | Failure:
-        """Return a connection that takes a call, or why there is none."""
+    async def _connection(self, endpoint: str, end_seconds: float) -> NodeConnection | Failure:
+        links = self._links()
         if self._has_closed():
             return CLIENT_CLOSED
         usable = links.usable(endpoint)
@@ -420,24 +371,6 @@ async def _ready(connection: NodeConnection) -> None:
         raise
     if connection.is_closing:
         raise connection.ending_error()
-
-
-async def _call(
-    connection: NodeConnection, headers: bytes, message: bytes, timeout_seconds: float
-) -> bytes | CallFailed:
-    """Return the reply to one message. Raises `StreamEnded` if the connection takes no more calls."""
-    reply: asyncio.Future[bytes | CallFailed] = asyncio.get_running_loop().create_future()
-
-    def settle(answer: bytes | CallFailed) -> None:
-        if not reply.done():
-            reply.set_result(answer)
-
-    give_up = _begin_call(connection, headers, message, timeout_seconds, settle)
-    try:
-        return await reply
-    except asyncio.CancelledError:
-        give_up()
-        raise
 
 
 def _begin_call(

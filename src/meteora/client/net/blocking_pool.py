@@ -2,20 +2,18 @@
 
 import threading
 import time
-from collections.abc import Callable, Generator, Mapping, Sequence
+from collections.abc import Callable, Generator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from weakref import WeakValueDictionary
 
 from meteora.addresses import parse_address
-from meteora.client.core.etcd import METEORA, Status
+from meteora.client._generated.sender import Sender
 from meteora.client.core.login import Login
-from meteora.client.core.messages import made, reply_of
+from meteora.client.core.messages import reply_of
 from meteora.client.core.methods import Method, ReplyT, RequestT
 from meteora.client.core.outcome import (
     CLIENT_CLOSED,
-    CLIENT_CLOSING,
-    UNVERIFIED,
     Failure,
     failure_of,
     not_connected,
@@ -27,10 +25,8 @@ from meteora.client.net.blocking_connection import BlockingConnection
 from meteora.client.net.dialling import DIAL_SECONDS, connected_socket, in_thread, with_tls
 from meteora.client.tls import Target
 from meteora.clocks import monotonic
-from meteora.http2 import Header, StreamEnded
+from meteora.http2 import StreamEnded
 from meteora.http2.dialling import ATTEMPT_DELAY_SECONDS
-from meteora.http2.headers import encode_headers
-from meteora.rpc.client.call import request_headers
 from meteora.rpc.wire.status import CallFailed
 
 
@@ -70,22 +66,14 @@ class _Links:
                 connection.abandon()
 
 
-class BlockingPool:
+class BlockingPool(Sender[BlockingConnection]):
     """The connections of a client: one per endpoint, opened on first use, and more if the node takes no more calls."""
 
     def __init__(
         self, target: Target, login: Login, on_lost: Callable[[], object], cluster_id: Callable[[], int] = lambda: 0
     ) -> None:
-        """`on_lost` is called after a connection has ended that this end did not close.
-
-        `cluster_id` returns the cluster that requests name; 0 for none.
-        """
-        self._cluster_id = cluster_id
-        self._target = target
-        self._login = login
-        self._on_lost = on_lost
+        super().__init__(target, login, on_lost, cluster_id)
         self._links = PerProcess(_Links, _Links.abandon)
-        self._is_closed = False
 
     @property
     def logging_in(self) -> AbstractContextManager[bool]:
@@ -107,44 +95,6 @@ class BlockingPool:
         finally:
             if has_turn:
                 lock.release()
-
-    def send(
-        self,
-        endpoint: str,
-        method: Method[RequestT, ReplyT],
-        request: Callable[[], RequestT],
-        timeout_seconds: float,
-        metadata: Callable[[], Sequence[Header]] | None = None,
-        *,
-        etcd_id: int = METEORA,
-    ) -> ReplyT | Failure:
-        """Return the reply to one attempt, or why there is none.
-
-        `request` and `metadata` are called once there is a connection. `etcd_id` is the server that the request is for.
-        """
-        end_seconds = monotonic() + timeout_seconds
-        connection = self._connection(endpoint, end_seconds)
-        if isinstance(connection, Failure):
-            return connection
-        if method.is_etcds and not connection.may_carry(method, etcd_id):
-            return UNVERIFIED
-        message = made(lambda: request().SerializeToString())
-        if isinstance(message, Failure):
-            return message
-        left_seconds = max(end_seconds - monotonic(), 0.0)
-        try:
-            headers = self._headers(endpoint, method, left_seconds, etcd_id)
-            if metadata is not None:
-                headers += encode_headers(metadata())
-            answer = connection.call(headers, message, left_seconds)
-        except StreamEnded as ended:
-            return not_taken(ended)
-        reply = answer if isinstance(answer, CallFailed) else reply_of(method, answer)
-        if isinstance(reply, CallFailed):
-            return CLIENT_CLOSING if self._has_closed() else failure_of(reply)
-        if isinstance(reply, Status):
-            connection.note_status(reply, self._target.authority_of(endpoint))
-        return reply
 
     def stream(
         self, endpoint: str, method: Method[RequestT, ReplyT], request: RequestT
@@ -184,22 +134,12 @@ class BlockingPool:
             for connection in connections:
                 connection.close()
 
-    def _has_closed(self) -> bool:
-        """A method, so that type checkers expect the value to change: another thread may close the client."""
-        return self._is_closed
-
-    def _headers(
-        self, endpoint: str, method: Method[RequestT, ReplyT], timeout_seconds: float | None, etcd_id: int = METEORA
-    ) -> bytes:
-        authority = self._target.authority_of(endpoint)
-        cluster_id = self._cluster_id() if method.names_cluster else 0
-        token = "" if etcd_id else self._login.token  # An etcd gets it in other metadata.
-        return request_headers(
-            self._target.scheme, authority, method.path, timeout_seconds, token, cluster_id=cluster_id
-        )
+    def _exchange(
+        self, connection: BlockingConnection, headers: bytes, message: bytes, timeout_seconds: float
+    ) -> bytes | CallFailed:
+        return connection.call(headers, message, timeout_seconds)
 
     def _connection(self, endpoint: str, end_seconds: float) -> BlockingConnection | Failure:
-        """Return a connection that takes a call, or why there is none."""
         links = self._links.get()
         for connection in list(links.open.get(endpoint, ())):
             if connection.is_interrupted:
