@@ -9,6 +9,7 @@ Rules:
 """
 
 import asyncio
+import sys
 import threading
 import weakref
 from collections.abc import Callable, Coroutine, Generator
@@ -215,6 +216,9 @@ class _Stay(_Task[None], Generic[T]):
 class Background:
     """The loop of one blocking client."""
 
+    _is_exiting = staticmethod(sys.is_finalizing)
+    """At its exit, Python clears the names of modules, and then ends the blocks that were never left."""
+
     def __init__(self, calls: Calls) -> None:
         loops = self._loops = PerProcess(lambda: _Loop(calls))
         # For a client that nobody closes.
@@ -251,11 +255,13 @@ class Background:
             try:
                 yield value
             except BaseException as error:
-                stay.leave(error)
+                if not self._is_exiting():
+                    stay.leave(error)
                 raise
             stay.leave(None)
         finally:
-            stay.cancel()
+            if not self._is_exiting():
+                stay.cancel()
 
 
 def _closed() -> NotApplied:
