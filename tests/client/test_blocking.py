@@ -6,7 +6,6 @@ import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from itertools import count
 
 import pytest
@@ -308,19 +307,20 @@ def test_lock_has_its_lease(client):
     assert lock.lease.lost.is_set()
 
 
-@pytest.mark.filterwarnings("ignore:lock threads/any was never taken")
-def test_lock_is_free_after_an_interruption_at_any_point(client):
+def test_kept_handle_is_free_after_any_interruption(client):
     def hold():
-        with context as lock:
+        with handle as lock:
             lock.lost.wait(0)
 
+    handle, errors = client.lock("interrupted", ttl_seconds=600, wait_seconds=PATIENT_SECONDS), []
     gc.collect()  # Or the interruption may hit the finalizer of an earlier test's client.
     for point in count(1):
-        context = client.lock("threads/any", ttl_seconds=600, wait_seconds=PATIENT_SECONDS)
-        with suppress(Interrupted):
+        try:
             if not interrupt(hold, fail, point):
                 break
-    assert point > 50
+        except Interrupted as error:
+            errors.append(error)  # A kept traceback must keep no lock.
+    assert len(errors) > 50
 
 
 def test_wait_for_a_busy_mirror_ends_in_time(client):

@@ -2,17 +2,20 @@
 
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
+from functools import partial
 from typing import TypeVar, overload
 
 from meteora.client.aio.batching import BatchingCalls
 from meteora.client.aio.calls import AsyncCalls
+from meteora.client.errors import LockLost
 from meteora.client.recipes.announcement import AsyncAnnouncement, announcing
 from meteora.client.recipes.handles import AsyncHandle
+from meteora.client.recipes.holds import Holds
 from meteora.client.recipes.jobs import AsyncJob, taking
-from meteora.client.recipes.lease import AsyncLease, leasing
-from meteora.client.recipes.lock import AsyncLock, Stop, lead
+from meteora.client.recipes.lease import AsyncLease, close_with_leases, leasing
+from meteora.client.recipes.lock import AsyncLock, Stop, Stopped, locking
 from meteora.client.recipes.lock_handles import AsyncLockHandle
-from meteora.client.recipes.lock_kinds import READER, one_of
+from meteora.client.recipes.lock_kinds import EXCLUSIVE, READER, LockKind, one_of
 from meteora.client.recipes.mirror import AsyncMirror, mirror_source
 from meteora.client.recipes.settings import Parse
 from meteora.client.recipes.shared import AsyncShared, shared_source
@@ -29,7 +32,7 @@ class AsyncCoordination:
 
     async def close(self) -> None:
         """End all connections. Requests in progress end with an error that says what is known of their outcome."""
-        await self._calls.pool.close()
+        await close_with_leases(self._calls)
 
     def watch(
         self,
@@ -149,7 +152,7 @@ class AsyncCoordination:
 
         In place of a block, the result's `acquire` returns the lock, and its `release` gives it back.
         """
-        return AsyncLockHandle(self._calls, name, value, ttl_seconds, wait_seconds)
+        return self._lock(name, value, ttl_seconds, wait_seconds)
 
     def semaphore(
         self,
@@ -168,7 +171,7 @@ class AsyncCoordination:
 
         Clients get their places in order. All must name the same limit. All else is as with `lock`.
         """
-        return AsyncLockHandle(self._calls, name, value, ttl_seconds, wait_seconds, kind=one_of(limit))
+        return self._lock(name, value, ttl_seconds, wait_seconds, kind=one_of(limit))
 
     def read_lock(
         self, name: str, *, value: bytes | str = b"", ttl_seconds: float = 10.0, wait_seconds: float | None = None
@@ -177,13 +180,28 @@ class AsyncCoordination:
 
         Clients get the lock in order, so a reader waits for a writer that waits. All else is as with `lock`.
         """
-        return AsyncLockHandle(self._calls, name, value, ttl_seconds, wait_seconds, kind=READER)
+        return self._lock(name, value, ttl_seconds, wait_seconds, kind=READER)
 
     def write_lock(
         self, name: str, *, value: bytes | str = b"", ttl_seconds: float = 10.0, wait_seconds: float | None = None
     ) -> AsyncLockHandle:
         """Hold a lock alone, without any `read_lock` of that name. This is `lock` by another name."""
         return self.lock(name, value=value, ttl_seconds=ttl_seconds, wait_seconds=wait_seconds)
+
+    def _lock(
+        self,
+        name: str,
+        value: bytes | str,
+        ttl_seconds: float,
+        wait_seconds: float | None,
+        *,
+        kind: LockKind = EXCLUSIVE,
+        is_known: bool = False,
+        stop: Stop | None = None,
+    ) -> AsyncLockHandle:
+        calls = self._calls
+        block = partial(locking, calls, name, value, ttl_seconds, wait_seconds, kind=kind, is_known=is_known, stop=stop)
+        return AsyncLockHandle(calls, Holds(calls, name, value, kind), block)
 
     @overload
     async def lead(
@@ -224,4 +242,14 @@ class AsyncCoordination:
 
         The event `stop` ends the wait for an election, and the call returns None. It does not interrupt `act`.
         """
-        return await lead(self._calls, name, act, value, ttl_seconds, stop=stop)
+        term: AsyncLock | None = None
+        while True:
+            try:
+                async with self._lock(name, value, ttl_seconds, None, is_known=term is not None, stop=stop) as term:
+                    return await act(term)
+            except Stopped:
+                return None
+            except LockLost as lost:
+                if term is None or lost.lease_id != term.lease_id:
+                    # It is another lock, within `act`.
+                    raise

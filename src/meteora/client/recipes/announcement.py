@@ -69,8 +69,10 @@ class _Keeper(AsyncAnnouncement):
                 async with lease.hold():
                     await self._keep_with(lease)
             except RequestError as error:
-                if not self._is_put.is_set() or self._calls.pool.is_closed:
+                if not self._is_put.is_set():
                     raise
+                if self._calls.pool.is_closed:
+                    return
                 if not isinstance(error, LeaseLost):
                     await self._calls.pool.pause(RETRY_SECONDS if isinstance(error, TRANSIENT) else REFUSED_SECONDS)
 

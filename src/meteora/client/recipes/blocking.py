@@ -4,12 +4,13 @@ The client's background thread runs the asyncio client's watches, leases and loc
 counterparts.
 """
 
-import threading
 from collections.abc import Callable, Generator, Iterator
+from contextlib import AbstractAsyncContextManager
 from functools import cached_property, partial
 from typing import Self, TypeVar, overload
 
 from meteora.client._generated.calls import Calls
+from meteora.client.aio.calls import AsyncCalls
 from meteora.client.core.processes import Home
 from meteora.client.entries import Change
 from meteora.client.errors import LockLost
@@ -18,12 +19,13 @@ from meteora.client.recipes.background import Background
 from meteora.client.recipes.blocking_lock import Lease, Lock
 from meteora.client.recipes.blocking_mirror import Mirror, Shared
 from meteora.client.recipes.blocks import block
+from meteora.client.recipes.holds import Holds
 from meteora.client.recipes.job import Job
 from meteora.client.recipes.jobs import taking
 from meteora.client.recipes.lease import leasing
 from meteora.client.recipes.lock import AsyncLock, Stop, Stopped, locking
 from meteora.client.recipes.lock_handles import LockHandle
-from meteora.client.recipes.lock_kinds import EXCLUSIVE, READER, Hold, LockKind, one_of
+from meteora.client.recipes.lock_kinds import EXCLUSIVE, READER, LockKind, one_of
 from meteora.client.recipes.mirror import mirror_source
 from meteora.client.recipes.settings import Parse
 from meteora.client.recipes.shared import shared_source
@@ -201,7 +203,7 @@ class Coordination:
 
     def lock(
         self, name: str, *, value: bytes | str = b"", ttl_seconds: float = 10.0, wait_seconds: float | None = None
-    ) -> LockHandle[Lock]:
+    ) -> LockHandle:
         """Hold a lock while a block runs. No other client has it then.
 
             with client.lock("locks/printer") as lock:
@@ -218,7 +220,7 @@ class Coordination:
 
         In place of a block, the result's `acquire` returns the lock, and its `release` gives it back.
         """
-        return LockHandle(name, partial(self._lock, name, value, ttl_seconds, wait_seconds))
+        return self._lock(name, value, ttl_seconds, wait_seconds)
 
     def semaphore(
         self,
@@ -228,7 +230,7 @@ class Coordination:
         value: bytes | str = b"",
         ttl_seconds: float = 10.0,
         wait_seconds: float | None = None,
-    ) -> LockHandle[Lock]:
+    ) -> LockHandle:
         """Hold one of `limit` places while a block runs: a lock that so many clients can have at a time.
 
             with client.semaphore("licences", 3) as place:
@@ -237,24 +239,23 @@ class Coordination:
 
         Clients get their places in order. All must name the same limit. All else is as with `lock`.
         """
-        return LockHandle(name, partial(self._lock, name, value, ttl_seconds, wait_seconds, kind=one_of(limit)))
+        return self._lock(name, value, ttl_seconds, wait_seconds, kind=one_of(limit))
 
     def read_lock(
         self, name: str, *, value: bytes | str = b"", ttl_seconds: float = 10.0, wait_seconds: float | None = None
-    ) -> LockHandle[Lock]:
+    ) -> LockHandle:
         """Hold a lock together with other readers while a block runs. No client has its `write_lock` then.
 
         Clients get the lock in order, so a reader waits for a writer that waits. All else is as with `lock`.
         """
-        return LockHandle(name, partial(self._lock, name, value, ttl_seconds, wait_seconds, kind=READER))
+        return self._lock(name, value, ttl_seconds, wait_seconds, kind=READER)
 
     def write_lock(
         self, name: str, *, value: bytes | str = b"", ttl_seconds: float = 10.0, wait_seconds: float | None = None
-    ) -> LockHandle[Lock]:
+    ) -> LockHandle:
         """Hold a lock alone, without any `read_lock` of that name. This is `lock` by another name."""
         return self.lock(name, value=value, ttl_seconds=ttl_seconds, wait_seconds=wait_seconds)
 
-    @block("client.lock(...) as lock")
     def _lock(
         self,
         name: str,
@@ -265,24 +266,17 @@ class Coordination:
         kind: LockKind = EXCLUSIVE,
         is_known: bool = False,
         stop: Stop | None = None,
+    ) -> LockHandle:
+        def context(calls: AsyncCalls) -> AbstractAsyncContextManager[AsyncLock]:
+            return locking(calls, name, value, ttl_seconds, wait_seconds, kind=kind, is_known=is_known, stop=stop)
+
+        return LockHandle(Holds(self, name, value, kind), partial(self._holding, context))
+
+    @block("client.lock(...) as lock")
+    def _holding(
+        self, context: Callable[[AsyncCalls], AbstractAsyncContextManager[AsyncLock]]
     ) -> Generator[Lock, None, None]:
-        hold = Hold((id(self), threading.get_ident()), name, value)
-        hold.begin(kind)
-
-        def wrap(lock: AsyncLock, lost: threading.Event) -> Lock:
-            hold.lock = lock
-            return Lock(self._calls, lock, lost)
-
-        try:
-            yield from self._background.stay(
-                lambda calls: locking(
-                    calls, name, value, ttl_seconds, wait_seconds, kind=kind, is_known=is_known, stop=stop
-                ),
-                wrap,
-            )
-        finally:
-            # After an interruption the release goes on in the background, and the thread may wait for it.
-            hold.lock = None
+        yield from self._background.stay(context, partial(Lock, self._calls))
 
     @overload
     def lead(self, name: str, act: Callable[[Lock], T], *, value: bytes | str = ..., ttl_seconds: float = ...) -> T: ...

@@ -1,6 +1,7 @@
 """The leases and locks that the blocking client holds."""
 
 import threading
+from collections.abc import Callable
 
 from meteora.client._generated.calls import Calls
 from meteora.client._generated.fence import FencedWriter
@@ -51,3 +52,15 @@ class Lock(FencedWriter, Lease):
         Lease.__init__(self, lock.lease, lost)
         self.lease = Lease(lock.lease, self._lost)
         """The lease that the lock ends with."""
+
+
+class AcquiredLock(Lock):
+    """A lock from `acquire`. No block ends it."""
+
+    def __init__(self, lock: Lock, release: Callable[[], None]) -> None:
+        vars(self).update(vars(lock))
+        self._release = release
+
+    def release(self) -> None:
+        """Give this lock back, from any thread. Raises `LockLost` if it was lost, and `RuntimeError` if released."""
+        self._release()

@@ -10,7 +10,9 @@ from contextlib import (
     _GeneratorContextManager,
 )
 from functools import wraps
-from typing import Any, NoReturn, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, TypeVar
+
+from meteora.client.recipes.decorators import F, in_async_block, in_block
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -23,17 +25,23 @@ class Hint:
     alternative = ""
     """The words for a use without a block, if there is one."""
 
-    def __getattr__(self, name: str) -> NoReturn:
-        raise AttributeError(f"{name!r} exists only inside a block: write `{self.statement}:`{self.alternative}")
+    # A type checker must report these uses. It would accept them, and skip the code after them.
+    if not TYPE_CHECKING:
 
-    def _refuse(self, *_: object) -> NoReturn:
-        raise TypeError(f"this needs a block: write `{self.statement}:`{self.alternative}")
+        def __getattr__(self, name: str) -> NoReturn:
+            raise AttributeError(f"{name!r} exists only inside a block: write `{self.statement}:`{self.alternative}")
 
-    __await__ = __iter__ = __aiter__ = __getitem__ = _refuse
+        def _refuse(self, *_: object) -> NoReturn:
+            raise TypeError(f"this needs a block: write `{self.statement}:`{self.alternative}")
+
+        __await__ = __iter__ = __aiter__ = __getitem__ = _refuse
 
 
 class _Block(Hint, _GeneratorContextManager[T]):
     """A context manager that ends its generator even if a signal handler raises outside of that."""
+
+    def __call__(self, function: F) -> F:
+        return in_block(self._recreate_cm, function)
 
     def __enter__(self) -> T:
         is_first = inspect.getgeneratorstate(self.gen) == inspect.GEN_CREATED
@@ -50,6 +58,13 @@ class _Block(Hint, _GeneratorContextManager[T]):
             return super().__exit__(*ending)
         finally:
             self.gen.close()
+
+
+class _AsyncBlock(Hint, _AsyncGeneratorContextManager[T]):
+    """A context manager of the asyncio client."""
+
+    def __call__(self, function: F) -> F:
+        return in_async_block(self._recreate_cm, function)
 
 
 def warn_after_block(name: str) -> None:
@@ -73,5 +88,5 @@ def async_block(
     statement: str,
 ) -> Callable[[Callable[P, AsyncIterator[T]]], Callable[P, AbstractAsyncContextManager[T]]]:
     """Decorate as `contextlib.asynccontextmanager`. `statement` is that of the `async with`."""
-    kind: Any = type("Block", (Hint, _AsyncGeneratorContextManager), {"statement": f"async with {statement}"})
+    kind: Any = type("Block", (_AsyncBlock,), {"statement": f"async with {statement}"})
     return lambda function: wraps(function)(lambda *args, **kwargs: kind(function, args, kwargs))

@@ -6,6 +6,7 @@ Rules:
   cluster ends the lease, even without contact to the cluster.
 - A late answer revives nothing. A lost lease stays lost.
 - The lease is renewed until the block's cleanup is over, and then revoked, even if the task is cancelled again.
+- A lease ends with its client, and with its event loop. The client logs a loss that cancels no task of the program.
 """
 
 import asyncio
@@ -13,18 +14,21 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from contextvars import ContextVar
-from math import ceil
+from math import ceil, inf
 from typing import Final
+from weakref import WeakValueDictionary
 
 from meteora.client.aio.calls import AsyncCalls
 from meteora.client.core.arguments import checked_seconds
 from meteora.client.core.etcd_methods import LEASE_GRANT, LEASE_KEEP_ALIVE, LEASE_REVOKE
 from meteora.client.core.expiry import grant_request
+from meteora.client.core.outcome import CLIENT_CLOSED
 from meteora.client.core.processes import FORKED, Home
 from meteora.client.errors import LeaseLost, LockLost, with_unknown
 from meteora.client.recipes.blocks import async_block
 from meteora.errors import NotApplied, OutcomeUnknown, PermissionDenied, RequestError, Unauthenticated
 from meteora.http2 import Header
+from meteora.observability.logs import get_logger
 from meteora.pb.etcd import rpc_pb2
 
 MARGIN: Final = 0.1
@@ -43,7 +47,16 @@ GRANTS: Final = 5
 """Attempts to get a lease whose time is not over when the answer arrives."""
 
 RELEASE_SECONDS: Final = 1.0
-"""Seconds that a block waits at its end for the cluster to revoke the lease."""
+"""Seconds that a block waits at its end for the cluster to revoke the lease, and that `close` waits for blocks."""
+
+CLOSING_SECONDS: Final = 0.005
+"""Seconds between checks whether the blocks of a closing client have ended. They can be on other event loops."""
+
+_CLOSED: Final = "the client was closed"
+_ENDED: Final = "its block has ended"
+_LOOP_ENDED: Final = "its event loop has ended; use `Client` for a lock or lease that outlasts a loop"
+
+_log = get_logger("client")
 
 
 class AsyncLease(ABC):
@@ -67,6 +80,12 @@ class AsyncLease(ABC):
 _around: Final[ContextVar[tuple["HeldLease", ...]]] = ContextVar("meteora_leases", default=())
 """The leases whose blocks a task is in. The loss of any of them cancels its writes."""
 
+_held: Final[WeakValueDictionary[int, "HeldLease"]] = WeakValueDictionary()
+"""The leases of all clients from the start of their blocks until they are revoked, by their `id`."""
+
+_closing: Final[list[AsyncCalls]] = []
+"""The clients that are ending their leases. They get no new ones."""
+
 
 def note_cancelled_write(lease: AsyncLease) -> None:
     """Note that a write under a lease was cancelled, for the loss of that lease and of those around the write."""
@@ -86,7 +105,9 @@ class HeldLease(AsyncLease):
         """The lock that ends with the lease; empty if there is none."""
         self.unknown: OutcomeUnknown | None = None
         """Set once a write of a lock was cancelled in the block."""
-        self._calls = calls
+        self.acquired_by: object = None
+        """The handle whose `acquire` has taken the lock. Then the task of the block is the client's own."""
+        self.calls = calls
         self._home = Home()
         self._ends_at = 0.0
         self._why_lost = ""
@@ -94,13 +115,21 @@ class HeldLease(AsyncLease):
         """Why a node has refused a renewal since the last one that succeeded."""
         self._scope: asyncio.Timeout | None = None
         """Cancels the block."""
+        self._task: asyncio.Task[object]
+        """The task that has entered the block. Another one may leave it."""
+        self._is_given_back = False
+        self._is_reported = False
+        self._has_closed = False
+        """Whether the task of the block has closed the client."""
+        self._spared_until = -inf
+        """The time of the event loop before which a loss does not cancel the block."""
         self._next_check: asyncio.TimerHandle
         self._extend(sent_at, ttl_seconds)
 
     @property
     def seconds_left(self) -> float:
         """As `AsyncLease` has it."""
-        return 0.0 if self._why_lost or not self._home.is_here else max(0.0, self._ends_at - self._calls.lease_clock())
+        return 0.0 if self._why_lost or not self._home.is_here else max(0.0, self._ends_at - self.calls.lease_clock())
 
     def check(self) -> None:
         """As `AsyncLease` has it."""
@@ -126,7 +155,8 @@ class HeldLease(AsyncLease):
 
     def _reschedule(self) -> None:
         if self._scope is not None and not self._scope.expired():
-            self._scope.reschedule(asyncio.get_running_loop().time() + self.seconds_left)
+            when = max(asyncio.get_running_loop().time() + self.seconds_left, self._spared_until)
+            self._scope.reschedule(None if when == inf else when)
 
     def _check_clock(self) -> None:
         self._reschedule()
@@ -136,7 +166,10 @@ class HeldLease(AsyncLease):
     async def hold(self) -> AsyncIterator[None]:
         """Renew the lease while a block runs, and give it back. Cancel the block and raise if the lease is lost."""
         failure: Exception | None = None
-        renewing = asyncio.create_task(self._renew_until_lost())
+        task = asyncio.current_task()
+        assert task is not None
+        self._task, _held[id(self)] = task, self
+        renewing = asyncio.create_task(self._keep())
         scope = asyncio.timeout(None)
         _around.set((*(each for each in _around.get() if each.seconds_left), self))
         try:
@@ -152,17 +185,98 @@ class HeldLease(AsyncLease):
             # The block was cancelled, even if it has raised another error.
             failure = None if isinstance(error, TimeoutError) else error
         finally:
-            # The second condition: the event loop was blocked, so that the block was not cancelled.
-            lost = self._lost() if scope.expired() or not self.seconds_left else None
-            self._why_lost = self._why_lost or "its block has ended"
-            self._scope = None
+            if renewing.cancelling() and self._is_unattended:
+                self._why_lost = self._why_lost or _LOOP_ENDED
+            # A blocked event loop cancels no block. And a block may close its own client as its last step.
+            is_lost = scope.expired() or not (self.seconds_left or (self._why_lost == _CLOSED and self._has_closed))
+            lost = self._lost() if is_lost else None
+            self._report()
+            self._why_lost = self._why_lost or _ENDED
+            self._scope = self.acquired_by = None
             self._next_check.cancel()
-            renewing.cancel()
-            release = self._calls.pool.finish(self._give_back())
-            await asyncio.wait([renewing] if scope.expired() else [renewing, release], timeout=RELEASE_SECONDS)
+            await self._finish(renewing, waits=not scope.expired())
         if lost is not None:
-            unknown = failure if isinstance(failure, OutcomeUnknown) else self.unknown
-            raise (lost if unknown is None else with_unknown(lost, unknown)) from failure
+            raise self._with_unknown(lost, failure) from failure
+
+    async def _finish(self, renewing: "asyncio.Task[None]", *, waits: bool) -> None:
+        """Stop the renewals, and revoke the lease. `waits`: also wait for the cluster's answer."""
+        ending = [renewing] if renewing.cancel() else []
+        if not self._is_given_back:
+            release = self.calls.pool.finish(self._give_back())
+            ending += [release] if waits else []
+        if ending:
+            await asyncio.wait(ending, timeout=RELEASE_SECONDS)
+
+    def _with_unknown(self, lost: LeaseLost, failure: BaseException | None) -> LeaseLost:
+        unknown = failure if isinstance(failure, OutcomeUnknown) else self.unknown
+        return lost if unknown is None else with_unknown(lost, unknown)
+
+    @property
+    def _is_unattended(self) -> bool:
+        """Whether the block is open, and a loss cancels no task of the program."""
+        return self._scope is not None and (self.acquired_by is not None or self._task.done())
+
+    def _report(self) -> None:
+        """Log a loss once, if the program neither has caused it nor learns of it by a cancellation."""
+        if self._is_unattended and not (self._is_reported or self.seconds_left or self._why_lost in {_CLOSED, _ENDED}):
+            self._is_reported = True
+            _log.warning("a lock is lost" if self.lock_name else "a lease is lost", cause=self._lost())
+
+    @property
+    def is_elsewhere(self) -> bool:
+        """Whether the caller runs on another event loop than the block."""
+        return asyncio._get_running_loop() not in {None, self._task.get_loop()}  # noqa: SLF001  it is exported
+
+    async def end_from_here(self, failure: BaseException | None) -> None:
+        """End the block from another event loop, and raise if the lease was lost. Its own loop may never run again."""
+        lost = None if self.seconds_left else self._lost()
+        if self.acquired_by is None:
+            self._spared_until = inf
+        self._lose_from_here(_ENDED)
+        if self._home.is_here and not self._is_given_back:
+            await asyncio.wait([self.calls.pool.finish(self._give_back())], timeout=RELEASE_SECONDS)
+        if lost is not None and (failure is None or isinstance(failure, Exception)):
+            raise self._with_unknown(lost, failure) from failure
+
+    def _lose_from_here(self, why: str) -> None:
+        """Do as `lose`, from any thread."""
+        self._why_lost = self._why_lost or why
+        if self._home.is_here:
+            with suppress(RuntimeError):  # The loop is closed.
+                self._task.get_loop().call_soon_threadsafe(self._reschedule)
+
+    def begin_close(self) -> bool:
+        """End the lease, because its client closes. Return whether a running block will revoke it after its cleanup."""
+        if not self._home.is_here:
+            return False
+        self._has_closed = self._task is asyncio.current_task()
+        if self._has_closed:
+            self._spared_until = inf
+        self._lose_from_here(_CLOSED)
+        if self._has_closed or self._task.done() or not self._task.get_loop().is_running():
+            self.calls.pool.finish(self._give_back())
+            return False
+        return True
+
+    def end_close(self) -> None:
+        """Cancel a block that has closed its own client, unless it ends soon."""
+        if self._has_closed:
+            self._spared_until = asyncio.get_running_loop().time() + RELEASE_SECONDS
+            self._reschedule()
+
+    async def _keep(self) -> None:
+        try:
+            await self._renew_until_lost()
+        except asyncio.CancelledError:
+            if not self._is_unattended:
+                raise
+            # `asyncio.run` cancels all tasks at its end, and waits for them.
+            self._why_lost = self._why_lost or _LOOP_ENDED
+            self._report()
+            if self._task.done():
+                await self._give_back()
+            raise
+        self._report()
 
     async def _renew_until_lost(self) -> None:
         while self.seconds_left:
@@ -173,27 +287,27 @@ class HeldLease(AsyncLease):
             except RequestError as error:
                 if isinstance(error, PermissionDenied | Unauthenticated):
                     self._refusal = str(error)
-                if self._calls.pool.is_closed:
-                    self.lose("the client was closed")
+                if self.calls.pool.is_closed:
+                    self.lose(_CLOSED)
                 # Another attempt may do better, as long as there is time.
                 await self._pause(pause_seconds / RENEWALS)
 
     async def _pause(self, seconds: float) -> None:
         """Let `seconds` pass by the lease clock, or the rest of the lease."""
-        end = self._calls.lease_clock() + min(seconds, self.seconds_left)
-        while (left_seconds := end - self._calls.lease_clock()) > CHECK_SECONDS:
-            await self._calls.pool.pause(CHECK_SECONDS)
-        await self._calls.pool.pause(max(left_seconds, MIN_PAUSE_SECONDS))
+        end = self.calls.lease_clock() + min(seconds, self.seconds_left)
+        while (left_seconds := end - self.calls.lease_clock()) > CHECK_SECONDS:
+            await self.calls.pool.pause(CHECK_SECONDS)
+        await self.calls.pool.pause(max(left_seconds, MIN_PAUSE_SECONDS))
 
     async def _renew(self) -> None:
         sent_at = 0.0
 
         def request(_: bool) -> rpc_pb2.LeaseKeepAliveRequest:
             nonlocal sent_at
-            sent_at = self._calls.lease_clock()
+            sent_at = self.calls.lease_clock()
             return rpc_pb2.LeaseKeepAliveRequest(ID=self.lease_id)
 
-        response = await self._calls.call(LEASE_KEEP_ALIVE, request, self.seconds_left)
+        response = await self.calls.call(LEASE_KEEP_ALIVE, request, self.seconds_left)
         if not response.TTL:
             self.lose("the cluster has ended it")
         elif self.seconds_left:
@@ -201,14 +315,38 @@ class HeldLease(AsyncLease):
 
     async def _give_back(self) -> None:
         """Revoke the lease. If that fails, it ends by itself."""
-        timeout_seconds = min(self._calls.timeout_seconds, self.ttl_seconds)
+        timeout_seconds = min(self.calls.timeout_seconds, self.ttl_seconds)
         with suppress(RequestError):
-            await self._calls.write(LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=self.lease_id), timeout_seconds)
+            await self.calls.write(LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=self.lease_id), timeout_seconds)
+        self._is_given_back = True
+        _held.pop(id(self), None)
+
+
+async def close_with_leases(calls: AsyncCalls) -> None:
+    """Close a client. First cancel the blocks of its leases: they need its connections to revoke these."""
+    leases: list[HeldLease] = []
+    _closing.append(calls)
+    try:
+        await calls.pool.residents.close()
+        leases = [lease for each in _held.valuerefs() if (lease := each()) is not None and lease.calls is calls]
+        running = [lease for lease in leases if lease.begin_close()]
+        deadline = calls.clock() + RELEASE_SECONDS
+        while any(id(lease) in _held for lease in running) and calls.clock() < deadline:
+            await calls.pool.pause(CLOSING_SECONDS)
+    finally:
+        try:
+            await calls.pool.close()
+        finally:
+            _closing.remove(calls)
+            for lease in leases:
+                lease.end_close()
 
 
 async def grant(calls: AsyncCalls, ttl_seconds: float) -> HeldLease:
     """Return a new lease."""
     checked_seconds("ttl_seconds", ttl_seconds)
+    if calls in _closing:
+        raise NotApplied(CLIENT_CLOSED.reason)
     for _ in range(GRANTS):
         sent_at = calls.lease_clock()
         response = await calls.write(LEASE_GRANT, grant_request(ceil(ttl_seconds)))
@@ -222,7 +360,7 @@ def ungranted(calls: AsyncCalls, ttl_seconds: float) -> HeldLease | None:
     """Return a lease that the next write grants by its `grant_metadata`; None unless a leader is known to do that."""
     checked_seconds("ttl_seconds", ttl_seconds)
     routes = calls.routes
-    if not routes.min_lease_seconds or routes.answering_leader is None:
+    if not routes.min_lease_seconds or routes.answering_leader is None or calls in _closing:
         return None
     lease_id = calls.request_ids.new_lease_id()
     return HeldLease(calls, lease_id, max(ceil(ttl_seconds), routes.min_lease_seconds), calls.lease_clock())

@@ -36,10 +36,10 @@ from meteora.client.entries import (
     revision_of,
     transaction_of,
 )
-from meteora.client.errors import Conflict, HistoryGone, LeaseLost, LockBusy, LockLost
+from meteora.client.errors import Conflict, HistoryGone, LeaseLost, LockBusy
 from meteora.client.recipes.blocks import async_block
 from meteora.client.recipes.lease import AsyncLease, HeldLease, grant, grant_metadata, note_cancelled_write, ungranted
-from meteora.client.recipes.lock_kinds import EXCLUSIVE, Hold, LockKind, describe
+from meteora.client.recipes.lock_kinds import EXCLUSIVE, LockKind, describe
 from meteora.client.recipes.watch import watching
 from meteora.errors import NotApplied, OutcomeUnknown, RequestError
 from meteora.pb.etcd import rpc_pb2
@@ -91,6 +91,18 @@ class AsyncLock(AsyncFencedWriter):
         except asyncio.CancelledError:
             note_cancelled_write(self.lease)
             raise
+
+
+class AsyncAcquiredLock(AsyncLock):
+    """A lock from `acquire`. No block ends it."""
+
+    def __init__(self, lock: AsyncLock, release: Callable[[], Awaitable[None]]) -> None:
+        vars(self).update(vars(lock))
+        self._release = release
+
+    async def release(self) -> None:
+        """Give this lock back, from any task. Raises `LockLost` if it was lost, and `RuntimeError` if released."""
+        await self._release()
 
 
 class _Applicant:
@@ -295,8 +307,6 @@ async def locking(
 
     Raises `Stopped` if `stop` is set before the lock is held.
     """
-    hold = Hold((id(calls), id(asyncio.current_task())), name, value)
-    hold.begin(kind)
     with calls.pool.lock_names.use(name):
         applicant = _Applicant(calls, name, kind, value, wait_seconds)
         applicant.is_known = is_known
@@ -305,7 +315,7 @@ async def locking(
             lease = await _unless(stop, applicant.lease(ttl_seconds))
             try:
                 async with lease.hold():
-                    lock = hold.lock = await _unless(stop, applicant.lock(lease))
+                    lock = await _unless(stop, applicant.lock(lease))
                     lease.lock_name = name
                     async with guarded(calls, lock, lease):
                         yield lock
@@ -314,8 +324,6 @@ async def locking(
                 if lock is not None:
                     raise
                 await applicant.recover(error)
-            finally:
-                hold.lock = None
 
 
 async def _unless(stop: Stop | None, work: Coroutine[Any, Any, T]) -> T:
@@ -341,8 +349,8 @@ async def guarded(calls: AsyncCalls, lock: AsyncLock, lease: HeldLease) -> Async
     try:
         yield
     finally:
-        guard.cancel()
-        await asyncio.wait([guard])
+        if guard.cancel():
+            await asyncio.wait([guard])
 
 
 async def _guard(calls: AsyncCalls, lock: AsyncLock, lease: HeldLease) -> None:
@@ -366,26 +374,3 @@ async def _is_kept(calls: AsyncCalls, key: str, revision: int) -> bool:
                 if change.entry is None:
                     return False
     return True
-
-
-async def lead(
-    calls: AsyncCalls,
-    name: str,
-    act: Callable[[AsyncLock], Awaitable[T]],
-    value: bytes | str,
-    ttl_seconds: float,
-    *,
-    stop: Stop | None,
-) -> T | None:
-    """Run `act` whenever this client is elected, until it returns. Return None if `stop` ends a wait."""
-    term: AsyncLock | None = None
-    while True:
-        try:
-            async with locking(calls, name, value, ttl_seconds, None, is_known=term is not None, stop=stop) as term:
-                return await act(term)
-        except Stopped:
-            return None
-        except LockLost as lost:
-            if term is None or lost.lease_id != term.lease_id:
-                # It is another lock, within `act`.
-                raise

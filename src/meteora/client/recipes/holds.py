@@ -1,0 +1,186 @@
+"""The open acquisitions of one lock handle, and the choice of the one that a call ends. No I/O.
+
+A `with` statement and an acquired lock know their hold. Only the handle's `release`, and an `__exit__` that the program
+calls by itself, need a choice. Rules:
+
+- A caller ends its own hold first, even a lost one: it must not release the next holder's.
+- `release` ends no block of another caller.
+- The cleanup after a failed `acquire` ends no hold of another caller.
+
+Threads and signal handlers share this state without a lock: each change is one operation of a `dict`.
+"""
+
+import inspect
+import sys
+import warnings
+import weakref
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from enum import Enum, auto
+from traceback import walk_stack
+from types import CodeType, FrameType
+from typing import Any, Final, Generic, TypeVar
+
+from meteora.client.core.arguments import as_bytes
+from meteora.client.core.processes import Home
+from meteora.client.errors import LockBusy
+from meteora.client.recipes.lock_kinds import LockKind, describe
+from meteora.observability.logs import get_logger
+
+MAX_LOST: Final = 1000
+"""Lost locks from `acquire` that a handle remembers for their `release`. A program may never call that."""
+
+B = TypeVar("B")
+
+_log = get_logger("client")
+
+
+class Way(Enum):
+    """The way in which a program has taken a lock."""
+
+    ACQUIRE = auto()
+    STATEMENT = auto()
+    ENTER = auto()
+    """The program has called `__enter__` by itself."""
+
+
+@dataclass(eq=False)
+class Hold:
+    """One acquisition."""
+
+    way: Way
+    caller: object
+    """The thread or task that has asked for it."""
+    generator_id: int | None
+    """The frame of the block, if that is in a generator. Its thread does other work while it is suspended."""
+    holds: "weakref.ref[Holds[Any]]"
+    home: Home = field(default_factory=Home)
+    lock: Any = None
+    """The lock of either client, while the hold is open."""
+    watcher: object = None
+    """The result of `Statement.when_dropped`."""
+    is_released: bool = False
+    """Whether a `release` has ended it, or the `__exit__` of another statement."""
+
+    @property
+    def is_held(self) -> bool:
+        """Whether the hold is open, and its lock is not lost."""
+        lock = self.lock
+        return lock is not None and lock.seconds_left > 0
+
+
+_begun: Final[ContextVar[tuple[weakref.ref[Hold], ...]]] = ContextVar("meteora_holds", default=())
+"""The holds of this context, oldest first. A web server's thread serves other requests between the ends of a block."""
+
+_failed: Final[ContextVar[tuple[object, CodeType, int] | None]] = ContextVar("meteora_failed", default=None)
+"""The handle, function and line of the last `acquire` of this context, if it has failed."""
+
+
+def _of_context() -> list[Hold]:
+    return [hold for each in _begun.get() if (hold := each()) is not None and hold.lock is not None]
+
+
+class Holds(Generic[B]):
+    """The open holds of one handle, each with the context manager that keeps its lock."""
+
+    is_exiting = staticmethod(sys.is_finalizing)
+    """An attribute, because Python clears the names of modules at its exit."""
+
+    def __init__(self, client: object, name: str, value: bytes | str, kind: LockKind) -> None:
+        self.queue = id(client), name
+        self.is_used = False
+        self.value = value
+        self._name = name
+        self._kind = kind
+        self._open: dict[Hold, B] = {}
+        self._token = object()
+        """Stands for this handle in errors and contexts, which must not keep it alive."""
+
+    def __del__(self) -> None:
+        if self.is_exiting():
+            return
+        if not self.is_used:
+            message = f"lock {self._name} was never taken: use it in a `with` block, or call `acquire`"
+            warnings.warn(message, ResourceWarning, stacklevel=2, source=self)
+        elif any(each.way is not Way.ACQUIRE and not each.watcher and each.is_held for each in self._open):
+            _log.warning("a dropped block releases its lock", lock=self._name, remedy="use `with` or `acquire`")
+
+    def begin(self, way: Way, caller: object, frame: FrameType) -> Hold:
+        """Return a new hold. Raise `LockBusy` if the caller would wait for itself, as a reader can behind a writer."""
+        self.is_used = True
+        _failed.set(None)
+        own = [
+            describe(self._name, lock.key, as_bytes(holds.value))
+            for each in _of_context()
+            if each.caller == caller and (lock := each.lock) and lock.seconds_left
+            if (holds := each.holds()) and holds.queue == self.queue
+            # A producer acquires the places of a semaphore, and waits until its consumers release one.
+            if not (self._kind.is_semaphore and each.way is Way.ACQUIRE)
+        ]
+        if len(own) >= self._kind.limit:
+            raise LockBusy(f"{own[0]}, which is this task or thread: locks are not reentrant")
+        is_generator = frame.f_code.co_flags & (inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR)
+        return Hold(way, caller, id(frame) if is_generator and way is Way.STATEMENT else None, weakref.ref(self))
+
+    def add(self, hold: Hold, block: B, lock: object) -> None:
+        """Note that a hold has its lock."""
+        if len(self._open) > MAX_LOST:
+            lost = [each for each in self._open.copy() if each.way is Way.ACQUIRE and not each.is_held]
+            for each in lost[:-MAX_LOST]:
+                self.pop(each)
+        hold.lock = lock
+        self._open[hold] = block
+        _begun.set(tuple(map(weakref.ref, [*_of_context(), hold])))
+
+    def pop(self, hold: Hold) -> B | None:
+        """Return the block of a hold, which the caller must end. Return None if another call has got it."""
+        hold.lock = hold.watcher = None
+        return self._open.pop(hold, None)
+
+    def note_failure(self, error: BaseException, frame: FrameType) -> None:
+        """Note that a frame's call of `acquire` has failed."""
+        vars(error)["_meteora_handle"] = self._token
+        _failed.set((self._token, frame.f_code, frame.f_lineno))
+
+    def to_release(self, caller: object, frame: FrameType) -> list[Hold]:
+        """Return the holds that a frame's call of `release` may end, the most fitting first."""
+        running = {None, *(id(each) for each, _ in walk_stack(frame))}
+        own, others = self._split(caller)
+        own = [each for each in own if each.generator_id in running]
+        own.sort(key=lambda each: each.way is not Way.ACQUIRE)
+        return own if self._follows_failure(frame) else own + [each for each in others if each.way is Way.ACQUIRE]
+
+    def to_exit(self, caller: object, entered: Hold | None) -> list[Hold]:
+        """Return the holds that an `__exit__` may end if it has none of its own, the most fitting first."""
+        own, others = self._split(caller)
+        if entered is not None:
+            # The block has released its lock, and may have acquired it again.
+            return [each for each in own if each.way is Way.ACQUIRE]
+        others.sort(key=lambda each: each.way is not Way.ENTER)
+        own = sorted((each for each in own if each.generator_id is None), key=lambda each: each.way is not Way.ENTER)
+        return own + [each for each in others if each.way is not Way.STATEMENT]
+
+    def not_acquired(self) -> RuntimeError:
+        """Return the error of a call that finds no hold to end."""
+        return RuntimeError(
+            f"lock {self._name} can't be released: the caller has not acquired it, or it was released already"
+        )
+
+    def _split(self, caller: object) -> tuple[list[Hold], list[Hold]]:
+        """Return the caller's own holds, latest first; and the others: those that it inherited, then the oldest."""
+        opened = self._open.copy()
+        known = [each for each in reversed(_of_context()) if each in opened]
+        own = [each for each in known if each.caller == caller]
+        others = [each for each in dict.fromkeys([*known, *opened]) if each not in own]
+        return own, sorted(others, key=lambda each: (not each.home.is_here, each not in known, each.caller != caller))
+
+    def _follows_failure(self, frame: FrameType) -> bool:
+        """Return whether a frame cleans up after a failed `acquire`: it has made that call, or handles its error."""
+        failed = _failed.get()
+        _failed.set(None)
+        # A pool makes all calls from one line, and for anybody.
+        if failed is not None and failed[:2] == (self._token, frame.f_code) and failed[2] != frame.f_lineno:
+            return True
+        error = sys.exception()
+        causes = [] if error is None else [error, error.__cause__, error.__context__]
+        return any(getattr(each, "_meteora_handle", None) is self._token for each in causes)

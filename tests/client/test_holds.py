@@ -1,0 +1,286 @@
+"""A hold belongs to its acquisition: the cases that `hold_machine` does not search."""
+
+import asyncio
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
+from contextvars import Context
+from functools import wraps
+
+import pytest
+
+from meteora.client import AsyncClient, Client, LeaseLost, LockBusy, LockLost, RequestError
+from tests.client.conftest import PATIENT_SECONDS
+from tests.client.test_blocking import run_apart
+from tests.client.test_lock import forever, queued
+
+
+@pytest.fixture
+def client(endpoints):
+    with Client(endpoints, timeout_seconds=PATIENT_SECONDS) as client:
+        yield client
+
+
+@pytest.fixture
+def thread():
+    with ThreadPoolExecutor(1) as pool:
+        yield pool
+
+
+def until_keys(client, name, number):
+    with client.mirror(f"{name}/") as queue:
+        queue.until(lambda keys: len(keys) == number, PATIENT_SECONDS)
+
+
+def dependency(handle):
+    with handle as lock:
+        yield lock
+
+
+def test_pool_thread_waits_for_its_earlier_request(thread, client):
+    handle = client.lock("requests")
+    first, second = dependency(handle), dependency(handle)
+    thread.submit(Context().run, next, first).result()
+    waiting = thread.submit(Context().run, next, second)
+    until_keys(client, "requests", 2)
+    next(first, None)
+    waiting.result().check()
+    next(second, None)
+
+
+def test_exit_stack_ends_its_own_hold(thread, client):
+    handle = client.semaphore("stacks", 3)
+    stacks = [ExitStack() for _ in range(3)]
+    locks = [each.enter_context(handle) for each in stacks]
+    thread.submit(stacks[1].close).result()
+    assert [each.lost.is_set() for each in locks] == [False, True, False]
+
+
+def test_exit_without_a_statement_ends_no_statement(thread, client):
+    handle = client.semaphore("by-hand", 2)
+    with handle as kept:
+        entered = handle.__enter__()
+        thread.submit(handle.__exit__, None, None, None).result()
+        assert (kept.lost.is_set(), entered.lost.is_set()) == (False, True)
+
+
+def test_release_spares_a_suspended_block_of_its_thread(client):
+    handle = client.lock("suspended")
+    for lock in dependency(handle):
+        with pytest.raises(RuntimeError, match="has not acquired"):
+            handle.release()
+        lock.check()
+
+
+def test_block_can_release_and_acquire_again(client):
+    handle = client.lock("pausing")
+    with handle:
+        handle.release()
+        again = handle.acquire()
+    assert again.lost.is_set()
+
+
+def test_release_after_a_handled_refusal_raises(thread, client):
+    handle = client.lock("handled", wait_seconds=0)
+    lock = thread.submit(handle.acquire).result()
+    with suppress(LockBusy):
+        handle.acquire()
+    with pytest.raises(RuntimeError, match="has not acquired"):
+        handle.release()
+    lock.check()
+
+
+def test_release_after_a_timeout_spares_the_holder(run):
+    async def scenario(client):
+        async def careless():
+            try:
+                await asyncio.wait_for(handle.acquire(), 0.05)
+            finally:
+                await handle.release()
+
+        handle = client.lock("timed")
+        lock = await handle.acquire()
+        with pytest.raises(RuntimeError, match="has not acquired"):
+            await asyncio.create_task(careless())
+        await lock.release()
+
+    run(scenario)
+
+
+def test_pool_thread_releases_after_anothers_refusal(thread, client):
+    handle = client.lock("pooled", wait_seconds=0)
+    lock = handle.acquire()
+    assert isinstance(thread.submit(handle.acquire).exception(), LockBusy)
+    thread.submit(handle.release).result()
+    assert lock.lost.is_set()
+
+
+def test_producer_waits_until_a_consumer_releases(thread, client):
+    handle = client.semaphore("throttle", 2)
+    places = [thread.submit(handle.acquire) for _ in range(3)]
+    until_keys(client, "throttle", 3)
+    handle.release()
+    assert [each.result().lost.is_set() for each in places] == [True, False, False]
+
+
+def test_task_releases_the_place_that_it_has_inherited(run):
+    async def scenario(client):
+        handle = client.semaphore("inherited", 2)
+        places = [await handle.acquire(), await handle.acquire()]
+        await asyncio.create_task(handle.release())
+        assert [each.seconds_left > 0 for each in places] == [True, False]
+
+    run(scenario)
+
+
+def test_child_process_releases_no_lock_of_its_parent(endpoints):
+    program = """
+import asyncio, meteora
+other = meteora.AsyncClient(sys.argv[1], timeout_seconds=30)
+with asyncio.Runner() as runner:
+    locks = client.lock("forked-a").acquire(), runner.run(other.lock("forked-b", ttl_seconds=600).acquire())
+    if (child := os.fork()) == 0:
+        try:
+            locks[0].release()
+            asyncio.run(other.close())
+            asyncio.run(locks[1].release())
+        finally:
+            os._exit(0)
+    os.waitpid(child, 0)
+    print(len(client.keys("forked-")))
+    runner.run(other.close())
+"""
+    assert run_apart(program, endpoints, first=f"import sys; sys.argv.append({endpoints!r})") == "2\n"
+
+
+def test_dropped_block_is_logged(client, caplog):
+    lock = client.lock("dropped").__enter__()
+    assert lock.lost.wait(PATIENT_SECONDS)
+    assert "a dropped block releases its lock" in caplog.text
+
+
+def test_open_blocks_print_nothing_at_the_exit(endpoints, client):
+    program = f"""
+import os, sys, meteora
+client = meteora.Client({endpoints!r}, timeout_seconds=30)
+def request():
+    with client.lock("exit-a", ttl_seconds=600), client.lease():
+        yield
+os.kept = request(), client.lock("exit-b", ttl_seconds=600), list(sys.modules.values())
+next(os.kept[0])
+os.kept[1].__enter__()
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=True)
+    assert (done.stderr, client.keys("exit-")) == ("", [])
+
+
+async def coroutine():
+    pass
+
+
+def generator():
+    yield
+
+
+async def async_generator():
+    yield
+
+
+def hidden(function):
+    return wraps(function)(lambda: function())  # noqa: PLW0108  a plain function around it
+
+
+LAZY = [coroutine, async_generator, hidden(coroutine), hidden(generator), contextmanager(generator)]
+
+
+@pytest.mark.parametrize("function", LAZY)
+def test_decorator_raises_for_a_body_beyond_its_block(client, function):
+    for block in (client.lock("lazy"), client.lease()):
+        with pytest.raises(TypeError, match=function.__name__):
+            block(function)()
+
+
+@pytest.mark.parametrize("function", [generator, async_generator])
+def test_asyncio_decorator_refuses_a_generator(endpoints, function):
+    for block in (AsyncClient(endpoints).lock("lazy"), AsyncClient(endpoints).lease()):
+        with pytest.raises(TypeError, match="open the block in that body"):
+            block(function)
+
+
+def test_decorator_warns_of_a_returned_generator(client):
+    with pytest.warns(RuntimeWarning, match="body of generator runs after"):
+        assert list(client.lock("returned")(lambda _: generator())(0)) == [None]
+
+
+def test_release_names_the_end_of_the_loop(endpoints):
+    lock = asyncio.run(AsyncClient(endpoints, timeout_seconds=PATIENT_SECONDS).lock("ended").acquire())
+    with pytest.raises(LockLost, match="its event loop has ended; use `Client`"):
+        asyncio.run(lock.release())
+
+
+@pytest.mark.parametrize("by", ["release", "close"])
+def test_lock_of_a_resting_loop_ends_from_another(endpoints, client, caplog, by):
+    other = AsyncClient(endpoints, timeout_seconds=PATIENT_SECONDS)
+    with asyncio.Runner() as resting:
+        lock = resting.run(other.lock("resting", ttl_seconds=600).acquire())
+        asyncio.run(lock.release() if by == "release" else other.close())
+        until_keys(client, "resting", 0)
+    assert "is lost" not in caplog.text
+
+
+def test_loss_of_an_acquired_lock_is_logged_once(run, caplog):
+    async def scenario(client):
+        lock = await client.lock("logged").acquire()
+        await client.delete(lock.key)
+        while "a lock is lost" not in caplog.text:
+            await asyncio.sleep(0.01)
+        with pytest.raises(LockLost):
+            await lock.release()
+
+    run(scenario)
+    assert caplog.text.count("a lock is lost") == 1
+
+
+@pytest.mark.parametrize("closer", ["block", "another task"])
+def test_close_ends_the_block_of_a_lease(run, client, closer):
+    async def scenario(other):
+        async def hold():
+            async with other.lease(ttl_seconds=600) as lease:
+                await other.put("closed-lease", "", lease=lease)
+                entered.set()
+                if closer == "block":
+                    await other.close()
+                await forever()
+
+        entered, holding = asyncio.Event(), asyncio.create_task(hold())
+        await entered.wait()
+        if closer != "block":
+            await other.close()
+        with pytest.raises(LeaseLost, match="the client was closed"):
+            await holding
+
+    run(scenario)
+    assert client.get("closed-lease") is None
+
+
+def test_block_may_close_its_client_as_its_last_step(run, client):
+    async def scenario(other):
+        async with other.lock("last-step", ttl_seconds=600):
+            await other.close()
+
+    run(scenario)
+    assert client.leader("last-step") is None
+
+
+def test_close_leaves_no_key_of_a_leader_or_a_candidate(run, client):
+    async def scenario(other):
+        async with other.announce("closed-alive", ttl_seconds=600):
+            leads = [other.lead("closed-leader", lambda _: forever(), ttl_seconds=600) for _ in range(3)]
+            ended = asyncio.gather(*leads, return_exceptions=True)
+            await queued(other, "closed-leader", 3)
+            await other.close()
+            assert all(isinstance(each, RequestError) for each in await ended)
+
+    run(scenario)
+    assert client.keys("closed-") == []
