@@ -49,6 +49,36 @@ def test_pool_thread_waits_for_its_earlier_request(thread, client):
     next(second, None)
 
 
+def acquiring_dependency(handle):
+    lock = handle.acquire()
+    try:
+        yield lock
+    finally:
+        handle.release()
+
+
+def wrapping_dependency(handle):
+    class Wrapper:
+        def __enter__(self):
+            return handle.__enter__()
+
+        def __exit__(self, *ending):
+            return handle.__exit__(*ending)
+
+    return dependency(Wrapper())
+
+
+@pytest.mark.parametrize("begin", [dependency, acquiring_dependency, wrapping_dependency])
+def test_dependency_ends_its_own_hold(thread, client, begin):
+    handle = client.semaphore(begin.__name__, 3)
+    requests = [begin(handle) for _ in range(3)]
+    locks = [thread.submit(Context().run, next, each).result() for each in requests]
+    for number in (1, 2, 0):
+        locks[number].check()
+        next(requests[number], None)
+        assert locks[number].lost.is_set()
+
+
 def test_exit_stack_ends_its_own_hold(thread, client):
     handle = client.semaphore("stacks", 3)
     stacks = [ExitStack() for _ in range(3)]

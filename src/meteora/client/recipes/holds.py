@@ -3,7 +3,7 @@
 A `with` statement and an acquired lock know their hold. Only the handle's `release`, and an `__exit__` that the program
 calls by itself, need a choice. Rules:
 
-- A caller ends its own hold first, even a lost one: it must not release the next holder's.
+- A caller ends its generator's or its own hold first, even a lost one: it must not release the next holder's.
 - `release` ends no block of another caller.
 - The cleanup after a failed `acquire` ends no hold of another caller.
 
@@ -51,8 +51,8 @@ class Hold:
     way: Way
     caller: object
     """The thread or task that has asked for it."""
-    generator_id: int | None
-    """The frame of the block, if that is in a generator. Its thread does other work while it is suspended."""
+    generator: object
+    """The generator in which it was asked for, or None. A framework resumes that in any thread or task."""
     holds: "weakref.ref[Holds[Any]]"
     home: Home = field(default_factory=Home)
     lock: Any = None
@@ -78,6 +78,12 @@ _failed: Final[ContextVar[tuple[object, CodeType, int] | None]] = ContextVar("me
 
 def _of_context() -> list[Hold]:
     return [hold for each in _begun.get() if (hold := each()) is not None and hold.lock is not None]
+
+
+def _generators(frame: FrameType) -> list[object]:
+    """Return the generators that a frame runs in, innermost first, and then None. The values keep no frame alive."""
+    flags = inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
+    return [*((id(each), each.f_code) for each, _ in walk_stack(frame) if each.f_code.co_flags & flags), None]
 
 
 class Holds(Generic[B]):
@@ -119,8 +125,7 @@ class Holds(Generic[B]):
         ]
         if len(own) >= self._kind.limit:
             raise LockBusy(f"{own[0]}, which is this task or thread: locks are not reentrant")
-        is_generator = frame.f_code.co_flags & (inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR)
-        return Hold(way, caller, id(frame) if is_generator and way is Way.STATEMENT else None, weakref.ref(self))
+        return Hold(way, caller, _generators(frame)[0], weakref.ref(self))
 
     def add(self, hold: Hold, block: B, lock: object) -> None:
         """Note that a hold has its lock."""
@@ -144,21 +149,14 @@ class Holds(Generic[B]):
 
     def to_release(self, caller: object, frame: FrameType) -> list[Hold]:
         """Return the holds that a frame's call of `release` may end, the most fitting first."""
-        running = {None, *(id(each) for each, _ in walk_stack(frame))}
-        own, others = self._split(caller)
-        own = [each for each in own if each.generator_id in running]
-        own.sort(key=lambda each: each.way is not Way.ACQUIRE)
-        return own if self._follows_failure(frame) else own + [each for each in others if each.way is Way.ACQUIRE]
+        return self._choose(caller, frame, Way.ACQUIRE, () if self._follows_failure(frame) else (Way.ACQUIRE,))
 
-    def to_exit(self, caller: object, entered: Hold | None) -> list[Hold]:
+    def to_exit(self, caller: object, frame: FrameType, entered: Hold | None) -> list[Hold]:
         """Return the holds that an `__exit__` may end if it has none of its own, the most fitting first."""
-        own, others = self._split(caller)
-        if entered is not None:
-            # The block has released its lock, and may have acquired it again.
-            return [each for each in own if each.way is Way.ACQUIRE]
-        others.sort(key=lambda each: each.way is not Way.ENTER)
-        own = sorted((each for each in own if each.generator_id is None), key=lambda each: each.way is not Way.ENTER)
-        return own + [each for each in others if each.way is not Way.STATEMENT]
+        if entered is None:
+            return self._choose(caller, frame, Way.ENTER, (Way.ENTER, Way.ACQUIRE))
+        # The block has released its lock, and may have acquired it again.
+        return [each for each in self._choose(caller, frame, Way.ACQUIRE, ()) if each.way is Way.ACQUIRE]
 
     def not_acquired(self) -> RuntimeError:
         """Return the error of a call that finds no hold to end."""
@@ -166,13 +164,29 @@ class Holds(Generic[B]):
             f"lock {self._name} can't be released: the caller has not acquired it, or it was released already"
         )
 
-    def _split(self, caller: object) -> tuple[list[Hold], list[Hold]]:
-        """Return the caller's own holds, latest first; and the others: those that it inherited, then the oldest."""
-        opened = self._open.copy()
-        known = [each for each in reversed(_of_context()) if each in opened]
-        own = [each for each in known if each.caller == caller]
-        others = [each for each in dict.fromkeys([*known, *opened]) if each not in own]
-        return own, sorted(others, key=lambda each: (not each.home.is_here, each not in known, each.caller != caller))
+    def _choose(self, caller: object, frame: FrameType, fitting: Way, foreign: tuple[Way, ...]) -> list[Hold]:
+        """Return the caller's own holds, and the others that were taken in a `foreign` way, the most fitting first."""
+        opened, running = self._open.copy(), _generators(frame)
+        known = dict.fromkeys(each for each in reversed(_of_context()) if each in opened)
+        own = {
+            each
+            for each in known
+            # The thread of a suspended block works for others.
+            if each.caller == caller and (each.way is Way.ACQUIRE or each.generator in running)
+        }
+
+        def distance(hold: Hold) -> tuple[bool, ...]:
+            return (
+                not hold.home.is_here,
+                hold.generator is None or hold.generator != running[0],
+                hold not in own,
+                hold.way is not fitting,
+                hold not in known,
+                hold.caller != caller,
+            )
+
+        # Among equals: the latest of this context, and else the oldest.
+        return sorted((each for each in {**known, **opened} if each in own or each.way in foreign), key=distance)
 
     def _follows_failure(self, frame: FrameType) -> bool:
         """Return whether a frame cleans up after a failed `acquire`: it has made that call, or handles its error."""

@@ -94,7 +94,7 @@ class LockHandle(Hint):
         if hold is not None and not hold.is_released:
             self._end(hold, ending)
         elif not self._holds.is_exiting():
-            self._end_first(self._holds.to_exit(threading.get_ident(), hold), ending)
+            self._end_first(self._holds.to_exit(threading.get_ident(), calling_frame(), hold), ending)
 
     if TYPE_CHECKING:
 
@@ -194,7 +194,9 @@ class AsyncLockHandle(Hint):
         hold = statement.entered
         if not self._holds.is_exiting():
             is_open = hold is not None and not hold.is_released
-            await self._end_first([hold] if is_open else self._holds.to_exit(_this_task(), hold), ending)
+            await self._end_first(
+                [hold] if is_open else self._holds.to_exit(_this_task(), calling_frame(), hold), ending
+            )
 
     if TYPE_CHECKING:
 
