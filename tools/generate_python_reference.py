@@ -8,16 +8,13 @@ import inspect
 import re
 import sys
 import textwrap
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from functools import cache
+from importlib import import_module
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import meteora.client
-from meteora.client.recipes.lock_handles import AsyncLockHandle, LockHandle
-from meteora.embedded.cluster import Cluster, Member
-from meteora.embedded.node import Node
-from meteora.testing import History, Operation, OperationKind, Verdict, check_history, check_key
 
 PAGE: Final = Path(__file__).resolve().parent.parent / "docs" / "python-reference.md"
 
@@ -30,53 +27,84 @@ HEAD: Final = """\
 `meteora.client`.
 """
 
-FOR_THREADS: Final = ("Client", "Lock", "Lease", "Job", "Changes", "Mirror", "Shared", "Announcement")
+FOR_THREADS: Final = (
+    "Client",
+    "LockHandle",
+    "Lock",
+    "AcquiredLock",
+    "Lease",
+    "Job",
+    "Changes",
+    "Mirror",
+    "Shared",
+    "Announcement",
+)
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 
 
+class Section(NamedTuple):
+    """A part of the page."""
+
+    title: str
+    remark: str
+    values: dict[str, Any]
+    """The classes, functions and aliases of types, by the paths that programs import."""
+
+
 def page() -> str:
     """Return the whole page."""
-    return "\n\n".join([HEAD.rstrip(), *sections()]) + "\n"
+    return "\n\n".join([HEAD.rstrip(), *paragraphs()]) + "\n"
 
 
-def sections() -> Iterator[str]:
-    """Yield the paragraphs of all sections."""
+def sections() -> list[Section]:
+    """Return all that the page lists. The test of the public surface keeps it from changing."""
     public = {name: getattr(meteora.client, name) for name in meteora.client.__all__}
-    twins = [(public.pop(name), public.pop(f"Async{name}")) for name in FOR_THREADS]
-    # A type of strings, which `MemberStatus` shows.
-    del public["MemberRole"]
-    twins.insert(1, (LockHandle, AsyncLockHandle))
-    errors = [each for each in public.values() if inspect.isclass(each) and issubclass(each, Exception)]
-    yield "## The client for threads"
-    for blocking, _ in twins:
-        yield from described(blocking)
-    yield "## The client for asyncio"
-    yield "Each class has the members of its twin above. A method that waits is a coroutine."
-    for blocking, asynchronous in twins:
-        yield from described(asynchronous, twin=blocking)
-    for title, remark, values in (
-        ("Arguments and results", "", [each for each in public.values() if each not in errors]),
-        ("Errors", "", errors),
-        (
+    errors = [name for name, each in public.items() if inspect.isclass(each) and issubclass(each, Exception)]
+    for_asyncio = [*(f"Async{name}" for name in FOR_THREADS), "AsyncHandle"]
+    others = [name for name in public if name not in {*FOR_THREADS, *for_asyncio, *errors}]
+    checks = ["History", "Operation", "OperationKind", "Verdict", "check_history", "check_key"]
+    return [
+        Section("The client for threads", "", imported(FOR_THREADS)),
+        Section(
+            "The client for asyncio",
+            "Each class lists only how it differs from its twin above. A method that waits is a coroutine, a block"
+            " needs `async with`, and a result is of the twin's class.",
+            imported(for_asyncio),
+        ),
+        Section("Arguments and results", "", imported(others)),
+        Section("Errors", "", imported(errors)),
+        Section(
             "Nodes in your program",
-            "Import `Node` from `meteora`, and `Cluster` from `meteora.embedded.cluster`.",
-            [Node, Cluster, Member],
+            "Import `Node` from `meteora`, and `Cluster` and `Member` from `meteora.embedded.cluster`.",
+            imported(["Node"], "meteora") | imported(["Cluster", "Member"], "meteora.embedded.cluster"),
         ),
-        (
-            "Checks of linearizability",
-            "Import these from `meteora.testing`.",
-            [History, Operation, OperationKind, Verdict, check_history, check_key],
+        Section(
+            "Checks of linearizability", "Import these from `meteora.testing`.", imported(checks, "meteora.testing")
         ),
-    ):
+    ]
+
+
+def imported(names: Iterable[str], module: str = "meteora.client") -> dict[str, Any]:
+    """Return some values of a module, by their paths."""
+    return {f"{module}.{name}": getattr(import_module(module), name) for name in names}
+
+
+def paragraphs() -> Iterator[str]:
+    """Yield the paragraphs of all sections."""
+    for title, remark, values in sections():
         yield f"## {title}\n\n{remark}".rstrip()
-        for value in values:
-            yield from described(value)
+        for path, value in values.items():
+            name = path.rpartition(".")[2]
+            yield f"### {name}"
+            if inspect.isclass(value) or inspect.isfunction(value):
+                yield from described(value)
+            else:
+                yield "The type `" + re.sub(r"\b[a-z_.]+\.", "", repr(value)) + "`."
 
 
-def described(value: Any, twin: type | None = None) -> Iterator[str]:
-    """Yield the paragraphs of a class or a function, without the members that a class shares with its `twin`."""
-    yield f"### {value.__name__}"
+def described(value: Any) -> Iterator[str]:
+    """Yield the paragraphs of a class or a function, without the members that a class shares with its twin."""
     tree = definition(value)
     if not isinstance(tree, ast.ClassDef):
         yield from called(tree.name, tree)
@@ -88,13 +116,27 @@ def described(value: Any, twin: type | None = None) -> Iterator[str]:
     if isinstance(constructor, Function) and value.__name__ in {"Client", "Node", "Cluster"}:
         yield signature(value.__name__, constructor)
     yield markdown(ast.get_docstring(tree))
-    own = {name: each for name, each in found.items() if twin is None or name not in members(twin)}
+    twin = getattr(meteora.client, value.__name__[5:], None) if value.__name__.startswith("Async") else None
+    shared = members(twin) if twin else {}
+    if lacking := [f"`{name}`" for name in shared if name not in {*found, "__init__"}]:
+        yield f"It lacks {' and '.join(lacking)}."
+    own = {name: each for name, each in found.items() if name not in shared or differ(each, shared[name])}
     if attributes := [f"- `{name}{each}" for name, each in own.items() if isinstance(each, str)]:
         yield "\n".join(attributes)
     for name, each in own.items():
         if isinstance(each, Function):
             yield f"#### {value.__name__}.{name}"
             yield from called(name, each)
+
+
+def differ(asynchronous: Function | str, blocking: Function | str) -> bool:
+    """Return whether a method has other arguments or another result than its twin."""
+    if isinstance(asynchronous, str) or isinstance(blocking, str):
+        return isinstance(asynchronous, str) != isinstance(blocking, str)
+    first, second = (
+        re.sub(r"Abstract|Async|,\s+None|\s", "", signature("", each)) for each in (asynchronous, blocking)
+    )
+    return first != second
 
 
 @cache
@@ -108,6 +150,8 @@ def definition(value: Any) -> ast.ClassDef | Function:
 def members(kind: type) -> dict[str, Function | str]:
     """Return the public members of a class and its bases: a method's source, or the text after an attribute's name."""
     found: dict[str, Function | str] = {}
+    if kind is meteora.client.Snapshot:
+        return found  # Programs use it as a mapping. Its other members are the client's.
     for base in (each for each in kind.__mro__ if each.__module__.startswith("meteora.")):
         # Of a method's overloads, the last one has the docstring.
         for name, member in dict(declared(definition(base).body)).items():
@@ -152,7 +196,7 @@ def signature(name: str, function: Function) -> str:
     """Return a block with a function's arguments and result."""
     arguments = re.sub(r"^(self|cls)(, |$)", "", ast.unparse(function.args)).replace("=", " = ")
     result = ast.unparse(function.returns) if function.returns else "None"
-    if any("contextmanager" in ast.unparse(each) for each in function.decorator_list):
+    if any(re.search(r"contextmanager|^block\(", ast.unparse(each)) for each in function.decorator_list):
         result = re.sub(r"Generator\[(\w+).*", r"ContextManager[\1]", result)
     line = f"{name}({arguments})" + ("" if result == "None" else f" -> {result}")
     # A line breaks only between arguments.

@@ -11,10 +11,11 @@ import enum
 import importlib
 import inspect
 import pkgutil
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import closing
 from dataclasses import fields, is_dataclass
 from http.client import HTTPConnection
+from typing import get_origin
 
 import click
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
@@ -22,19 +23,24 @@ from google.protobuf.descriptor import Descriptor, FieldDescriptor
 import meteora.pb.etcd
 from meteora import pytest_plugin
 from meteora.cli import commands, exit_status
-from meteora.embedded.cluster import Cluster, Member
+from meteora.client import Snapshot
+from meteora.client.recipes.blocks import Hint
 from meteora.observability.archive_metrics import ARCHIVE_METRICS
 from meteora.observability.etcd_metrics import ETCD_METRICS
 from meteora.observability.metrics import METRICS
 from meteora.server.services.etcd.routes import ROUTES
 from tests.house.source import ROOT
+from tools.generate_python_reference import FOR_THREADS, members, sections
 
 MADE_BY_CLIENTS = {
-    f"meteora.client.{prefix}{name}"
-    for prefix in ("", "Async")
-    for name in ("Announcement", "Changes", "Job", "Lease", "Lock", "Mirror")
-} | {"meteora.embedded.cluster.Member"}
+    *(f"meteora.client.{prefix}{name}" for prefix in ("", "Async") for name in FOR_THREADS if name != "Client"),
+    *(f"meteora.client.{name}" for name in ("AsyncHandle", "HasLeaseId", "Snapshot", "Stop")),
+    "meteora.embedded.cluster.Member",
+}
 """Classes whose objects programs get from a client or a cluster. How these are made is nobody's affair."""
+
+PROTOCOLS = "enter exit aenter aexit await call iter next aiter anext getitem len contains"
+"""The special methods that a program's syntax uses."""
 
 PAGES = "/ /keys /status.json /metrics /health /version /livez /livez/node /livez/disk /readyz /readyz/node"
 PAGES += " /readyz/disk /readyz/leader /readyz/read-index"
@@ -59,15 +65,26 @@ def python_facts() -> Iterator[str]:
     for name in ("meteora", "meteora.client", "meteora.errors", "meteora.testing"):
         module = importlib.import_module(name)
         for public in getattr(module, "__all__", None) or [each for each in vars(module) if each[0] != "_"]:
-            value = getattr(module, public)
+            yield from value_facts(f"{name}.{public}", getattr(module, public))
+    yield from reference_facts()
+
+
+def reference_facts() -> Iterator[str]:
+    """All that the reference lists. It also has the attributes that only a constructor sets."""
+    for section in sections():
+        for path, value in section.values.items():
+            yield from value_facts(path, value)
             if inspect.isclass(value):
-                yield from class_facts(f"{name}.{public}", value)
-            elif callable(value):
-                yield from call_facts(f"{name}.{public}", value)
-            else:
-                yield f"{name}.{public}"
-    for kind in (Cluster, Member):
-        yield from class_facts(f"{kind.__module__}.{kind.__name__}", kind)
+                yield from (f"{path}.{name}" for name, each in members(value).items() if isinstance(each, str))
+
+
+def value_facts(path: str, value: object) -> Iterator[str]:
+    if inspect.isclass(value):
+        yield from class_facts(path, value)
+    elif callable(value) and get_origin(value) is None:
+        yield from call_facts(path, value)
+    else:
+        yield path
 
 
 def fixture_facts() -> Iterator[str]:
@@ -99,8 +116,11 @@ def class_facts(path: str, kind: type) -> Iterator[str]:
         yield from call_facts(path, kind)
     if is_dataclass(kind):
         yield from (f"{path}.{field.name}" for field in fields(kind))
-    for name, member in inspect.getmembers(kind):
-        if name[0] != "_" and callable(member):
+    for name, member in inspect.getmembers(Mapping if kind is Snapshot else kind):
+        if name[0] == "_":
+            if name in {f"__{each}__" for each in PROTOCOLS.split()} and member is not Hint._refuse:
+                yield f"{path}.{name}"
+        elif callable(member):
             yield f"{path}.{name} is {how_called(member)}"
             yield from call_facts(f"{path}.{name}", member)
         elif isinstance(member, property):
@@ -180,6 +200,11 @@ def facts() -> set[str]:
 def test_all_that_was_offered_is_still_there() -> None:
     gone = set(STORED.read_text().splitlines()) - facts()
     assert not gone, f"programs may use this, which is gone or has changed: {sorted(gone)}"
+
+
+def test_all_that_the_reference_lists_is_stored() -> None:
+    new = set(reference_facts()) - set(STORED.read_text().splitlines())
+    assert not new, f"run `python -m tests.house.test_public_surface` for {sorted(new)}"
 
 
 if __name__ == "__main__":

@@ -17,7 +17,7 @@ from meteora.client.recipes.lock import AsyncLock, Stop, Stopped, locking
 from meteora.client.recipes.lock_handles import AsyncLockHandle
 from meteora.client.recipes.lock_kinds import EXCLUSIVE, READER, LockKind, one_of
 from meteora.client.recipes.mirror import AsyncMirror, mirror_source
-from meteora.client.recipes.settings import Parse
+from meteora.client.recipes.parsed import Parsed_co
 from meteora.client.recipes.shared import AsyncShared, shared_source
 from meteora.client.recipes.watch import AsyncChanges, watching
 
@@ -65,7 +65,9 @@ class AsyncCoordination:
         """
         return leasing(self._calls, ttl_seconds)
 
-    def mirror(self, prefix: bytes | str, *, parse: Parse | None = None) -> AsyncHandle[AsyncMirror]:
+    def mirror(
+        self, prefix: bytes | str, *, parse: Callable[..., Parsed_co] | None = None
+    ) -> AsyncHandle[AsyncMirror[Parsed_co]]:
         """Follow all keys that begin with `prefix`: a mapping of entries by the rest of their keys.
 
             async with client.mirror("settings/") as settings:
@@ -83,8 +85,12 @@ class AsyncCoordination:
         return AsyncHandle(self._calls, "mirror", mirror_source(prefix, parse))
 
     def shared(
-        self, prefix: bytes | str, *, timeout_seconds: float | None = None, parse: Parse | None = None
-    ) -> AsyncHandle[AsyncShared]:
+        self,
+        prefix: bytes | str,
+        *,
+        timeout_seconds: float | None = None,
+        parse: Callable[..., Parsed_co] | None = None,
+    ) -> AsyncHandle[AsyncShared[Parsed_co]]:
         """Share the JSON values under `prefix`: a mapping that plain functions change.
 
             def deposit(state, name, amount):
@@ -150,7 +156,7 @@ class AsyncCoordination:
         Waits until the lock is free; after `wait_seconds` it raises `LockBusy`, or `timeout_seconds` later if no node
         answers. It does so at once if this task has the lock. No name may contain another one, as `a/b` does `a`.
 
-        In place of a block, the result's `acquire` returns the lock, and its `release` gives it back.
+        In place of a block, the result's `acquire` returns the lock, whose `release` gives it back.
         """
         return self._lock(name, value, ttl_seconds, wait_seconds)
 

@@ -27,7 +27,7 @@ from meteora.client.recipes.lock import AsyncLock, Stop, Stopped, locking
 from meteora.client.recipes.lock_handles import LockHandle
 from meteora.client.recipes.lock_kinds import EXCLUSIVE, READER, LockKind, one_of
 from meteora.client.recipes.mirror import mirror_source
-from meteora.client.recipes.settings import Parse
+from meteora.client.recipes.parsed import Parsed_co
 from meteora.client.recipes.shared import shared_source
 from meteora.client.recipes.watch import ChangeStream, watching
 
@@ -125,7 +125,7 @@ class Coordination:
         """
         yield from self._background.stay(lambda calls: leasing(calls, ttl_seconds), Lease)
 
-    def mirror(self, prefix: bytes | str, *, parse: Parse | None = None) -> Mirror:
+    def mirror(self, prefix: bytes | str, *, parse: Callable[..., Parsed_co] | None = None) -> Mirror[Parsed_co]:
         """Follow all keys that begin with `prefix`: a mapping of entries by the rest of their keys.
 
             with client.mirror("settings/") as settings:
@@ -144,8 +144,12 @@ class Coordination:
         return Mirror(self._background, mirror_source(prefix, parse))
 
     def shared(
-        self, prefix: bytes | str, *, timeout_seconds: float | None = None, parse: Parse | None = None
-    ) -> Shared:
+        self,
+        prefix: bytes | str,
+        *,
+        timeout_seconds: float | None = None,
+        parse: Callable[..., Parsed_co] | None = None,
+    ) -> Shared[Parsed_co]:
         """Share the JSON values under `prefix`: a mapping that plain functions change.
 
             def deposit(state, name, amount):
@@ -218,7 +222,7 @@ class Coordination:
         Waits until the lock is free; after `wait_seconds` it raises `LockBusy`, or `timeout_seconds` later if no node
         answers. It does so at once if this thread has the lock. No name may contain another one, as `a/b` does `a`.
 
-        In place of a block, the result's `acquire` returns the lock, and its `release` gives it back.
+        In place of a block, the result's `acquire` returns the lock, whose `release` gives it back.
         """
         return self._lock(name, value, ttl_seconds, wait_seconds)
 
