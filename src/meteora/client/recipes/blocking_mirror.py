@@ -3,13 +3,14 @@
 from collections.abc import Callable, Generator
 from contextlib import AbstractContextManager, suppress
 from functools import partial
-from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
+from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, cast
 
 from meteora.client.core.processes import Home
 from meteora.client.recipes.background import Background
 from meteora.client.recipes.blocks import block
 from meteora.client.recipes.handles import IN_BLOCK, Source
 from meteora.client.recipes.mirror import AsyncMirror, LiveMapping, State
+from meteora.client.recipes.parsed import Parsed_co
 from meteora.client.recipes.residents import F, is_following
 from meteora.client.recipes.shared import AsyncShared
 from meteora.client.recipes.shared_calls import SharedCall
@@ -62,7 +63,7 @@ def _staying(background: Background, source: Source[F]) -> Generator[F, None, No
     yield from background.stay(source.context, lambda value, _: value)
 
 
-class Mirror(_Lasting[AsyncMirror], LiveMapping):
+class Mirror(_Lasting[AsyncMirror], LiveMapping, Generic[Parsed_co]):
     """The entries under a prefix, by their keys without it, kept up to date."""
 
     _name = "mirror"
@@ -73,9 +74,9 @@ class Mirror(_Lasting[AsyncMirror], LiveMapping):
         return self._here().now
 
     @property
-    def settings(self) -> Any:
+    def settings(self) -> Parsed_co:
         """Return the last valid result of `parse`. Raises the error of `parse` if no values were valid so far."""
-        return self._here().settings
+        return cast("Parsed_co", self._here().settings)
 
     @property
     def age_seconds(self) -> float:
@@ -134,7 +135,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-class Shared(_Lasting[AsyncShared], SharedMapping):
+class Shared(_Lasting[AsyncShared], SharedMapping, Generic[Parsed_co]):
     """The JSON values under a prefix, by their keys without it. Reads are local, and include this object's writes."""
 
     _name = "shared state"
@@ -148,9 +149,9 @@ class Shared(_Lasting[AsyncShared], SharedMapping):
         return self._here().now
 
     @property
-    def settings(self) -> Any:
+    def settings(self) -> Parsed_co:
         """Return the last valid result of `parse`. Raises the error of `parse` if no values were valid so far."""
-        return self._here().settings
+        return cast("Parsed_co", self._here().settings)
 
     def run(self, function: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Call `function(state, ...)`, commit its changes of `state` atomically, and return its result.

@@ -33,7 +33,7 @@ class AsyncHandle(Hint, Generic[F]):
         self._context = partial(source.context, calls)
         self._block: AbstractAsyncContextManager[F] | None = None
 
-    def __await__(self) -> Generator[Any, None, F]:  # type: ignore[override]  # other blocks refuse it
+    def __await__(self) -> Generator[Any, None, F]:
         return self._calls.pool.residents.follow(self._key, self._context).__await__()
 
     async def __aenter__(self) -> F:

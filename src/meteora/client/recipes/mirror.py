@@ -17,7 +17,7 @@ from inspect import isawaitable
 from itertools import islice
 from math import inf
 from types import MappingProxyType
-from typing import Any, Final
+from typing import Final, Generic, cast
 
 from meteora.client.aio.calls import AsyncCalls
 from meteora.client.aio.reader import read_entries
@@ -31,6 +31,7 @@ from meteora.client.recipes.blocks import warn_after_block
 from meteora.client.recipes.handles import Source
 from meteora.client.recipes.internal_keys import is_internal
 from meteora.client.recipes.mirror_state import MirrorState
+from meteora.client.recipes.parsed import Parsed_co
 from meteora.client.recipes.settings import Parse, Settings
 from meteora.client.recipes.watch import SILENCE_SECONDS, ChangeStream, read_revision
 from meteora.client.users import end_of_prefix
@@ -87,7 +88,7 @@ class _Values(ValuesView[Entry]):
         return iter(self._mapping.now.values())
 
 
-class AsyncMirror(LiveMapping):
+class AsyncMirror(LiveMapping, Generic[Parsed_co]):
     """The entries under a prefix, by their keys without it, kept up to date."""
 
     def __init__(self, calls: AsyncCalls, prefix: bytes | str, settings: Settings) -> None:
@@ -118,10 +119,10 @@ class AsyncMirror(LiveMapping):
         return self._state
 
     @property
-    def settings(self) -> Any:
+    def settings(self) -> Parsed_co:
         """Return the last valid result of `parse`. Raises the error of `parse` if no values were valid so far."""
         _ = self.now
-        return self._settings.latest
+        return cast("Parsed_co", self._settings.latest)
 
     @property
     def _is_following(self) -> bool:
