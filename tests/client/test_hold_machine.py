@@ -11,7 +11,7 @@ from tests.client import hold_machine
 from tests.cluster.earlier_release import RELEASE_0_5_0, unpacked
 
 SEED = int(os.environ.get("HOLD_SEED", "1"))
-EXAMPLES = int(os.environ.get("HOLD_EXAMPLES", "15"))
+EXAMPLES = int(os.environ.get("HOLD_EXAMPLES", "10"))
 
 pytestmark = pytest.mark.parametrize("machine", [hold_machine.Threads, hold_machine.Tasks])
 

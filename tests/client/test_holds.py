@@ -1,6 +1,7 @@
 """A hold belongs to its acquisition: the cases that `hold_machine` does not search."""
 
 import asyncio
+import gc
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -182,6 +183,23 @@ with asyncio.Runner() as runner:
     runner.run(other.close())
 """
     assert run_apart(program, endpoints, first=f"import sys; sys.argv.append({endpoints!r})") == "2\n"
+
+
+def test_collected_generator_cleans_up_under_its_lock(client):
+    def stream(cycle):
+        with handle as lock:
+            try:
+                yield cycle
+            finally:
+                lost.append(lock.lost.is_set())
+
+    handle, lost, cycle = client.lock("collected"), [], []
+    cycle.append(stream(cycle))
+    next(cycle[0])
+    del cycle
+    gc.collect()
+    until_keys(client, "collected", 0)
+    assert lost == [False]
 
 
 def test_dropped_block_is_logged(client, caplog):

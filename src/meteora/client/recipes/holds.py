@@ -57,8 +57,6 @@ class Hold:
     home: Home = field(default_factory=Home)
     lock: Any = None
     """The lock of either client, while the hold is open."""
-    watcher: object = None
-    """The result of `Statement.when_dropped`."""
     is_released: bool = False
     """Whether a `release` has ended it, or the `__exit__` of another statement."""
 
@@ -108,7 +106,7 @@ class Holds(Generic[B]):
         if not self.is_used:
             message = f"lock {self._name} was never taken: use it in a `with` block, or call `acquire`"
             warnings.warn(message, ResourceWarning, stacklevel=2, source=self)
-        elif any(each.way is not Way.ACQUIRE and not each.watcher and each.is_held for each in self._open):
+        elif any(each.way is not Way.ACQUIRE and each.is_held for each in self._open):
             _log.warning("a dropped block releases its lock", lock=self._name, remedy="use `with` or `acquire`")
 
     def begin(self, way: Way, caller: object, frame: FrameType) -> Hold:
@@ -139,7 +137,7 @@ class Holds(Generic[B]):
 
     def pop(self, hold: Hold) -> B | None:
         """Return the block of a hold, which the caller must end. Return None if another call has got it."""
-        hold.lock = hold.watcher = None
+        hold.lock = None
         return self._open.pop(hold, None)
 
     def note_failure(self, error: BaseException, frame: FrameType) -> None:

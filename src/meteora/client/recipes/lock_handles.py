@@ -75,7 +75,7 @@ class LockHandle(Hint):
         hold = self._holds.begin(Way.STATEMENT if statement else Way.ENTER, threading.get_ident(), frame)
         if statement is not None:
             statement.entered = hold
-            hold.watcher = statement.when_dropped(partial(self._end, hold, None))
+            statement.when_dropped(partial(self._end, hold, None))
         return self._enter(hold)
 
     def _enter(self, hold: Hold) -> Lock:
@@ -95,6 +95,8 @@ class LockHandle(Hint):
             self._end(hold, ending)
         elif not self._holds.is_exiting():
             self._end_first(self._holds.to_exit(threading.get_ident(), calling_frame(), hold), ending)
+        # Python would drop an error that a signal handler raises in the callback.
+        statement.when_dropped(None)
 
     if TYPE_CHECKING:
 

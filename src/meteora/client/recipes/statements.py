@@ -25,9 +25,12 @@ class Statement:
         """None if the look-up was in the class, as that of an `ExitStack`."""
         self.exit: weakref.ref[Callable[..., Any]]
 
-    def when_dropped(self, callback: Callable[[], object]) -> object:
-        """Call `callback` once the `with` is over, even if `__exit__` never ran. Dropping the result cancels that."""
-        return None if self.manager_id is None else weakref.ref(self.exit(), lambda _: callback())
+    def when_dropped(self, callback: Callable[[], object] | None) -> None:
+        """Call `callback` once the `with` is over, even if `__exit__` never ran. None cancels that."""
+        bound = self.exit()
+        if bound is not None and self.manager_id is not None:
+            # The garbage collector skips a reference that is garbage, too. It then closes the block's generator.
+            vars(bound)["watcher"] = None if callback is None else weakref.ref(bound, lambda _: callback())
 
 
 _latest: Final[ContextVar[Statement | None]] = ContextVar("meteora_statement", default=None)
