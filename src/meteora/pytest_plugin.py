@@ -52,10 +52,12 @@ def meteora_client(
     _meteora_scratch_node: "ScratchNode", request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator["Client"]:
     """Yield a client of an empty store, which `METEORA_ENDPOINTS` names. One node serves all tests of a process."""
+    from meteora.client.recipes.mirror_monitor import refresh_mirrors  # noqa: PLC0415  see above
     from meteora.embedded.cluster import TIMEOUT_SECONDS  # noqa: PLC0415  see above
 
     _meteora_scratch_node.empty()
     node = _meteora_scratch_node.node
+    refresh_mirrors(node.endpoint)
     _set_endpoints(monkeypatch, node.endpoint)
     earlier_bytes = node.log_file.stat().st_size
     with node.client(timeout_seconds=TIMEOUT_SECONDS) as client:

@@ -12,23 +12,29 @@ from meteora.embedded.cluster import Cluster, Member
 from tests.house.source import ROOT
 
 TESTS = """
-import meteora
+import time, meteora
 
 def test_leaves_keys_and_a_lease(meteora_client):
+    global flags
+    flags = meteora.Client.from_env(timeout_seconds=60).mirror("", parse=lambda **values: time.sleep(0.2) or values)
     with meteora.Client.from_env(timeout_seconds=60) as other:
         other.put("key", "value")
     assert meteora_client.get("key") == b"value"
+    flags.reach(None)
     global lease
     lease = meteora_client.lease(ttl_seconds=600)
     lease.__enter__()
 
 def test_enables_auth(meteora_client):
+    assert flags.settings == {}
     assert (len(meteora_client.entries("")), meteora_client.leases()) == (0, ())
+    flags.reach(meteora_client.put("key", "of a node that is replaced"))
     meteora_client.add_user("root", "password")
     meteora_client.grant_role("root", "root")
     meteora_client.enable_users()
 
 def test_finds_no_users(meteora_client):
+    assert flags.settings == {}
     assert meteora_client.users() == ()
 
 def test_fails(meteora_cluster):

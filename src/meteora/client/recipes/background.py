@@ -17,13 +17,14 @@ from typing import Any, Final, Generic, TypeVar
 
 from meteora.client._generated.calls import Calls
 from meteora.client.aio.calls import AsyncCalls
+from meteora.client.core.hosts import refuse_eventlet, warn_of_uwsgi
 from meteora.client.core.outcome import CLIENT_CLOSED
 from meteora.client.core.processes import Home, PerProcess
 from meteora.client.core.threads import Flag, start_thread
 from meteora.client.errors import LeaseLost, with_unknown
+from meteora.client.recipes.client_loop import ClientLoop
 from meteora.client.recipes.handles import Source
 from meteora.client.recipes.residents import F
-from meteora.clocks import monotonic
 from meteora.errors import NotApplied, OutcomeUnknown
 
 T = TypeVar("T")
@@ -39,14 +40,6 @@ class _BlockFailed(Exception):
 
 class _BlockStopped(BaseException):
     """The same for an exit or an interrupt, which is no failure of a job."""
-
-
-class _EventLoop(asyncio.SelectorEventLoop):
-    """An event loop whose timers run while a test freezes the program's clock."""
-
-    def time(self) -> float:
-        """Return the seconds of the system's clock."""
-        return monotonic()
 
 
 class _Loop:
@@ -66,12 +59,14 @@ class _Loop:
     def start(self) -> None:
         """Start the thread, unless it runs. Raise `NotApplied` if the client is closed, or the thread's error."""
         if not self._loops and not self.is_closed:
+            refuse_eventlet()
             started = Flag()
             errors: list[Exception] = []
             self._joins.append(start_thread(lambda: self._run(started, errors), "meteora client"))
             started.wait()
             if errors:
                 raise errors[0]
+            warn_of_uwsgi()
         if self.is_closed:
             raise _closed()
 
@@ -79,7 +74,7 @@ class _Loop:
         loop = None
         try:
             # The program's own kind of loop, such as uvloop, may not work with gevent.
-            with asyncio.Runner(loop_factory=_EventLoop) as runner:
+            with asyncio.Runner(loop_factory=ClientLoop) as runner:
                 loop = runner.get_loop()
                 runner.run(self._serve(loop, started))
         except Exception as error:  # noqa: BLE001  `start` raises it
@@ -137,7 +132,7 @@ class _Task(Generic[T]):
         """Start the task."""
         self._loop.start()
         if not self._loop.can_wait:
-            raise RuntimeError("a function of `shared.run` can't wait for its own client: use only its `state`")
+            raise RuntimeError("the client's own thread can't wait for the client, as in a `__del__` method")
         self._loop.call(lambda: self._create(work))
 
     def _create(self, work: Callable[[], Coroutine[Any, Any, T]]) -> None:
@@ -233,10 +228,10 @@ class Background:
         finally:
             task.cancel()
 
-    def follow(self, source: Source[F]) -> F:
+    def follow(self, source: Source[F], earlier: F | None) -> F:
         """Return a mirror or shared state that stays open in this process until the client is closed."""
         calls = self._loops.get().calls
-        return self.run(lambda: calls.pool.residents.follow(source.key, lambda: source.context(calls)))
+        return self.run(lambda: calls.pool.residents.follow(source.key, lambda: source.context(calls, earlier)))
 
     def stay(
         self, context: Callable[[AsyncCalls], AbstractAsyncContextManager[T]], wrap: Callable[[T, Flag], U]

@@ -1,7 +1,8 @@
 """The mirrors and the shared state of the blocking client."""
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Coroutine, Generator
 from contextlib import AbstractContextManager, suppress
+from contextvars import ContextVar
 from functools import partial
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
 
@@ -10,7 +11,7 @@ from meteora.client.recipes.background import Background
 from meteora.client.recipes.blocks import block
 from meteora.client.recipes.handles import IN_BLOCK, Source
 from meteora.client.recipes.mirror import AsyncMirror, LiveMapping, State
-from meteora.client.recipes.residents import F, is_following
+from meteora.client.recipes.residents import F, finish_parsing, is_following
 from meteora.client.recipes.shared import AsyncShared
 from meteora.client.recipes.shared_calls import SharedCall
 from meteora.client.recipes.shared_state import SharedMapping, Snapshot
@@ -46,7 +47,8 @@ class _Lasting(Generic[F]):
     def _open(self) -> tuple[Home, F]:
         opened = self._opened
         if opened is None or not (self._has_had_block or (opened[0].is_here and is_following(opened[1]))):
-            opened = self._opened = Home(), self._background.follow(self._source)
+            value = self._background.follow(self._source, opened[1] if opened else None)
+            opened = self._opened = Home(), _parsed(value)
         return opened
 
     def _here(self) -> F:
@@ -59,7 +61,12 @@ class _Lasting(Generic[F]):
 
 @block("client.mirror(...) as mirror")
 def _staying(background: Background, source: Source[F]) -> Generator[F, None, None]:
-    yield from background.stay(source.context, lambda value, _: value)
+    yield from background.stay(lambda calls: source.context(calls, None), lambda value, _: _parsed(value))
+
+
+def _parsed(value: F) -> F:
+    finish_parsing(value)
+    return value
 
 
 class Mirror(_Lasting[AsyncMirror], LiveMapping):
@@ -98,11 +105,18 @@ class Mirror(_Lasting[AsyncMirror], LiveMapping):
         Anything but a revision stands for all writes that were acknowledged before this call. Raises `TimeoutError`
         after `wait_seconds`.
         """
-        return self._background.run(partial(self._here().reach, revision, wait_seconds))
+        return self._wait(lambda mirror: mirror.reach(revision, wait_seconds))
 
     def next_state(self, seen: State | None = None, wait_seconds: float | None = None) -> State:
         """Return the state once it is another one than `seen`. Raises `TimeoutError` after `wait_seconds`."""
-        return self._background.run(partial(self._here().next_state, seen, wait_seconds))
+        return self._wait(lambda mirror: mirror.next_state(seen, wait_seconds))
+
+    def _wait(self, wait: Callable[[AsyncMirror], Coroutine[Any, Any, State]]) -> State:
+        """Return the state that `wait` returns, once the settings are as new."""
+        mirror = self._here()
+        state = self._background.run(partial(wait, mirror))
+        finish_parsing(mirror)
+        return state
 
     def states(self, wait_seconds: float | None = None) -> Generator[State, None, None]:
         """Yield the state, and then the newest one whenever it has changed.
@@ -127,11 +141,15 @@ class Mirror(_Lasting[AsyncMirror], LiveMapping):
             if left_seconds == 0:
                 raise TimeoutError
             state = self.next_state(state, left_seconds)
+        finish_parsing(self._here())
         return state
 
 
 P = ParamSpec("P")
 T = TypeVar("T")
+
+_running_for: ContextVar[Background | None] = ContextVar("running_for", default=None)
+"""In a function of `run`: the loop of its client."""
 
 
 class Shared(_Lasting[AsyncShared], SharedMapping):
@@ -155,11 +173,15 @@ class Shared(_Lasting[AsyncShared], SharedMapping):
     def run(self, function: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Call `function(state, ...)`, commit its changes of `state` atomically, and return its result.
 
-        The function runs in the client's own thread, and again after a conflict. So it must be short, and change
+        The function runs in a thread of the client, and again after a conflict. So it must be short, and change
         nothing but `state`. If it raises, nothing changes. At the deadline, raises `NotApplied` or `OutcomeUnknown`.
         """
+        if _running_for.get() is self._background:
+            raise RuntimeError("a function of `shared.run` can't wait for its own client: use only its `state`")
         shared, call = self._here(), SharedCall(function, args, kwargs)
+        call.context.run(_running_for.set, self._background)
         # If the client is closed, only the call knows whether its writes were sent.
         with suppress(NotApplied):
             self._background.run(lambda: shared._submit(call))  # noqa: SLF001  it is the same state
+        finish_parsing(shared)
         return call.outcome()

@@ -19,7 +19,8 @@ class Source(NamedTuple, Generic[T]):
 
     key: Hashable
     """Sources with equal keys share one watch, unless they are in blocks."""
-    context: Callable[[AsyncCalls], AbstractAsyncContextManager[T]]
+    context: Callable[[AsyncCalls, T | None], AbstractAsyncContextManager[T]]
+    """Its second argument is the object that a global has had before, whose state serves during an outage."""
 
 
 class AsyncHandle(Hint, Generic[F]):
@@ -31,15 +32,20 @@ class AsyncHandle(Hint, Generic[F]):
         self._calls = calls
         self._key = source.key
         self._context = partial(source.context, calls)
+        self._last: F | None = None
         self._block: AbstractAsyncContextManager[F] | None = None
 
     def __await__(self) -> Generator[Any, None, F]:  # type: ignore[override]  # other blocks refuse it
-        return self._calls.pool.residents.follow(self._key, self._context).__await__()
+        return self._follow().__await__()
+
+    async def _follow(self) -> F:
+        value = self._last = await self._calls.pool.residents.follow(self._key, lambda: self._context(self._last))
+        return value
 
     async def __aenter__(self) -> F:
         if self._block is not None:
             raise RuntimeError(IN_BLOCK)
-        self._block = self._context()
+        self._block = self._context(None)
         try:
             return await self._block.__aenter__()
         except BaseException:

@@ -4,7 +4,8 @@ Rules:
 
 - Each state is that of one revision, and is never changed: a reader can keep it.
 - A mirror that misses changes lists the entries again. Its readers see the difference as one new state.
-- During an outage a mirror has the last state, and says how old it may be.
+- During an outage a mirror has the last state, and says how old it may be. A global that opens again then, after a
+  fork or on another event loop, begins with the state that it had.
 - An etcd's progress proves no age, and may never come. There the mirror reads the revision, and compares its state.
 - After its block a mirror has the last state, too, and each read warns.
 """
@@ -24,14 +25,15 @@ from meteora.client.aio.reader import read_entries
 from meteora.client.aio.retrying import retry_forever
 from meteora.client.core.arguments import as_bytes, key_text
 from meteora.client.core.etcd_methods import READ_TRANSACTION
-from meteora.client.core.retry import MAX_PAUSE_SECONDS
+from meteora.client.core.retry import MAX_PAUSE_SECONDS, TRANSIENT
 from meteora.client.entries import Change, Count, Entry, change_of
 from meteora.client.errors import HistoryGone
 from meteora.client.recipes.blocks import warn_after_block
 from meteora.client.recipes.handles import Source
 from meteora.client.recipes.internal_keys import is_internal
+from meteora.client.recipes.mirror_monitor import PROBE_SECONDS, Monitor
 from meteora.client.recipes.mirror_state import MirrorState
-from meteora.client.recipes.settings import Parse, Settings
+from meteora.client.recipes.settings import Parse, Parser, Settings
 from meteora.client.recipes.watch import SILENCE_SECONDS, ChangeStream, read_revision
 from meteora.client.users import end_of_prefix
 from meteora.errors import RequestError
@@ -92,7 +94,8 @@ class AsyncMirror(LiveMapping):
 
     def __init__(self, calls: AsyncCalls, prefix: bytes | str, settings: Settings) -> None:
         self._calls = calls
-        self._settings = settings
+        self._parser = Parser(settings)
+        self._monitor: Monitor
         self._has_ended = False
         self._prefix = as_bytes(prefix)
         self._first_key = self._prefix or b"\x00"
@@ -121,7 +124,12 @@ class AsyncMirror(LiveMapping):
     def settings(self) -> Any:
         """Return the last valid result of `parse`. Raises the error of `parse` if no values were valid so far."""
         _ = self.now
-        return self._settings.latest
+        return self._read_settings()
+
+    def _read_settings(self) -> Any:
+        if not self._has_ended:
+            self._monitor.note_read()
+        return self._parser.latest
 
     @property
     def _is_following(self) -> bool:
@@ -209,7 +217,8 @@ class AsyncMirror(LiveMapping):
         self._wake()
 
     def _update_settings(self) -> None:
-        self._settings.update(lambda: {name: entry.value for name, entry in self._entries.items()})
+        entries = self._entries
+        self._parser.offer(lambda: {name: entry.value for name, entry in entries.items()})
 
     def _wake(self) -> None:
         self._changed.set()
@@ -219,25 +228,48 @@ class AsyncMirror(LiveMapping):
 class Follower(AsyncMirror):
     """A mirror that keeps itself up to date."""
 
-    _changes: ChangeStream
-    _skipped: set[str]
-    """The names of the keys of other recipes, which the state lacks."""
-    _confirming: asyncio.Task[None] | None = None
+    def __init__(self, calls: AsyncCalls, prefix: bytes | str, settings: Settings) -> None:
+        super().__init__(calls, prefix, settings)
+        self._monitor = Monitor(calls, key_text(self._prefix), self._parser, self._obstacle, self._catch_up)
+        self._changes = ChangeStream(calls, self._first_key, end_of_prefix(self._prefix), 0)
+        self._skipped: set[str] = set()
+        """The names of the keys of other recipes, which the state lacks."""
+        self._confirming: asyncio.Task[None] | None = None
+        self._needs_listing = True
+        self.cluster_id = 0
+        """The cluster that the state is from; 0 for an inherited state."""
 
     @asynccontextmanager
-    async def following(self) -> AsyncIterator[None]:
-        """Load the entries, and follow them while a block runs."""
-        await self._load()
+    async def following(self, earlier: AsyncMirror | None) -> AsyncIterator[None]:
+        """Load the entries, and follow them while a block runs. In an outage, begin with the state of `earlier`."""
+        if earlier is None or earlier._error is not None:  # noqa: SLF001  the same class
+            await self._load()
+        else:
+            await self._load_or_inherit(earlier)
+        self._monitor.start()
         following = asyncio.create_task(self._follow())
         try:
             yield
         finally:
             self._has_ended = True
             self._wake()
-            tasks = [each for each in (following, self._confirming) if each is not None]
+            tasks = [each for each in (following, self._confirming, self._monitor.stop()) if each is not None]
             for task in tasks:
                 task.cancel()
             await asyncio.wait(tasks)
+
+    async def _load_or_inherit(self, earlier: AsyncMirror) -> None:
+        try:
+            if self._monitor.is_outage_known:
+                await read_revision(self._calls, self._first_key, min(PROBE_SECONDS, self._calls.timeout_seconds))
+            await self._load()
+        except TRANSIENT as error:
+            if self._calls.pool.is_closed:
+                raise
+            self._complete_until, revision = earlier._complete_until, earlier.revision  # noqa: SLF001  the same class
+            changes = (Change(each.key, each, revision) for each in earlier._entries.values())  # noqa: SLF001  likewise
+            self._show(await self._changed_by(MirrorState(), set(), changes), revision)
+            self._monitor.note_outage(error)
 
     async def _load(self) -> None:
         """Read all entries, and begin to watch from there."""
@@ -248,30 +280,51 @@ class Follower(AsyncMirror):
         skipped: set[str] = set()
         state = await self._changed_by(MirrorState(), skipped, (Change(each.key, each, revision) for each in entries))
         self._skipped = skipped
-        self._complete_until = self._listed_at = listed_at
+        self._listed_at, self._needs_listing, self.cluster_id = listed_at, False, self._calls.routes.cluster_id
         self._changes = changes
         self._changes.on_progress = self._note_progress
         self._changes.on_etcd_asked = self._begin_confirming
         self._show(state, revision)
+        self._note_complete(listed_at)
 
     async def _follow(self) -> None:
         """Keep the state up to date, for as long as that is possible."""
         try:
             while True:
                 try:
+                    if self._needs_listing:
+                        await retry_forever(self._calls, self._load)
                     events = await self._changes.next_batch()
                     state = await self._changed_by(self._entries, self._skipped, map(change_of, events))
                     self._show(state, self._changes.revision)
                     await self._rest()
                 except HistoryGone:
-                    # If the listing is compacted, too, the old watch fails again.
-                    with suppress(HistoryGone):
-                        await retry_forever(self._calls, self._load)
+                    self._needs_listing = True
         except RequestError as error:
             self._error = error
+            self._monitor.stop()
             self._wake()
+        except BaseException:
+            # An exit in `parse` ends only this task, and the program may run its loop again.
+            self._has_ended = True
+            raise
         finally:
             self._changes.close()
+
+    def _obstacle(self) -> str | None:
+        return "the mirror must read all its keys again" if self._needs_listing else self._changes.obstacle
+
+    async def _catch_up(self) -> None:
+        """Wait for all writes so far, also if another cluster with lower revisions has replaced that of the state."""
+        asked_at = self._calls.lease_clock()
+        await self.reach(None)
+        while self._is_following and self.cluster_id != self._calls.routes.cluster_id:
+            await self._changed.wait()
+        self._note_complete(asked_at)
+
+    def _note_complete(self, until: float) -> None:
+        self._complete_until = max(self._complete_until, until)
+        self._monitor.note_current()
 
     async def _rest(self) -> None:
         """Let a subclass pause between two states."""
@@ -287,7 +340,7 @@ class Follower(AsyncMirror):
 
     def _note_progress(self, complete_until: float | None) -> None:
         if complete_until is not None:
-            self._complete_until = complete_until
+            self._note_complete(complete_until)
         self._revision = self._changes.revision
         self._wake()
 
@@ -315,7 +368,7 @@ class Follower(AsyncMirror):
                     with suppress(TimeoutError):
                         async with asyncio.timeout(MAX_PAUSE_SECONDS):
                             await changed.wait()
-            self._complete_until = max(self._complete_until, asked_at)
+            self._note_complete(asked_at)
 
     async def _skip_if_unchanged(self) -> bool:
         """Advance to the cluster's revision if no entry is newer than the state, and none is missing."""
@@ -348,9 +401,9 @@ def mirror_source(prefix: bytes | str, parse: Parse | None) -> Source[AsyncMirro
     settings = Settings(prefix, parse, bytes.decode)
 
     @asynccontextmanager
-    async def mirroring(calls: AsyncCalls) -> AsyncIterator[AsyncMirror]:
+    async def mirroring(calls: AsyncCalls, earlier: AsyncMirror | None) -> AsyncIterator[AsyncMirror]:
         mirror = Follower(calls, prefix, settings)
-        async with mirror.following():
+        async with mirror.following(earlier):
             yield mirror
 
     return Source(("mirror", prefix, parse), mirroring)

@@ -6,14 +6,21 @@ Rule: each task ends with its client, or with its event loop.
 import asyncio
 from collections.abc import Callable, Hashable
 from contextlib import AbstractAsyncContextManager
-from typing import Any, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 
 from meteora.client.core.outcome import CLIENT_CLOSED
 from meteora.errors import NotApplied
 
+if TYPE_CHECKING:
+    from meteora.client.recipes.mirror_monitor import Monitor
+    from meteora.client.recipes.settings import Parser
+
 
 class Following(Protocol):
     """A mirror or shared state."""
+
+    _monitor: "Monitor"
+    _parser: "Parser"
 
     @property
     def _is_following(self) -> bool: ...
@@ -22,6 +29,11 @@ class Following(Protocol):
 def is_following(value: Following) -> bool:
     """Return whether a mirror or shared state still follows the store."""
     return value._is_following  # noqa: SLF001  programs have no use for it
+
+
+def finish_parsing(value: Following) -> None:
+    """Block until the settings of a mirror or shared state are those of its present values."""
+    value._parser.finish()  # noqa: SLF001  programs have no use for it
 
 
 T = TypeVar("T")
@@ -96,7 +108,9 @@ class Residents:
             resident = None
         if resident is None or resident.task.done():
             resident = self._following[key] = self.start(context())
-        return await resident.value()
+        value = await resident.value()
+        await value._monitor.refresh()  # noqa: SLF001  programs have no use for it
+        return value
 
     async def close(self) -> None:
         """End all tasks, and wait until they have left their contexts."""

@@ -1,15 +1,41 @@
-"""A program's settings: the last valid result of its function for the values under a prefix. No I/O."""
+"""A program's settings: the last valid result of its function for the values under a prefix.
 
+Rules:
+
+- The blocking client parses the first values in the thread that opens the mirror, and later ones in a worker thread.
+- A read of valid settings never waits for the function.
+- No thread waits long for another thread's call of the function, which may need an import or a lock of the waiter.
+"""
+
+import threading
 from collections.abc import Callable
-from typing import Any
+from contextvars import copy_context
+from functools import partial
+from itertools import count
+from typing import Any, Final, NamedTuple
 
 from meteora.client.core.arguments import as_bytes, key_text
-from meteora.observability.logs import get_logger
+from meteora.client.core.threads import Flag
+from meteora.client.recipes.client_loop import Errands, client_loop, log_warning
+from meteora.clocks import monotonic
 
 Parse = Callable[..., object]
 """A function that takes each value as a keyword argument, and raises if the values are invalid."""
 
-_log = get_logger("client")
+Read = Callable[[], dict[str, bytes]]
+"""A function that returns the values of one state, in any thread."""
+
+TAKE_OVER_SECONDS: Final = 1.0
+"""Seconds that a caller waits for `parse` in another thread. Then it calls the function itself."""
+
+_numbers: Final = count(1)
+
+
+class _Version(NamedTuple):
+    """The values of one state."""
+
+    number: int
+    read: Read
 
 
 class Settings:
@@ -18,28 +44,112 @@ class Settings:
     def __init__(self, prefix: bytes | str, parse: Parse | None, decode: Callable[[bytes], object]) -> None:
         if parse is not None and not callable(parse):
             raise TypeError(f"parse is {parse!r}: expected a function or a class")
+        self.has_function = parse is not None
+        self.valid: tuple[object] | None = None
+        self.error: BaseException = AttributeError("there are no settings without a function: pass one as `parse`")
         self._prefix = key_text(as_bytes(prefix))
         self._parse = parse
         self._decode = decode
         self._stored: dict[str, bytes] | None = None
-        self._valid: tuple[object] | None = None
-        self._error: Exception = AttributeError("there are no settings without a function: pass one as `parse`")
+        self._number = 0
 
-    def update(self, read: Callable[[], dict[str, bytes]]) -> None:
-        """Parse the values that `read` returns, if they have changed."""
-        if self._parse is None or (stored := read()) == self._stored:
+    def update(self, version: _Version, is_interruption: Callable[[BaseException], bool]) -> None:
+        """Parse values that have changed. Any error but an interruption of the program means that they are invalid."""
+        assert self._parse is not None
+        stored, valid, error = version.read(), None, None
+        is_new = stored != self._stored
+        if is_new or self.valid is None:
+            try:
+                valid = (self._parse(**{name: self._decode(raw) for name, raw in stored.items()}),)
+            except BaseException as raised:
+                if is_interruption(raised):
+                    raise
+                error = raised
+        # Another thread may have overtaken this one. Python switches no threads between the test and the assignment.
+        if version.number >= self._number:
+            self._number, self._stored, self.valid = version.number, stored, valid or self.valid
+        if error is not None:
+            self.error = error
+            if is_new:
+                log_warning("settings are invalid", prefix=self._prefix, cause=error)
+
+
+class Parser:
+    """The part of an open mirror that decides which thread updates its settings."""
+
+    def __init__(self, settings: Settings) -> None:
+        self._settings = settings
+        self._errands = Errands(max_waiting=1)
+        self._version: _Version | None = None
+        self._unclaimed: dict[int, bool] = {}
+        """The number of the first version, until a caller takes it."""
+        self._parsed = 0
+        """The number of the latest version that the function is done with."""
+        self._waiters: dict[Flag, int] = {}
+        """The callers that wait, with the numbers of their versions."""
+        self._parsing_since: dict[int, float] = {}
+        """The start of each running call of the function, by its thread."""
+
+    def offer(self, read: Read) -> None:
+        """Have the values of a new state parsed. Only the event loop calls this."""
+        if not self._settings.has_function:
             return
+        is_first = self._version is None
+        version = self._version = _Version(next(_numbers), read)
+        if client_loop() is None:
+            self._parse(version, lambda error: isinstance(error, KeyboardInterrupt | SystemExit))
+        elif is_first:
+            self._unclaimed[version.number] = True
+        else:
+            self._errands.add(partial(copy_context().run, self._parse, version, lambda _: False))
+
+    def finish(self) -> None:
+        """Return once the function is done with the present state. The blocking client's callers call this."""
+        version = self._version
+        if version is None or version.number <= self._parsed or threading.get_ident() in self._parsing_since:
+            return
+        if not self._unclaimed.pop(version.number, False):
+            parsed = Flag()
+            try:
+                self._waiters[parsed] = version.number
+                if version.number <= self._parsed or parsed.wait(TAKE_OVER_SECONDS):
+                    return
+            finally:
+                self._waiters.pop(parsed, None)
+        self._parse(version, _interrupts_caller)
+
+    def _parse(self, version: _Version, is_interruption: Callable[[BaseException], bool]) -> None:
+        thread = threading.get_ident()
         try:
-            self._valid = (self._parse(**{name: self._decode(raw) for name, raw in stored.items()}),)
-        except Exception as error:  # noqa: BLE001  any error of the program's function means invalid values
-            self._error = error
-            _log.warning("settings are invalid", prefix=self._prefix, cause=error)
-        # This comes last: a fork during the function must parse the values again.
-        self._stored = stored
+            self._parsing_since[thread] = monotonic()
+            self._settings.update(version, is_interruption)
+        finally:
+            self._parsing_since.pop(thread, None)
+        self._parsed = max(self._parsed, version.number)
+        for waiter, number in self._waiters.copy().items():
+            if number <= version.number:
+                waiter.set()
+
+    @property
+    def busy_seconds(self) -> float:
+        """Return for how long the oldest call of the function has run."""
+        starts = self._parsing_since.copy()
+        return monotonic() - min(starts.values()) if starts else 0.0
 
     @property
     def latest(self) -> Any:
         """Return the last valid settings. Raise the function's error if there never were any."""
-        if self._valid is None:
-            raise self._error.with_traceback(None)
-        return self._valid[0]
+        settings = self._settings
+        if settings.valid is None and self._version is not None:
+            if threading.get_ident() in self._parsing_since:
+                raise RuntimeError("there are no settings until `parse` returns: it can't read them, not even by a log")
+            # The cause may have passed, such as an unfinished import.
+            self._parse(self._version, _interrupts_caller)
+        if settings.valid is None:
+            raise settings.error.with_traceback(None)
+        return settings.valid[0]
+
+
+def _interrupts_caller(error: BaseException) -> bool:
+    """Return whether an error may be an exit from a signal handler, or a timeout of gevent."""
+    return not isinstance(error, Exception)

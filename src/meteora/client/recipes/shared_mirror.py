@@ -39,8 +39,6 @@ class SharedMirror(Follower):
         self._ahead: Snapshot | None = None
         self._counted = _EMPTY
         """The state that they are counted against: the last one, or none during a listing."""
-        self.cluster_id = 0
-        """The cluster that the snapshot is from."""
         self.changed_at = 0.0
         """The time of the last change, by the calls' clock."""
 
@@ -63,7 +61,7 @@ class SharedMirror(Follower):
     def settings(self) -> Any:
         """Return the last valid result of `parse` for these values."""
         _ = self.latest
-        return self._settings.latest
+        return self._read_settings()
 
     def show_ahead(self, snapshot: Snapshot | None) -> None:
         """Show the values with the last commit while the mirror lacks that. None ends this."""
@@ -71,7 +69,7 @@ class SharedMirror(Follower):
         self._update_settings()
 
     def _update_settings(self) -> None:
-        self._settings.update((self._snapshot if self._ahead is None else self._ahead).stored)
+        self._parser.offer((self._snapshot if self._ahead is None else self._ahead).stored)
 
     async def _load(self) -> None:
         self._counted = _EMPTY
@@ -79,7 +77,6 @@ class SharedMirror(Follower):
             await super()._load()
         finally:
             self._counted = self._snapshot
-        self.cluster_id = self._calls.routes.cluster_id
 
     def _named(self, change: Change, _: set[str], /) -> tuple[str, Entry | None]:
         """Keep the keys of recipes, too: a transaction that compares the whole prefix counts them."""

@@ -75,6 +75,8 @@ class ChangeStream(AsyncChanges):
         self._stream: _Watch | None = None
         self._failures = 0
         """Failures since the last response."""
+        self.obstacle: str | None = None
+        """The reason why no node serves the watch; None while one does."""
         self._next_question = 0.0
         """Time of the next request for progress, by the calls' clock."""
         self._asked_at: float | None = None
@@ -143,7 +145,7 @@ class ChangeStream(AsyncChanges):
         """Return the new events of the next response; None if there is no response."""
         response = await stream.next(wait_seconds)
         if isinstance(response, rpc_pb2.WatchResponse):
-            self._failures = 0
+            self._failures, self.obstacle = 0, None
             return self._take(response)
         if response is not None or stream.is_over:
             self._failed(response or Failure(AttemptOutcome.NOT_APPLIED, "the node has ended the watch"))
@@ -207,7 +209,11 @@ class ChangeStream(AsyncChanges):
             self._was_denied = True  # etcd 3.5 says the same if the token has just expired.
         elif failure.error is not Unauthenticated:
             raise failure.error(f"the watch was rejected: {failure.reason}")
+        self._count_failure(failure.reason)
+
+    def _count_failure(self, reason: str) -> None:
         self._failures += 1
+        self.obstacle = reason
 
     def hurry(self) -> None:
         """Ask the node for its progress now. Leave a node that does not answer, if the client prefers another one."""
@@ -234,6 +240,7 @@ class ChangeStream(AsyncChanges):
 
     async def _open(self) -> _Watch:
         """Begin the watch at a node that serves, however long it takes to find one. Raises `RequestError`."""
+        self.obstacle = self.obstacle or "no node has accepted the watch"
         while True:
             if self._failures:
                 await self._calls.pool.pause(pause_seconds(self._failures - 1, self._calls.chance()))
@@ -249,8 +256,8 @@ class ChangeStream(AsyncChanges):
                     revision = await read_revision(self._calls, self._create.key)
                     if routes.etcd_id:
                         await self._ensure_history(revision)
-                except TRANSIENT:
-                    self._failures += 1
+                except TRANSIENT as error:
+                    self._count_failure(str(error))
                     if self._calls.pool.is_closed:
                         raise
                     continue
@@ -286,7 +293,7 @@ class ChangeStream(AsyncChanges):
     def _failed(self, failure: Failure) -> None:
         """Take note of a lost connection. Raises a `RequestError` if no other node would serve the watch."""
         self.close()
-        self._failures += 1
+        self._count_failure(failure.reason)
         if failure.outcome is AttemptOutcome.REFUSED:
             raise failure.error(f"the watch was rejected: {failure.reason}")
         if failure is not UNVERIFIED:
@@ -323,6 +330,6 @@ async def watching(
         changes.close()
 
 
-async def read_revision(calls: AsyncCalls, key: bytes) -> int:
+async def read_revision(calls: AsyncCalls, key: bytes, timeout_seconds: float | None = None) -> int:
     """Return the revision of the cluster. The user needs permission to read `key`."""
-    return (await calls.ask(RANGE, rpc_pb2.RangeRequest(key=key, count_only=True))).header.revision
+    return (await calls.ask(RANGE, rpc_pb2.RangeRequest(key=key, count_only=True), timeout_seconds)).header.revision

@@ -1,0 +1,41 @@
+"""Servers and libraries under which the blocking client's thread can't work, each with its cure."""
+
+import sys
+import warnings
+from typing import Final
+
+_EVENTLET: Final = (
+    "Meteora's locks, leases, jobs, watches, mirrors and shared state don't work under eventlet's monkey patch: use"
+    " gevent or threads, as by `celery worker --pool gevent` or `gunicorn --worker-class gthread`"
+)
+_UWSGI_WITHOUT_THREADS: Final = (
+    "uWSGI stops Meteora's thread between requests, so locks expire and settings lag: start it with --enable-threads"
+)
+_UWSGI_MASTER: Final = (
+    "Meteora has started a thread in uWSGI's master, so new workers can hang: start uWSGI with --lazy-apps or"
+    " --py-call-uwsgi-fork-hooks, or use no mirror, shared state or lock during the import"
+)
+
+
+def refuse_eventlet() -> None:
+    """Raise `RuntimeError` if eventlet has replaced the sockets, or if an event loop would block all its threads."""
+    is_patched = getattr(sys.modules.get("eventlet.patcher"), "is_monkey_patched", None)
+    if is_patched and (is_patched("socket") or (is_patched("thread") and not is_patched("select"))):
+        raise RuntimeError(_EVENTLET)
+
+
+def warn_of_uwsgi() -> None:
+    """Warn if uWSGI would not run a thread of this process, or would fork while that holds the interpreter's lock."""
+    uwsgi = sys.modules.get("uwsgi")
+    if uwsgi is None or not hasattr(uwsgi, "opt"):
+        return
+    if not getattr(uwsgi, "has_threads", True):
+        warnings.warn(_UWSGI_WITHOUT_THREADS, RuntimeWarning, stacklevel=1)
+    will_fork = not (uwsgi.worker_id() or uwsgi.mule_id()) and (uwsgi.masterpid() or uwsgi.numproc > 1)
+    if will_fork and not _is_on(uwsgi.opt.get("py-call-uwsgi-fork-hooks")):
+        warnings.warn(_UWSGI_MASTER, RuntimeWarning, stacklevel=1)
+
+
+def _is_on(option: object) -> bool:
+    """Return whether an option of uWSGI is set. A value from a file is bytes."""
+    return option.lower() not in (b"false", b"off", b"no", b"0") if isinstance(option, bytes) else bool(option)

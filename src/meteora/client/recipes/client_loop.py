@@ -1,0 +1,167 @@
+"""The event loop of a blocking client, and the worker threads in which it runs the program's code.
+
+Rule: this loop runs no code of the program: no `parse`, no function of `shared.run`, no log filter or handler. Such
+code can wait for an import or a lock of a thread that waits for the loop. The loop also renews all leases.
+
+The loop of an asyncio client belongs to the program, so there the same code runs at once.
+"""
+
+import asyncio
+import logging
+from asyncio.selector_events import BaseSelectorEventLoop
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from types import FunctionType
+from typing import Any, Final
+
+from meteora.client.core.threads import Flag, start_thread
+from meteora.clocks import monotonic
+from meteora.observability.logs import get_logger
+
+MAX_IDLE_WORKERS: Final = 2
+"""Threads that wait for further work. Each mirror or shared state keeps at most two others busy, and the log one."""
+
+MAX_WAITING_LOGS: Final = 100
+"""Events that wait for a log handler that blocks. The oldest are dropped."""
+
+JOIN_SECONDS: Final = 1.0
+"""Seconds that a closed loop waits for the program's code."""
+
+Work = Callable[[], object]
+
+_log = get_logger("client")
+
+
+class _Worker:
+    """A daemon thread. Those of `concurrent.futures` hold up the program's exit, and are greenlets under gevent."""
+
+    def __init__(self) -> None:
+        self._inbox: deque[Work | None] = deque()
+        self._has_work = Flag()
+        self.join = start_thread(self._serve, "meteora worker")
+
+    def give(self, work: Work | None) -> None:
+        """Let the thread call a function. None ends the thread."""
+        self._inbox.append(work)
+        self._has_work.set()
+
+    def _serve(self) -> None:
+        while True:
+            self._has_work.wait()
+            self._has_work.clear()
+            while self._inbox:
+                if (work := self._inbox.popleft()) is None:
+                    return
+                work()
+                del work  # It may refer to a client that the program drops.
+
+
+class _Unlogged(BaseSelectorEventLoop):
+    """A loop that does not log its selector. A log filter that reads a mirror would wait for this very loop."""
+
+    def __init__(self, *arguments: Any) -> None:
+        # A filter of ours would come too late: after the lock of `logging`, and the program's factory of records.
+        silent = logging.Logger("asyncio")  # noqa: LOG001  it must not be the program's
+        silent.disabled = True
+        init = BaseSelectorEventLoop.__init__
+        names = init.__globals__ | {"logger": silent}
+        FunctionType(init.__code__, names, None, init.__defaults__, init.__closure__)(self, *arguments)
+
+
+class ClientLoop(asyncio.SelectorEventLoop, _Unlogged):
+    """The event loop of a blocking client."""
+
+    def __init__(self) -> None:
+        self._workers: set[_Worker] = set()
+        self._idle: list[_Worker] = []
+        self.logs = Errands(MAX_WAITING_LOGS)
+        super().__init__()
+        self.set_debug(False)
+
+    def time(self) -> float:
+        """Return the seconds of the system's clock, so that timers run while a test freezes the program's clock."""
+        return monotonic()
+
+    def default_exception_handler(self, context: dict[str, Any]) -> None:
+        """Log an error in a worker thread. The garbage collector calls this in any thread."""
+        with suppress(RuntimeError):  # The loop has ended.
+            self.call_soon_threadsafe(self.logs.add, partial(super().default_exception_handler, context))
+
+    def run_in_worker(self, work: Work) -> "asyncio.Future[None]":
+        """Call a function in a worker thread, and drop its error. The future ends after the call."""
+        done: asyncio.Future[None] = self.create_future()
+        try:
+            worker = self._idle.pop() if self._idle else _Worker()
+        except RuntimeError:
+            # Python starts no thread while the program ends.
+            with suppress(BaseException):
+                work()
+            done.set_result(None)
+            return done
+
+        def run() -> None:
+            with suppress(BaseException):
+                work()
+            with suppress(RuntimeError):  # The loop has ended.
+                self.call_soon_threadsafe(self._note_return, worker, done)
+
+        self._workers.add(worker)
+        worker.give(run)
+        return done
+
+    def _note_return(self, worker: _Worker, done: "asyncio.Future[None]") -> None:
+        if len(self._idle) < MAX_IDLE_WORKERS:
+            self._idle.append(worker)
+        else:
+            self._workers.remove(worker)
+            worker.give(None)
+        if not done.done():
+            done.set_result(None)
+
+    def close(self) -> None:
+        """Close the loop, and end the worker threads."""
+        super().close()
+        deadline = monotonic() + JOIN_SECONDS
+        for worker in self._workers:
+            worker.give(None)
+        while self._workers:
+            self._workers.pop().join(max(deadline - monotonic(), 0.0))
+
+
+class Errands:
+    """Functions that a `ClientLoop` calls in worker threads, one after another."""
+
+    def __init__(self, max_waiting: int) -> None:
+        self._waiting: deque[Work] = deque(maxlen=max_waiting)
+        self._is_busy = False
+
+    def add(self, work: Work) -> None:
+        """Queue a function. If too many wait, drop the oldest."""
+        self._waiting.append(work)
+        if not self._is_busy:
+            self._start_next()
+
+    def _start_next(self, _: object = None) -> None:
+        self._is_busy = bool(self._waiting)
+        if self._is_busy and (loop := client_loop()):
+            loop.run_in_worker(self._waiting.popleft()).add_done_callback(self._start_next)
+
+
+def client_loop() -> ClientLoop | None:
+    """Return the loop of a blocking client if this thread runs one."""
+    with suppress(RuntimeError):
+        if isinstance(loop := asyncio.get_running_loop(), ClientLoop):
+            return loop
+    return None
+
+
+def log_warning(event: str, /, **fields: object) -> None:
+    """Log a warning, from any thread. Drop the errors of the program's filters and handlers."""
+    write = partial(_log.warning, event, **fields)
+    if loop := client_loop():
+        loop.logs.add(write)
+    else:
+        with suppress(Exception):
+            write()

@@ -1,0 +1,149 @@
+"""The program's code can't hang or end the blocking client's thread: `parse`, functions of `run`, and logging."""
+
+import logging
+import sys
+import threading
+from contextlib import suppress
+
+import pytest
+
+from meteora.client import Client, NotApplied
+from meteora.embedded.process import wait_until
+from tests.client.conftest import PATIENT_SECONDS
+from tests.client.test_blocking import run_apart
+
+
+@pytest.fixture
+def client(endpoints):
+    before = set(threading.enumerate())
+    with Client(endpoints, timeout_seconds=PATIENT_SECONDS) as client:
+        yield client
+    wait_until(
+        lambda: all(each in before or each.name != "meteora worker" for each in threading.enumerate()),
+        "the worker threads have ended",
+        PATIENT_SECONDS,
+    )
+
+
+class Gate:
+    """Code that blocks until the end of a `with` block."""
+
+    def __init__(self):
+        self.reached, self._opened = threading.Event(), threading.Event()
+
+    def __call__(self, *_):
+        self.reached.set()
+        return self._opened.wait()
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self._opened.set()
+
+
+def test_parse_imports_the_module_that_waits_for_it(endpoints, tmp_path):
+    (tmp_path / "importing.py").write_text("""
+from __main__ import client
+flags = client.mirror("importing/", parse=lambda **values: __import__("importing") and values)
+print(flags.settings)
+flags.reach(client.put("importing/a", "1"))
+print(flags.settings)
+""")
+    assert run_apart(f"sys.path.append({str(tmp_path)!r}); import importing", endpoints) == "{}\n{'a': '1'}\n"
+
+
+def test_logging_reads_a_global_under_its_own_locks(endpoints):
+    program = """
+import logging.config
+flags = client.mirror("logging/", parse=lambda tag="plain": tag)
+class Tagged(logging.Formatter):
+    def format(self, record):
+        return f"{flags.settings} {record.msg}"
+logging.basicConfig(level="DEBUG", stream=sys.stdout)
+logging.root.handlers[0].setFormatter(Tagged())
+logging.config.dictConfig({"version": 1, "filters": {"early": {"()": lambda: logging.info("configuring")}}})
+"""
+    assert run_apart(program, endpoints) == "plain configuring\n"
+
+
+def test_parse_runs_once_for_each_change_without_a_read(client):
+    seen = []
+    with client.mirror("eager/", parse=lambda **values: seen.append(values)):
+        client.put("eager/a", "1")
+        wait_until(lambda: len(seen) > 1, "the change is parsed", PATIENT_SECONDS)
+    assert seen == [{}, {"a": "1"}]
+
+
+def test_exit_in_parse_means_invalid_settings(client, caplog):
+    with client.mirror("exit/", parse=lambda a="0": sys.exit("odd") if a == "1" else a) as flags:
+        client.put("exit/a", "1")
+        wait_until(lambda: "SystemExit: odd" in caplog.text, "the exit is logged", PATIENT_SECONDS)
+        flags.reach(client.put("exit/a", "2"))
+        assert flags.settings == "2"
+
+
+def test_read_tries_parse_again_until_it_has_worked(client):
+    defaults = {}
+    flags = client.mirror("early/", parse=lambda: defaults["size"])
+    with pytest.raises(KeyError):
+        _ = flags.settings
+    defaults["size"] = 5
+    assert flags.settings == 5
+
+
+def test_parse_that_reads_its_own_first_result_raises(client):
+    flags = client.mirror("circle/", parse=lambda: flags.settings)
+    with pytest.raises(RuntimeError, match="until `parse` returns"):
+        _ = flags.settings
+
+
+def test_blocked_parse_holds_up_no_lock_and_is_logged(client, caplog, monkeypatch):
+    monkeypatch.setattr("meteora.client.recipes.mirror_monitor.STALLED_SECONDS", 0.3)
+    with Gate() as gate, client.mirror("stuck/", parse=lambda **values: values and gate()) as flags:
+        client.put("stuck/a", "1")
+        assert gate.reached.wait(PATIENT_SECONDS)
+        with client.lock("stuck-lock"):
+            wait_until(lambda: flags.settings == {} and "has not returned" in caplog.text, "a log", PATIENT_SECONDS)
+
+
+def test_blocked_log_filter_holds_up_no_lock(client, monkeypatch):
+    with Gate() as gate, client.mirror("filter/", parse=lambda: None):
+        monkeypatch.setattr(logging.getLogger("meteora.client"), "filters", [gate])
+        client.put("filter/unknown", "")
+        assert gate.reached.wait(PATIENT_SECONDS)
+        with client.lock("filter-lock") as lock:
+            lock.check()
+
+
+def test_function_that_outlasts_its_call_writes_nothing(client):
+    shared = client.shared("late/", timeout_seconds=1)
+    with Gate() as gate, pytest.raises(NotApplied, match="has not returned"):
+        shared.run(lambda state: state.update(late=gate()))
+
+    def next_call_is_done():
+        with suppress(NotApplied):
+            return shared.run(lambda _: True)
+
+    wait_until(next_call_is_done, "the shared state works again", PATIENT_SECONDS)
+    assert client.get("late/late") is None
+
+
+def test_interrupt_from_a_function_reaches_only_its_caller(client):
+    def interrupt(_):
+        raise KeyboardInterrupt
+
+    with client.shared("interrupt/") as shared:
+        with pytest.raises(KeyboardInterrupt):
+            shared.run(interrupt)
+        assert shared.run(dict) == {}
+
+
+def test_greenlets_run_functions_and_get_settings(endpoints):
+    program = """
+shared = client.shared("green/", parse=dict)
+add = lambda state: state.update(count=state.get("count", 0) + 1)
+gevent.joinall([gevent.spawn(lambda: [shared.run(add) for _ in range(5)]) for _ in range(8)], raise_error=True)
+print(shared.settings)
+"""
+    assert run_apart(program, endpoints, first="import gevent.monkey; gevent.monkey.patch_all()") == "{'count': 40}\n"
