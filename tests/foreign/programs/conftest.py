@@ -8,6 +8,7 @@ import pytest
 from tests.cluster.conftest import pytest_runtest_makereport  # noqa: F401 (pytest finds a hook by its name)
 from tests.cluster.processes import NodeProcess
 from tests.cluster.secure import SecureCluster
+from tests.foreign.programs.shop_site import Site
 
 
 @pytest.fixture
@@ -23,3 +24,8 @@ def cluster(stack, tmp_path, free_port) -> SecureCluster:
     cluster = SecureCluster(tmp_path, [free_port() for _ in range(6)])
     stack.callback(cluster.end)
     return cluster.start()
+
+
+@pytest.fixture
+def site(stack, tmp_path, free_port, cluster) -> Site:
+    return Site(stack, tmp_path, free_port(), cluster)

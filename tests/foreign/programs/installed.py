@@ -3,6 +3,7 @@
 import os
 import re
 import subprocess
+from importlib.metadata import distributions
 
 from tools.find_etcd import ROOT
 
@@ -20,9 +21,12 @@ def installed(name: str) -> str:
 
 
 def print_versions() -> None:
-    for name in ("kube-apiserver", "patroni", "postgres", "gunicorn"):
+    for name in ("kube-apiserver", "patroni", "postgres", "gunicorn", "uwsgi", "uvicorn", "celery"):
         output = subprocess.check_output([installed(name), "--version"], env=ENVIRONMENT, text=True)
         print("version:", name, re.search(r"\d+(\.\d+)+", output)[0])
+    for name in ("fastapi", "eventlet"):
+        (package,) = distributions(name=name, path=[ENVIRONMENT["PYTHONPATH"]])
+        print("version:", name, package.version)
 
 
 if __name__ == "__main__":

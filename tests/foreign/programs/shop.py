@@ -16,7 +16,7 @@ class Flags(pydantic.BaseModel):
 client = meteora.Client.from_env(timeout_seconds=60)
 flags = client.mirror("flags/", parse=Flags)
 
-# With --preload, the workers inherit an open mirror and its connection.
+# Workers that are forked after the import inherit an open mirror and its connection.
 print("starting in", flags.settings.colour, flush=True)
 
 
@@ -34,7 +34,14 @@ def invoice() -> int:
     return number
 
 
-PAGES = {"/colour": lambda: flags.settings.colour, "/visit": visit, "/invoice": invoice}
+def order() -> int:
+    """Queue an order, and ship the oldest one. Return the number of the shipped order."""
+    client.enqueue("orders/", client.update("ordered", lambda old: str(int(old or 0) + 1)))
+    with client.take("orders/", ttl_seconds=60) as job:
+        return int(job.item.text)
+
+
+PAGES = {"/colour": lambda: flags.settings.colour, "/visit": visit, "/invoice": invoice, "/order": order}
 
 
 def application(request, start_response) -> list[bytes]:
