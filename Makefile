@@ -206,7 +206,7 @@ release-check: $(develop_ready) ## all checks that are too long for CI, for hour
 .PHONY: test-programs
 programs := tests/foreign/programs
 programs_ready := build/programs/conda/.ready build/programs/python/.ready
-test-programs: $(develop_ready) $(needed_etcd) $(programs_ready) ## kube-apiserver, Patroni and gunicorn on three nodes; takes Go and micromamba; ARGS="-k patroni"
+test-programs: $(develop_ready) $(needed_etcd) $(programs_ready) ## kube-apiserver, Patroni and Python servers on three nodes; takes Go and micromamba; ARGS="-k patroni"
 	@$(python) -m tests.foreign.programs.installed
 	$(python) -m pytest --verbose --tb=short $(wildcard $(programs)/with_*.py) $(ARGS)
 
