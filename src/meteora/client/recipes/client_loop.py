@@ -7,13 +7,12 @@ The loop of an asyncio client belongs to the program, so there the same code run
 """
 
 import asyncio
-import logging
 from asyncio.selector_events import BaseSelectorEventLoop
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from types import FunctionType
+from types import FunctionType, SimpleNamespace
 from typing import Any, Final
 
 from meteora.client.core.threads import Flag, start_thread
@@ -63,10 +62,8 @@ class _Unlogged(BaseSelectorEventLoop):
 
     def __init__(self, *arguments: Any) -> None:
         # A filter of ours would come too late: after the lock of `logging`, and the program's factory of records.
-        silent = logging.Logger("asyncio")  # noqa: LOG001  it must not be the program's
-        silent.disabled = True
         init = BaseSelectorEventLoop.__init__
-        names = init.__globals__ | {"logger": silent}
+        names = init.__globals__ | {"logger": SimpleNamespace(debug=lambda *_: None)}
         FunctionType(init.__code__, names, None, init.__defaults__, init.__closure__)(self, *arguments)
 
 
