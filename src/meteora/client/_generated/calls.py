@@ -37,6 +37,7 @@ from meteora.client.core.methods import (
 )
 from meteora.client.core.outcome import AttemptOutcome, Failure
 from meteora.client.core.request_ids import RequestIds, request_id_header
+from meteora.client.core.reserve import reserve_metadata
 from meteora.client.core.retry import (
     MIN_ATTEMPT_SECONDS,
     Attempt,
@@ -122,6 +123,7 @@ class Calls:
         If `request` is a function, each attempt sends what that returns at its instant.
         """
         make = request if callable(request) else lambda: request
+        metadata = (*metadata, *reserve_metadata.get())
         with self.request_ids.issue() as name:
             return self.call(
                 method, lambda _: make(), timeout_seconds, lambda retry: (request_id_header(name(retry)), *metadata)

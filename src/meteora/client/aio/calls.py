@@ -32,6 +32,7 @@ from meteora.client.core.methods import (
 )
 from meteora.client.core.outcome import AttemptOutcome, Failure
 from meteora.client.core.request_ids import RequestIds, request_id_header
+from meteora.client.core.reserve import reserve_metadata
 from meteora.client.core.retry import MIN_ATTEMPT_SECONDS, Attempt, Attempts, FirstAttempt, StreamAttempts
 from meteora.client.core.routing import Routes
 from meteora.client.net.async_pool import AsyncPool
@@ -111,6 +112,7 @@ class AsyncCalls:
         If `request` is a function, each attempt sends what that returns at its instant.
         """
         make = request if callable(request) else lambda: request
+        metadata = (*metadata, *reserve_metadata.get())
         with self.request_ids.issue() as name:
             return await self.call(
                 method, lambda _: make(), timeout_seconds, lambda retry: (request_id_header(name(retry)), *metadata)

@@ -47,6 +47,10 @@ it."""
 SMALL_DISK_SHARE: Final = 4
 """On a disk of less than four times the lower bound, a quarter of the disk has to stay free."""
 
+RESERVE_BYTES: Final = 256 << 20
+"""Bytes beyond the quota for writes that serve to free space, such as the claim of a job. It exceeds a second's writes,
+by which a store can pass its quota. On a disk, such writes get half of the space that has to stay free."""
+
 _RAISED: Final = "a program has raised an alarm by etcd's API: end it with etcdctl alarm disarm"
 
 _log = get_logger("node")
@@ -190,6 +194,19 @@ class SpaceMonitor:
             return ""
         nodes = len({alarm.node_id for alarm in self.alarms})
         return self.alarms[0].message + (f" ({nodes} nodes have an alarm)" if nodes > 1 else "")
+
+    @property
+    def has_reserve(self) -> bool:
+        """Whether all voters have space for writes that serve to free space. A program's alarm leaves none."""
+        for node_id, shortage, _ in self.alarms:
+            if shortage is Shortage.RAISED:
+                return False
+            usage = self.own if node_id == self._node_id else self._others[node_id][1]
+            if usage.is_over_quota and usage.stored_bytes > usage.quota_bytes + RESERVE_BYTES:
+                return False
+            if usage.is_disk_low and usage.free_bytes < usage.min_free_bytes // 2:
+                return False
+        return True
 
     def has_disk_space(self, member: int) -> bool:
         """Return whether another member has reported that its disk has enough free space."""

@@ -66,22 +66,38 @@ class KeyspaceChanges:
         self._space = space
 
     def transact(
-        self, transaction: Transaction, deadline: float, request_id: RequestId | None = None, client: Client = None
+        self,
+        transaction: Transaction,
+        deadline: float,
+        request_id: RequestId | None = None,
+        client: Client = None,
+        *,
+        uses_reserve: bool = False,
     ) -> Written:
-        """Apply a transaction. The future ends as that of `Node.write`; if its result is None, that may be `kept`."""
+        """Apply a transaction. The future ends as that of `Node.write`; if its result is None, that may be `kept`.
+
+        With `uses_reserve`, a full store takes it while the reserve lasts, unless it deletes a range.
+        """
         reach = Reach(transaction)
         if reach.deleted_ranges:
             return asyncio.ensure_future(self._delete_ranges(transaction, reach, deadline, request_id, client))
-        return self._begin_transaction(transaction, reach, deadline, request_id, client)
+        return self._begin_transaction(transaction, reach, deadline, request_id, client, uses_reserve=uses_reserve)
 
     def kept(self, transaction: Transaction, deadline: float, request_id: RequestId) -> Awaitable[WriteResult]:
         """Read the result of a transaction that was applied before, under its request id."""
         return self._kept(_kind_of(Reach(transaction)), encode(transaction), deadline, request_id)
 
     def _begin_transaction(
-        self, transaction: Transaction, reach: Reach, deadline: float, request_id: RequestId | None, client: Client
+        self,
+        transaction: Transaction,
+        reach: Reach,
+        deadline: float,
+        request_id: RequestId | None,
+        client: Client,
+        *,
+        uses_reserve: bool = False,
     ) -> Written:
-        self._ensure_taken(request_id, needs_room=reach.has_puts)
+        self._ensure_taken(request_id, needs_room=reach.has_puts and not (uses_reserve and self._space.has_reserve))
         if reach.has_counts:
             self._feature_level.ensure(LEVEL_OF_COUNTS)
         return self._begin(_kind_of(reach), encode(transaction), deadline, request_id, transaction, client=client)
@@ -140,11 +156,21 @@ class KeyspaceChanges:
         return await self.write(CommandKind.COMPACT, encode_revision(revision), deadline, request_id)
 
     async def grant_lease(
-        self, lease: int, ttl_seconds: int, deadline: float, request_id: RequestId | None = None, client: Client = None
+        self,
+        lease: int,
+        ttl_seconds: int,
+        deadline: float,
+        request_id: RequestId | None = None,
+        client: Client = None,
+        *,
+        uses_reserve: bool = False,
     ) -> WriteResult:
-        """Begin a lease."""
+        """Begin a lease. With `uses_reserve`, a full store does so while the reserve lasts."""
+        needs_room = not (uses_reserve and self._space.has_reserve)
         value = Grant(lease, ttl_seconds).encode()
-        return await self.write(CommandKind.GRANT_LEASE, value, deadline, request_id, needs_room=True, client=client)
+        return await self.write(
+            CommandKind.GRANT_LEASE, value, deadline, request_id, needs_room=needs_room, client=client
+        )
 
     def begin_grant(self, lease: int, ttl_seconds: int, deadline: float, client: Client = None) -> None:
         """Begin a lease, unless it exists, ahead of the client's next write. That write fails if there is no lease."""

@@ -103,6 +103,11 @@ class Request(Record):
         """Whether another node forwarded this request."""
         return FORWARDED_KEY.encode() in self.metadata
 
+    @property
+    def uses_reserve(self) -> bool:
+        """Whether the caller says that its write serves to free space."""
+        return b"meteora-reserve" in self.metadata and self.metadata[b"meteora-reserve"] == b"true"
+
     def reachable(self, address: str) -> str:
         """Return where the caller reaches a member that advertises `address`.
 

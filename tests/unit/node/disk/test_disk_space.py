@@ -441,3 +441,28 @@ def test_log_does_not_blame_the_quota_for_a_full_disk(
 
     asyncio.run(story())
     assert "quota" not in caplog.text
+
+
+# The reserve
+
+
+@pytest.mark.parametrize(
+    ("usage", "has_reserve"),
+    [
+        (DiskUsage(stored_bytes=GIB + module.RESERVE_BYTES, quota_bytes=GIB, is_over_quota=True), True),
+        (DiskUsage(stored_bytes=GIB + module.RESERVE_BYTES + 1, quota_bytes=GIB, is_over_quota=True), False),
+        (DiskUsage(free_bytes=50, min_free_bytes=100, is_disk_low=True), True),
+        (DiskUsage(free_bytes=49, min_free_bytes=100, is_disk_low=True), False),
+    ],
+)
+def test_reserve_ends_with_that_of_any_voter(usage: DiskUsage, has_reserve: bool) -> None:
+    monitor = watch()
+    monitor.heard(2, usage, 0.0)
+    assert shortages(monitor)
+    assert monitor.has_reserve == has_reserve
+
+
+def test_alarm_of_a_program_leaves_no_reserve() -> None:
+    monitor = watch()
+    monitor.update_alarms({1}, 0.0, {1})
+    assert not monitor.has_reserve

@@ -99,7 +99,9 @@ class LeaseService:
         request_id = await request.take_write(at_once=True)
         ttl_seconds = max(message.TTL, self._node.min_lease_seconds)
         lease = message.ID or secrets.randbelow(2**63 - 1) + 1
-        result = await self._node.keyspace.grant_lease(lease, ttl_seconds, request.deadline, request_id, request.client)
+        result = await self._node.keyspace.grant_lease(
+            lease, ttl_seconds, request.deadline, request_id, request.client, uses_reserve=request.uses_reserve
+        )
         if isinstance(result.effect, Refusal):
             raise EtcdError(REASONS[result.effect])
         assert isinstance(result.effect, Grant)

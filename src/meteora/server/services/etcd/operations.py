@@ -123,7 +123,9 @@ class KvOperations:
         else:
             if GRANT_KEY in request.metadata:
                 self._grant(transaction, request)
-            applied = await node.keyspace.transact(transaction, deadline, request_id, request.client)
+            applied = await node.keyspace.transact(
+                transaction, deadline, request_id, request.client, uses_reserve=request.uses_reserve
+            )
             if applied is None and request_id is not None:
                 applied = await node.keyspace.kept(transaction, deadline, request_id)
             result = seen(applied)
