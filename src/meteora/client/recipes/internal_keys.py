@@ -14,6 +14,7 @@ They are below the prefix, so that one watch and one permission cover them. Work
 import re
 from typing import Final
 
+from meteora.client.core.arguments import as_bytes
 from meteora.client.entries import queue_key
 
 TURNS: Final = ".meteora-turn"
@@ -22,6 +23,15 @@ CLAIMS_FOLDER: Final = ".claims/"
 _RECORDS: Final = f"{CLAIMS_FOLDER}#"
 ATTEMPTS_FOLDER: Final = f"{_RECORDS}attempts/"
 FAILED_FOLDER: Final = f"{_RECORDS}failed/"
+FIRST_CLAIM: Final = "%"
+"""The escaped names of jobs begin here, after the records."""
+PAUSED: Final = b"paused after a failure"
+"""The value of a pause. A worker's claim has none."""
+
+
+def record_key(prefix: bytes, lock_name: str) -> bytes:
+    """Return the key with the number of attempts at the job that has this lock."""
+    return prefix + ATTEMPTS_FOLDER.encode() + as_bytes(lock_name)[len(prefix) + len(CLAIMS_FOLDER) :]
 
 
 def is_turn(name: str) -> bool:

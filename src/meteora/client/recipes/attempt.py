@@ -1,0 +1,163 @@
+"""One attempt at a job, and the keys that record it, on asyncio.
+
+Rules:
+
+- A count and a pause are put only while the job's key is unchanged. So one that is older than the key is void.
+- With a limit, an attempt is counted before its block, because the process may die of it. The count is taken back if
+  the block never begins.
+- A pause is a further claim, with a lease that nobody renews. So it needs no clock, and workers of release 0.4.0 keep
+  it, too.
+"""
+
+import asyncio
+import json
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from meteora.client.aio.calls import AsyncCalls
+from meteora.client.aio.fence import AsyncFencedWriter
+from meteora.client.aio.reader import read_entry
+from meteora.client.core.arguments import as_bytes
+from meteora.client.core.etcd_methods import TRANSACTION
+from meteora.client.core.reserve import using_reserve
+from meteora.client.entries import Delete, Entry, Put, queue_key, transaction_of
+from meteora.client.errors import Conflict
+from meteora.client.recipes.internal_keys import FAILED_FOLDER, PAUSED, record_key
+from meteora.client.recipes.job import AsyncJob, is_stop
+from meteora.client.recipes.lease import RELEASE_SECONDS, grant
+from meteora.errors import NoRoom, OutcomeUnknown, RequestError
+from meteora.pb.etcd import rpc_pb2
+
+MAX_PAUSE_SECONDS: Final = 300
+"""The pause after a failure begins at two seconds, the shortest lease, and doubles up to this."""
+
+ATTEMPTS_SECONDS: Final = 7 * 24 * 3600
+"""Seconds for which the count of attempts is kept. A client that deletes a job by itself leaves the count behind."""
+
+FREE_CANCELLATIONS: Final = 2
+"""Attempts after whose cancellation a job is free at once. A shutdown cancels it once, and a time limit each time."""
+
+
+class Attempt:
+    """An attempt at a job that this client has claimed."""
+
+    def __init__(
+        self, calls: AsyncCalls, prefix: bytes, job: AsyncJob, record: Entry | None, limit: int | None
+    ) -> None:
+        self.job = job
+        self.progress = job._progress  # noqa: SLF001  it is for this class
+        self._calls = calls
+        self._prefix = prefix
+        self._limit = limit
+        self._writer = AsyncFencedWriter(calls, job.name, job.lease_id, job.fence)
+        self._record_key = record_key(prefix, job.name)
+        earlier = record.json() if record is not None and record.revision >= job.item.revision else {}
+        self._number = 1 + (earlier["attempts"] if earlier.get("created") == job.item.created else 0)
+        self._is_counted_ahead = False
+        if record is not None:
+            self.progress.record = Put(self._record_key, self._record(self._number - 1))
+
+    async def begin(self) -> bool:
+        """Return whether the block can run. Set the job aside if it has no attempt left."""
+        if self._limit is None:
+            return True
+        with suppress(Conflict), using_reserve():
+            if self._number <= self._limit:
+                self._is_counted_ahead = True
+                await self._count(self._number)
+                return True
+            await self._set_aside()
+        return False
+
+    async def take_back(self) -> None:
+        """Undo the count of `begin`. That works after the claim has ended, too, unless another worker has counted."""
+        if not self._is_counted_ahead:
+            return
+        key, earlier = self._record_key, self._number - 1
+        undo = Put(key, self._record(earlier), keep_lease=True) if earlier else Delete(key)
+        is_own = rpc_pb2.Compare(key=key, target=rpc_pb2.Compare.VALUE, value=self._record(self._number))
+        # Without the claim, a count that is still on its way fails.
+        release = Delete(self.job.key).to_message()
+        request = rpc_pb2.TxnRequest(
+            compare=[is_own, self.progress.unchanged.to_message()],
+            success=[release, undo.to_message()],
+            failure=[release],
+        )
+        with using_reserve():
+            await self._calls.write(TRANSACTION, request)
+        self._is_counted_ahead = False
+
+    async def succeed(self) -> None:
+        """Delete the job, unless the block has done so, or another client has put it again."""
+        progress, key = self.progress, self.job.item.key
+        if progress.revision:
+            with suppress(Conflict):
+                record = [Delete(self._record_key)] if progress.record else []
+                await self.job.transaction(Delete(key), *record, when=[progress.unchanged])
+                return
+        with suppress(RequestError):
+            await self._forget()
+
+    async def fail(self, error: BaseException) -> None:
+        """Record the error that has ended the attempt. Raise nothing: the program gets that error."""
+        is_cancelled = isinstance(error, asyncio.CancelledError)
+        if self.progress.has_begun and (not self.job.seconds_left or (is_stop(error) and not is_cancelled)):
+            return
+        recording = self._calls.pool.finish(self._record_failure(error))
+        await asyncio.wait([recording], timeout=RELEASE_SECONDS if is_cancelled else self.job.seconds_left / 2)
+
+    async def _record_failure(self, error: BaseException) -> None:
+        with suppress(RequestError, TimeoutError), using_reserve():
+            async with asyncio.timeout(min(self._calls.timeout_seconds, self.job.lease.ttl_seconds)):
+                if not self.progress.has_begun:
+                    await self.take_back()
+                    return
+                if self.progress.revision:
+                    with suppress(Conflict):
+                        await self._hold_back(error)
+                        return
+                await self._forget()
+
+    async def _hold_back(self, error: BaseException) -> None:
+        if isinstance(error, NoRoom):
+            # A full store is no fault of the job, and must not set a whole queue aside.
+            await self._count(self._number - 1)
+            await self._pause()
+        elif is_stop(error) and self._number <= FREE_CANCELLATIONS:
+            await self._count(self._number)
+        elif self._number == self._limit:
+            await self._set_aside()
+        else:
+            await self._count(self._number)
+            await self._pause()
+
+    def _record(self, attempts: int) -> bytes:
+        return json.dumps({"created": self.job.item.created, "attempts": attempts, "fence": self.job.fence}).encode()
+
+    async def _count(self, attempts: int) -> None:
+        record = self.progress.record = Put(self._record_key, self._record(attempts))
+        expiring = Put(record.key, record.value, ttl_seconds=ATTEMPTS_SECONDS)
+        put = partial(self._writer.transaction, expiring, when=[self.progress.unchanged])
+        try:
+            await put()
+        except OutcomeUnknown:
+            # The same number twice is harmless. To give up would cost the job its pause.
+            await put()
+
+    async def _pause(self) -> None:
+        lease = await grant(self._calls, min(2**self._number, MAX_PAUSE_SECONDS))
+        claim = Put(queue_key(self.job.name, lease.lease_id), PAUSED, lease)
+        await self._calls.write(TRANSACTION, transaction_of([claim], [self.job.held, self.progress.unchanged]))
+
+    async def _set_aside(self) -> None:
+        item = await read_entry(self._calls, self.job.item.key) or self.job.item
+        name = as_bytes(item.key)[len(self._prefix) :]
+        aside = Put(b"%s%s%s@%d" % (self._prefix, FAILED_FOLDER.encode(), name, item.created), item.value)
+        await self._writer.transaction(
+            aside, Delete(item.key), Delete(self._record_key), when=[self.progress.unchanged]
+        )
+
+    async def _forget(self) -> None:
+        if self.progress.record:
+            await self._calls.write(TRANSACTION, transaction_of([Delete(self._record_key)], [self.job.held]))

@@ -1,0 +1,187 @@
+"""Keeps a client's copy of a queue current, on asyncio.
+
+A client lists a short queue for each `take`. It lists a longer one once, and then reads only the changes from a watch.
+
+Rule: no task runs between two takes. The tasks that search for a job take turns to read for all.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from math import inf
+from typing import Final
+
+from meteora.client.aio.calls import AsyncCalls
+from meteora.client.errors import HistoryGone
+from meteora.client.recipes.queue_listing import STEP_KEYS, list_queue
+from meteora.client.recipes.queue_state import QueueState
+from meteora.client.recipes.watch import ChangeStream, read_revision
+from meteora.client.users import end_of_prefix
+from meteora.errors import RequestError
+
+SHORT_KEYS: Final = 64
+"""Jobs and claims up to which a listing is as cheap as a watch."""
+
+REVISIONS_PER_KEY: Final = 10
+"""Missed revisions for each key of the copy, beyond which a listing is cheaper than their changes."""
+
+LINGER_SECONDS: Final = 5.0
+"""Seconds for which the watch of a long queue stays open for the next take."""
+
+ASK_SECONDS: Final = 0.005
+"""Seconds until a client repeats its request for the watch's progress, doubling: etcd ignores some."""
+
+SILENT_SECONDS: Final = 1.0
+"""Seconds without an answer of the watch after which a client lists the queue."""
+
+
+class QueueFollower:
+    """The copy of one queue, for the tasks of one event loop."""
+
+    def __init__(self, calls: AsyncCalls, prefix: bytes, has_job: Callable[[QueueState], object]) -> None:
+        """`has_job` returns whether a copy has a job to take."""
+        self._calls = calls
+        self._prefix = prefix
+        self._has_job = has_job
+        self.state = QueueState(prefix)
+        self._changes = self._changes_after(0)
+        self._cluster_id = 0
+        self._reading = asyncio.Lock()
+        self._refreshes = 0
+        """The number of refreshes that have begun."""
+        self._outcome: tuple[int, RequestError | None] = 0, None
+        """The number and the error of the last refresh that has ended."""
+        self._wait: asyncio.Timeout | None = None
+        self._is_woken = False
+        self._users = 0
+        self._closing: asyncio.TimerHandle | None = None
+
+    @property
+    def revision(self) -> int:
+        """The revision of the copy."""
+        return self._changes.revision
+
+    @property
+    def _is_short(self) -> bool:
+        return self.state.is_whole and len(self.state) <= SHORT_KEYS
+
+    @contextmanager
+    def use(self) -> Iterator[None]:
+        """Keep the watch open while a block runs."""
+        self._users += 1
+        if self._closing is not None:
+            self._closing.cancel()
+        try:
+            yield
+        finally:
+            self._users -= 1
+            if not self._users and self._is_short:
+                self._changes.close()
+            elif not self._users:
+                self._closing = asyncio.get_running_loop().call_later(LINGER_SECONDS, self._changes.close)
+
+    async def refresh(self) -> None:
+        """Add all changes from before this call to the copy."""
+        earlier = self._refreshes
+        self.wake()
+        async with self._reading:
+            if self._outcome[0] <= earlier:
+                self._refreshes += 1
+                try:
+                    await self._refresh()
+                    self._outcome = self._refreshes, None
+                except RequestError as error:
+                    self._outcome = self._refreshes, error
+                finally:
+                    self.wake()
+            if self._outcome[1] is not None:
+                raise self._outcome[1]
+
+    async def _refresh(self) -> None:
+        is_current = len(self.state) and not self._is_short and await self._catch_up()
+        if not (is_current and (self.state.is_whole or self._has_job(self.state))):
+            self._replace(*await list_queue(self._calls, self._prefix, self._has_job))
+
+    async def _catch_up(self) -> bool:
+        """Read the changes up to the cluster's revision. Return False if the watch can't tell them."""
+        changes = self._changes
+        revision = await read_revision(self._calls, self._prefix or b"\x00")
+        is_near = 0 <= revision - changes.revision <= REVISIONS_PER_KEY * len(self.state)
+        if not is_near or self._cluster_id != self._calls.routes.cluster_id:
+            return False
+        changes.on_progress = lambda _: self.wake()
+        heard_at = self._calls.clock()
+        with _repeating(changes.hurry):
+            while self._changes is changes and (before := changes.revision) < revision:
+                await self._read(SILENT_SECONDS if changes.trusts_progress else ASK_SECONDS)
+                if changes.revision > before:
+                    heard_at = self._calls.clock()
+                elif not changes.trusts_progress:
+                    # An old etcd confirms nothing. A claim checks its job, so only "no job" needs a listing.
+                    return bool(self._has_job(self.state))
+                elif self._calls.clock() >= heard_at + SILENT_SECONDS:
+                    return False
+        return self._changes is changes
+
+    def doubt(self) -> None:
+        """Note that a job was not free. If the watch can't confirm the copy, the next refresh lists the queue."""
+        if not self._changes.trusts_progress:
+            self._cluster_id = 0
+
+    async def follow(self, seconds: float) -> None:
+        """Wait until the copy changes, `wake` is called, or the time is over."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(None if seconds == inf else seconds), self._reading:
+                if not self._is_woken:
+                    await self._read(None)
+                self._is_woken = False
+
+    def wake(self) -> None:
+        """End the wait of `follow`."""
+        self._is_woken = True
+        if self._wait is not None and not self._wait.expired():
+            self._wait.reschedule(0)
+
+    async def _read(self, seconds: float | None) -> None:
+        """Add the next changes to the copy. Empty the copy if the cluster has dropped them."""
+        try:
+            async with asyncio.timeout(seconds) as self._wait:
+                await self._changes.receive()
+        except TimeoutError:
+            pass
+        except HistoryGone:
+            self._replace(QueueState(self._prefix), 0)
+        finally:
+            self._wait = None
+        for number, change in enumerate(iter(self._changes.pop, None), 1):
+            self.state.change(change.key, change.entry)
+            if number % STEP_KEYS == 0:
+                await asyncio.sleep(0)
+
+    def _replace(self, state: QueueState, revision: int) -> None:
+        self._changes.close()
+        self.state, self._changes = state, self._changes_after(revision)
+        self._cluster_id = self._calls.routes.cluster_id
+
+    def _changes_after(self, revision: int) -> ChangeStream:
+        changes = ChangeStream(self._calls, self._prefix or b"\x00", end_of_prefix(self._prefix), revision)
+        changes.pin_cluster()
+        return changes
+
+
+@contextmanager
+def _repeating(ask: Callable[[], None]) -> Iterator[None]:
+    """Call a function once a block waits, and again after longer and longer times."""
+    timer: asyncio.TimerHandle
+
+    def repeat(seconds: float) -> None:
+        nonlocal timer
+        ask()
+        timer = loop.call_later(seconds, repeat, min(2 * seconds, SILENT_SECONDS / 4))
+
+    loop = asyncio.get_running_loop()
+    timer = loop.call_later(0, repeat, ASK_SECONDS)
+    try:
+        yield
+    finally:
+        timer.cancel()

@@ -1,0 +1,101 @@
+"""A client's copy of the keys of a queue, which tells the oldest free jobs. No I/O.
+
+Rules:
+
+- The copy has all claims, and the oldest jobs. So any job that it lacks is younger than all that it has.
+- A pause holds back only the revision that has failed. A job that was put after the pause is free.
+"""
+
+from bisect import bisect_left
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+from urllib.parse import quote, unquote_to_bytes
+
+from meteora.client.core.arguments import as_bytes, key_text
+from meteora.client.entries import Entry
+from meteora.client.recipes.internal_keys import CLAIMS_FOLDER, FIRST_CLAIM, PAUSED, is_internal, is_queued
+
+MAX_FREE_JOBS: Final = 10_000
+"""Free jobs at which a copy stops adding new ones."""
+
+
+class Candidate(NamedTuple):
+    """A job that was free."""
+
+    key: str
+    created: int
+    lock_name: str
+    old_pauses: list[Entry]
+    """The pauses of earlier revisions of the key."""
+
+
+class QueueState:
+    """The jobs under a prefix, and the claims on them."""
+
+    def __init__(self, prefix: bytes, *, is_whole: bool = False) -> None:
+        self._prefix = prefix
+        self._folder = key_text(prefix) + CLAIMS_FOLDER
+        self.is_whole = is_whole
+        """Whether the copy has all jobs."""
+        self._jobs: dict[str, tuple[int, int]] = {}
+        """The revisions that have created and last changed each job."""
+        self._claims: dict[str, dict[str, Entry]] = {}
+        """The claims by the key of their job, and by their own."""
+        self._free: list[tuple[int, str]] = []
+        """The creations and keys of the free jobs, sorted."""
+
+    def __len__(self) -> int:
+        return len(self._jobs) + len(self._claims)
+
+    def free(self) -> Iterator[Candidate]:
+        """Return the free jobs, the oldest first."""
+        for created, key in self._free:
+            # The names of locks must not contain one another, and those of jobs may.
+            lock_name = self._folder + quote(as_bytes(key)[len(self._prefix) :], safe="")
+            yield Candidate(key, created, lock_name, list(self._claims.get(key, {}).values()))
+
+    def add(self, entry: Entry) -> None:
+        """Note a key of a listing."""
+        name = key_text(as_bytes(entry.key)[len(self._prefix) :])
+        if entry.key.startswith(self._folder):
+            self._change_claim(entry.key, entry)
+        elif not (is_internal(name) or is_queued(name, entry.lease_id)):
+            self._jobs[entry.key] = entry.created, entry.revision
+            self._sort(entry.key, entry.created)
+
+    def change(self, key: str, entry: Entry | None) -> None:
+        """Note a put or a delete."""
+        if key.startswith(self._folder):
+            self._change_claim(key, entry)
+        elif entry is not None:
+            self.is_whole = self.is_whole and len(self._free) < MAX_FREE_JOBS
+            if self.is_whole or key in self._jobs:
+                self.add(entry)
+        elif key in self._jobs:
+            self._sort(key, self._jobs.pop(key)[0])
+
+    def _change_claim(self, key: str, claim: Entry | None) -> None:
+        name = key[len(self._folder) :]
+        if name < FIRST_CLAIM:
+            return
+        job = key_text(self._prefix + unquote_to_bytes(as_bytes(name.rpartition("/")[0])))
+        claims = self._claims.pop(job, {})
+        if claim is None:
+            claims.pop(key, None)
+        else:
+            claims[key] = claim
+        if claims:
+            self._claims[job] = claims
+        if job in self._jobs:
+            self._sort(job, self._jobs[job][0])
+
+    def _sort(self, key: str, created: int) -> None:
+        """Add a job to the free ones, or remove it from them."""
+        claims, job = self._claims.get(key, {}).values(), self._jobs.get(key)
+        is_free = job is not None and all(each.value == PAUSED and each.revision < job[1] for each in claims)
+        at = bisect_left(self._free, (created, key))
+        was_free = self._free[at : at + 1] == [(created, key)]
+        if is_free and not was_free:
+            self._free.insert(at, (created, key))
+        elif was_free and not is_free:
+            del self._free[at]
