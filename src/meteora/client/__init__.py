@@ -18,8 +18,7 @@ from meteora.client.recipes.announcement import AsyncAnnouncement
 from meteora.client.recipes.blocking import Announcement, Changes
 from meteora.client.recipes.blocking_lock import Lease, Lock
 from meteora.client.recipes.blocking_mirror import Mirror, Shared
-from meteora.client.recipes.job import Job
-from meteora.client.recipes.jobs import AsyncJob
+from meteora.client.recipes.job import AsyncJob, Job
 from meteora.client.recipes.lease import AsyncLease
 from meteora.client.recipes.lock import AsyncLock
 from meteora.client.recipes.mirror import AsyncMirror

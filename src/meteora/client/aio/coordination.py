@@ -8,7 +8,8 @@ from meteora.client.aio.batching import BatchingCalls
 from meteora.client.aio.calls import AsyncCalls
 from meteora.client.recipes.announcement import AsyncAnnouncement, announcing
 from meteora.client.recipes.handles import AsyncHandle
-from meteora.client.recipes.jobs import AsyncJob, taking
+from meteora.client.recipes.job import AsyncJob
+from meteora.client.recipes.jobs import taking
 from meteora.client.recipes.lease import AsyncLease, leasing
 from meteora.client.recipes.lock import AsyncLock, Stop, lead
 from meteora.client.recipes.lock_handles import AsyncLockHandle

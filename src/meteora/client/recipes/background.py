@@ -22,9 +22,10 @@ from meteora.client.core.processes import Home, PerProcess
 from meteora.client.core.threads import Flag, start_thread
 from meteora.client.errors import LeaseLost, with_unknown
 from meteora.client.recipes.handles import Source
+from meteora.client.recipes.job import is_stop
 from meteora.client.recipes.residents import F
 from meteora.clocks import monotonic
-from meteora.errors import NotApplied, OutcomeUnknown
+from meteora.errors import NoRoom, NotApplied, OutcomeUnknown
 
 T = TypeVar("T")
 U = TypeVar("U")
@@ -37,8 +38,18 @@ class _BlockFailed(Exception):
     """An error has ended the block. The thread of the block raises it, and the loop needs not know which it was."""
 
 
-class _BlockStopped(BaseException):
+class _BlockStopped(SystemExit):
     """The same for an exit or an interrupt, which is no failure of a job."""
+
+
+class _BlockFoundNoRoom(_BlockFailed, NoRoom):
+    """The same for a full store, which costs a job no attempt."""
+
+
+def _ending_of(error: BaseException) -> type[BaseException]:
+    if is_stop(error):
+        return _BlockStopped
+    return _BlockFoundNoRoom if isinstance(error, NoRoom) else _BlockFailed
 
 
 class _EventLoop(asyncio.SelectorEventLoop):
@@ -197,7 +208,7 @@ class _Stay(_Task[None], Generic[T]):
     def leave(self, error: BaseException | None) -> None:
         """Leave the context, and raise its error. `error` has ended the block; an unknown outcome is never hidden."""
         if error is not None:
-            self._ending = _BlockFailed if isinstance(error, Exception) else _BlockStopped
+            self._ending = _ending_of(error)
         self._loop.call(self._left.set)
         if not self._loop.can_wait:
             return

@@ -196,7 +196,8 @@ class Coordination:
         it writes is applied only while it is held. Raises `TimeoutError` if no job is free within `wait_seconds`.
         """
         yield from self._background.stay(
-            lambda calls: taking(calls, prefix, ttl_seconds, wait_seconds, max_attempts), partial(Job, self._calls)
+            lambda calls: taking(calls, prefix, ttl_seconds, wait_seconds, max_attempts, is_for_thread=True),
+            partial(Job, self._calls),
         )
 
     def lock(
