@@ -2,7 +2,7 @@
 
 import asyncio
 
-from meteora.client import AsyncClient, Delete, LockLost, Put
+from meteora.client import AsyncClient, Delete, LockLost, NoRoom, NotApplied, OutcomeUnknown, Overloaded, Put
 
 
 async def main() -> None:
@@ -14,8 +14,10 @@ async def main() -> None:
                     # Both or none: so each job has one result, whatever happens to this process.
                     await job.transaction(Put(f"results/{job.item.key}", result), Delete(job.item.key))
                     print(job.item.key, result, flush=True)
-            except LockLost as lost:
-                print(f"Another process does it: {lost}", flush=True)
+            except (LockLost, NoRoom, NotApplied, OutcomeUnknown, Overloaded) as error:
+                # The job is either done, or still in the queue.
+                print(f"Going on after: {error}", flush=True)
+                await asyncio.sleep(1)
 
 
 asyncio.run(main())

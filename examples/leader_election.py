@@ -4,7 +4,7 @@ import os
 import signal
 import sys
 
-from meteora.client import Client, Lock
+from meteora.client import Client, Lock, NotApplied, OutcomeUnknown, Overloaded
 
 
 def schedule(term: Lock) -> None:
@@ -16,6 +16,9 @@ def schedule(term: Lock) -> None:
 # Without this, the others wait until the time of the lease is over.
 signal.signal(signal.SIGTERM, lambda *_: sys.exit())
 
-# The timeout is longer than the lease, so an outage ends the term and not the program.
-with Client("127.0.0.1:5000", timeout_seconds=60) as client:
-    client.lead("scheduler", schedule, value=str(os.getpid()))
+with Client("127.0.0.1:5000") as client:
+    while True:
+        try:
+            client.lead("scheduler", schedule, value=str(os.getpid()))
+        except (NotApplied, OutcomeUnknown, Overloaded) as error:
+            print(f"Going on after: {error}", flush=True)
