@@ -3,11 +3,14 @@
 import asyncio
 from collections import Counter
 from contextlib import AsyncExitStack, suppress
+from functools import partial
 from random import Random
 
 import pytest
 
-from meteora.client import AsyncClient, Put
+from meteora.client import AsyncClient, Client, Conflict, Delete, LockLost, Put
+from tests.client.conftest import PATIENT_SECONDS
+from tests.client.queue_cost import beside_paused_jobs
 
 
 def test_each_job_is_done_once(run, endpoints, no_leaked_tasks):
@@ -85,31 +88,29 @@ async def drain(client, prefix, **options):
 
 
 @pytest.mark.parametrize("page_keys", [500, 3])
-def test_jobs_come_in_the_order_of_their_creation(run, endpoints, monkeypatch, page_keys):
-    monkeypatch.setattr("meteora.client.recipes.backlog.PAGE_KEYS", page_keys)
-    monkeypatch.setattr("meteora.client.recipes.backlog.FIRST_CHECKED_KEYS", 1)
+def test_jobs_come_in_the_order_of_their_creation(endpoints, monkeypatch, page_keys):
+    monkeypatch.setattr("meteora.client.recipes.queue_listing.PAGE_KEYS", page_keys)
     prefix, random = f"order{page_keys}/", Random(1)
 
-    async def scenario(client):
+    # Each request has a time limit. One for all hundred would depend on the machine's load.
+    connect = partial(Client, endpoints, timeout_seconds=PATIENT_SECONDS)
+    with connect() as client, connect() as other:
         for number in range(20):
             if number % 4:
                 # Some names sort before the claims, and some after them.
-                await client.put(f"{prefix}{random.choice('!az')}{random.random()}", str(number))
+                client.put(f"{prefix}{random.choice('!az')}{random.random()}", str(number))
             else:
-                await client.enqueue(prefix, str(number))
+                client.enqueue(prefix, str(number))
         done = []
-        async with AsyncClient(endpoints, timeout_seconds=client._calls.timeout_seconds) as other:
-            for _ in range(20):
-                async with random.choice([client, other]).take(prefix) as job:
-                    done.append(int(job.item.text))
-        assert done == list(range(20))
-
-    run(scenario)
+        for _ in range(20):
+            with random.choice([client, other]).take(prefix, ttl_seconds=600, wait_seconds=0) as job:
+                done.append(int(job.item.text))
+    assert done == list(range(20))
 
 
 def test_queue_that_is_too_long_to_sort_goes_by_name(run, monkeypatch):
-    monkeypatch.setattr("meteora.client.recipes.backlog.PAGE_KEYS", 1)
-    monkeypatch.setattr("meteora.client.recipes.backlog.MAX_SORTED_KEYS", 2)
+    monkeypatch.setattr("meteora.client.recipes.queue_listing.PAGE_KEYS", 1)
+    monkeypatch.setattr("meteora.client.recipes.queue_listing.MAX_SORTED_KEYS", 2)
 
     async def scenario(client):
         for name in "dcba":
@@ -120,7 +121,7 @@ def test_queue_that_is_too_long_to_sort_goes_by_name(run, monkeypatch):
 
 
 def test_take_finds_a_job_behind_a_page_of_claimed_ones(run, monkeypatch):
-    monkeypatch.setattr("meteora.client.recipes.backlog.PAGE_KEYS", 1)
+    monkeypatch.setattr("meteora.client.recipes.queue_listing.PAGE_KEYS", 1)
 
     async def scenario(client):
         for number in range(3):
@@ -134,7 +135,7 @@ def test_take_finds_a_job_behind_a_page_of_claimed_ones(run, monkeypatch):
 @pytest.mark.parametrize("page_keys", [500, 1])
 def test_take_tells_the_keys_of_locks_from_jobs_with_such_names(run, monkeypatch, page_keys):
     """etcd 3.7 lists keys without their leases."""
-    monkeypatch.setattr("meteora.client.recipes.backlog.PAGE_KEYS", page_keys)
+    monkeypatch.setattr("meteora.client.recipes.queue_listing.PAGE_KEYS", page_keys)
     prefix = f"locked{page_keys}/"
 
     async def scenario(client):
@@ -211,5 +212,73 @@ def test_no_recipe_takes_the_keys_of_another_for_data(run):
                     assert len(shared) == 2
                     assert await drain(client, "mixed/") == ["1", "2"]
                     assert await shared.run(len) == 0
+
+    run(scenario)
+
+
+def test_job_that_was_put_again_stores_no_result(run):
+    async def scenario(client):
+        await client.put("replaced/1", "first")
+        async with client.take("replaced/") as job:
+            await client.put("replaced/1", "second")
+            with pytest.raises(LockLost, match="put again"):
+                await job.transaction(Put("replaced-result", ""), Delete(job.item.key))
+        assert (await client.get("replaced-result"), await drain(client, "replaced/")) == (None, ["second"])
+
+    run(scenario)
+
+
+def test_condition_of_the_program_still_raises_conflict(run):
+    async def scenario(client):
+        await client.put("compared/1", "first")
+        async with client.take("compared/") as job:
+            await client.put("compared/1", "second")
+            with pytest.raises(Conflict):
+                await job.transaction(Delete(job.item.key), when=[job.item.unchanged])
+
+    run(scenario)
+
+
+def test_writes_of_one_job_do_not_conflict(run):
+    async def scenario(client):
+        await client.put("together/1", "")
+        async with client.take("together/", max_attempts=1) as job:
+            await asyncio.gather(job.put(job.item.key, "a"), job.put(job.item.key, "b", ttl_seconds=600))
+        assert await drain(client, "together/") == []
+
+    run(scenario)
+
+
+def test_progress_in_its_key_gives_a_job_no_new_attempts(run):
+    async def scenario(client):
+        await client.put("progress/1", "")
+        with suppress(SystemExit):
+            async with client.take("progress/", max_attempts=1) as job:
+                await job.put(job.item.key, "half done")
+                raise SystemExit
+        assert await drain(client, "progress/", max_attempts=1) == []
+
+    run(scenario)
+
+
+def test_paused_jobs_are_not_read_for_each_take(endpoints):
+    """On a slow machine, the watch may fall behind a short history now and then."""
+
+    async def scenario():
+        async with AsyncClient(endpoints, timeout_seconds=PATIENT_SECONDS) as client:
+            assert (await beside_paused_jobs(client, "paused/", 200))["keys read"] < 200
+
+    asyncio.run(scenario())
+
+
+def test_unread_changes_of_a_long_queue_hold_up_no_request(run, monkeypatch):
+    monkeypatch.setattr("meteora.client.recipes.queue_follower.SHORT_KEYS", 0)
+
+    async def scenario(client):
+        await client.transaction(Put("unread/a", ""), Put("unread/b", ""))
+        async with client.take("unread/"), client.take("unread/"):
+            for _ in range(8):
+                await client.put("unread/c", "x" * 1_000_000)
+        assert len(await drain(client, "unread/")) == 1
 
     run(scenario)

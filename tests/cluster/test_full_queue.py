@@ -1,0 +1,38 @@
+"""Workers at a store that their queue has filled."""
+
+from contextlib import suppress
+
+import pytest
+
+from meteora import Node
+from meteora.client import Delete, NoRoom, Put
+from meteora.client.core.reserve import using_reserve
+from tests.cluster.filling import PREFIX, QUOTA_BYTES, WAIT_SECONDS, fill, wait_until_free, wait_until_full
+
+
+@pytest.fixture
+def client():
+    with Node(quota_bytes=QUOTA_BYTES) as node:
+        client = node.client(timeout_seconds=WAIT_SECONDS)
+        client.put("small/1", "")
+        # The node may refuse puts early for a moment, and this store must stay full.
+        with using_reserve():
+            fill(client, 2 * QUOTA_BYTES, 100_000)
+        wait_until_full(client)
+        yield client
+
+
+def test_workers_with_small_results_drain_a_full_store(client):
+    jobs = len(client.keys(PREFIX))
+    for number in range(jobs):
+        with client.take(PREFIX, wait_seconds=0, max_attempts=1) as job:
+            job.transaction(Put(f"done/{number}", "ok"), Delete(job.item.key))
+    wait_until_free(client)
+    assert (client.keys(PREFIX), len(client.keys("done/"))) == ([], jobs)
+
+
+def test_refused_result_costs_its_job_no_attempt(client):
+    with suppress(NoRoom), client.take("small/", max_attempts=1) as job:
+        job.transaction(Put("done/1", "longer than the job"), Delete(job.item.key))
+    with client.take("small/", wait_seconds=WAIT_SECONDS, max_attempts=1):
+        assert client.get("done/1") is None

@@ -1,0 +1,117 @@
+"""The cost of a queue, and its attempts under cancellations and outages, on simulated time."""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+
+from tests.client.queue_cost import beside_paused_jobs, with_idle_workers
+from tests.simulation.test_clients import forever, world  # noqa: F401  a fixture
+
+# ruff: noqa: F811  the tests name that fixture
+
+
+@pytest.mark.parametrize(("clients", "tasks", "work_seconds"), [(40, 1, 0), (40, 1, 3), (1, 40, 3)])
+def test_idle_workers_add_few_writes(world, clients, tasks, work_seconds):
+    """A lone worker needs four."""
+    process, opened = world.process(), []
+
+    async def use(client):
+        if len(opened) < clients:
+            opened.append(client)
+            return await world.run(use, process)
+        return await with_idle_workers(client, opened * tasks, "jobs/", work_seconds)
+
+    async def story():
+        assert (await world.run(use, process))["writes"] <= 8
+
+    world.tell(story())
+
+
+def test_take_reads_no_paused_job(world):
+    async def use(client):
+        assert (await beside_paused_jobs(client, "jobs/", 1_000))["keys read"] <= 2
+
+    world.tell(world.run(use))
+
+
+def test_take_that_is_cancelled_before_its_block_costs_no_attempt(world):
+    async def use(client):
+        await client.enqueue("jobs/", "")
+        for step in range(1_000):
+            with suppress(TimeoutError):
+                async with asyncio.timeout(step / 4_000) as limit, client.take("jobs/", max_attempts=1):
+                    if not limit.expired():
+                        limit.reschedule(None)
+                    return
+            assert await client.keys("jobs/.claims/") == []
+        pytest.fail("no block has begun")
+
+    world.tell(world.run(use))
+
+
+def test_outage_before_the_block_costs_no_attempt(world, monkeypatch):
+    process, outages = world.process(), [30]
+
+    async def use(client):
+        write = client._calls.write
+
+        async def is_cut_off_after_count(method, request, *arguments):
+            response = await write(method, request, *arguments)
+            if b'"attempts"' in request.SerializeToString() and outages:
+                world.cut_off(process)
+                asyncio.get_running_loop().call_later(outages.pop(), world.cluster.network.heal)
+                await forever()
+            return response
+
+        await client.enqueue("jobs/", "")
+        monkeypatch.setattr(client._calls, "write", is_cut_off_after_count)
+        async with client.take("jobs/", wait_seconds=60, max_attempts=1):
+            assert outages == []
+
+    world.tell(world.run(use, process))
+
+
+def test_job_that_is_always_cancelled_lets_others_pass(world):
+    seen = []
+
+    async def use(client):
+        for value in ("slow", "quick"):
+            await client.enqueue("jobs/", value)
+        for _ in range(4):
+            with suppress(TimeoutError):
+                async with asyncio.timeout(1), client.take("jobs/") as job:
+                    seen.append(job.item.text)
+                    await forever()
+
+    world.tell(world.run(use))
+    assert seen == ["slow", "slow", "slow", "quick"]
+
+
+@pytest.mark.parametrize("paused", [0, 100])
+def test_waiting_tasks_get_jobs_after_an_outage_and_a_compaction(world, paused):
+    process = world.process()
+
+    async def take(client):
+        async with client.take("jobs/", wait_seconds=100) as job:
+            return job.item.text
+
+    async def work(client):
+        await beside_paused_jobs(client, "jobs/", paused)
+        return await asyncio.gather(take(client), take(client))
+
+    async def produce(client):
+        for value in "ab":
+            await client.enqueue("jobs/", value)
+        await client.compact(await client.put("other", ""))
+
+    async def story():
+        working = world.start(work, process)
+        await asyncio.sleep(10)
+        world.cut_off(process)
+        await asyncio.sleep(20)
+        await world.run(produce)
+        world.cluster.network.heal()
+        assert sorted(await working) == ["a", "b"]
+
+    world.tell(story())
