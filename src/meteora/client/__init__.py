@@ -20,8 +20,7 @@ from meteora.client.recipes.blocking import Announcement, Changes
 from meteora.client.recipes.blocking_lock import AcquiredLock, Lease, Lock
 from meteora.client.recipes.blocking_mirror import Mirror, Shared
 from meteora.client.recipes.handles import AsyncHandle
-from meteora.client.recipes.job import Job
-from meteora.client.recipes.jobs import AsyncJob
+from meteora.client.recipes.job import AsyncJob, Job
 from meteora.client.recipes.lease import AsyncLease
 from meteora.client.recipes.lock import AsyncAcquiredLock, AsyncLock, Stop
 from meteora.client.recipes.lock_handles import AsyncLockHandle, LockHandle

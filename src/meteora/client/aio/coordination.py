@@ -11,7 +11,8 @@ from meteora.client.errors import LockLost
 from meteora.client.recipes.announcement import AsyncAnnouncement, announcing
 from meteora.client.recipes.handles import AsyncHandle
 from meteora.client.recipes.holds import Holds
-from meteora.client.recipes.jobs import AsyncJob, taking
+from meteora.client.recipes.job import AsyncJob
+from meteora.client.recipes.jobs import taking
 from meteora.client.recipes.lease import AsyncLease, close_with_leases, leasing
 from meteora.client.recipes.lock import AsyncLock, Stop, Stopped, locking
 from meteora.client.recipes.lock_handles import AsyncLockHandle
