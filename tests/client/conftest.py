@@ -6,8 +6,10 @@ from collections.abc import Awaitable, Callable, Iterator
 import pytest
 
 from meteora.client import AsyncClient
-from tests.etcd.real_etcd import Etcds
-from tests.server.served import ServedCluster, served_cluster
+from tests.client.nodes import SERVER_PYTHON, serving
+
+# These run the commands, which meteora-kv-client lacks.
+collect_ignore = ["test_commands.py", "test_locked_command.py", "test_undo.py"] if SERVER_PYTHON else []
 
 PATIENT_SECONDS = 30.0
 """For what will happen: a slow machine must not fail a test."""
@@ -16,22 +18,18 @@ Scenario = Callable[[AsyncClient], Awaitable[None]]
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory, free_port: Callable[[], int]) -> Iterator[ServedCluster]:
-    """Three nodes."""
-    with served_cluster(tmp_path_factory.mktemp("client"), free_port, 3) as cluster:
-        yield cluster
-
-
-@pytest.fixture(scope="module")
 def endpoints(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory, free_port: Callable[[], int]
 ) -> Iterator[str]:
-    """Those of the cluster; under `make test-etcd`, those of three members of an etcd."""
+    """Those of three nodes; under `make test-etcd`, those of three members of an etcd."""
     if request.config.pluginmanager.has_plugin("tests.on_etcd.plugin"):
+        from tests.etcd.real_etcd import Etcds  # noqa: PLC0415  it needs the server
+
         with Etcds(tmp_path_factory.mktemp("etcd"), free_port, 3) as etcd:
             yield etcd.endpoints
     else:
-        yield ",".join(each.config.kv_address for each in request.getfixturevalue("cluster").nodes)
+        with serving(tmp_path_factory.mktemp("client"), free_port, 3) as endpoints:
+            yield endpoints
 
 
 @pytest.fixture

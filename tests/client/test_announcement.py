@@ -7,7 +7,6 @@ import pytest
 from meteora.client import AsyncClient
 from meteora.errors import NotApplied
 from tests.client.test_lease import revoke
-from tests.unit.client.remote import dead_endpoint
 
 
 async def until(condition):
@@ -49,13 +48,13 @@ def test_key_that_was_lost_is_put_again(run, loss):
     run(scenario)
 
 
-def test_announcement_that_reaches_no_node_raises():
+def test_announcement_that_reaches_no_node_raises(free_port):
     async def scenario(endpoint):
         async with AsyncClient(endpoint, timeout_seconds=0.2) as client, client.announce("alive/c"):
             raise AssertionError
 
-    with dead_endpoint() as endpoint, pytest.raises(NotApplied):
-        asyncio.run(scenario(endpoint))
+    with pytest.raises(NotApplied):
+        asyncio.run(scenario(f"127.0.0.1:{free_port()}"))
 
 
 def test_value_set_while_the_key_is_put_again_stays(run):

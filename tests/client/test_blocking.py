@@ -13,7 +13,7 @@ import pytest
 from meteora.client import Client, LeaseLost, LockBusy, LockLost, OutcomeUnknown
 from meteora.errors import NotApplied
 from tests.client.conftest import PATIENT_SECONDS
-from tests.unit.client.test_interruptions import Interrupted, fail, interrupt
+from tests.unit.client.interruptions import Interrupted, fail, interrupt
 
 
 @pytest.fixture

@@ -10,9 +10,7 @@ from meteora.client.aio.reader import FIRST_PAGE_ENTRIES
 from meteora.config import DEFAULT_MAX_REQUEST_BYTES, MAX_KEY_BYTES
 from meteora.errors import ConfigurationError, InvalidRequest
 from meteora.features import LEVEL_OF_USERS, Release
-from meteora.server import assembly
-from meteora.server.start.host import Host
-from tests.server.served import served_cluster
+from tests.client.nodes import needs_server, serving
 
 
 def test_entry_has_value_and_revisions(run):
@@ -144,9 +142,12 @@ def test_blocking_client_does_the_same(endpoints):
             client.put("blocking/a", "3", if_revision=revision)
 
 
+@needs_server
 def test_cluster_without_revisions_says_what_is_missing(tmp_path, free_port, monkeypatch):
-    monkeypatch.setattr(assembly, "Host", partial(Host, release=Release(LEVEL_OF_USERS, "0.2.0")))
-    with served_cluster(tmp_path, free_port, 1) as cluster, Client(cluster.nodes[0].config.kv_address) as old:
+    from meteora.server.start.host import Host  # noqa: PLC0415
+
+    monkeypatch.setattr("meteora.server.assembly.Host", partial(Host, release=Release(LEVEL_OF_USERS, "0.2.0")))
+    with serving(tmp_path, free_port, 1) as endpoint, Client(endpoint) as old:
         assert old.put("a", "1") == 0
         with pytest.raises(NotSupported, match="does not have: all members must run release 0"):
             old.entry("a")

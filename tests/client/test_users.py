@@ -8,18 +8,16 @@ from meteora.client import AsyncClient, Client, LeaseLost, Permission, Put
 from meteora.client.core.etcd_methods import ENTER_ROUND, LEAVE_ROUND
 from meteora.errors import PermissionDenied, Unauthenticated
 from meteora.pb.etcd import round_pb2
-from meteora.state.keyspace import undo
 from tests.client.conftest import PATIENT_SECONDS
+from tests.client.nodes import needs_server, serving
 from tests.client.test_shared import add
-from tests.server.served import served_cluster
 
 
 @pytest.fixture(scope="module")
 def endpoint(tmp_path_factory, free_port):
     """A node that knows alice, who may read and write what begins with a, read the key c, and write the key d."""
-    with served_cluster(tmp_path_factory.mktemp("users"), free_port, 1) as cluster:
-        (node,) = cluster.nodes
-        with Client(node.config.kv_address) as anybody:
+    with serving(tmp_path_factory.mktemp("users"), free_port, 1) as endpoint:
+        with Client(endpoint) as anybody:
             for name in ("root", "alice"):
                 anybody.add_user(name, f"{name}'s")
             anybody.grant_role("root", "root")
@@ -29,7 +27,7 @@ def endpoint(tmp_path_factory, free_port):
             anybody.grant_permission("hers", Permission("write", b"d"))
             anybody.grant_role("alice", "hers")
             anybody.enable_users()
-        yield node.config.kv_address
+        yield endpoint
 
 
 @pytest.fixture
@@ -135,8 +133,9 @@ def test_undo_needs_to_read_and_write_each_key(endpoint, key):
 
 
 @pytest.mark.parametrize("key", ["b", "c", "d"])
+@needs_server
 def test_undo_is_denied_before_its_size_is_known(endpoint, key, monkeypatch):
-    monkeypatch.setattr(undo, "MAX_BYTES", 0)
+    monkeypatch.setattr("meteora.state.keyspace.undo.MAX_BYTES", 0)
     with (
         Client(endpoint, username="root", password="root's") as root,
         Client(endpoint, username="alice", password="alice's") as her,

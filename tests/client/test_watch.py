@@ -9,7 +9,7 @@ from meteora.client import AsyncClient, Client, Delete, HistoryGone, Put
 from meteora.client.core.etcd_methods import COMPACT
 from meteora.pb.etcd import rpc_pb2
 from tests.client.conftest import PATIENT_SECONDS
-from tests.server.served import served_cluster
+from tests.client.nodes import serving
 
 
 async def take(changes, count):
@@ -136,12 +136,12 @@ def test_compaction_takes_nothing_from_a_watch_of_a_quiet_key(run, monkeypatch):
 def test_watch_does_not_go_on_in_another_cluster(tmp_path, free_port):
     ports = free_port(), free_port()
     with Client(f"127.0.0.1:{ports[1]}", timeout_seconds=PATIENT_SECONDS) as client, ExitStack() as stack:
-        with served_cluster(tmp_path / "old", iter(ports).__next__, 1):
+        with serving(tmp_path / "old", iter(ports).__next__, 1):
             changes = stack.enter_context(client.watch("a", wait_seconds=PATIENT_SECONDS))
             client.put("a", "1")
             assert next(changes).entry.text == "1"
         with (
-            served_cluster(tmp_path / "new", iter(ports).__next__, 1),
+            serving(tmp_path / "new", iter(ports).__next__, 1),
             pytest.raises(HistoryGone, match="another cluster is there"),
         ):
             next(changes)

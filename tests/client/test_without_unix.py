@@ -5,6 +5,8 @@ import sys
 
 import pytest
 
+from tests.client.nodes import needs_server
+
 WITHOUT_UNIX_CALLS = """
 import asyncio, concurrent.futures.thread, logging, os, random, select, selectors, ssl, sys, threading, time, uuid
 del os.register_at_fork, os.O_NONBLOCK, os.O_CLOEXEC, time.clock_gettime, time.CLOCK_MONOTONIC, time.CLOCK_BOOTTIME
@@ -30,6 +32,7 @@ def test_the_client_needs_no_call_of_unix(endpoints: str) -> None:
 
 
 @pytest.mark.parametrize("module", ["rocksdict", "uvloop", "fcntl"])
+@needs_server
 def test_start_names_the_module_that_is_missing(module: str, tmp_path) -> None:
     program = f"import sys; sys.modules['{module}'] = None; from meteora.__main__ import main; main()"
     done = python(program, "start", "-d", str(tmp_path))
@@ -37,6 +40,7 @@ def test_start_names_the_module_that_is_missing(module: str, tmp_path) -> None:
     assert done.stderr.startswith(f"meteora: error: this Python lacks the module {module}")
 
 
+@needs_server
 def test_node_names_the_module_that_is_missing() -> None:
     done = python("import sys; sys.modules['rocksdict'] = None; import meteora; meteora.Node()")
     assert "StartupError: this Python lacks the module rocksdict" in done.stderr

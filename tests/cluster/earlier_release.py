@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.archives import extract
-from tests.cluster.processes import ROOT
+from tests.house.source import ROOT
 
 RELEASE_0_1_0 = "f76cb78"
 RELEASE_0_2_0 = "7797510"

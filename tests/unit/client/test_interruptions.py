@@ -5,7 +5,6 @@ same points, so a test can interrupt at each of them.
 """
 
 import signal
-import sys
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -18,17 +17,13 @@ from types import FrameType
 
 import pytest
 
-import meteora
 from meteora.client import Client
 from meteora.client.core.request_ids import RequestIds
 from meteora.errors import RequestError
+from tests.unit.client.interruptions import Interrupted, fail, interrupt
 from tests.unit.client.remote import Remote, remotes
 
 PATIENCE_SECONDS = 10.0
-
-
-class Interrupted(BaseException):
-    """The error of a signal handler, as KeyboardInterrupt."""
 
 
 @pytest.fixture
@@ -42,30 +37,6 @@ def client(node: Remote) -> Iterator[Client]:
     with Client(node.endpoint, timeout_seconds=PATIENCE_SECONDS) as client:
         client.put("key", "value")
         yield client
-
-
-def interrupt(work: Callable[[], object], handler: Callable[[], object], point: int) -> bool:
-    """Call `handler` at one point of `work` in the client's code. Return whether there was such a point."""
-    seen = 0
-
-    def profile(frame: FrameType, event: str, _: object) -> None:
-        nonlocal seen
-        if event in ("call", "c_return") and frame.f_code.co_filename.startswith(meteora.__path__[0]):
-            seen += 1
-            if seen == point:
-                sys.setprofile(None)
-                handler()
-
-    sys.setprofile(profile)
-    try:
-        work()
-    finally:
-        sys.setprofile(None)
-    return seen >= point
-
-
-def fail() -> None:
-    raise Interrupted
 
 
 def test_client_goes_on_after_a_handler_raised_at_any_point(client: Client) -> None:
