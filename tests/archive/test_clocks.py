@@ -9,10 +9,11 @@ import pytest
 from meteora.archive import recording
 from meteora.archive.blocks import Block, Facts
 from meteora.archive.claim import Claim, Claimant, decode_claim, now_ms
-from meteora.archive.layout import Base, Changes, Line
+from meteora.archive.layout import Base, Changes, Line, UsersFile
 from meteora.archive.location import Directory
 from meteora.archive.times import Stamp, choose_revision, revision_at
 from meteora.archive.upkeep import Upkeep
+from meteora.client.past import time_of
 from meteora.errors import ArchiveRefused
 from tests.archive.site import Site
 from tests.server.served import wait_until
@@ -80,11 +81,9 @@ def test_writer_corrects_a_last_time_that_is_ahead(site: Site, monkeypatch: pyte
 
 @pytest.mark.parametrize("is_old", [False, True])
 def test_base_that_is_ahead_hides_no_lease(site: Site, is_old: bool) -> None:
-    ended = site.grant(500)
     with site.archiving():
         site.put("key")
         base = site.take_base()
-        site.client.revoke_lease(ended)
         site.wait_for_leases({later := site.grant(600)})
     with site.archiving():
         wait_until(lambda: len({each.writer for each in site.line.changes}) == 2, "the first files can be merged")
@@ -99,11 +98,13 @@ def test_base_that_is_ahead_hides_no_lease(site: Site, is_old: bool) -> None:
         assert [each.lease_id for each in client.leases()] == [later]
 
 
-def test_base_replaces_a_damaged_list_of_its_revision(site: Site) -> None:
+@pytest.mark.parametrize("is_missing", [False, True])
+def test_base_replaces_a_lost_list_of_its_revision(site: Site, is_missing: bool) -> None:
     with site.archiving():
         site.wait_for_leases(set())
         site.wait_for_leases({lease := site.grant(600)})
-    site.location.put(site.line.name(max(site.line.changes)), b"damaged")
+    name = site.line.name(max(site.line.changes))
+    site.location.delete(name) if is_missing else site.location.put(name, b"damaged")
     site.take_base()
     with site.restored() as client:
         assert [each.lease_id for each in client.leases()] == [lease]
@@ -122,7 +123,28 @@ def test_base_that_is_ahead_hides_no_users_of_its_version(site: Site) -> None:
         assert client.users() == ("other",)
 
 
-def shift(site: Site, base: Base, offset_ms: int) -> None:
+def test_users_that_are_ahead_hide_no_later_ones(site: Site) -> None:
+    with site.archiving():
+        site.client.add_user("first", "a password")
+        wait_until(lambda: site.line.users, "the first user is archived")
+        site.client.add_user("second", "a password")
+        wait_until(lambda: len(site.line.users) == 2, "the second user is archived")
+    shift(site, site.line.users[0], YEAR_MS)
+    with site.restored("--from-archive", site.url, "--at", time_of(now_ms())) as client:
+        assert client.users() == ("first", "second")
+
+
+def test_lists_of_leases_go_although_no_key_changes(site: Site) -> None:
+    with site.archiving():
+        site.wait_for_leases({site.grant(600)})
+    old = site.take_base()
+    wait_until(lambda: now_ms() > old.unix_ms, "the clock has moved on")
+    site.take_base()
+    Upkeep(lambda: None).trim(site.line, Claim(b"", old.unix_ms + HOUR_MS, old.running_ms + HOUR_MS, HOUR_MS))
+    assert site.line.changes == []
+
+
+def shift(site: Site, base: Base | UsersFile, offset_ms: int) -> None:
     line = site.line
     (site.root / line.name(base)).rename(site.root / line.name(base._replace(unix_ms=base.unix_ms + offset_ms)))
 

@@ -4,7 +4,7 @@ The database has the records of a node's state, without history. So memory does 
 """
 
 from collections.abc import Callable, Generator, Iterable, Iterator
-from contextlib import closing, contextmanager, nullcontext
+from contextlib import closing, contextmanager, nullcontext, suppress
 from dataclasses import replace
 from math import inf
 from pathlib import Path
@@ -13,7 +13,9 @@ from typing import Final
 from meteora.archive.bases import records_of, users_version
 from meteora.archive.blocks import Block, read_blocks
 from meteora.archive.choice import Place
+from meteora.archive.claim import now_ms
 from meteora.archive.layout import Base, Changes, Line, moment_text
+from meteora.archive.times import JITTER_MS
 from meteora.errors import ArchiveDamaged
 from meteora.migrate.etcd_store import Warn
 from meteora.migrate.leases import ENDED_TTL_SECONDS
@@ -58,12 +60,10 @@ def blocks_after(line: Line, base: Base) -> Iterator[tuple[Changes, Block]]:
     revision, failed_at = base.revision, None
     while True:
         try:
-            included = _included_blocks(line, base)
             for file in line.changes:
                 if file.after > revision:
                     raise line.hole(revision, file.after)
-                is_needed = file.revision >= revision and not base.includes(file)
-                for block in read_blocks(line, file) if is_needed else included.get(file, ()):
+                for block in () if file.revision < revision else _blocks_of(line, file, base):
                     if block.facts.revision >= revision:
                         yield file, block
                         revision = block.facts.revision
@@ -77,19 +77,10 @@ def blocks_after(line: Line, base: Base) -> Iterator[tuple[Changes, Block]]:
             return
 
 
-def _included_blocks(line: Line, base: Base) -> dict[Changes, list[Block]]:
-    """Return the blocks of a base's revision that are older than it by the clock; none if one of them is damaged.
-
-    The clock may have been wrong. A list of leases that is truly older does no harm, because later lists correct it.
-    """
-    files = [each for each in line.changes if each.revision == base.revision and base.includes(each)]
-    try:
-        return {
-            file: [block for block in read_blocks(line, file) if block.facts.revision == base.revision]
-            for file in files
-        }
-    except ArchiveDamaged:
-        return {}
+def _blocks_of(line: Line, file: Changes, base: Base) -> Iterator[Block]:
+    """Yield the blocks of a file. Damage counts only if the base does not include the file."""
+    with suppress(ArchiveDamaged) if base.includes(file) else nullcontext():
+        yield from read_blocks(line, file)
 
 
 @contextmanager
@@ -159,7 +150,7 @@ class Moment:
             raise ArchiveDamaged(f"{error}. {advice}") from None
 
     def _of_blocks(self, place: Place) -> Iterator[Write]:
-        writer = 0
+        writer, of_base = 0, frozenset(self._leases)
         try:
             for file, block in blocks_after(self.line, self._base):
                 facts = block.facts
@@ -175,6 +166,9 @@ class Moment:
                     writer, self._leases = file.writer, set() if facts.has_all_leases else self._leases
                     self._leases.update(lease for lease, _ in facts.leases)
                     self._leases.difference_update(lease for lease, ttl_seconds in facts.leases if not ttl_seconds)
+                    if self._base.includes(file):
+                        # Only a clock says that this list is the older one. A surplus lease has no keys, and expires.
+                        self._leases |= of_base
                     yield from _of_leases(facts.leases)
         except ArchiveDamaged:
             if self.revision < place.revision or self.unix_ms < place.unix_ms < inf:
@@ -244,7 +238,11 @@ class Moment:
             if file.previous > version:
                 warn(f"the file before {self.line.name(file)} can't be used: check the users and roles")
             if not self._place.includes(file.revision, file.unix_ms):
-                break
+                if file.revision > self._place.revision or file.unix_ms <= now_ms() + JITTER_MS:
+                    break
+                warn(f"the time of {self.line.name(file)} is in the future: check the users and roles")
+                version = file.version
+                continue
             try:
                 users, version = list(records_of(self.line, file)), file.version
             except ArchiveDamaged as error:

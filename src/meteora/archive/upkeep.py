@@ -5,7 +5,7 @@ Rules, which hold at any kill, beside readers, and beside another process that d
 - A merge only adds a file. A later round removes the files within it, after a listing has shown both.
 - A merged file holds successive blocks of one writer, so its name shows which files are within it.
 - No merge reaches across a base, or retention would keep deleted secrets for the whole time of that file.
-- The lists of leases at the revision of a kept base stay, because only a clock says that they are older than it.
+- The lists of leases at the revision of the last base stay, because only a clock says that they are older than it.
 - Retention first reads the base that replaces the older files. It removes their bases first, and the rest after.
 - A file is old only if both the wall clock and the running time say so, and by the kept time of its own line, too.
 """
@@ -98,10 +98,15 @@ class Upkeep:
         """Remove the files before the base of the first kept moment."""
         if (first := self._first_kept(line, now)) is None:
             return
+        has_later_base = any(each > first and each.backup > first.backup for each in line.bases)
         needed = {each.backup for each in line.bases if each >= first}
         old: list[File] = [
             *(each for each in line.bases if each < first),
-            *(each for each in line.changes if first.includes(each) and each.after < first.revision),
+            *(
+                each
+                for each in line.changes
+                if first.includes(each) and (each.after < first.revision or has_later_base)
+            ),
             *[each for each in line.users if (each.revision, each.unix_ms) <= first[:2]][:-1],
             *(each for each in line.gaps if each.revision < first.revision),
             *(each for each in line.backups if each.began_ns < first.backup and each.began_ns not in needed),

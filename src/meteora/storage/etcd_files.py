@@ -75,8 +75,9 @@ def trace_of_etcd(root: Path, log_directory: Path | None, *, is_etcds: bool = Fa
     if log_directory and any(map(_is_log_file, found(log_directory, "*.wal"))):
         return str(log_directory.absolute())
     for above in Path(os.path.realpath(root)).parents if is_etcds else ():
-        if any(map(_is_log_file, found(above, f"{LOG}/*.wal"))) or found(above, DATABASE):
-            return str(above / MEMBER)
+        with suppress(OSError):
+            if has_etcd_data(above):
+                return str(above / MEMBER)
     databases = found(root, "snap/db", "*/snap/db", f"*/{DATABASE}")
     logs = filter(_is_log_file, found(root, "*.wal", "*/*.wal", "*/wal/*.wal", f"*/{LOG}/*.wal"))
     ignored = {Path(MEMBER), *(found(root, "etcd-[0-9]*") if found(root, "reset-[0-9]*") else ())}

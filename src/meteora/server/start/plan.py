@@ -156,7 +156,8 @@ def beside_etcd_error(config: NodeConfig, trace: str) -> DataDirectoryError:
     if trace != HIDDEN:
         return DataDirectoryError(
             f"data directory {path} has no member's data, but {path / trace} has data of etcd, so this node founds no "
-            "empty cluster. Mount etcd's volume, or correct --data-dir. For an empty cluster, move that data away"
+            "empty cluster. Mount etcd's volume, or correct --data-dir. For an empty cluster, name directories apart "
+            "from that data, or move it away"
         )
     return DataDirectoryError(
         f"data directory {path} has the data of etcd in .member, so this node founds no empty cluster there. If "

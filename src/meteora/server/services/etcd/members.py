@@ -35,7 +35,7 @@ def listed(
             peerURLs=[schemes.peers + request.reachable(member.raft_address)],
             clientURLs=[_reachable(url, request) for url in urls] if is_started else [],
             # An announced member has the role that was asked for. A started one is a learner until it votes: tools wait
-            # for that before they stop another member.
+            # for that before they stop another member. In a swap, etcd's voters count before they have the data.
             isLearner=node_id not in members.configuration.voters and (is_started or not member.promote),
         )
 
