@@ -2,12 +2,14 @@
 
 import asyncio
 import gc
+import math
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from contextvars import Context
 from functools import wraps
+from types import MethodType
 
 import pytest
 
@@ -58,15 +60,27 @@ def acquiring_dependency(handle):
         handle.release()
 
 
+class Wrapper:
+    def __init__(self, handle):
+        self.handle = handle
+
+    def __enter__(self):
+        return self.handle.__enter__()
+
+    def __exit__(self, *ending):
+        return self.handle.__exit__(*ending)
+
+
+class AcquiringWrapper(Wrapper):
+    def __enter__(self):
+        return self.handle.acquire()
+
+    def __exit__(self, *_):
+        self.handle.release()
+
+
 def wrapping_dependency(handle):
-    class Wrapper:
-        def __enter__(self):
-            return handle.__enter__()
-
-        def __exit__(self, *ending):
-            return handle.__exit__(*ending)
-
-    return dependency(Wrapper())
+    return dependency(Wrapper(handle))
 
 
 @pytest.mark.parametrize("begin", [dependency, acquiring_dependency, wrapping_dependency])
@@ -80,10 +94,11 @@ def test_dependency_ends_its_own_hold(thread, client, begin):
         assert locks[number].lost.is_set()
 
 
-def test_exit_stack_ends_its_own_hold(thread, client):
+@pytest.mark.parametrize("wrap", [lambda handle: handle, Wrapper, AcquiringWrapper])
+def test_exit_stack_ends_its_own_hold(thread, client, wrap):
     handle = client.semaphore("stacks", 3)
     stacks = [ExitStack() for _ in range(3)]
-    locks = [each.enter_context(handle) for each in stacks]
+    locks = [each.enter_context(wrap(handle)) for each in stacks]
     thread.submit(stacks[1].close).result()
     assert [each.lost.is_set() for each in locks] == [False, True, False]
 
@@ -94,6 +109,117 @@ def test_exit_without_a_statement_ends_no_statement(thread, client):
         entered = handle.__enter__()
         thread.submit(handle.__exit__, None, None, None).result()
         assert (kept.lost.is_set(), entered.lost.is_set()) == (False, True)
+
+
+def test_dropped_look_up_of_exit_ends_no_hold(client):
+    def start(resource):
+        leave = getattr(resource, "__exit__", None)
+        return resource.__enter__() if leave else resource
+
+    handle = client.lock("looked-up")
+    start(handle).check()
+
+
+@pytest.mark.parametrize("is_bound", [True, False])
+def test_kept_exit_ends_each_hold(client, is_bound):
+    handle = client.lock("kept-exit")
+    leave = handle.__exit__ if is_bound else MethodType(type(handle).__exit__, handle)
+    for _ in range(2):
+        lock = handle.__enter__()
+        leave(None, None, None)
+        assert lock.lost.is_set()
+
+
+@pytest.mark.parametrize("begin", ["acquire", "__enter__"])
+def test_exit_after_a_refusal_spares_the_holder(thread, client, begin):
+    handle = client.lock("refused-exit", wait_seconds=0)
+    lock = thread.submit(handle.acquire).result()
+    with suppress(LockBusy, RuntimeError), ExitStack() as stack:
+        getattr(stack.push(handle), begin)()
+    lock.check()
+
+
+def test_asyncio_exit_after_a_refusal_spares_the_holder(run):
+    async def scenario(client):
+        handle = client.lock("refused-aexit", wait_seconds=0)
+        lock = await asyncio.create_task(handle.acquire())
+        with suppress(LockBusy, RuntimeError):
+            try:
+                await handle.__aenter__()
+            finally:
+                await handle.__aexit__(None, None, None)
+        await lock.release()
+
+    run(scenario)
+
+
+def test_dependency_releases_after_the_refusal_of_another(thread, client):
+    handle = client.lock("second-refused", wait_seconds=0)
+    first = acquiring_dependency(handle)
+    lock = next(first)
+    assert isinstance(thread.submit(next, acquiring_dependency(handle)).exception(), LockBusy)
+    thread.submit(next, first, None).result()
+    assert lock.lost.is_set()
+
+
+def test_dependency_releases_after_a_refusal_in_its_request(thread, client):
+    handle = client.lock("request-refused", wait_seconds=0)
+    request = acquiring_dependency(handle)
+    lock = Context().run(next, request)
+    with pytest.raises(LockBusy):
+        request.throw(thread.submit(handle.acquire).exception())
+    assert lock.lost.is_set()
+
+
+@pytest.mark.parametrize("wrap", [Wrapper, AcquiringWrapper])
+def test_wrapper_releases_after_a_refusal_in_its_block(thread, client, wrap):
+    handle, stack = client.lock("block-refused", wait_seconds=0), ExitStack()
+    lock = thread.submit(stack.enter_context, wrap(handle)).result()
+    with pytest.raises(LockBusy), stack:
+        handle.acquire()
+    assert lock.lost.is_set()
+
+
+def test_generator_around_a_loop_owns_no_block_of_its_tasks(run):
+    async def scenario(client):
+        handle = client.lock("loop-in-generator")
+        async with handle:
+            with pytest.raises(RuntimeError, match="has not acquired"):
+                await asyncio.create_task(handle.release())
+
+    next(run(each) for each in [scenario])
+
+
+def test_refusal_outlasts_the_use_of_another_lock(thread, client):
+    handle, other = client.lock("outlasting", wait_seconds=0), client.lock("between")
+    thread.submit(handle.acquire).result()
+    with suppress(LockBusy):
+        handle.acquire()
+    other.acquire()
+    other.release()
+    with pytest.raises(RuntimeError, match="has not acquired"):
+        handle.release()
+
+
+def test_release_ends_the_only_hold_from_enter_with_a_warning(thread, client, caplog):
+    handle = client.lock("started")
+    lock = thread.submit(handle.__enter__).result()
+    handle.release()
+    assert lock.lost.is_set()
+    assert "that another caller has entered" in caplog.text
+
+
+def test_release_spares_the_block_of_a_wrapper(thread, client):
+    handle = client.lock("wrapped")
+    with Wrapper(handle):
+        assert isinstance(thread.submit(handle.release).exception(), RuntimeError)
+
+
+def test_caller_with_all_places_does_not_wait_forever(thread, client):
+    handle = client.semaphore("greedy", 2)
+    places = [thread.submit(handle.acquire) for _ in range(3)]
+    with pytest.raises(LockBusy, match="set `wait_seconds`"):
+        places[2].result(PATIENT_SECONDS)
 
 
 def test_release_spares_a_suspended_block_of_its_thread(client):
@@ -148,7 +274,7 @@ def test_pool_thread_releases_after_anothers_refusal(thread, client):
 
 
 def test_producer_waits_until_a_consumer_releases(thread, client):
-    handle = client.semaphore("throttle", 2)
+    handle = client.semaphore("throttle", 2, wait_seconds=math.inf)
     places = [thread.submit(handle.acquire) for _ in range(3)]
     until_keys(client, "throttle", 3)
     handle.release()

@@ -208,7 +208,7 @@ class AsyncCoordination:
     ) -> AsyncLockHandle:
         calls = self._calls
         block = partial(locking, calls, name, value, ttl_seconds, wait_seconds, kind=kind, is_known=is_known, stop=stop)
-        return AsyncLockHandle(calls, Holds(calls, name, value, kind), block)
+        return AsyncLockHandle(calls, Holds(calls, name, value, kind, wait_seconds), block)
 
     @overload
     async def lead(

@@ -275,7 +275,7 @@ class Coordination:
         def context(calls: AsyncCalls) -> AbstractAsyncContextManager[AsyncLock]:
             return locking(calls, name, value, ttl_seconds, wait_seconds, kind=kind, is_known=is_known, stop=stop)
 
-        return LockHandle(Holds(self, name, value, kind), partial(self._holding, context))
+        return LockHandle(Holds(self, name, value, kind, wait_seconds), partial(self._holding, context))
 
     @block("client.lock(...) as lock")
     def _holding(

@@ -3,9 +3,9 @@
 A `with` statement and an acquired lock know their hold. Only the handle's `release`, and an `__exit__` that the program
 calls by itself, need a choice. Rules:
 
-- A caller ends its generator's or its own hold first, even a lost one: it must not release the next holder's.
+- A caller first ends its wrapper's, its generator's or its own hold, even a lost one: not the next holder's.
 - `release` ends no block of another caller.
-- The cleanup after a failed `acquire` ends no hold of another caller.
+- The cleanup after a failed `acquire` or `__enter__` ends no hold of another caller.
 
 Threads and signal handlers share this state without a lock: each change is one operation of a `dict`.
 """
@@ -53,6 +53,8 @@ class Hold:
     """The thread or task that has asked for it."""
     generator: object
     """The generator in which it was asked for, or None. A framework resumes that in any thread or task."""
+    wrapper: int | None
+    """The identity of the program's context manager whose `__enter__` has asked for it."""
     holds: "weakref.ref[Holds[Any]]"
     home: Home = field(default_factory=Home)
     lock: Any = None
@@ -80,8 +82,23 @@ def _of_context() -> list[Hold]:
 
 def _generators(frame: FrameType) -> list[object]:
     """Return the generators that a frame runs in, innermost first, and then None. The values keep no frame alive."""
+    found: list[object] = []
     flags = inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
-    return [*((id(each), each.f_code) for each, _ in walk_stack(frame) if each.f_code.co_flags & flags), None]
+    for each, _ in walk_stack(frame):
+        if each.f_code.co_flags & flags:
+            found.append((id(each), each.f_code))
+        elif each.f_code.co_flags & inspect.CO_COROUTINE:
+            # A plain generator around a coroutine runs the event loop, and so the tasks of all callers.
+            flags = inspect.CO_ASYNC_GENERATOR
+    return [*found, None]
+
+
+def _wrapper(frame: FrameType) -> int | None:
+    """Return the identity of the context manager that a frame enters or leaves, if it does."""
+    code = frame.f_code
+    if code.co_name in {"__enter__", "__exit__", "__aenter__", "__aexit__"} and code.co_argcount:
+        return id(frame.f_locals.get(code.co_varnames[0]))
+    return None
 
 
 class Holds(Generic[B]):
@@ -90,12 +107,16 @@ class Holds(Generic[B]):
     is_exiting = staticmethod(sys.is_finalizing)
     """An attribute, because Python clears the names of modules at its exit."""
 
-    def __init__(self, client: object, name: str, value: bytes | str, kind: LockKind) -> None:
+    def __init__(
+        self, client: object, name: str, value: bytes | str, kind: LockKind, wait_seconds: float | None
+    ) -> None:
         self.queue = id(client), name
         self.is_used = False
         self.value = value
         self._name = name
         self._kind = kind
+        self._waits_for_own = kind.is_semaphore and wait_seconds is not None
+        """A producer acquires all places of a semaphore, and waits until its consumers release one."""
         self._open: dict[Hold, B] = {}
         self._token = object()
         """Stands for this handle in errors and contexts, which must not keep it alive."""
@@ -112,18 +133,20 @@ class Holds(Generic[B]):
     def begin(self, way: Way, caller: object, frame: FrameType) -> Hold:
         """Return a new hold. Raise `LockBusy` if the caller would wait for itself, as a reader can behind a writer."""
         self.is_used = True
-        _failed.set(None)
+        self._pop_failure()
         own = [
             describe(self._name, lock.key, as_bytes(holds.value))
             for each in _of_context()
             if each.caller == caller and (lock := each.lock) and lock.seconds_left
             if (holds := each.holds()) and holds.queue == self.queue
-            # A producer acquires the places of a semaphore, and waits until its consumers release one.
-            if not (self._kind.is_semaphore and each.way is Way.ACQUIRE)
+            if not (self._waits_for_own and each.way is Way.ACQUIRE)
         ]
         if len(own) >= self._kind.limit:
-            raise LockBusy(f"{own[0]}, which is this task or thread: locks are not reentrant")
-        return Hold(way, caller, _generators(frame)[0], weakref.ref(self))
+            message = f"{own[0]}, which is this task or thread: locks are not reentrant"
+            if self._kind.is_semaphore and way is Way.ACQUIRE and not self._waits_for_own:
+                message += ". If others release the places, set `wait_seconds`, which can be `math.inf`"
+            raise LockBusy(message)
+        return Hold(way, caller, _generators(frame)[0], _wrapper(frame), weakref.ref(self))
 
     def add(self, hold: Hold, block: B, lock: object) -> None:
         """Note that a hold has its lock."""
@@ -141,18 +164,27 @@ class Holds(Generic[B]):
         return self._open.pop(hold, None)
 
     def note_failure(self, error: BaseException, frame: FrameType) -> None:
-        """Note that a frame's call of `acquire` has failed."""
+        """Note that a frame's call of `acquire` or `__enter__` has failed."""
         vars(error)["_meteora_handle"] = self._token
         _failed.set((self._token, frame.f_code, frame.f_lineno))
 
     def to_release(self, caller: object, frame: FrameType) -> list[Hold]:
         """Return the holds that a frame's call of `release` may end, the most fitting first."""
-        return self._choose(caller, frame, Way.ACQUIRE, () if self._follows_failure(frame) else (Way.ACQUIRE,))
+        if self._follows_failure(frame):
+            return self._choose(caller, frame, Way.ACQUIRE, ())
+        if chosen := self._choose(caller, frame, Way.ACQUIRE, (Way.ACQUIRE,)):
+            return chosen
+        opened = list(self._open.copy())
+        if len(opened) != 1 or opened[0].way is not Way.ENTER or opened[0].wrapper not in {None, _wrapper(frame)}:
+            return []
+        _log.warning("`release` ends a lock that another caller has entered", lock=self._name, remedy="use `acquire`")
+        return opened
 
     def to_exit(self, caller: object, frame: FrameType, entered: Hold | None) -> list[Hold]:
         """Return the holds that an `__exit__` may end if it has none of its own, the most fitting first."""
         if entered is None:
-            return self._choose(caller, frame, Way.ENTER, (Way.ENTER, Way.ACQUIRE))
+            foreign = () if self._follows_failure(frame) else (Way.ENTER, Way.ACQUIRE)
+            return self._choose(caller, frame, Way.ENTER, foreign)
         # The block has released its lock, and may have acquired it again.
         return [each for each in self._choose(caller, frame, Way.ACQUIRE, ()) if each.way is Way.ACQUIRE]
 
@@ -164,7 +196,7 @@ class Holds(Generic[B]):
 
     def _choose(self, caller: object, frame: FrameType, fitting: Way, foreign: tuple[Way, ...]) -> list[Hold]:
         """Return the caller's own holds, and the others that were taken in a `foreign` way, the most fitting first."""
-        opened, running = self._open.copy(), _generators(frame)
+        opened, running, wrapper = self._open.copy(), _generators(frame), _wrapper(frame)
         known = dict.fromkeys(each for each in reversed(_of_context()) if each in opened)
         own = {
             each
@@ -172,11 +204,14 @@ class Holds(Generic[B]):
             # The thread of a suspended block works for others.
             if each.caller == caller and (each.way is Way.ACQUIRE or each.generator in running)
         }
+        resumed = {each for each in opened if each.generator is not None and each.generator == running[0]}
+        allowed = own | resumed | {each for each in opened if each.way in foreign}
 
         def distance(hold: Hold) -> tuple[bool, ...]:
             return (
                 not hold.home.is_here,
-                hold.generator is None or hold.generator != running[0],
+                wrapper is None or hold.wrapper != wrapper,
+                hold not in resumed,
                 hold not in own,
                 hold.way is not fitting,
                 hold not in known,
@@ -184,14 +219,23 @@ class Holds(Generic[B]):
             )
 
         # Among equals: the latest of this context, and else the oldest.
-        return sorted((each for each in {**known, **opened} if each in own or each.way in foreign), key=distance)
+        return sorted((each for each in {**known, **opened} if each in allowed), key=distance)
+
+    def _pop_failure(self) -> tuple[CodeType, int] | None:
+        """Return and forget the function and line of this context's last call, if that has failed on this handle."""
+        failed = _failed.get()
+        if failed is None or failed[0] is not self._token:
+            return None
+        _failed.set(None)
+        return failed[1:]
 
     def _follows_failure(self, frame: FrameType) -> bool:
         """Return whether a frame cleans up after a failed `acquire`: it has made that call, or handles its error."""
-        failed = _failed.get()
-        _failed.set(None)
+        failed, wrapper = self._pop_failure(), _wrapper(frame)
+        if wrapper is not None and any(each.wrapper == wrapper for each in self._open.copy()):
+            return False
         # A pool makes all calls from one line, and for anybody.
-        if failed is not None and failed[:2] == (self._token, frame.f_code) and failed[2] != frame.f_lineno:
+        if failed is not None and failed[0] is frame.f_code and failed[1] != frame.f_lineno:
             return True
         error = sys.exception()
         causes = [] if error is None else [error, error.__cause__, error.__context__]

@@ -72,10 +72,14 @@ class LockHandle(Hint):
     def __enter__(self) -> Lock:
         frame = calling_frame()
         statement = beginning(frame, self)
-        hold = self._holds.begin(Way.STATEMENT if statement else Way.ENTER, threading.get_ident(), frame)
-        if statement is not None:
-            statement.entered = hold
-            statement.when_dropped(partial(self._end, hold, None))
+        if statement is None:
+            try:
+                return self._enter(self._holds.begin(Way.ENTER, threading.get_ident(), frame))
+            except BaseException as error:
+                self._holds.note_failure(error, frame)
+                raise
+        hold = statement.entered = self._holds.begin(Way.STATEMENT, threading.get_ident(), frame)
+        statement.when_dropped(partial(self._end, hold, None))
         return self._enter(hold)
 
     def _enter(self, hold: Hold) -> Lock:
@@ -90,7 +94,7 @@ class LockHandle(Hint):
         return lock
 
     def _exit(self, *ending: Any, statement: Statement) -> None:
-        hold = statement.entered
+        hold, statement.entered = statement.entered, None
         if hold is not None and not hold.is_released:
             self._end(hold, ending)
         elif not self._holds.is_exiting():
@@ -179,9 +183,13 @@ class AsyncLockHandle(Hint):
     async def __aenter__(self) -> AsyncLock:
         frame = calling_frame()
         statement = beginning(frame, self)
-        hold = self._holds.begin(Way.STATEMENT if statement else Way.ENTER, _this_task(), frame)
-        if statement is not None:
-            statement.entered = hold
+        if statement is None:
+            try:
+                return await self._enter(self._holds.begin(Way.ENTER, _this_task(), frame), self._new_block())
+            except BaseException as error:
+                self._holds.note_failure(error, frame)
+                raise
+        hold = statement.entered = self._holds.begin(Way.STATEMENT, _this_task(), frame)
         return await self._enter(hold, self._new_block())
 
     async def _enter(self, hold: Hold, block: AbstractAsyncContextManager[AsyncLock]) -> AsyncLock:
@@ -193,7 +201,7 @@ class AsyncLockHandle(Hint):
         return lock
 
     async def _exit(self, *ending: Any, statement: Statement) -> None:
-        hold = statement.entered
+        hold, statement.entered = statement.entered, None
         if not self._holds.is_exiting():
             is_open = hold is not None and not hold.is_released
             await self._end_first(

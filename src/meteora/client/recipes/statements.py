@@ -21,6 +21,7 @@ class Statement:
         self.entered: Any = None
         """The object that `__enter__` has left for `__exit__`. None if the program calls these by itself."""
         self.place = id(frame), frame.f_code
+        self.line = frame.f_lineno
         self.manager_id = None if manager is None else id(manager)
         """None if the look-up was in the class, as that of an `ExitStack`."""
         self.exit: weakref.ref[Callable[..., Any]]
@@ -57,7 +58,10 @@ def beginning(frame: FrameType, manager: object) -> Statement | None:
     _latest.set(None)
     if statement is None or statement.exit() is None or statement.place != (id(frame), frame.f_code):
         return None
-    return statement if statement.manager_id in {None, id(manager)} else None
+    if statement.manager_id is None:
+        return statement
+    # A look-up on another line is the program's own, which may drop it while it holds the lock.
+    return statement if (statement.manager_id, statement.line) == (id(manager), frame.f_lineno) else None
 
 
 def calling_frame() -> FrameType:
