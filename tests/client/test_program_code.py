@@ -8,9 +8,9 @@ from contextlib import suppress
 import pytest
 
 from meteora.client import Client, NotApplied
-from meteora.embedded.process import wait_until
 from tests.client.conftest import PATIENT_SECONDS
 from tests.client.test_blocking import run_apart
+from tests.client.test_examples import until
 
 
 @pytest.fixture
@@ -18,11 +18,7 @@ def client(endpoints):
     before = set(threading.enumerate())
     with Client(endpoints, timeout_seconds=PATIENT_SECONDS) as client:
         yield client
-    wait_until(
-        lambda: all(each in before or each.name != "meteora worker" for each in threading.enumerate()),
-        "the worker threads have ended",
-        PATIENT_SECONDS,
-    )
+    until(lambda: all(each in before or each.name != "meteora worker" for each in threading.enumerate()))
 
 
 class Gate:
@@ -71,14 +67,14 @@ def test_parse_runs_once_for_each_change_without_a_read(client):
     seen = []
     with client.mirror("eager/", parse=lambda **values: seen.append(values)):
         client.put("eager/a", "1")
-        wait_until(lambda: len(seen) > 1, "the change is parsed", PATIENT_SECONDS)
+        until(lambda: len(seen) > 1)
     assert seen == [{}, {"a": "1"}]
 
 
 def test_exit_in_parse_means_invalid_settings(client, caplog):
     with client.mirror("exit/", parse=lambda a="0": sys.exit("odd") if a == "1" else a) as flags:
         client.put("exit/a", "1")
-        wait_until(lambda: "SystemExit: odd" in caplog.text, "the exit is logged", PATIENT_SECONDS)
+        until(lambda: "SystemExit: odd" in caplog.text)
         flags.reach(client.put("exit/a", "2"))
         assert flags.settings == "2"
 
@@ -104,7 +100,7 @@ def test_blocked_parse_holds_up_no_lock_and_is_logged(client, caplog, monkeypatc
         client.put("stuck/a", "1")
         assert gate.reached.wait(PATIENT_SECONDS)
         with client.lock("stuck-lock"):
-            wait_until(lambda: flags.settings == {} and "has not returned" in caplog.text, "a log", PATIENT_SECONDS)
+            until(lambda: flags.settings == {} and "has not returned" in caplog.text)
 
 
 def test_blocked_log_filter_holds_up_no_lock(client, monkeypatch):
@@ -125,7 +121,7 @@ def test_function_that_outlasts_its_call_writes_nothing(client):
         with suppress(NotApplied):
             return shared.run(lambda _: True)
 
-    wait_until(next_call_is_done, "the shared state works again", PATIENT_SECONDS)
+    until(next_call_is_done)
     assert client.get("late/late") is None
 
 
