@@ -3,6 +3,8 @@
 import logging
 import sys
 import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 import pytest
@@ -41,6 +43,8 @@ class Gate:
 def test_parse_imports_the_module_that_waits_for_it(endpoints, tmp_path):
     (tmp_path / "importing.py").write_text("""
 from __main__ import client
+from meteora.client.recipes import settings
+settings.TAKE_OVER_SECONDS = 0.1
 flags = client.mirror("importing/", parse=lambda **values: __import__("importing") and values)
 print(flags.settings)
 flags.reach(client.put("importing/a", "1"))
@@ -143,3 +147,65 @@ gevent.joinall([gevent.spawn(lambda: [shared.run(add) for _ in range(5)]) for _ 
 print(shared.settings)
 """
     assert run_apart(program, endpoints, first="import gevent.monkey; gevent.monkey.patch_all()") == "{'count': 40}\n"
+
+
+def test_settings_are_as_new_as_an_entry_that_was_read(client, monkeypatch):
+    monkeypatch.setattr("meteora.client.recipes.settings.READ_SECONDS", PATIENT_SECONDS)
+    with client.mirror("paired/", parse=lambda **values: time.sleep(0.1) or values) as flags:
+        client.put("paired/a", "1")
+        until(lambda: "a" in flags)
+        assert flags.settings == {"a": "1"}
+
+
+def test_last_call_of_parse_has_the_newest_values(client, monkeypatch):
+    monkeypatch.setattr("meteora.client.recipes.settings.TAKE_OVER_SECONDS", 0.1)
+    applied, gate = [], Gate()
+
+    def apply(level="info"):
+        if level == "debug":
+            gate()
+        applied.append(level)
+
+    with client.mirror("overtaken/", parse=apply) as flags:
+        with gate:
+            client.put("overtaken/level", "debug")
+            assert gate.reached.wait(PATIENT_SECONDS)
+            flags.reach(client.put("overtaken/level", "error"))
+        until(lambda: "debug" in applied and applied[-1] == "error")
+
+
+def test_change_waits_for_the_first_call_of_parse(client, monkeypatch):
+    monkeypatch.setattr("meteora.client.recipes.settings.TAKE_OVER_SECONDS", PATIENT_SECONDS)
+    applied = []
+
+    def apply(level="info"):
+        if level == "info":
+            client.put("first/level", "error")
+            time.sleep(0.2)  # A first call is slow if it imports.
+        applied.append(level)
+
+    flags = client.mirror("first/", parse=apply)
+    flags.reach(None)
+    assert applied == ["info", "error"]
+
+
+def test_crowd_shares_one_slow_call_of_parse(client):
+    calls = []
+    flags = client.mirror("crowd/", parse=lambda: calls.append(time.sleep(1.2)))
+    with ThreadPoolExecutor(8) as pool:
+        list(pool.map(lambda _: flags.settings, range(8)))
+    assert len(calls) == 1
+
+
+def test_hub_of_gevent_reads_settings_during_parse(endpoints):
+    program = """
+from meteora.client.recipes import settings
+settings.READ_SECONDS = 60
+flags = client.mirror("hub/", parse=lambda **values: values and gevent.sleep(60))
+revision = len(flags) or client.put("hub/a", "1")
+while flags.revision < revision:
+    gevent.sleep(0.01)
+gevent.get_hub().loop.run_callback(lambda: print(flags.settings))
+gevent.sleep(0)
+"""
+    assert run_apart(program, endpoints, first="import gevent.monkey; gevent.monkey.patch_all()") == "{}\n"

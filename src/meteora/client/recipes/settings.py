@@ -3,12 +3,14 @@
 Rules:
 
 - The blocking client parses the first values in the thread that opens the mirror, and later ones in a worker thread.
-- A read of valid settings never waits for the function.
+- A read of valid settings waits only briefly for the function.
 - No thread waits long for another thread's call of the function, which may need an import or a lock of the waiter.
+- The call that ends last has the newest values: the function may apply them, as by setting a log level.
 """
 
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
 from itertools import count
@@ -25,7 +27,10 @@ Parse = Callable[..., object]
 Read = Callable[[], dict[str, bytes]]
 """A function that returns the values of one state, in any thread."""
 
-TAKE_OVER_SECONDS: Final = 1.0
+READ_SECONDS: Final = 0.1
+"""Seconds of a call of `parse` during which reads wait for it: a reader may have seen its values in the mirror."""
+
+TAKE_OVER_SECONDS: Final = 5.0
 """Seconds that a caller waits for `parse` in another thread. Then it calls the function itself."""
 
 _numbers: Final = count(1)
@@ -51,14 +56,16 @@ class Settings:
         self._parse = parse
         self._decode = decode
         self._stored: dict[str, bytes] | None = None
-        self._number = 0
+        self._newest = _Version(0, dict)
 
-    def update(self, version: _Version, is_interruption: Callable[[BaseException], bool]) -> None:
+    def update(
+        self, version: _Version, is_interruption: Callable[[BaseException], bool], *, is_repeat: bool = False
+    ) -> None:
         """Parse values that have changed. Any error but an interruption of the program means that they are invalid."""
         assert self._parse is not None
         stored, valid, error = version.read(), None, None
         is_new = stored != self._stored
-        if is_new or self.valid is None:
+        if is_new or is_repeat or self.valid is None:
             try:
                 valid = (self._parse(**{name: self._decode(raw) for name, raw in stored.items()}),)
             except BaseException as raised:
@@ -66,8 +73,10 @@ class Settings:
                     raise
                 error = raised
         # Another thread may have overtaken this one. Python switches no threads between the test and the assignment.
-        if version.number >= self._number:
-            self._number, self._stored, self.valid = version.number, stored, valid or self.valid
+        if version.number < self._newest.number:
+            self.update(self._newest, is_interruption, is_repeat=stored != self._stored)
+            return
+        self._newest, self._stored, self.valid = version, stored, valid or self.valid
         if error is not None:
             self.error = error
             if is_new:
@@ -101,22 +110,38 @@ class Parser:
         elif is_first:
             self._unclaimed[version.number] = True
         else:
-            self._errands.add(partial(copy_context().run, self._parse, version, lambda _: False))
+            self._errands.add(partial(copy_context().run, self._parse_change))
+
+    def _parse_change(self) -> None:
+        """Parse the present state in a worker thread, once the call for the first values has returned."""
+        if self._parsing_since:
+            self._wait_for(1, TAKE_OVER_SECONDS - self.busy_seconds)
+        assert self._version is not None
+        self._parse(self._version, lambda _: False)
 
     def finish(self) -> None:
         """Return once the function is done with the present state. The blocking client's callers call this."""
+        version = self._pending()
+        if version and (
+            self._unclaimed.pop(version.number, False) or not self._wait_for(version.number, TAKE_OVER_SECONDS)
+        ):
+            self._parse(version, _interrupts_caller)
+
+    def _pending(self) -> _Version | None:
+        """Return the present version if the function is not done with it, unless the function itself asks."""
         version = self._version
         if version is None or version.number <= self._parsed or threading.get_ident() in self._parsing_since:
-            return
-        if not self._unclaimed.pop(version.number, False):
-            parsed = Flag()
-            try:
-                self._waiters[parsed] = version.number
-                if version.number <= self._parsed or parsed.wait(TAKE_OVER_SECONDS):
-                    return
-            finally:
-                self._waiters.pop(parsed, None)
-        self._parse(version, _interrupts_caller)
+            return None
+        return version
+
+    def _wait_for(self, number: int, seconds: float) -> bool:
+        """Wait until the function is done with a version, or a later one. Return whether it is."""
+        parsed = Flag()
+        try:
+            self._waiters[parsed] = number
+            return number <= self._parsed or (seconds > 0 and parsed.wait(seconds))
+        finally:
+            self._waiters.pop(parsed, None)
 
     def _parse(self, version: _Version, is_interruption: Callable[[BaseException], bool]) -> None:
         thread = threading.get_ident()
@@ -140,6 +165,9 @@ class Parser:
     def latest(self) -> Any:
         """Return the last valid settings. Raise the function's error if there never were any."""
         settings = self._settings
+        if version := self._pending():
+            with suppress(AssertionError):  # gevent refuses a wait in its hub, where signal handlers run.
+                self._wait_for(version.number, READ_SECONDS - self.busy_seconds)
         if settings.valid is None and self._version is not None:
             if threading.get_ident() in self._parsing_since:
                 raise RuntimeError("there are no settings until `parse` returns: it can't read them, not even by a log")
