@@ -1,12 +1,12 @@
-"""Servers and libraries under which the blocking client's thread can't work, each with its cure."""
+"""Servers and libraries under which the client's event loop can't work, each with its cure."""
 
 import sys
 import warnings
 from typing import Final
 
 _EVENTLET: Final = (
-    "Meteora's locks, leases, jobs, watches, mirrors and shared state don't work under eventlet's monkey patch: use"
-    " gevent or threads, as by `celery worker --pool gevent` or `gunicorn --worker-class gthread`"
+    "Meteora's AsyncClient, locks, leases, jobs, watches, mirrors and shared state don't work under eventlet's monkey"
+    " patch: use gevent or threads, as by `celery worker --pool gevent` or `gunicorn --worker-class gthread`"
 )
 _UWSGI_WITHOUT_THREADS: Final = (
     "uWSGI stops Meteora's thread between requests, so locks expire and settings lag: start it with --enable-threads"
@@ -17,10 +17,10 @@ _UWSGI_MASTER: Final = (
 )
 
 
-def refuse_eventlet() -> None:
+def refuse_eventlet(*, needs_thread: bool = True) -> None:
     """Raise `RuntimeError` if eventlet has replaced the sockets, or if an event loop would block all its threads."""
     is_patched = getattr(sys.modules.get("eventlet.patcher"), "is_monkey_patched", None)
-    if is_patched and (is_patched("socket") or (is_patched("thread") and not is_patched("select"))):
+    if is_patched and (is_patched("socket") or (needs_thread and is_patched("thread") and not is_patched("select"))):
         raise RuntimeError(_EVENTLET)
 
 

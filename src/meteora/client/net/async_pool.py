@@ -17,6 +17,7 @@ from google.protobuf.message import Message
 from meteora.addresses import parse_address
 from meteora.client.aio.sender import AsyncSender
 from meteora.client.core.etcd import METEORA
+from meteora.client.core.hosts import refuse_eventlet
 from meteora.client.core.login import Login
 from meteora.client.core.messages import reply_of
 from meteora.client.core.methods import Method, ReplyT, RequestT
@@ -340,6 +341,7 @@ class AsyncPool(AsyncSender[NodeConnection]):
         return connection
 
     async def _open(self, endpoint: str) -> NodeConnection:
+        refuse_eventlet(needs_thread=False)
         address, target = parse_address(endpoint), self._target
         dialling = in_thread(
             partial(connected_socket, address.host, address.port, self._has_closed), socket.socket.close
