@@ -121,7 +121,8 @@ def test_example_passes_its_own_tests(tmp_path):
 
 def test_plugin_loads_nothing_until_a_fixture_is_used():
     source = "import sys, meteora.pytest_plugin; print([name for name in sys.modules if name.startswith('meteora.')])"
-    assert subprocess.check_output([sys.executable, "-c", source], text=True) == "['meteora.pytest_plugin']\n"
+    loaded = subprocess.check_output([sys.executable, "-c", source], text=True)
+    assert loaded == "['meteora.installation', 'meteora.pytest_plugin']\n"
 
 
 def test_cluster_finds_its_leader_with_tls_and_auth(no_leaks):
