@@ -16,6 +16,7 @@ import pytest
 from meteora.client import AsyncClient, Client, LeaseLost, LockBusy, LockLost, RequestError
 from tests.client.conftest import PATIENT_SECONDS
 from tests.client.test_blocking import run_apart
+from tests.client.test_examples import until
 from tests.client.test_lock import forever, queued
 
 
@@ -414,6 +415,12 @@ def test_loss_of_an_acquired_lock_is_logged_once(run, caplog):
 
     run(scenario)
     assert caplog.text.count("a lock is lost") == 1
+
+
+def test_loss_of_a_threads_acquired_lock_is_logged(client, caplog):
+    lock = client.lock("logged for a thread").acquire()
+    client.delete(lock.key)
+    until(lambda: "a lock is lost" in caplog.text)
 
 
 @pytest.mark.parametrize("closer", ["block", "another task"])

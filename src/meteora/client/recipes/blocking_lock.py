@@ -6,7 +6,7 @@ from collections.abc import Callable
 from meteora.client._generated.calls import Calls
 from meteora.client._generated.fence import FencedWriter
 from meteora.client.core.processes import Home
-from meteora.client.recipes.lease import AsyncLease
+from meteora.client.recipes.lease import AsyncLease, HeldLease
 from meteora.client.recipes.lock import AsyncLock
 
 
@@ -60,6 +60,8 @@ class AcquiredLock(Lock):
     def __init__(self, lock: Lock, release: Callable[[], None]) -> None:
         vars(self).update(vars(lock))
         self._release = release
+        assert isinstance(self._lease, HeldLease)
+        self._lease.is_acquired_by_thread = True
 
     def release(self) -> None:
         """Give this lock back, from any thread. Raises `LockLost` if it was lost, and `RuntimeError` if released."""

@@ -24,15 +24,13 @@ from typing import Any, Final, Generic, TypeVar
 from meteora.client.core.arguments import as_bytes
 from meteora.client.core.processes import Home
 from meteora.client.errors import LockBusy
+from meteora.client.recipes.client_loop import log_warning
 from meteora.client.recipes.lock_kinds import LockKind, describe
-from meteora.observability.logs import get_logger
 
 MAX_LOST: Final = 1000
 """Lost locks from `acquire` that a handle remembers for their `release`. A program may never call that."""
 
 B = TypeVar("B")
-
-_log = get_logger("client")
 
 
 class Way(Enum):
@@ -128,7 +126,7 @@ class Holds(Generic[B]):
             message = f"lock {self._name} was never taken: use it in a `with` block, or call `acquire`"
             warnings.warn(message, ResourceWarning, stacklevel=2, source=self)
         elif any(each.way is not Way.ACQUIRE and each.is_held for each in self._open):
-            _log.warning("a dropped block releases its lock", lock=self._name, remedy="use `with` or `acquire`")
+            log_warning("a dropped block releases its lock", lock=self._name, remedy="use `with` or `acquire`")
 
     def begin(self, way: Way, caller: object, frame: FrameType) -> Hold:
         """Return a new hold. Raise `LockBusy` if the caller would wait for itself, as a reader can behind a writer."""
@@ -177,7 +175,7 @@ class Holds(Generic[B]):
         opened = list(self._open.copy())
         if len(opened) != 1 or opened[0].way is not Way.ENTER or opened[0].wrapper not in {None, _wrapper(frame)}:
             return []
-        _log.warning("`release` ends a lock that another caller has entered", lock=self._name, remedy="use `acquire`")
+        log_warning("`release` ends a lock that another caller has entered", lock=self._name, remedy="use `acquire`")
         return opened
 
     def to_exit(self, caller: object, frame: FrameType, entered: Hold | None) -> list[Hold]:

@@ -26,9 +26,9 @@ from meteora.client.core.outcome import CLIENT_CLOSED
 from meteora.client.core.processes import FORKED, Home
 from meteora.client.errors import LeaseLost, LockLost, with_unknown
 from meteora.client.recipes.blocks import async_block
+from meteora.client.recipes.client_loop import log_warning
 from meteora.errors import NotApplied, OutcomeUnknown, PermissionDenied, RequestError, Unauthenticated
 from meteora.http2 import Header
-from meteora.observability.logs import get_logger
 from meteora.pb.etcd import rpc_pb2
 
 MARGIN: Final = 0.1
@@ -55,8 +55,6 @@ CLOSING_SECONDS: Final = 0.005
 _CLOSED: Final = "the client was closed"
 _ENDED: Final = "its block has ended"
 _LOOP_ENDED: Final = "its event loop has ended; use `Client` for a lock or lease that outlasts a loop"
-
-_log = get_logger("client")
 
 
 class AsyncLease(ABC):
@@ -107,6 +105,8 @@ class HeldLease(AsyncLease):
         """Set once a write of a lock was cancelled in the block."""
         self.acquired_by: object = None
         """The handle whose `acquire` has taken the lock. Then the task of the block is the client's own."""
+        self.is_acquired_by_thread = False
+        """Whether the blocking client's `acquire` has taken the lock. No end of a block tells of its loss."""
         self.calls = calls
         self._home = Home()
         self._ends_at = 0.0
@@ -218,9 +218,10 @@ class HeldLease(AsyncLease):
 
     def _report(self) -> None:
         """Log a loss once, if the program neither has caused it nor learns of it by a cancellation."""
-        if self._is_unattended and not (self._is_reported or self.seconds_left or self._why_lost in {_CLOSED, _ENDED}):
+        is_unseen = self._is_unattended or self.is_acquired_by_thread
+        if is_unseen and not (self._is_reported or self.seconds_left or self._why_lost in {_CLOSED, _ENDED}):
             self._is_reported = True
-            _log.warning("a lock is lost" if self.lock_name else "a lease is lost", cause=self._lost())
+            log_warning("a lock is lost" if self.lock_name else "a lease is lost", cause=self._lost())
 
     @property
     def is_elsewhere(self) -> bool:
