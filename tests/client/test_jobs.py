@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from meteora.client import AsyncClient, Client, Conflict, Delete, LockLost, Put
+from meteora.client import AsyncClient, Client, Conflict, Delete, LockLost, Put, absent
 from tests.client.conftest import PATIENT_SECONDS
 from tests.client.queue_cost import beside_paused_jobs
 
@@ -280,5 +280,15 @@ def test_unread_changes_of_a_long_queue_hold_up_no_request(run, monkeypatch):
             for _ in range(8):
                 await client.put("unread/c", "x" * 1_000_000)
         assert len(await drain(client, "unread/")) == 1
+
+    run(scenario)
+
+
+def test_conflict_is_raised_beside_the_condition_that_the_job_is_held(run):
+    async def scenario(client):
+        await client.put("held/1", "")
+        async with client.take("held/") as job:
+            with pytest.raises(Conflict):
+                await job.transaction(Delete(job.item.key), when=[job.held, absent("held/1")])
 
     run(scenario)

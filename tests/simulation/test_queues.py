@@ -5,6 +5,7 @@ from contextlib import suppress
 
 import pytest
 
+from meteora.client import Entry, NoRoom
 from tests.client.queue_cost import beside_paused_jobs, with_idle_workers
 from tests.simulation.test_clients import forever, world  # noqa: F401  a fixture
 
@@ -115,3 +116,51 @@ def test_waiting_tasks_get_jobs_after_an_outage_and_a_compaction(world, paused):
         assert sorted(await working) == ["a", "b"]
 
     world.tell(story())
+
+
+@pytest.mark.parametrize("max_attempts", [None, 3])
+def test_job_that_is_cancelled_while_it_puts_its_progress_lets_others_pass(world, max_attempts):
+    seen = []
+
+    async def use(client):
+        for name in ("slow", "quick"):
+            await client.put(f"jobs/{name}", "")
+        for _ in range(4):
+            with suppress(TimeoutError):
+                async with asyncio.timeout(0.2), client.take("jobs/", max_attempts=max_attempts) as job:
+                    seen.append(job.item.key)
+                    for step in range(100_000):
+                        await job.put(job.item.key, str(step))
+
+    world.tell(world.run(use))
+    assert seen == [*["jobs/slow"] * 3, "jobs/quick"]
+
+
+def test_jobs_that_find_no_room_let_others_pass(world):
+    async def use(client):
+        for value in [*["large"] * 5, "small"]:
+            await client.enqueue("jobs/", value)
+        for _ in range(40):
+            with suppress(NoRoom):
+                async with client.take("jobs/", max_attempts=1) as job:
+                    if job.item.text == "small":
+                        return
+                    raise NoRoom("the store is full")
+            await asyncio.sleep(1)
+        pytest.fail("the small job has starved")
+
+    world.tell(world.run(use))
+
+
+def test_take_gives_up_a_job_that_has_vanished_without_an_event(world):
+    """A restored etcd keeps its cluster id. Once it has passed its old revision, no watch can tell."""
+
+    async def use(client):
+        await beside_paused_jobs(client, "jobs/", 100)
+        client._calls.pool.backlogs[b"jobs/"].follower.state.add(Entry("jobs/gone", b"", 1, 1, 0))
+        async with asyncio.timeout(2):
+            with pytest.raises(TimeoutError):
+                async with client.take("jobs/", wait_seconds=0):
+                    pass
+
+    world.tell(world.run(use))

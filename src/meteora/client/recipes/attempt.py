@@ -54,6 +54,8 @@ class Attempt:
         self._record_key = record_key(prefix, job.name)
         earlier = record.json() if record is not None and record.revision >= job.item.revision else {}
         self._number = 1 + (earlier["attempts"] if earlier.get("created") == job.item.created else 0)
+        self._refusals: int = earlier.get("refusals", 0)
+        """Blocks that a full store has ended. They prolong the pause, so that younger jobs get their turn."""
         self._is_counted_ahead = False
         if record is not None:
             self.progress.record = Put(self._record_key, self._record(self._number - 1))
@@ -113,27 +115,33 @@ class Attempt:
                 if not self.progress.has_begun:
                     await self.take_back()
                     return
-                if self.progress.revision:
-                    with suppress(Conflict):
+                while self.progress.revision:
+                    try:
                         await self._hold_back(error)
+                    except Conflict as conflict:
+                        if not self.progress.adopt(conflict):
+                            break
+                    else:
                         return
                 await self._forget()
 
     async def _hold_back(self, error: BaseException) -> None:
         if isinstance(error, NoRoom):
             # A full store is no fault of the job, and must not set a whole queue aside.
+            self._refusals += 1
             await self._count(self._number - 1)
-            await self._pause()
+            await self._pause(self._number - 1 + self._refusals)
         elif is_stop(error) and self._number <= FREE_CANCELLATIONS:
             await self._count(self._number)
         elif self._number == self._limit:
             await self._set_aside()
         else:
             await self._count(self._number)
-            await self._pause()
+            await self._pause(self._number)
 
     def _record(self, attempts: int) -> bytes:
-        return json.dumps({"created": self.job.item.created, "attempts": attempts, "fence": self.job.fence}).encode()
+        counts = {"attempts": attempts, "refusals": self._refusals}
+        return json.dumps({"created": self.job.item.created, "fence": self.job.fence, **counts}).encode()
 
     async def _count(self, attempts: int) -> None:
         record = self.progress.record = Put(self._record_key, self._record(attempts))
@@ -145,8 +153,8 @@ class Attempt:
             # The same number twice is harmless. To give up would cost the job its pause.
             await put()
 
-    async def _pause(self) -> None:
-        lease = await grant(self._calls, min(2**self._number, MAX_PAUSE_SECONDS))
+    async def _pause(self, failures: int) -> None:
+        lease = await grant(self._calls, min(2**failures, MAX_PAUSE_SECONDS))
         claim = Put(queue_key(self.job.name, lease.lease_id), PAUSED, lease)
         await self._calls.write(TRANSACTION, transaction_of([claim], [self.job.held, self.progress.unchanged]))
 

@@ -101,13 +101,16 @@ class Backlog:
             self._wanted.remove(job.key)
             self.follower.wake()
 
-    def note(self, claim: Entry | None) -> None:
-        """Note the key of a task's claim before the watch shows it. None: other clients were faster."""
-        self._has_won = claim is not None
-        if claim is None:
-            self.follower.doubt()
-        elif claim.revision > self.follower.revision:
+    def note_claim(self, claim: Entry) -> None:
+        """Note the key of a task's claim before the watch shows it."""
+        self._has_won = True
+        if claim.revision > self.follower.revision:
             self.follower.state.add(claim)
+
+    def note_loss(self, job: Candidate) -> None:
+        """Note that a task has got neither this job nor its other candidates."""
+        self._has_won = False
+        self.follower.doubt(job)
 
 
 def backlog_of(calls: AsyncCalls, prefix: bytes) -> Backlog:

@@ -7,7 +7,7 @@ the job goes on as the revision of that write. A put by any other writer makes a
 import asyncio
 import threading
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Final
 
 from meteora.client._generated.calls import Calls
@@ -22,6 +22,9 @@ from meteora.escapes import readable_key
 MAX_WRITES: Final = 128
 """Writes in one transaction, by default."""
 
+RESULT_BYTES: Final = 1024
+"""Bytes by which a write may exceed its job in a full store. Large results would use up the reserve of all queues."""
+
 
 def is_stop(error: BaseException) -> bool:
     """Return whether an error stops a worker. Any other, such as a framework's time limit, is a failure of its job."""
@@ -35,11 +38,12 @@ class Progress:
     def __init__(self, item: Entry, lease_id: int) -> None:
         self._key = item.key
         self._lease_id = lease_id
-        self._size_bytes = _size_bytes(Put(item.key, item.value))
         self.revision = item.revision
         """The revision of the key; 0 once the job has deleted it."""
         self.record: Put | None = None
         """The put of the job's count of attempts, if there is one."""
+        self._unanswered: bytes | None = None
+        """The value of the job's last put of its key, if that has got no answer."""
         self.has_begun = False
         """Whether the program has got the job."""
 
@@ -55,27 +59,46 @@ class Progress:
     @contextmanager
     def changing(self, writes: Sequence[Write], when: Sequence[Condition]) -> Iterator[Sequence[Write]]:
         """Yield the writes for a transaction that changes the key. Raise `LockLost` if only `unchanged` fails."""
-        is_put = isinstance(self.change_in(writes), Put)
-        frees_space = not is_put and self.revision and sum(map(_size_bytes, writes)) <= self._size_bytes
-        try:
-            with using_reserve() if frees_space else nullcontext():
+        if isinstance(change := self.change_in(writes), Put):
+            self._unanswered = as_bytes(change.value)
+            if self.record and len(writes) < MAX_WRITES:
                 # A count that is older than the key would be that of another job.
-                yield [*writes, self.record] if is_put and self.record and len(writes) < MAX_WRITES else writes
+                writes = [*writes, self.record]
+        try:
+            yield writes
         except Conflict as conflict:
-            keys = [key_text(as_bytes(each.key)) for each in when]
-            if not all(_holds(each, conflict.found[key]) for each, key in zip(when, keys, strict=True)):
-                raise Conflict({key: conflict.found[key] for key in keys}) from None
+            self._unanswered = None
+            # The conflict omits the key of the claim, which is held.
+            asked = [(key, each) for each in when if (key := key_text(as_bytes(each.key))) in conflict.found]
+            if not all(_holds(each, conflict.found[key]) for key, each in asked):
+                raise Conflict({key: conflict.found[key] for key, _ in asked}) from None
             why = "deleted" if conflict.found[self._key] is None else "put again, which makes a new job"
             message = f"job {readable_key(self._key)} is lost: its key was {why}; nothing was done"
             raise LockLost(message, self._lease_id) from None
 
     def note(self, change: Write, revision: int) -> None:
         """Note a change of the key by the job."""
-        self.revision, self._size_bytes = revision if isinstance(change, Put) else 0, _size_bytes(change)
+        self.revision, self._unanswered = revision if isinstance(change, Put) else 0, None
+
+    def adopt(self, conflict: Conflict) -> bool:
+        """Return whether a conflict shows the job's unanswered put, and if so, go on as its revision.
+
+        Another writer may have put the same value. So this may pause a job or set it aside, but must not finish it.
+        """
+        entry = conflict.found.get(self._key)
+        if entry is None or entry.value != self._unanswered:
+            return False
+        self.revision, self._unanswered = entry.revision, None
+        return True
 
 
-def _size_bytes(write: Write) -> int:
-    return len(as_bytes(write.key)) + len(as_bytes(write.value)) if isinstance(write, Put) else 0
+def _reserve_for(item: Entry, writes: Sequence[Write]) -> AbstractContextManager[None]:
+    put_bytes = sum(_size_bytes(write) for write in writes if isinstance(write, Put))
+    return using_reserve() if put_bytes <= _size_bytes(item) + RESULT_BYTES else nullcontext()
+
+
+def _size_bytes(pair: Put | Entry) -> int:
+    return len(as_bytes(pair.key)) + len(as_bytes(pair.value))
 
 
 def _holds(condition: Condition, entry: Entry | None) -> bool:
@@ -94,6 +117,11 @@ class AsyncJob(AsyncLock):
         self.item = item
         """The entry to process."""
         self._progress = Progress(item, lock.lease_id)
+
+    async def transaction(self, *writes: Write, when: Sequence[Condition] = ()) -> int:
+        """Do as `Client.transaction`, but apply the writes only while the job is held. Raise `LockLost` otherwise."""
+        with _reserve_for(self.item, writes):
+            return await super().transaction(*writes, when=when)
 
     async def _commit(self, writes: Sequence[Write], when: Sequence[Condition]) -> int:
         progress = self._progress
@@ -118,6 +146,11 @@ class Job(Lock):
         """The entry to process."""
         self._progress = job._progress  # noqa: SLF001  it is the same job
         self._progress.has_begun = True
+
+    def transaction(self, *writes: Write, when: Sequence[Condition] = ()) -> int:
+        """Do as `Client.transaction`, but apply the writes only while the job is held. Raise `LockLost` otherwise."""
+        with _reserve_for(self.item, writes):
+            return super().transaction(*writes, when=when)
 
     def _commit(self, writes: Sequence[Write], when: Sequence[Condition]) -> int:
         progress = self._progress

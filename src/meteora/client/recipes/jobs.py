@@ -71,11 +71,11 @@ class _Search:
                 item, record = (read.response_range.kvs for read in response.responses[:2])
                 lease.lock_name = each.lock_name
                 job = AsyncJob(AsyncLock(self._calls, each.lock_name, lease, fence), entry_of(item[0]))
-                self._backlog.note(Entry(job.key, b"", fence, fence, lease.lease_id))
+                self._backlog.note_claim(Entry(job.key, b"", fence, fence, lease.lease_id))
                 return Attempt(self._calls, self._prefix, job, entry_of(record[0]) if record else None, self._limit)
             if response.responses:
                 response = response.responses[0].response_txn
-        self._backlog.note(None)
+        self._backlog.note_loss(candidates[0])
         return None
 
 

@@ -14,7 +14,7 @@ from typing import Final
 from meteora.client.aio.calls import AsyncCalls
 from meteora.client.errors import HistoryGone
 from meteora.client.recipes.queue_listing import STEP_KEYS, list_queue
-from meteora.client.recipes.queue_state import QueueState
+from meteora.client.recipes.queue_state import Candidate, QueueState
 from meteora.client.recipes.watch import ChangeStream, read_revision
 from meteora.client.users import end_of_prefix
 from meteora.errors import RequestError
@@ -46,6 +46,7 @@ class QueueFollower:
         self.state = QueueState(prefix)
         self._changes = self._changes_after(0)
         self._cluster_id = 0
+        self._doubted: Candidate | None = None
         self._reading = asyncio.Lock()
         self._refreshes = 0
         """The number of refreshes that have begun."""
@@ -123,10 +124,14 @@ class QueueFollower:
                     return False
         return self._changes is changes
 
-    def doubt(self) -> None:
-        """Note that a job was not free. If the watch can't confirm the copy, the next refresh lists the queue."""
-        if not self._changes.trusts_progress:
+    def doubt(self, job: Candidate) -> None:
+        """Note that a job was not free. If the watch can't confirm the copy, the next refresh lists the queue.
+
+        The same job twice suggests a wrong copy: a watch can miss that an etcd was restored.
+        """
+        if job == self._doubted or not self._changes.trusts_progress:
             self._cluster_id = 0
+        self._doubted = job
 
     async def follow(self, seconds: float) -> None:
         """Wait until the copy changes, `wake` is called, or the time is over."""
