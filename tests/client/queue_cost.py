@@ -15,7 +15,7 @@ from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from meteora import Node
+import meteora
 from meteora.client import AsyncClient, Put
 
 PATIENT_SECONDS = 60
@@ -123,7 +123,7 @@ def main():
     with TemporaryDirectory() as folder:
         for name, path in (("0.5.0", unpacked(Path(folder), RELEASE_0_5_0)), ("this client", "")):
             print(name, flush=True)
-            with Node() as node:
+            with meteora.Node() as node:
                 command = [sys.executable, __file__, node.endpoint]
                 subprocess.run(command, env=os.environ | {"PYTHONPATH": str(path)}, check=True)
 

@@ -9,7 +9,7 @@ import socket
 from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, TypeVar, cast
 from weakref import WeakValueDictionary
 
 from google.protobuf.message import Message
@@ -33,7 +33,6 @@ from meteora.client.core.processes import PerProcess
 from meteora.client.net.bidi_stream import BidiStream
 from meteora.client.net.connection import KEEPALIVE_SECONDS, NodeConnection
 from meteora.client.net.dialling import DIAL_SECONDS, connected_socket, in_thread
-from meteora.client.recipes.lock_names import LockNames
 from meteora.client.recipes.residents import Residents
 from meteora.client.tls import Target
 from meteora.clocks import monotonic
@@ -47,6 +46,7 @@ STANDSTILL_SECONDS: Final = 4 * KEEPALIVE_SECONDS
 """Seconds of silence after which a connection may be lost. Normally, pings prevent such a silence; so the event loop
 has not run."""
 
+_Part = TypeVar("_Part")
 
 Dial = asyncio.Task[NodeConnection | Exception]
 """An attempt to connect. It returns an error instead of raising it, because there may be no caller left."""
@@ -66,9 +66,8 @@ class _Links:
         """Last requests of contexts that were left."""
         self.turns: WeakValueDictionary[bytes, asyncio.Lock] = WeakValueDictionary()
         """Locks for the keys that tasks update."""
-        self.lock_names = LockNames()
         self.residents = Residents()
-        self.backlogs: dict[bytes, Any] = {}
+        self.parts: dict[type, Any] = {}
         self.queues: dict[object, Any] = {}
         self._until_loop_ends: AsyncGenerator[None, None] | None = None
 
@@ -171,20 +170,17 @@ class AsyncPool(AsyncSender[NodeConnection]):
         """The batcher's queues on this event loop."""
         return self._links().queues
 
-    @property
-    def lock_names(self) -> LockNames:
-        """The names of the locks that tasks hold or wait for."""
-        return self._links().lock_names
+    def of_loop(self, kind: type[_Part]) -> _Part:
+        """Return the one object of a class that the client has on this event loop, such as the state of a recipe."""
+        parts = self._links().parts
+        if kind not in parts:
+            parts[kind] = kind()
+        return cast("_Part", parts[kind])
 
     @property
     def residents(self) -> Residents:
         """The tasks that keep mirrors and locks without a block."""
         return self._links().residents
-
-    @property
-    def backlogs(self) -> dict[bytes, Any]:
-        """The oldest jobs of long queues, by their prefixes."""
-        return self._links().backlogs
 
     @property
     def tasks(self) -> set[asyncio.Task[Any]]:

@@ -113,9 +113,13 @@ class Backlog:
         self.follower.doubt(job)
 
 
+class _Backlogs(dict[bytes, Backlog]):
+    """The backlogs of one client and event loop by their prefixes, the least recently used first."""
+
+
 def backlog_of(calls: AsyncCalls, prefix: bytes) -> Backlog:
     """Return the backlog that the tasks of this event loop share."""
-    backlogs: dict[bytes, Backlog] = calls.pool.backlogs
+    backlogs = calls.pool.of_loop(_Backlogs)
     backlog = backlogs[prefix] = backlogs.pop(prefix) if prefix in backlogs else Backlog(calls, prefix)
     if len(backlogs) > REMEMBERED_QUEUES:
         del backlogs[next(iter(backlogs))]
