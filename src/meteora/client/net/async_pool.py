@@ -7,6 +7,7 @@ their loop, even if the program does not close the client.
 import asyncio
 import socket
 from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping, Sequence
+from concurrent.futures import Future
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Any, Final, TypeVar, cast
@@ -342,7 +343,7 @@ class AsyncPool(AsyncSender[NodeConnection]):
         dialling = in_thread(
             partial(connected_socket, address.host, address.port, self._has_closed), socket.socket.close
         )
-        sock = await asyncio.wrap_future(dialling)
+        sock = await _on_loop(dialling)
         connection = NodeConnection(target.scheme)
         try:
             async with asyncio.timeout(DIAL_SECONDS):
@@ -358,6 +359,18 @@ class AsyncPool(AsyncSender[NodeConnection]):
             raise TimeoutError("no answer") from None
         connection.ping_after(KEEPALIVE_SECONDS)
         return connection
+
+
+def _on_loop(dialling: Future[socket.socket]) -> asyncio.Future[socket.socket]:
+    """Wrap a thread's future. Under gevent, the thread is a greenlet of the loop's, for which 3.14 wakes no loop."""
+    wrapped = asyncio.wrap_future(dialling)
+
+    def wake(_: object) -> None:
+        with suppress(RuntimeError):  # The loop has ended.
+            wrapped.get_loop().call_soon_threadsafe(lambda: None)
+
+    dialling.add_done_callback(wake)
+    return wrapped
 
 
 async def _ready(connection: NodeConnection) -> None:
