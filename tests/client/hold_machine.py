@@ -70,6 +70,9 @@ class Machine(RuleBasedStateMachine):
         self.holds = []
 
     def teardown(self):
+        # Hypothesis drops a fault that depends on timing, and so does not show again in its replay.
+        if isinstance(fault := sys.exception(), AssertionError):
+            sys.stderr.write(f"AssertionError: {fault}\n")
         with self.stack:
             for held in filter(is_block, self.holds):
                 with suppress(Exception):

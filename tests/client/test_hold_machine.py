@@ -27,8 +27,8 @@ def test_each_hold_belongs_to_its_acquisition(endpoints, machine):
 
 def test_search_finds_the_broken_holds_of_0_5_0(endpoints, earlier, machine, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", str(earlier), prepend=os.pathsep)
-    command = [sys.executable, "-P", hold_machine.__file__, endpoints, machine.__name__, str(SEED), str(EXAMPLES)]
+    command = [sys.executable, "-P", hold_machine.__file__, endpoints, machine.__name__, str(SEED), "200"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=200, check=False)
-    found = re.search(r"(?s)AssertionError: broken hold.*?teardown\(\)", done.stderr)
+    found = re.search(r"AssertionError: broken hold.*", done.stderr)
     assert found, done.stderr
     sys.stdout.write(found[0] + "\n")

@@ -122,6 +122,9 @@ class Queue(RuleBasedStateMachine):
         self.take(host)
 
     def teardown(self):
+        # Hypothesis drops a fault that depends on timing, and so does not show again in its replay.
+        if isinstance(fault := sys.exception(), AssertionError):
+            sys.stderr.write(f"AssertionError: {fault}\n")
         for worker, _ in self.running.values():
             worker.stop()
         self.client.delete_prefix(self.prefix)

@@ -180,6 +180,7 @@ def test_user_with_some_keys_of_a_prefix_shares_them_without_rounds(as_alice, en
     as_alice(scenario)
 
 
+@needs_server
 def test_user_that_loses_a_prefix_while_waiting_gets_no_ticket(as_alice, endpoint, monkeypatch):
     monkeypatch.setattr("meteora.server.services.meteora.rounds.TICKET_SECONDS", PATIENT_SECONDS)
     request, permission = round_pb2.EnterReq(prefix=b"f/"), Permission("readwrite", b"f/", b"f0")

@@ -6,6 +6,7 @@ from contextlib import suppress
 import pytest
 
 from meteora.client import Entry, NoRoom
+from meteora.client.recipes.backlog import backlog_of
 from tests.client.queue_cost import beside_paused_jobs, with_idle_workers
 from tests.simulation.test_clients import forever, world  # noqa: F401  a fixture
 
@@ -157,7 +158,7 @@ def test_take_gives_up_a_job_that_has_vanished_without_an_event(world):
 
     async def use(client):
         await beside_paused_jobs(client, "jobs/", 100)
-        client._calls.pool.backlogs[b"jobs/"].follower.state.add(Entry("jobs/gone", b"", 1, 1, 0))
+        backlog_of(client._calls, b"jobs/").follower.state.add(Entry("jobs/gone", b"", 1, 1, 0))
         async with asyncio.timeout(2):
             with pytest.raises(TimeoutError):
                 async with client.take("jobs/", wait_seconds=0):
