@@ -488,9 +488,7 @@ MUTANTS: dict[str, Mutant] = {
     "applies the log otherwise on one node": _one_node_applies_otherwise,
     "renews leases as a leader that is deposed": instead(Leases, "answer", _promises_without_a_round),
     "does not take back the recorded time of a lease": instead(LeaseTimes, "is_recorded", lambda times, lease: False),
-    "writes without the condition that the lock is held": instead(
-        AsyncFencedWriter, "transaction", AsyncWriter.transaction
-    ),
+    "writes without the condition that the lock is held": instead(AsyncFencedWriter, "_commit", AsyncWriter._commit),
     "answers by its leader's lease while it hands over": instead(Leader, "_has_lease", property(_has_lease_for_ever)),
     "forgets in a restart what it has promised a leader": instead(Raft, "__init__", _forgets_its_promise),
     "gives the results of a batch to the wrong callers": instead(Batch, "settle", _settles_in_reverse),
