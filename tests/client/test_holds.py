@@ -445,6 +445,34 @@ def test_close_ends_the_block_of_a_lease(run, client, closer):
     assert client.get("closed-lease") is None
 
 
+@pytest.mark.parametrize("in_group", [False, True])
+def test_close_spares_the_cleanup_of_a_cancelled_block(run, client, monkeypatch, in_group):
+    monkeypatch.setattr("meteora.client.recipes.lease.RELEASE_SECONDS", PATIENT_SECONDS)
+    saved = []
+
+    async def scenario(other):
+        async def work():
+            async with other.lock("cleaning", ttl_seconds=600) as lock:
+                entered.set()
+                try:
+                    await forever()
+                finally:
+                    saved.append(await lock.put("cleaned", ""))
+
+        async def supervise():
+            async with asyncio.TaskGroup() as group:
+                group.create_task(work())
+
+        entered, working = asyncio.Event(), asyncio.create_task(supervise() if in_group else work())
+        await entered.wait()
+        working.cancel()
+        await other.close()
+        await asyncio.wait([working])
+
+    run(scenario)
+    assert (len(saved), client.leader("cleaning")) == (1, None)
+
+
 def test_block_may_close_its_client_as_its_last_step(run, client):
     async def scenario(other):
         async with other.lock("last-step", ttl_seconds=600):

@@ -123,6 +123,8 @@ class HeldLease(AsyncLease):
         """Whether the task of the block has closed the client."""
         self._spared_until = -inf
         """The time of the event loop before which a loss does not cancel the block."""
+        self._cleans_up_until = -inf
+        """The same for a block that the program has cancelled, once its client closes."""
         self._next_check: asyncio.TimerHandle
         self._extend(sent_at, ttl_seconds)
 
@@ -156,6 +158,8 @@ class HeldLease(AsyncLease):
     def _reschedule(self) -> None:
         if self._scope is not None and not self._scope.expired():
             when = max(asyncio.get_running_loop().time() + self.seconds_left, self._spared_until)
+            if self._task.cancelling():
+                when = max(when, self._cleans_up_until)
             self._scope.reschedule(None if when == inf else when)
 
     def _check_clock(self) -> None:
@@ -253,6 +257,8 @@ class HeldLease(AsyncLease):
         self._has_closed = self._task is asyncio.current_task()
         if self._has_closed:
             self._spared_until = inf
+        if seconds := min(self.seconds_left, RELEASE_SECONDS):
+            self._cleans_up_until = self._task.get_loop().time() + seconds
         self._lose_from_here(_CLOSED)
         if self._has_closed or self._task.done() or not self._task.get_loop().is_running():
             self.calls.pool.finish(self._give_back())
