@@ -209,3 +209,50 @@ gevent.get_hub().loop.run_callback(lambda: print(flags.settings))
 gevent.sleep(0)
 """
     assert run_apart(program, endpoints, first="import gevent.monkey; gevent.monkey.patch_all()") == "{}\n"
+
+
+def test_time_limit_in_a_child_is_no_error_of_parse(endpoints):
+    program = """
+import signal
+def time_is_up(*_):
+    raise TimeoutError
+def parse(a="old"):
+    if a == "new" and os.getpid() != parent:
+        os.kill(os.getpid(), signal.SIGALRM)
+    return a
+signal.signal(signal.SIGALRM, time_is_up)
+parent, flags = os.getpid(), client.mirror("limit/", parse=parse)
+len(flags)
+if os.fork() == 0:
+    client.put("limit/a", "new")
+    try:
+        len(flags)
+    except TimeoutError:
+        print("limit")
+    flags.reach(None)
+    print(flags.settings, flush=True)
+    os._exit(0)
+os.wait()
+"""
+    assert run_apart(program, endpoints) == "limit\nnew\n"
+
+
+def test_read_does_not_wait_for_an_interrupted_parse(endpoints):
+    program = """
+from meteora.client.recipes import settings
+settings.TAKE_OVER_SECONDS = 600
+flags = client.mirror("interrupted/", parse=lambda: sys.exit("no flags"))
+for _ in range(2):
+    try:
+        flags.settings
+    except SystemExit as error:
+        print(error)
+"""
+    assert run_apart(program, endpoints) == "no flags\n" * 2
+
+
+def test_condition_of_until_reads_settings_of_its_state(client):
+    with client.mirror("ready/", parse=lambda **values: time.sleep(0.5) or values) as flags:
+        client.put("ready/a", "1")
+        until(lambda: "a" in flags)
+        flags.until(lambda _: flags.settings, PATIENT_SECONDS)

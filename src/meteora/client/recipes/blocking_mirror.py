@@ -137,12 +137,12 @@ class Mirror(_Lasting[AsyncMirror], LiveMapping, Generic[Parsed_co]):
         """Return the first state for which `condition` is true. Raises `TimeoutError` after `wait_seconds`."""
         end_seconds = None if wait_seconds is None else monotonic() + wait_seconds
         state = self.now
+        finish_parsing(self._here())
         while not condition(state):
             left_seconds = None if end_seconds is None else max(0.0, end_seconds - monotonic())
             if left_seconds == 0:
                 raise TimeoutError
             state = self.next_state(state, left_seconds)
-        finish_parsing(self._here())
         return state
 
 

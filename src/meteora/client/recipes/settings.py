@@ -3,6 +3,7 @@
 Rules:
 
 - The blocking client parses the first values in the thread that opens the mirror, and later ones in a worker thread.
+  A child with inherited settings uses a worker, too: else a signal handler's error would pass for invalid values.
 - A read of valid settings waits only briefly for the function.
 - No thread waits long for another thread's call of the function, which may need an import or a lock of the waiter.
 - The call that ends last has the newest values: the function may apply them, as by setting a log level.
@@ -91,7 +92,7 @@ class Parser:
         self._errands = Errands(max_waiting=1)
         self._version: _Version | None = None
         self._unclaimed: dict[int, bool] = {}
-        """The number of the first version, until a caller takes it."""
+        """The number of the first version, while no caller parses it."""
         self._parsed = 0
         """The number of the latest version that the function is done with."""
         self._waiters: dict[Flag, int] = {}
@@ -103,7 +104,7 @@ class Parser:
         """Have the values of a new state parsed. Only the event loop calls this."""
         if not self._settings.has_function:
             return
-        is_first = self._version is None
+        is_first = self._version is None and self._settings.valid is None
         version = self._version = _Version(next(_numbers), read)
         if client_loop() is None:
             self._parse(version, lambda error: isinstance(error, KeyboardInterrupt | SystemExit))
@@ -125,7 +126,11 @@ class Parser:
         if version and (
             self._unclaimed.pop(version.number, False) or not self._wait_for(version.number, TAKE_OVER_SECONDS)
         ):
-            self._parse(version, _interrupts_caller)
+            try:
+                self._parse(version, _interrupts_caller)
+            except BaseException:
+                self._unclaimed[version.number] = True
+                raise
 
     def _pending(self) -> _Version | None:
         """Return the present version if the function is not done with it, unless the function itself asks."""
