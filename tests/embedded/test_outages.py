@@ -92,6 +92,24 @@ def test_new_loops_have_the_last_settings_in_an_outage(cluster, client, caplog):
     assert (during, events(caplog)) == ([{"a": "1"}] * 2, OUTAGE)
 
 
+def test_loop_with_an_older_state_leaves_others_settings(cluster, client):
+    async def opened():
+        return await flags
+
+    other = cluster.async_client(timeout_seconds=PATIENT_SECONDS)
+    flags = other.mirror("beside/", parse=dict)
+    with asyncio.Runner() as lasting:
+        mirror = lasting.run(opened())
+        asyncio.run(read(flags))
+        lasting.run(mirror.reach(client.put("beside/a", "1")))
+        cluster.members[0].kill()
+        other._calls.timeout_seconds = 0.2
+        asyncio.run(read(flags))
+        other._calls.timeout_seconds = PATIENT_SECONDS
+        cluster.members[0].start()
+        assert lasting.run(read(flags)) == {"a": "1"}
+
+
 def test_child_has_the_last_settings_until_an_outage_ends(cluster):
     program = f"""
 import logging, signal

@@ -243,6 +243,8 @@ class Follower(AsyncMirror):
     @asynccontextmanager
     async def following(self, earlier: AsyncMirror | None) -> AsyncIterator[None]:
         """Load the entries, and follow them while a block runs. In an outage, begin with the state of `earlier`."""
+        if earlier is not None:
+            self._parser.inherit(earlier._parser)  # noqa: SLF001  the same class
         if earlier is None or earlier._error is not None:  # noqa: SLF001  the same class
             await self._load()
         else:

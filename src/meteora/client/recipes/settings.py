@@ -13,6 +13,7 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import copy_context
+from copy import copy
 from functools import partial
 from itertools import count
 from typing import Any, Final, NamedTuple
@@ -99,6 +100,10 @@ class Parser:
         """The callers that wait, with the numbers of their versions."""
         self._parsing_since: dict[int, float] = {}
         """The start of each running call of the function, by its thread."""
+
+    def inherit(self, earlier: "Parser") -> None:
+        """Begin with another mirror's settings. They are copied: it may still run, on another loop and revision."""
+        self._settings = copy(earlier._settings)  # noqa: SLF001  the same class
 
     def offer(self, read: Read) -> None:
         """Have the values of a new state parsed. Only the event loop calls this."""
