@@ -473,6 +473,30 @@ def test_close_spares_the_cleanup_of_a_cancelled_block(run, client, monkeypatch,
     assert (len(saved), client.leader("cleaning")) == (1, None)
 
 
+def test_close_lets_a_stopped_block_end_and_admits_no_waiter(run, client, monkeypatch):
+    monkeypatch.setattr("meteora.client.recipes.lease.RELEASE_SECONDS", PATIENT_SECONDS)
+
+    async def scenario(other):
+        async def work():
+            async with other.lock("stopping", ttl_seconds=600) as lock:
+                entered.set()
+                await stop.wait()
+                await lock.update("stopped", lambda old: (old or b"") + b"x")
+
+        entered, stop, working = asyncio.Event(), asyncio.Event(), asyncio.create_task(work())
+        await entered.wait()
+        waiting = asyncio.create_task(work())
+        await queued(other, "stopping", 2)
+        stop.set()
+        await other.close()
+        await working
+        with pytest.raises(RequestError, match="closed"):
+            await waiting
+
+    run(scenario)
+    assert (client.get("stopped"), client.keys("stopping/")) == (b"x", [])
+
+
 def test_block_may_close_its_client_as_its_last_step(run, client):
     async def scenario(other):
         async with other.lock("last-step", ttl_seconds=600):

@@ -47,7 +47,7 @@ GRANTS: Final = 5
 """Attempts to get a lease whose time is not over when the answer arrives."""
 
 RELEASE_SECONDS: Final = 1.0
-"""Seconds that a block waits at its end for the cluster to revoke the lease, and that `close` waits for blocks."""
+"""Seconds that a block waits at its end for the cluster to revoke the lease, and of each wait of `close`."""
 
 CLOSING_SECONDS: Final = 0.005
 """Seconds between checks whether the blocks of a closing client have ended. They can be on other event loops."""
@@ -101,6 +101,8 @@ class HeldLease(AsyncLease):
         self.ttl_seconds = ttl_seconds
         self.lock_name = ""
         """The lock that ends with the lease; empty if there is none."""
+        self.is_queued = False
+        """Whether the lease is a place in the queue of a lock, whose block has yet to begin."""
         self.unknown: OutcomeUnknown | None = None
         """Set once a write of a lock was cancelled in the block."""
         self.acquired_by: object = None
@@ -123,8 +125,6 @@ class HeldLease(AsyncLease):
         """Whether the task of the block has closed the client."""
         self._spared_until = -inf
         """The time of the event loop before which a loss does not cancel the block."""
-        self._cleans_up_until = -inf
-        """The same for a block that the program has cancelled, once its client closes."""
         self._next_check: asyncio.TimerHandle
         self._extend(sent_at, ttl_seconds)
 
@@ -158,8 +158,6 @@ class HeldLease(AsyncLease):
     def _reschedule(self) -> None:
         if self._scope is not None and not self._scope.expired():
             when = max(asyncio.get_running_loop().time() + self.seconds_left, self._spared_until)
-            if self._task.cancelling():
-                when = max(when, self._cleans_up_until)
             self._scope.reschedule(None if when == inf else when)
 
     def _check_clock(self) -> None:
@@ -250,20 +248,23 @@ class HeldLease(AsyncLease):
             with suppress(RuntimeError):  # The loop is closed.
                 self._task.get_loop().call_soon_threadsafe(self._reschedule)
 
-    def begin_close(self) -> bool:
-        """End the lease, because its client closes. Return whether a running block will revoke it after its cleanup."""
+    @property
+    def is_running(self) -> bool:
+        """Whether another task than the caller's is in the block, and can end it."""
+        task = self._task
+        is_other = self._home.is_here and task is not asyncio.current_task()
+        return is_other and not task.done() and task.get_loop().is_running()
+
+    def begin_close(self) -> None:
+        """End the lease, because its client closes. A running block revokes it after its cleanup."""
         if not self._home.is_here:
-            return False
+            return
         self._has_closed = self._task is asyncio.current_task()
         if self._has_closed:
             self._spared_until = inf
-        if seconds := min(self.seconds_left, RELEASE_SECONDS):
-            self._cleans_up_until = self._task.get_loop().time() + seconds
         self._lose_from_here(_CLOSED)
-        if self._has_closed or self._task.done() or not self._task.get_loop().is_running():
+        if not self.is_running:
             self.calls.pool.finish(self._give_back())
-            return False
-        return True
 
     def end_close(self) -> None:
         """Cancel a block that has closed its own client, unless it ends soon."""
@@ -330,16 +331,16 @@ class HeldLease(AsyncLease):
 
 
 async def close_with_leases(calls: AsyncCalls) -> None:
-    """Close a client. First cancel the blocks of its leases: they need its connections to revoke these."""
+    """Close a client. First end the blocks of its leases: they need its connections to revoke these."""
     leases: list[HeldLease] = []
     _closing.append(calls)
     try:
         await calls.pool.residents.close()
         leases = [lease for each in _held.valuerefs() if (lease := each()) is not None and lease.calls is calls]
-        running = [lease for lease in leases if lease.begin_close()]
-        deadline = calls.clock() + RELEASE_SECONDS
-        while any(id(lease) in _held for lease in running) and calls.clock() < deadline:
-            await calls.pool.pause(CLOSING_SECONDS)
+        # The program may just have told its tasks to stop, or have cancelled them.
+        spared = [lease for lease in leases if lease.is_running and not lease.is_queued]
+        await _end_blocks(calls, [lease for lease in leases if lease not in spared], waits_for=spared)
+        await _end_blocks(calls, [lease for lease in spared if id(lease) in _held], waits_for=leases)
     finally:
         try:
             await calls.pool.close()
@@ -347,6 +348,16 @@ async def close_with_leases(calls: AsyncCalls) -> None:
             _closing.remove(calls)
             for lease in leases:
                 lease.end_close()
+
+
+async def _end_blocks(calls: AsyncCalls, leases: list[HeldLease], waits_for: list[HeldLease]) -> None:
+    """End some leases of a closing client. Then wait a moment, until the blocks of `waits_for` have revoked theirs."""
+    for lease in leases:
+        lease.begin_close()
+    running = [lease for lease in waits_for if lease.is_running]
+    deadline = calls.clock() + RELEASE_SECONDS
+    while any(id(lease) in _held for lease in running) and calls.clock() < deadline:
+        await calls.pool.pause(CLOSING_SECONDS)
 
 
 async def grant(calls: AsyncCalls, ttl_seconds: float) -> HeldLease:

@@ -314,10 +314,11 @@ async def locking(
         lock: AsyncLock | None = None
         while True:
             lease = await _unless(stop, applicant.lease(ttl_seconds))
+            lease.is_queued = True
             try:
                 async with lease.hold():
                     lock = await _unless(stop, applicant.lock(lease))
-                    lease.lock_name = name
+                    lease.lock_name, lease.is_queued = name, False
                     async with guarded(calls, lock, lease):
                         yield lock
                 return
