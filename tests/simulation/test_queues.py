@@ -5,7 +5,7 @@ from contextlib import suppress
 
 import pytest
 
-from meteora.client import Entry, NoRoom
+from meteora.client import Delete, Entry, LockLost, NoRoom, Put
 from meteora.client.recipes.backlog import backlog_of
 from tests.client.queue_cost import beside_paused_jobs, with_idle_workers
 from tests.simulation.test_clients import forever, world  # noqa: F401  a fixture
@@ -135,6 +135,55 @@ def test_job_that_is_cancelled_while_it_puts_its_progress_lets_others_pass(world
 
     world.tell(world.run(use))
     assert seen == [*["jobs/slow"] * 3, "jobs/quick"]
+
+
+async def put_without_answer(client, job):
+    """Put the job's key, and cancel that after the cluster has got it."""
+    putting = asyncio.create_task(job.put(job.item.key, "running"))
+    await asyncio.sleep(1e-6)
+    assert putting.cancel()
+    while await client.get(job.item.key) != b"running":
+        await asyncio.sleep(0.01)
+
+
+@pytest.mark.parametrize("max_attempts", [None, 1])
+@pytest.mark.parametrize("deletes_itself", [False, True])
+def test_job_ends_after_its_put_was_cancelled(world, deletes_itself, max_attempts):
+    async def use(client):
+        await client.put("jobs/1", "")
+        async with client.take("jobs/", max_attempts=max_attempts) as job:
+            await put_without_answer(client, job)
+            if deletes_itself:
+                await job.transaction(Put("result", ""), Delete(job.item.key))
+        assert await client.keys("jobs/") == []
+
+    world.tell(world.run(use))
+
+
+def test_job_keeps_its_count_if_a_put_follows_a_cancelled_one(world):
+    async def use(client):
+        await client.put("jobs/1", "")
+        with suppress(ZeroDivisionError, LockLost):
+            async with client.take("jobs/", max_attempts=1) as job:
+                await put_without_answer(client, job)
+                await job.put(job.item.key, "failed")
+                raise ZeroDivisionError
+        assert [each.text for each in await client.entries("jobs/")] == ["failed"]
+
+    world.tell(world.run(use))
+
+
+def test_same_value_from_another_writer_is_a_new_job(world):
+    async def use(client):
+        await client.put("jobs/1", "")
+        with suppress(ZeroDivisionError):
+            async with client.take("jobs/", max_attempts=1) as job:
+                await put_without_answer(client, job)
+                await client.put("jobs/1", "running")
+                raise ZeroDivisionError
+        assert await client.keys("jobs/") == ["jobs/1"]
+
+    world.tell(world.run(use))
 
 
 def test_jobs_that_find_no_room_let_others_pass(world):

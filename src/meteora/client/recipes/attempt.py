@@ -57,8 +57,7 @@ class Attempt:
         self._refusals: int = earlier.get("refusals", 0)
         """Blocks that a full store has ended. They prolong the pause, so that younger jobs get their turn."""
         self._is_counted_ahead = False
-        if record is not None:
-            self.progress.record = Put(self._record_key, self._record(self._number - 1))
+        self.progress.record = Put(self._record_key, self._record(self._number - 1), job if record is None else None)
 
     async def begin(self) -> bool:
         """Return whether the block can run. Set the job aside if it has no attempt left."""
@@ -93,11 +92,13 @@ class Attempt:
     async def succeed(self) -> None:
         """Delete the job, unless the block has done so, or another client has put it again."""
         progress, key = self.progress, self.job.item.key
-        if progress.revision:
+        while revision := progress.revision:
             with suppress(Conflict):
-                record = [Delete(self._record_key)] if progress.record else []
-                await self.job.transaction(Delete(key), *record, when=[progress.unchanged])
+                await self.job.transaction(Delete(key), Delete(self._record_key), when=[progress.unchanged])
                 return
+            if progress.revision == revision:
+                # The conflict has shown no unanswered put of this job.
+                break
         with suppress(RequestError):
             await self._forget()
 
@@ -119,7 +120,7 @@ class Attempt:
                     try:
                         await self._hold_back(error)
                     except Conflict as conflict:
-                        if not self.progress.adopt(conflict):
+                        if not self.progress.adopt(conflict, await read_entry(self._calls, self._record_key)):
                             break
                     else:
                         return
@@ -167,5 +168,5 @@ class Attempt:
         )
 
     async def _forget(self) -> None:
-        if self.progress.record:
+        if self.progress.record.lease is None:
             await self._calls.write(TRANSACTION, transaction_of([Delete(self._record_key)], [self.job.held]))

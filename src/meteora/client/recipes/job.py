@@ -1,16 +1,22 @@
 """The job that a worker holds.
 
-Rule: a job is one revision of its key. Each write through the job that changes the key compares that revision, and
-the job goes on as the revision of that write. A put by any other writer makes a new job.
+Rules:
+
+- A job is one revision of its key. Each write through the job that changes the key compares that revision, and the job
+  goes on as the revision of that write. A put by any other writer makes a new job.
+- The job puts its count of attempts together with its key. So the two have one revision, which identifies a put of the
+  job that has got no answer.
 """
 
 import asyncio
 import threading
-from collections.abc import Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from collections.abc import Sequence
+from contextlib import AbstractContextManager, nullcontext
 from typing import Final
 
 from meteora.client._generated.calls import Calls
+from meteora.client._generated.reader import read_entry as read_entry_blocking
+from meteora.client.aio.reader import read_entry
 from meteora.client.core.arguments import as_bytes, key_text
 from meteora.client.core.reserve import using_reserve
 from meteora.client.entries import Condition, Entry, Put, Write, checked_writes
@@ -40,10 +46,8 @@ class Progress:
         self._lease_id = lease_id
         self.revision = item.revision
         """The revision of the key; 0 once the job has deleted it."""
-        self.record: Put | None = None
-        """The put of the job's count of attempts, if there is one."""
-        self._unanswered: bytes | None = None
-        """The value of the job's last put of its key, if that has got no answer."""
+        self.record: Put
+        """The put of the job's count of attempts. It has the job's lease until an attempt is counted."""
         self.has_begun = False
         """Whether the program has got the job."""
 
@@ -56,40 +60,32 @@ class Progress:
         """Return the write that changes the key."""
         return next((write for write in checked_writes(writes) if as_bytes(write.key) == as_bytes(self._key)), None)
 
-    @contextmanager
-    def changing(self, writes: Sequence[Write], when: Sequence[Condition]) -> Iterator[Sequence[Write]]:
-        """Yield the writes for a transaction that changes the key. Raise `LockLost` if only `unchanged` fails."""
-        if isinstance(change := self.change_in(writes), Put):
-            self._unanswered = as_bytes(change.value)
-            if self.record and len(writes) < MAX_WRITES:
-                # A count that is older than the key would be that of another job.
-                writes = [*writes, self.record]
-        try:
-            yield writes
-        except Conflict as conflict:
-            self._unanswered = None
-            # The conflict omits the key of the claim, which is held.
-            asked = [(key, each) for each in when if (key := key_text(as_bytes(each.key))) in conflict.found]
-            if not all(_holds(each, conflict.found[key]) for key, each in asked):
-                raise Conflict({key: conflict.found[key] for key, _ in asked}) from None
-            why = "deleted" if conflict.found[self._key] is None else "put again, which makes a new job"
-            message = f"job {readable_key(self._key)} is lost: its key was {why}; nothing was done"
-            raise LockLost(message, self._lease_id) from None
+    def with_record(self, writes: Sequence[Write]) -> Sequence[Write]:
+        """Add the count to writes that put the key. A count that is older than the key would be that of another job."""
+        return (
+            [*writes, self.record] if isinstance(self.change_in(writes), Put) and len(writes) < MAX_WRITES else writes
+        )
 
     def note(self, change: Write, revision: int) -> None:
         """Note a change of the key by the job."""
-        self.revision, self._unanswered = revision if isinstance(change, Put) else 0, None
+        self.revision = revision if isinstance(change, Put) else 0
 
-    def adopt(self, conflict: Conflict) -> bool:
-        """Return whether a conflict shows the job's unanswered put, and if so, go on as its revision.
-
-        Another writer may have put the same value. So this may pause a job or set it aside, but must not finish it.
-        """
-        entry = conflict.found.get(self._key)
-        if entry is None or entry.value != self._unanswered:
+    def adopt(self, conflict: Conflict, record: Entry | None) -> bool:
+        """Return whether a conflict shows an unanswered put of the job, and if so, go on as its revision."""
+        entry = conflict.found[self._key]
+        if entry is None or record is None or entry.revision != record.revision or entry.revision == self.revision:
             return False
-        self.revision, self._unanswered = entry.revision, None
+        self.revision = entry.revision
         return True
+
+    def error_of(self, conflict: Conflict, when: Sequence[Condition]) -> Conflict | LockLost:
+        """Return the program's error for a conflict: `LockLost` if its own conditions `when` hold."""
+        # The conflict omits the key of the claim, which is held.
+        asked = [(key, each) for each in when if (key := key_text(as_bytes(each.key))) in conflict.found]
+        if not all(_holds(each, conflict.found[key]) for key, each in asked):
+            return Conflict({key: conflict.found[key] for key, _ in asked})
+        why = "deleted" if conflict.found[self._key] is None else "put again, which makes a new job"
+        return LockLost(f"job {readable_key(self._key)} is lost: its key was {why}; nothing was done", self._lease_id)
 
 
 def _reserve_for(item: Entry, writes: Sequence[Write]) -> AbstractContextManager[None]:
@@ -128,10 +124,15 @@ class AsyncJob(AsyncLock):
         if (change := progress.change_in(writes)) is None:
             return await super()._commit(writes, when)
         async with self._calls.pool.turn(as_bytes(self.key), self._calls.timeout_seconds):
-            with progress.changing(writes, when) as all_writes:
-                revision = await super()._commit(all_writes, [progress.unchanged, *when])
-            progress.note(change, revision)
-        return revision
+            while True:
+                try:
+                    revision = await super()._commit(progress.with_record(writes), [progress.unchanged, *when])
+                except Conflict as conflict:
+                    if not progress.adopt(conflict, await read_entry(self._calls, progress.record.key)):
+                        raise progress.error_of(conflict, when) from None
+                else:
+                    progress.note(change, revision)
+                    return revision
 
 
 class Job(Lock):
@@ -157,7 +158,12 @@ class Job(Lock):
         if (change := progress.change_in(writes)) is None:
             return super()._commit(writes, when)
         with self._calls.pool.turn(as_bytes(self.key), self._calls.timeout_seconds):
-            with progress.changing(writes, when) as all_writes:
-                revision = super()._commit(all_writes, [progress.unchanged, *when])
-            progress.note(change, revision)
-        return revision
+            while True:
+                try:
+                    revision = super()._commit(progress.with_record(writes), [progress.unchanged, *when])
+                except Conflict as conflict:
+                    if not progress.adopt(conflict, read_entry_blocking(self._calls, progress.record.key)):
+                        raise progress.error_of(conflict, when) from None
+                else:
+                    progress.note(change, revision)
+                    return revision
