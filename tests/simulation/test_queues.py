@@ -214,3 +214,13 @@ def test_take_gives_up_a_job_that_has_vanished_without_an_event(world):
                     pass
 
     world.tell(world.run(use))
+
+
+def test_take_gives_up_if_rounding_leaves_its_clock_short(world):
+    async def use(client):
+        for step in range(1, 20):
+            with pytest.raises(TimeoutError):
+                async with client.take("jobs/", wait_seconds=step / 70):
+                    pass
+
+    world.tell(world.run(use))

@@ -11,7 +11,7 @@ any write:
 
 import asyncio
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from itertools import islice
 from math import inf, log1p
 from typing import Final
@@ -67,9 +67,12 @@ class Backlog:
                 raise TimeoutError
             else:
                 backoff, losses = min(2**losses, MAX_BACKOFF), 0
-                with suppress(TimeoutError):
+                try:
                     async with asyncio.timeout(None if seconds == inf else seconds), self._line:
                         await self._wait(backoff)
+                except TimeoutError:
+                    # Rounding may leave the clock just short of that time.
+                    waits_until = -inf
 
     async def _wait(self, backoff: int) -> None:
         """Follow the queue until this client shall claim a job."""
