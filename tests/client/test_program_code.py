@@ -1,11 +1,13 @@
 """The program's code can't hang or end the blocking client's thread: `parse`, functions of `run`, and logging."""
 
 import logging
+import signal
 import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from traceback import walk_stack
 
 import pytest
 
@@ -256,3 +258,27 @@ def test_condition_of_until_reads_settings_of_its_state(client):
         client.put("ready/a", "1")
         until(lambda: "a" in flags)
         flags.until(lambda _: flags.settings, PATIENT_SECONDS)
+
+
+def test_time_limit_of_a_handler_is_no_end_of_states(client):
+    has_raised = threading.Event()
+
+    def end_time(_, frame):
+        if not has_raised.is_set() and any(each.f_code.co_name == "result" for each, _ in walk_stack(frame)):
+            has_raised.set()
+            raise TimeoutError("time limit")
+
+    def signal_until_raised():
+        while not has_raised.wait(0.01):
+            signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
+
+    before = signal.signal(signal.SIGUSR1, end_time)
+    try:
+        with client.mirror("time-limit/") as mirror, ThreadPoolExecutor(1) as other:
+            states = mirror.states()
+            next(states)
+            other.submit(signal_until_raised)
+            with pytest.raises(TimeoutError, match="time limit"):
+                next(states, None)
+    finally:
+        signal.signal(signal.SIGUSR1, before)

@@ -76,6 +76,8 @@ class Connection(Sender):
         self._keepalive: Keepalive | None = None
         self._takes_turns = False
         """Whether the connection leaves the frames beyond a turn to `_wait_for_turn`."""
+        self.is_in_program = False
+        """Whether a program's own thread passes the data. It gets unexpected errors: its signal handlers raise them."""
 
     # asyncio.Protocol
 
@@ -87,7 +89,10 @@ class Connection(Sender):
             self._receive(data)
         except ConnectionFault as fault:
             self.fail(fault.code, str(fault))
-        except Exception:  # noqa: BLE001  after a bug, the peer must get an answer, too
+        except Exception:
+            if self.is_in_program:
+                raise
+            # After a bug, the peer must get an answer, too.
             _log.exception("connection ended by an internal error")
             self.fail(ErrorCode.INTERNAL_ERROR, "an error of this end")
         if self._out:

@@ -52,6 +52,24 @@ def test_client_goes_on_after_a_handler_raised_at_any_point(client: Client) -> N
     assert point > 200
 
 
+@pytest.mark.parametrize("kind", [Exception, TimeoutError])
+def test_time_limit_of_a_handler_reaches_the_program(client: Client, kind: type[Exception]) -> None:
+    def end_time() -> None:
+        raise kind("time limit")
+
+    for point in count(1):
+        client.get("key")
+        try:
+            is_lost = interrupt(lambda: client.get("key"), end_time, point)
+        except kind as error:
+            is_lost = str(error) != "time limit"
+        else:
+            if not is_lost:
+                break
+        assert not is_lost, point
+    assert point > 100
+
+
 def test_handler_uses_the_client_that_it_interrupts_at_any_point(client: Client) -> None:
     points = count(1, 7)
     while interrupt(lambda: client.put("key", "value"), lambda: client.put("other", "value"), next(points)):

@@ -193,6 +193,9 @@ class SocketTransport(asyncio.Transport):
         self._lose(None)
 
     def _lose(self, error: OSError | None) -> None:
+        if error is not None and error.errno is None:
+            # The errors of a socket have a number. This one is a signal handler's, such as a `TimeoutError`.
+            raise error
         if not self._is_closing:
             self._is_closing = True
             self._unsent.clear()
@@ -261,6 +264,7 @@ class BlockingConnection:
         """The thread that runs `_do`."""
         self._callbacks = CallbackQueue()
         self._http2 = NodeConnection(scheme, cast(asyncio.AbstractEventLoop, self._callbacks))
+        self._http2.is_in_program = True
         self._transport = SocketTransport(sock, self._http2, self._callbacks)
         self._watch = Watch(sock)
         self._reader: Caller | None = None

@@ -19,6 +19,9 @@ from meteora.client.recipes.shared_state import SharedMapping, Snapshot
 from meteora.clocks import monotonic
 from meteora.errors import NotApplied
 
+P = ParamSpec("P")
+T = TypeVar("T")
+
 
 class _Lasting(Generic[F]):
     """A mirror or shared state that is open in its block. Without a block, it opens on first use in each process."""
@@ -112,7 +115,7 @@ class Mirror(_Lasting[AsyncMirror], LiveMapping, Generic[Parsed_co]):
         """Return the state once it is another one than `seen`. Raises `TimeoutError` after `wait_seconds`."""
         return self._wait(lambda mirror: mirror.next_state(seen, wait_seconds))
 
-    def _wait(self, wait: Callable[[AsyncMirror], Coroutine[Any, Any, State]]) -> State:
+    def _wait(self, wait: Callable[[AsyncMirror], Coroutine[Any, Any, T]]) -> T:
         """Return the state that `wait` returns, once the settings are as new."""
         mirror = self._here()
         state = self._background.run(partial(wait, mirror))
@@ -126,11 +129,14 @@ class Mirror(_Lasting[AsyncMirror], LiveMapping, Generic[Parsed_co]):
         change.
         """
         seen: State | None = None
-        while True:
-            try:
-                seen = self.next_state(seen, wait_seconds)
-            except TimeoutError:
-                return
+
+        async def wait(mirror: AsyncMirror) -> State | None:
+            # In the program's thread, a `TimeoutError` could be that of a signal handler.
+            with suppress(TimeoutError):
+                return await mirror.next_state(seen, wait_seconds)
+            return None
+
+        while (seen := self._wait(wait)) is not None:
             yield seen
 
     def until(self, condition: Callable[[State], object], wait_seconds: float | None = None) -> State:
@@ -145,9 +151,6 @@ class Mirror(_Lasting[AsyncMirror], LiveMapping, Generic[Parsed_co]):
             state = self.next_state(state, left_seconds)
         return state
 
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 _running_for: ContextVar[Background | None] = ContextVar("running_for", default=None)
 """In a function of `run`: the loop of its client."""
