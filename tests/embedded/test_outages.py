@@ -110,6 +110,19 @@ def test_loop_with_an_older_state_leaves_others_settings(cluster, client):
         assert lasting.run(read(flags)) == {"a": "1"}
 
 
+def test_new_loop_has_the_last_valid_settings_of_any_loop(cluster, client):
+    async def opened():
+        return await flags
+
+    flags = cluster.async_client(timeout_seconds=PATIENT_SECONDS).mirror("valid/", parse=lambda a="1": int(a))
+    with asyncio.Runner() as lasting:
+        mirror = lasting.run(opened())
+        asyncio.run(read(flags))
+        for value in "2", "invalid":
+            lasting.run(mirror.reach(client.put("valid/a", value)))
+        assert asyncio.run(read(flags)) == 2
+
+
 def test_child_has_the_last_settings_until_an_outage_ends(cluster):
     program = f"""
 import logging, signal

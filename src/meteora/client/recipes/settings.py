@@ -59,6 +59,16 @@ class Settings:
         self._decode = decode
         self._stored: dict[str, bytes] | None = None
         self._newest = _Version(0, dict)
+        self._last_result: list[tuple[object] | None] = [None]
+        """The last valid result of these settings and of their copies, which share the list."""
+        self._is_inherited = False
+        """Whether these settings are a copy that has had no update."""
+
+    def inherited(self) -> "Settings":
+        """Return a copy for another mirror."""
+        settings = copy(self)
+        settings._is_inherited = True  # noqa: SLF001  the same class
+        return settings
 
     def update(
         self, version: _Version, is_interruption: Callable[[BaseException], bool], *, is_repeat: bool = False
@@ -78,7 +88,12 @@ class Settings:
         if version.number < self._newest.number:
             self.update(self._newest, is_interruption, is_repeat=stored != self._stored)
             return
-        self._newest, self._stored, self.valid = version, stored, valid or self.valid
+        if valid is not None:
+            self._last_result[0] = valid
+        elif error is not None and self._is_inherited:
+            # The copied mirror may have ended before the last valid values, which another loop has seen.
+            valid = self._last_result[0]
+        self._newest, self._stored, self.valid, self._is_inherited = version, stored, valid or self.valid, False
         if error is not None:
             self.error = error
             if is_new:
@@ -103,7 +118,7 @@ class Parser:
 
     def inherit(self, earlier: "Parser") -> None:
         """Begin with another mirror's settings. They are copied: it may still run, on another loop and revision."""
-        self._settings = copy(earlier._settings)  # noqa: SLF001  the same class
+        self._settings = earlier._settings.inherited()  # noqa: SLF001  the same class
 
     def offer(self, read: Read) -> None:
         """Have the values of a new state parsed. Only the event loop calls this."""
