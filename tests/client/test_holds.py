@@ -497,6 +497,26 @@ def test_close_lets_a_stopped_block_end_and_admits_no_waiter(run, client, monkey
     assert (client.get("stopped"), client.keys("stopping/")) == (b"x", [])
 
 
+def test_cancelled_close_ends_blocks_and_their_locks(run, client, monkeypatch):
+    monkeypatch.setattr("meteora.client.recipes.lease.RELEASE_SECONDS", PATIENT_SECONDS)
+
+    async def scenario(other):
+        async def work():
+            async with other.lock("hurried", ttl_seconds=600):
+                entered.set()
+                await forever()
+
+        entered, working = asyncio.Event(), asyncio.create_task(work())
+        await entered.wait()
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(other.close(), 0.01)
+        assert client.leader("hurried") is None
+        with pytest.raises(LockLost, match="the client was closed"):
+            await working
+
+    run(scenario)
+
+
 def test_block_may_close_its_client_as_its_last_step(run, client):
     async def scenario(other):
         async with other.lock("last-step", ttl_seconds=600):

@@ -2,10 +2,11 @@
 
 import asyncio
 from contextlib import suppress
+from functools import partial
 
 import pytest
 
-from meteora.client import Delete, Entry, LockLost, NoRoom, Put
+from meteora.client import Delete, Entry, LockLost, NoRoom, NotApplied, Put
 from meteora.client.recipes.backlog import backlog_of
 from tests.client.queue_cost import beside_paused_jobs, with_idle_workers
 from tests.simulation.test_clients import forever, world  # noqa: F401  a fixture
@@ -224,3 +225,37 @@ def test_take_gives_up_if_rounding_leaves_its_clock_short(world):
                     pass
 
     world.tell(world.run(use))
+
+
+def test_no_job_begins_while_its_client_closes(world):
+    begun = []
+
+    async def close_after(seconds, client):
+        async def hold():
+            with suppress(LockLost):
+                async with client.lock("running"):
+                    entered.set()
+                    await forever()
+
+        async def work():
+            with suppress(LockLost, NotApplied):
+                async with client.take("jobs/", max_attempts=1):
+                    begun.append("late" if closing.is_set() else "early")
+                    await forever()
+
+        await client.put("jobs/1", "")
+        entered, closing, holding = asyncio.Event(), asyncio.Event(), asyncio.create_task(hold())
+        await entered.wait()
+        working = asyncio.create_task(work())
+        await asyncio.sleep(seconds)
+        closing.set()
+        await client.close()
+        # A simulated client sends requests even after `close`.
+        working.cancel()
+        await asyncio.wait([holding, working])
+
+    seconds = 1e-4
+    while not begun:
+        world.tell(world.run(partial(close_after, seconds)))
+        seconds *= 1.1
+    assert begun == ["early"]

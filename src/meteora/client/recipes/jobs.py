@@ -58,6 +58,7 @@ class _Search:
             candidates = await backlog.oldest(self._until, self._losses)
             with backlog.claiming(candidates[0]), using_reserve():
                 lease = await grant(self._calls, ttl_seconds)
+                lease.is_queued = True
                 await held.enter_async_context(lease.hold())
                 self._attempt = await self._claim_first(candidates, lease)
         self._losses = self._losses + 1 if self._attempt is None else 0
@@ -125,6 +126,7 @@ async def taking(
                         continue
                     # The process may have stood still since the cluster answered.
                     lease.check()
+                    lease.is_queued = False
                     await held.enter_async_context(guarded(calls, attempt.job, lease))
                     has_yielded, attempt.progress.has_begun = True, not is_for_thread
                     yield attempt.job

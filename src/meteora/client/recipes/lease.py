@@ -102,7 +102,7 @@ class HeldLease(AsyncLease):
         self.lock_name = ""
         """The lock that ends with the lease; empty if there is none."""
         self.is_queued = False
-        """Whether the lease is a place in the queue of a lock, whose block has yet to begin."""
+        """Whether the lease is for a lock or a job whose block has yet to begin."""
         self.unknown: OutcomeUnknown | None = None
         """Set once a write of a lock was cancelled in the block."""
         self.acquired_by: object = None
@@ -167,6 +167,10 @@ class HeldLease(AsyncLease):
     @asynccontextmanager
     async def hold(self) -> AsyncIterator[None]:
         """Renew the lease while a block runs, and give it back. Cancel the block and raise if the lease is lost."""
+        if self.calls in _closing:
+            # The grant was on its way when `close` began, which therefore would not end this block.
+            self.calls.pool.finish(self._give_back())
+            raise NotApplied(CLIENT_CLOSED.reason)
         failure: Exception | None = None
         task = asyncio.current_task()
         assert task is not None
@@ -339,8 +343,11 @@ async def close_with_leases(calls: AsyncCalls) -> None:
         leases = [lease for each in _held.valuerefs() if (lease := each()) is not None and lease.calls is calls]
         # The program may just have told its tasks to stop, or have cancelled them.
         spared = [lease for lease in leases if lease.is_running and not lease.is_queued]
-        await _end_blocks(calls, [lease for lease in leases if lease not in spared], waits_for=spared)
-        await _end_blocks(calls, [lease for lease in spared if id(lease) in _held], waits_for=leases)
+        try:
+            await _end_blocks(calls, [lease for lease in leases if lease not in spared], waits_for=spared)
+        finally:
+            # A time limit around `close` shortens only the first wait. Else the blocks would run on, with their locks.
+            await _end_blocks(calls, [lease for lease in spared if id(lease) in _held], waits_for=leases)
     finally:
         try:
             await calls.pool.close()
