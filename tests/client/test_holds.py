@@ -517,6 +517,28 @@ def test_cancelled_close_ends_blocks_and_their_locks(run, client, monkeypatch):
     run(scenario)
 
 
+def test_close_cancelled_beside_a_mirror_ends_blocks(run, client, monkeypatch):
+    monkeypatch.setattr("meteora.client.recipes.lease.RELEASE_SECONDS", PATIENT_SECONDS)
+
+    async def scenario(other):
+        async def work():
+            async with other.lock("beside-mirror", ttl_seconds=600):
+                entered.set()
+                await forever()
+
+        entered, working = asyncio.Event(), asyncio.create_task(work())
+        await entered.wait()
+        await other.mirror("beside/")
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(0):
+                await other.close()
+        assert client.leader("beside-mirror") is None
+        with pytest.raises(LockLost, match="the client was closed"):
+            await working
+
+    run(scenario)
+
+
 def test_block_may_close_its_client_as_its_last_step(run, client):
     async def scenario(other):
         async with other.lock("last-step", ttl_seconds=600):

@@ -227,7 +227,8 @@ def test_take_gives_up_if_rounding_leaves_its_clock_short(world):
     world.tell(world.run(use))
 
 
-def test_no_job_begins_while_its_client_closes(world):
+@pytest.mark.parametrize("has_acquired", [False, True])
+def test_no_job_begins_while_its_client_closes(world, has_acquired):
     begun = []
 
     async def close_after(seconds, client):
@@ -244,6 +245,8 @@ def test_no_job_begins_while_its_client_closes(world):
                     await forever()
 
         await client.put("jobs/1", "")
+        if has_acquired:
+            await client.lock("acquired").acquire()
         entered, closing, holding = asyncio.Event(), asyncio.Event(), asyncio.create_task(hold())
         await entered.wait()
         working = asyncio.create_task(work())

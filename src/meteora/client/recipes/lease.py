@@ -339,14 +339,20 @@ async def close_with_leases(calls: AsyncCalls) -> None:
     leases: list[HeldLease] = []
     _closing.append(calls)
     try:
-        await calls.pool.residents.close()
         leases = [lease for each in _held.valuerefs() if (lease := each()) is not None and lease.calls is calls]
-        # The program may just have told its tasks to stop, or have cancelled them.
-        spared = [lease for lease in leases if lease.is_running and not lease.is_queued]
+        spared = [lease for lease in leases if not lease.is_queued]
+        for lease in leases:
+            if lease not in spared:
+                # Before any wait, in which its block could begin.
+                lease.begin_close()
         try:
-            await _end_blocks(calls, [lease for lease in leases if lease not in spared], waits_for=spared)
+            await calls.pool.residents.close()
+            idle = [lease for lease in spared if id(lease) in _held and not lease.is_running]
+            # The program may just have told its tasks to stop, or have cancelled them.
+            spared = [lease for lease in spared if lease not in idle]
+            await _end_blocks(calls, idle, waits_for=spared)
         finally:
-            # A time limit around `close` shortens only the first wait. Else the blocks would run on, with their locks.
+            # A time limit around `close` shortens only the waits above. Else the blocks would run on, with their locks.
             await _end_blocks(calls, [lease for lease in spared if id(lease) in _held], waits_for=leases)
     finally:
         try:
