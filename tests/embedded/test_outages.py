@@ -32,6 +32,10 @@ def events(caplog):
     return [record.msg.name for record in caplog.records if record.name == "meteora.client"]
 
 
+async def mirror_of(flags):
+    return await flags
+
+
 async def read(flags):
     return (await flags).settings
 
@@ -93,13 +97,10 @@ def test_new_loops_have_the_last_settings_in_an_outage(cluster, client, caplog):
 
 
 def test_loop_with_an_older_state_leaves_others_settings(cluster, client):
-    async def opened():
-        return await flags
-
     other = cluster.async_client(timeout_seconds=PATIENT_SECONDS)
     flags = other.mirror("beside/", parse=dict)
     with asyncio.Runner() as lasting:
-        mirror = lasting.run(opened())
+        mirror = lasting.run(mirror_of(flags))
         asyncio.run(read(flags))
         lasting.run(mirror.reach(client.put("beside/a", "1")))
         cluster.members[0].kill()
@@ -111,16 +112,44 @@ def test_loop_with_an_older_state_leaves_others_settings(cluster, client):
 
 
 def test_new_loop_has_the_last_valid_settings_of_any_loop(cluster, client):
-    async def opened():
-        return await flags
-
     flags = cluster.async_client(timeout_seconds=PATIENT_SECONDS).mirror("valid/", parse=lambda a="1": int(a))
     with asyncio.Runner() as lasting:
-        mirror = lasting.run(opened())
+        mirror = lasting.run(mirror_of(flags))
         asyncio.run(read(flags))
         for value in "2", "invalid":
             lasting.run(mirror.reach(client.put("valid/a", value)))
         assert asyncio.run(read(flags)) == 2
+
+
+def test_new_loop_has_the_last_valid_settings_if_an_error_returns(cluster, client):
+    flags = cluster.async_client(timeout_seconds=PATIENT_SECONDS).mirror("again/", parse=lambda a="1": int(a))
+    with asyncio.Runner() as lasting:
+        mirror = lasting.run(mirror_of(flags))
+        lasting.run(mirror.reach(client.put("again/a", "invalid")))
+        asyncio.run(read(flags))
+        for value in "2", "invalid":
+            lasting.run(mirror.reach(client.put("again/a", value)))
+        assert asyncio.run(read(flags)) == 2
+
+
+def test_new_loop_has_the_last_valid_settings_after_a_rollback(cluster, client):
+    flags = cluster.async_client(timeout_seconds=PATIENT_SECONDS).mirror("back/", parse=lambda a="0": int(a))
+    client.put("back/a", "1")
+    with asyncio.Runner() as lasting:
+        mirror = lasting.run(mirror_of(flags))
+        asyncio.run(read(flags))
+        lasting.run(mirror.reach(client.put("back/a", "2")))
+        for value in "1", "invalid":
+            client.put("back/a", value)
+            assert asyncio.run(read(flags)) == 1
+
+
+def test_invalid_settings_are_logged_once_for_all_loops(cluster, client, caplog):
+    flags = cluster.async_client(timeout_seconds=PATIENT_SECONDS).mirror("once/", parse=lambda a="1": int(a))
+    asyncio.run(read(flags))
+    client.put("once/a", "invalid")
+    assert [asyncio.run(read(flags)) for _ in range(3)] == [1, 1, 1]
+    assert caplog.text.count("settings are invalid") == 1
 
 
 def test_child_has_the_last_settings_until_an_outage_ends(cluster):

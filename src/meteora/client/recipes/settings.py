@@ -59,16 +59,12 @@ class Settings:
         self._decode = decode
         self._stored: dict[str, bytes] | None = None
         self._newest = _Version(0, dict)
-        self._last_result: list[tuple[object] | None] = [None]
-        """The last valid result of these settings and of their copies, which share the list."""
-        self._is_inherited = False
-        """Whether these settings are a copy that has had no update."""
+        self._freshest = [self]
+        """The one among these settings and their copies that has the last valid result. They all share the list."""
 
     def inherited(self) -> "Settings":
-        """Return a copy for another mirror."""
-        settings = copy(self)
-        settings._is_inherited = True  # noqa: SLF001  the same class
-        return settings
+        """Return a copy for another mirror, with the last valid result of any event loop."""
+        return copy(self._freshest[0])
 
     def update(
         self, version: _Version, is_interruption: Callable[[BaseException], bool], *, is_repeat: bool = False
@@ -88,12 +84,9 @@ class Settings:
         if version.number < self._newest.number:
             self.update(self._newest, is_interruption, is_repeat=stored != self._stored)
             return
-        if valid is not None:
-            self._last_result[0] = valid
-        elif error is not None and self._is_inherited:
-            # The copied mirror may have ended before the last valid values, which another loop has seen.
-            valid = self._last_result[0]
-        self._newest, self._stored, self.valid, self._is_inherited = version, stored, valid or self.valid, False
+        self._newest, self._stored, self.valid = version, stored, valid or self.valid
+        if valid is not None or self.valid is self._freshest[0].valid:
+            self._freshest[0] = self
         if error is not None:
             self.error = error
             if is_new:
