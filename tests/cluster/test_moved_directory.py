@@ -103,9 +103,11 @@ def test_node_that_waits_to_join_stops_too(tmp_path, new_node, free_port):
 
 def test_emptied_directory_stops_its_node(tmp_path, new_node):
     data = tmp_path / "data"
-    node = new_node(data).start().wait_until_serving()
+    # A first start still replaces files while it serves, and a recursive delete would race with any write.
+    node = filled(new_node(data))
+    assert_serves_its_key(node)
     for path in data.iterdir():
-        shutil.rmtree(path) if path.is_dir() else path.unlink()
+        path.rename(tmp_path / path.name)
     assert node.wait() == 1
     assert MOVED in node.output
     assert list(data.iterdir()) == []
