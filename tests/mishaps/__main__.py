@@ -46,14 +46,15 @@ def parse_arguments() -> argparse.Namespace:
 
 def run_seed(arguments: argparse.Namespace, sources: Path, seed: int, count: int) -> bool:
     """Run one cluster in namespaces of its own, and return whether all checks have passed."""
-    logs = arguments.logs.absolute() / str(seed)
+    setting = "swap" if arguments.swap else "archive" if arguments.archive else "plain"
+    logs = arguments.logs.absolute() / f"{setting}-{seed}"
     shutil.rmtree(logs, ignore_errors=True)
     logs.mkdir(parents=True)
     only = arguments.only or []
     if arguments.swap:
         run = ["tests.mishaps.swap_run", str(seed), str(logs)]
     else:
-        run = ["tests.mishaps.run", str(seed), str(count), str(logs), "archive" if arguments.archive else "plain"]
+        run = ["tests.mishaps.run", str(seed), str(count), str(logs), setting]
     command = [*IN_NAMESPACES, sys.executable, "-m", *run, *only]
     environment = os.environ | {"PYTHONPATH": str(sources)}
     if subprocess.run(command, cwd=ROOT, env=environment, check=False).returncode == 0:
