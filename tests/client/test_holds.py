@@ -497,7 +497,8 @@ def test_close_lets_a_stopped_block_end_and_admits_no_waiter(run, client, monkey
     assert (client.get("stopped"), client.keys("stopping/")) == (b"x", [])
 
 
-def test_cancelled_close_ends_blocks_and_their_locks(run, client, monkeypatch):
+@pytest.mark.parametrize(("has_mirror", "limit_seconds"), [(False, 0.01), (True, 0)])
+def test_cancelled_close_ends_blocks_and_their_locks(run, client, monkeypatch, has_mirror, limit_seconds):
     monkeypatch.setattr("meteora.client.recipes.lease.RELEASE_SECONDS", PATIENT_SECONDS)
 
     async def scenario(other):
@@ -508,31 +509,12 @@ def test_cancelled_close_ends_blocks_and_their_locks(run, client, monkeypatch):
 
         entered, working = asyncio.Event(), asyncio.create_task(work())
         await entered.wait()
+        if has_mirror:
+            await other.mirror("beside/")
         with pytest.raises(TimeoutError):
-            await asyncio.wait_for(other.close(), 0.01)
-        assert client.leader("hurried") is None
-        with pytest.raises(LockLost, match="the client was closed"):
-            await working
-
-    run(scenario)
-
-
-def test_close_cancelled_beside_a_mirror_ends_blocks(run, client, monkeypatch):
-    monkeypatch.setattr("meteora.client.recipes.lease.RELEASE_SECONDS", PATIENT_SECONDS)
-
-    async def scenario(other):
-        async def work():
-            async with other.lock("beside-mirror", ttl_seconds=600):
-                entered.set()
-                await forever()
-
-        entered, working = asyncio.Event(), asyncio.create_task(work())
-        await entered.wait()
-        await other.mirror("beside/")
-        with pytest.raises(TimeoutError):
-            async with asyncio.timeout(0):
+            async with asyncio.timeout(limit_seconds):
                 await other.close()
-        assert client.leader("beside-mirror") is None
+        assert client.leader("hurried") is None
         with pytest.raises(LockLost, match="the client was closed"):
             await working
 
