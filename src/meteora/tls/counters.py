@@ -28,7 +28,7 @@ class Refusal(StrEnum):
     TIMEOUT = "timeout"
     """The handshake took too long."""
     CROWDED_OUT = "crowded-out"
-    """Too many handshakes were in progress, and this one was the oldest."""
+    """Another client needed the place of this handshake, which had taken longest."""
     DISCONNECTED = "disconnected"
     """The other end disconnected during the handshake, as probes do that only check whether a port is open."""
     OTHER = "other"

@@ -8,12 +8,9 @@ from meteora.observability.logs import OnceLog, get_logger
 from meteora.tls.certificates import Certificates
 from meteora.tls.counters import Refusal, TlsCounters
 from meteora.tls.failure import TlsFailure
+from meteora.tls.handshakes import Handshakes
 from meteora.tls.layer import Inside, TlsLayer
 from meteora.tls.peer_certificate import PeerCertificate
-
-MAX_HANDSHAKES: Final = 256
-"""Handshakes in progress, and rejected connections that may still read the reason. One more drops the oldest: an honest
-client takes a moment."""
 
 LOG_AGAIN_SECONDS: Final = 60.0
 """Seconds between log lines about the same host that is rejected for the same reason."""
@@ -39,6 +36,7 @@ class IncomingTls:
         self.allowed_names = tuple(allowed_names)
         self._service = service
         self._under_way: dict[TlsLayer, None] = {}
+        self.turns = Handshakes()
         self._refusals = OnceLog(_log, again_after_seconds=LOG_AGAIN_SECONDS)
 
     @property
@@ -58,21 +56,16 @@ class IncomingTls:
     def stop(self) -> None:
         """Close all connections whose handshakes are in progress."""
         for layer in tuple(self._under_way):
-            layer.fail(Refusal.DISCONNECTED, "this node stops")
-            layer.abort()
+            layer.drop(Refusal.DISCONNECTED, "this node stops")
 
     def began(self, layer: TlsLayer) -> None:
         """Add a handshake that is in progress."""
-        if len(self._under_way) >= MAX_HANDSHAKES:
-            self.drop_oldest(f"more than {MAX_HANDSHAKES} handshakes at a time")
         self._under_way[layer] = None
 
     def drop_oldest(self, reason: str) -> None:
         """Close the connection whose handshake has taken longest. There must be one."""
         longest = next(iter(self._under_way))
-        longest.fail(Refusal.CROWDED_OUT, reason)
-        # The handshake may have failed before, and the connection stayed open so that the client reads the reason.
-        longest.abort()
+        longest.drop(Refusal.CROWDED_OUT, reason)
         self.gone(longest)
 
     def ensure_allowed(self, certificate: PeerCertificate | None) -> None:
@@ -91,12 +84,12 @@ class IncomingTls:
     def gone(self, layer: TlsLayer) -> None:
         """Forget a connection whose handshake, or whose last message after a failed one, has ended."""
         self._under_way.pop(layer, None)
+        self.turns.remove(layer)
 
-    def refused(self, peer: object, failure: TlsFailure) -> None:
+    def refused(self, host: str, failure: TlsFailure) -> None:
         """Count a failed connection and log it now and then; no log line for a probe that only opens the port."""
         self.counters.refused[failure.refusal] += 1
         if failure.refusal is not Refusal.DISCONNECTED:
-            host = peer[0] if isinstance(peer, tuple) else peer
             self._refusals.warning(
                 "TLS connection refused",
                 (host, failure.refusal),
@@ -121,6 +114,9 @@ class _Entrance:
     def began(self, layer: TlsLayer) -> None:
         self._tls.began(layer)
 
+    def greeted(self, layer: TlsLayer) -> None:
+        self._tls.turns.add(layer)
+
     def opened(self, layer: TlsLayer) -> asyncio.BaseProtocol | None:
         self._tls.ensure_allowed(layer.certificate)
         if (
@@ -134,7 +130,7 @@ class _Entrance:
 
     def _is_host_known(self, layer: TlsLayer, certificate: PeerCertificate) -> bool:
         """Return False while DNS is asked. Raise `TlsFailure` if the client is at no host of its certificate."""
-        hosts, address = certificate.hosts, layer.peer[0] if layer.peer else ""
+        hosts, address = certificate.hosts, layer.host
         if not (hosts.dns_names or hosts.addresses) or hosts.include(address):
             return True
         if hosts.dns_names and address:
@@ -149,7 +145,7 @@ class _Entrance:
         raise TlsFailure(Refusal.NAME_NOT_ALLOWED, f"this certificate comes from {address}, but is for {names}")
 
     def failed(self, layer: TlsLayer, failure: TlsFailure) -> None:
-        self._tls.refused(layer.peer, failure)
+        self._tls.refused(layer.host, failure)
 
     def gone(self, layer: TlsLayer) -> None:
         if self._lookup is not None:

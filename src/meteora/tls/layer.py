@@ -20,7 +20,13 @@ from meteora.tls.failure import TlsFailure, failure_of
 from meteora.tls.peer_certificate import PeerCertificate, peer_certificate
 
 HANDSHAKE_SECONDS = 5.0
-"""Seconds for a whole handshake: some round trips over a slow link."""
+"""Seconds for a whole handshake that this end has dialled: some round trips over a slow link."""
+
+ACCEPTED_SECONDS = 20.0
+"""Seconds for that of an accepted connection, with the wait for its turn. gRPC's clients wait as long."""
+
+MAX_HELLO_BYTES: Final = 32 << 10
+"""Bytes that a client may send before its handshake has its turn. An honest one sends about 2 KiB."""
 
 LAST_WORDS_SECONDS = 1.0
 """Seconds for a rejected client to read the reason. If this end closed at once, data that the client has sent in
@@ -52,6 +58,9 @@ class Keeper(Protocol):
     def began(self, layer: "TlsLayer") -> None:
         """Take note that a handshake begins."""
 
+    def greeted(self, layer: "TlsLayer") -> None:
+        """Take note of a client's first bytes. A server answers them only after `take_turn`."""
+
     def opened(self, layer: "TlsLayer") -> asyncio.BaseProtocol | None:
         """Return the protocol inside after a handshake. Raise `TlsFailure` to reject the connection.
 
@@ -79,7 +88,10 @@ class TlsLayer(asyncio.Protocol):
         )
         self._transport: asyncio.Transport
         self._inner: asyncio.Protocol | None = None
-        self._is_begun = self._is_closing = self._is_settled = self._is_paused = False
+        self._is_closing = self._is_settled = self._is_paused = False
+        self._has_turn = not keeper.is_server
+        self.host = ""
+        """The other end's address without the port; empty on a Unix socket."""
         self._unread_bytes = 0
         """Bytes of TLS's own answers that the other end has not read."""
         self._error: Exception | None = None
@@ -87,18 +99,15 @@ class TlsLayer(asyncio.Protocol):
         self.certificate: PeerCertificate | None = None
         """The verified certificate of the other end; None if it has shown none, or before the end of the handshake."""
 
-    @property
-    def peer(self) -> Any:
-        """Return the other end's address, as the socket has it."""
-        return self._transport.get_extra_info("peername")
-
     # asyncio.Protocol, for the socket
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Begin the handshake."""
         self._transport = cast(asyncio.Transport, transport)
-        loop = asyncio.get_running_loop()
-        self._timer = loop.call_later(HANDSHAKE_SECONDS, self.fail, Refusal.TIMEOUT, "the handshake took too long")
+        peer = transport.get_extra_info("peername")
+        self.host = peer[0] if isinstance(peer, tuple) else ""
+        loop, seconds = asyncio.get_running_loop(), ACCEPTED_SECONDS if self._keeper.is_server else HANDSHAKE_SECONDS
+        self._timer = loop.call_later(seconds, self.fail, Refusal.TIMEOUT, "the handshake took too long")
         self._keeper.began(self)
         if not self._keeper.is_server:
             self._shake_hands()
@@ -107,11 +116,9 @@ class TlsLayer(asyncio.Protocol):
         """Decrypt data from the socket, and pass it to the protocol inside."""
         if self._is_closing:
             return
-        if self._keeper.is_server and not self._is_begun and data[0] != _HANDSHAKE_RECORD:
-            self._transport.write(self._keeper.farewell(data, NO_TLS))
-            self.fail(Refusal.PLAINTEXT, "the client does not speak TLS", lingers=True)
+        if not self._has_turn:
+            self._keep_hello(data)
             return
-        self._is_begun = True
         opened: list[bytes] = []
         is_end = False
         for at in range(0, len(data), _PIECE_BYTES):
@@ -153,6 +160,25 @@ class TlsLayer(asyncio.Protocol):
             self._inner.resume_writing()
 
     # The handshake
+
+    def _keep_hello(self, data: bytes) -> None:
+        """Keep data until the handshake's turn. The socket is still read, so a client that gives up costs no work."""
+        kept_bytes = self._incoming.pending
+        if not kept_bytes and data[0] != _HANDSHAKE_RECORD:
+            self._transport.write(self._keeper.farewell(data, NO_TLS))
+            self.fail(Refusal.PLAINTEXT, "the client does not speak TLS", lingers=True)
+        elif kept_bytes + len(data) > MAX_HELLO_BYTES:
+            self.fail(Refusal.OTHER, f"the client's hello has more than {MAX_HELLO_BYTES} bytes")
+        else:
+            self._incoming.write(data)
+            if not kept_bytes:
+                self._keeper.greeted(self)
+
+    def take_turn(self) -> None:
+        """Answer the client's first bytes."""
+        self._has_turn = True
+        if not self.is_closing():
+            self._shake_hands()
 
     def _shake_hands(self) -> None:
         try:
@@ -204,6 +230,11 @@ class TlsLayer(asyncio.Protocol):
             self._timer = asyncio.get_running_loop().call_later(LAST_WORDS_SECONDS, self._transport.abort)
         else:
             self._transport.abort()
+
+    def drop(self, refusal: Refusal, reason: str) -> None:
+        """End the handshake, and close at once, even if it has failed before and the client may be reading why."""
+        self.fail(refusal, reason)
+        self.abort()
 
     def _settle(self, failure: TlsFailure | None = None) -> None:
         """Report the outcome of the handshake, once."""

@@ -66,6 +66,9 @@ class _Dialling:
     def began(self, layer: TlsLayer) -> None:
         """Do nothing."""
 
+    def greeted(self, layer: TlsLayer) -> None:
+        """Do nothing."""
+
     def opened(self, layer: TlsLayer) -> asyncio.BaseProtocol:
         self._tls.ensure_allowed(layer, self._host)
         if not self.done.done():

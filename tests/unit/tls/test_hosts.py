@@ -122,7 +122,7 @@ def test_lookup_ends_with_the_time_of_its_handshake(authority: Authority, monkey
             await refusal_of(server.port, outgoing(authority.files("client", "slow.test")))
             await until(lambda: server.refused == {Refusal.TIMEOUT: 1} and len(asyncio.all_tasks()) == 1)
 
-    monkeypatch.setattr(layer, "HANDSHAKE_SECONDS", 0.3)
+    monkeypatch.setattr(layer, "ACCEPTED_SECONDS", 0.3)
     asyncio.run(story())
 
 

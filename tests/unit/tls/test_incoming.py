@@ -11,7 +11,7 @@ from cryptography import x509
 from cryptography.x509.oid import NameOID
 
 from meteora.http2 import Bounds
-from meteora.tls import Certificates, OutgoingTls, Refusal, TlsFiles, incoming, layer
+from meteora.tls import Certificates, OutgoingTls, Refusal, TlsFiles, layer
 from tests.certificates import LONG_AGO, SOON, UNREADABLE_NAMES, YESTERDAY, Authority, self_signed
 from tests.unit.http2.peers import HOST, PATIENCE_SECONDS, run, until
 from tests.unit.tls.ends import (
@@ -160,27 +160,6 @@ def test_a_client_whose_names_are_odd_is_refused_and_told(
 # Handshakes that don't end
 
 
-def test_one_too_many_cuts_off_who_has_taken_longest(authority: Authority, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(incoming, "MAX_HANDSHAKES", 3)
-
-    async def story() -> None:
-        async with serving(authority.files("server")) as server:
-            slow = [await asyncio.open_connection(HOST, server.port) for _ in range(3)]
-            await until(lambda: len(server.tls._under_way) == 3)
-            async with connected(server.port, outgoing(authority.files("client"))) as client:
-                assert await echo(client, b"hello") == b"hello"
-            async with asyncio.timeout(PATIENCE_SECONDS):
-                assert await slow[0][0].read() == b""
-            assert server.refused == {Refusal.CROWDED_OUT: 1}
-            for _, writer in slow:
-                writer.close()
-                with suppress(ConnectionError):
-                    await writer.wait_closed()
-            await until(lambda: server.refused.get(Refusal.DISCONNECTED) == 2)
-
-    run(story())
-
-
 def test_who_has_proven_nothing_keeps_nobody_out_who_would(authority: Authority) -> None:
     async def story() -> None:
         async with serving(authority.files("server"), bounds=Bounds(max_connections=3)) as server:
@@ -207,11 +186,10 @@ def test_who_has_proven_nothing_keeps_nobody_out_who_would(authority: Authority)
 def test_those_who_were_refused_and_stay_count_until_they_have_gone(
     authority: Authority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(incoming, "MAX_HANDSHAKES", 1)
     monkeypatch.setattr(layer, "LAST_WORDS_SECONDS", 2 * PATIENCE_SECONDS)
 
     async def story() -> None:
-        async with serving(authority.files("server")) as server:
+        async with serving(authority.files("server"), bounds=Bounds(max_connections=1)) as server:
             reader, writer = await asyncio.open_connection(HOST, server.port)
             writer.write(b"nonsense")
             async with asyncio.timeout(PATIENCE_SECONDS):

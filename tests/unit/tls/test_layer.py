@@ -268,7 +268,7 @@ def test_who_speaks_http_2_in_the_clear_is_told_so_in_that(authority: Authority)
 def test_who_takes_too_long_is_cut_off(
     authority: Authority, said: Callable[[bytes], bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(layer, "HANDSHAKE_SECONDS", 0.05)
+    monkeypatch.setattr(layer, "ACCEPTED_SECONDS", 0.05)
 
     async def story() -> None:
         async with serving(authority.files("server")) as server:
@@ -349,6 +349,7 @@ def test_who_makes_tls_answer_and_does_not_read_that_is_cut_off(authority: Autho
         with suppress(ssl.SSLWantReadError):
             client.do_handshake()
         served.data_received(said.read())
+        await until(lambda: transport.written)
         heard.write(transport.written)
         client.do_handshake()
         served.data_received(said.read())

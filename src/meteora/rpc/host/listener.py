@@ -14,8 +14,9 @@ from typing import Any, Final
 from meteora.addresses import UNIX_PORT, Address
 from meteora.errors import AddressInUse
 
-BACKLOG: Final = 1024
-"""Connections that wait to be accepted: the clients of a whole cluster, when a node restarts."""
+BACKLOG: Final = 16_384
+"""Connections that wait to be accepted: the clients of a whole cluster, when a node restarts. Linux caps them at
+`net.core.somaxconn`."""
 
 _KEEPALIVE: Final = (
     # Clients that lose their power do not close connections. So these are probed after a minute of silence, and closed
