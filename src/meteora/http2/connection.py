@@ -384,7 +384,9 @@ class Connection(Sender):
             raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"the end of stream {stream_id}, which was never opened")
         stream = self.streams.get(stream_id)
         if stream is not None:
-            self._on_reset()
+            # A client ends a watch or a single renewal this way. The work for a stream that it has read was not wasted.
+            if stream.queue or not stream.has_sent:
+                self._on_reset()
             self._forget(stream)
             stream.end(StreamReset("the peer gave it up", frames.code_of(payload)))
 

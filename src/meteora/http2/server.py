@@ -26,8 +26,8 @@ MAX_STREAMS: Final = 2048
 
 MAX_RESETS: Final = 2 * MAX_STREAMS
 RESETS_SECONDS: Final = 10.0
-"""Requests that a client may reset on one connection within these seconds, or make this end reset by breaking a rule;
-frames of data that are empty and end nothing count as well. A client that does more is cut off, since it makes work on
+"""Unanswered requests that a client may reset on one connection within these seconds. Resets for a broken rule count as
+well, and so do empty frames of data that end nothing. A client that does more is cut off, since it makes work on
 purpose ("rapid reset", CVE-2023-44487; "MadeYouReset", CVE-2025-8671; "empty frames", CVE-2019-9518)."""
 
 OPENING_SECONDS: Final = 10.0

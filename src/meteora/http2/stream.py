@@ -97,6 +97,7 @@ class Stream:
         "_unreturned_bytes",
         "connection",
         "ending",
+        "has_sent",
         "id",
         "is_holding",
         "is_local_done",
@@ -118,6 +119,8 @@ class Stream:
         self.receive_window = STREAM_WINDOW_BYTES
         self.is_local_done = self.is_remote_done = False
         """Whether this end, or the peer, has sent its last data."""
+        self.has_sent = False
+        """Whether `send` has got data."""
         self.is_holding = False
         """Whether bytes may be held for it: see `meteora.http2.bounds`."""
         self.ending: StreamEnded | None = None
@@ -157,6 +160,7 @@ class Stream:
         """Send data, or queue the part that the peer can't take. Do nothing if the stream has ended."""
         if self.ending is not None or self.is_local_done:
             return
+        self.has_sent = True
         if self.queue is None:
             self.queue = deque()
         if data or is_end:

@@ -766,6 +766,26 @@ def test_who_gives_up_too_many_requests_is_cut_off() -> None:
     run(story())
 
 
+@pytest.mark.parametrize("is_read", [True, False])
+def test_cancel_after_a_read_answer_is_no_rapid_reset(monkeypatch: pytest.MonkeyPatch, is_read: bool) -> None:
+    monkeypatch.setattr(server_module, "MAX_RESETS", 2)
+    application, window = hanging(), {Setting.INITIAL_WINDOW_SIZE: 100 * is_read}
+
+    async def story() -> None:
+        async with serving(application) as (_, port), peer_of(port, window) as peer:
+            peer.send(*map(head_of, (1, 3, 5)))
+            await peer.answered()
+            for stream in application.opened:
+                stream.send(b"answer")
+            peer.send(*map(reset_of, (1, 3, 5)))
+            if is_read:
+                assert GOAWAY not in [each.kind for each in await peer.answered()]
+            else:
+                assert await peer.cut_off() == ErrorCode.ENHANCE_YOUR_CALM
+
+    run(story())
+
+
 def test_who_gives_up_many_requests_over_a_long_time_is_not_cut_off(monkeypatch: pytest.MonkeyPatch) -> None:
     # Any time that has passed is a long one.
     monkeypatch.setattr(server_module, "RESETS_SECONDS", -1.0)
