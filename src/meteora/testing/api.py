@@ -15,7 +15,8 @@ from meteora.node import Node
 from meteora.pb import peer_pb2
 from meteora.rpc.host import Driver, FastHandler, Parts, each_message
 from meteora.server.access.administration import Administration
-from meteora.server.access.passwords import Logins, Passwords
+from meteora.server.access.logins import Logins
+from meteora.server.access.passwords import Passwords
 from meteora.server.leases import answer_as_leader
 from meteora.server.requests.gate import Gate
 from meteora.server.services.registration import Backend, Port, Services

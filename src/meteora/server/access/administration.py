@@ -15,6 +15,7 @@ import secrets
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
+from math import inf
 from time import time
 from typing import Final
 
@@ -23,7 +24,8 @@ from meteora.errors import InvalidRequest, NotApplied, OutcomeUnknown, Unauthent
 from meteora.features import LEVEL_OF_BCRYPT
 from meteora.node.node import Node
 from meteora.observability.logs import get_logger
-from meteora.server.access.passwords import Logins, Passwords
+from meteora.server.access.logins import Logins
+from meteora.server.access.passwords import Passwords
 from meteora.server.access.refusals import Obstacle, UsersChangeRefused
 from meteora.server.requests.call import Asked, OwnCall
 from meteora.server.requests.gate import digest_of
@@ -47,8 +49,15 @@ MAX_NAMES: Final = 10_000
 MAX_PERMISSIONS: Final = 1_000
 """Of one role."""
 
-MAX_TOKENS: Final = 20_000
-"""That are valid at the same time. Beyond, the one that expires first ends."""
+MAX_TOKENS: Final = 50_000
+"""Stored tokens; beyond, those that expire first end. A Go client with a lease and a watch takes three when it
+starts, and two more when it loses its node."""
+
+SWEEP_SECONDS: Final = 1.0
+"""Seconds between two searches for tokens to remove."""
+
+MAX_SWEPT: Final = 2_000
+"""Expired tokens that one login removes: applying it holds up the event loop."""
 
 EXPIRED_KEPT_MS: Final = 600_000
 """Milliseconds that an expired token stays stored: a node that was cut off may have yet to write its renewal."""
@@ -79,6 +88,7 @@ class Administration:
         self._passwords = passwords
         self._token_ttl_seconds = token_ttl_seconds
         self.logins = Logins()
+        self._next_sweep_at = -inf
 
     # Logins
 
@@ -87,6 +97,7 @@ class Administration:
     ) -> Login:
         """A token for a name and a password, asked for from `address`. `deadline` is in the loop's time.
 
+        The time for the password's check does not count: in a crowd, a login waits for as long as its caller does.
         `is_renewable`: the token lives while it is used.
 
         Raises `Unauthenticated`; `ChangeRefused` if users are not enabled; `Overloaded`; else as `_change`.
@@ -97,12 +108,11 @@ class Administration:
         await self._node.catch_up(deadline)
         _ensure_enabled(self._node.users)
         known = self._node.users.users.get(name)
-        begin = partial(self.logins.begin, name, address)
-        if not await self._passwords.is_right(known and known.password_hash, password, begin):
-            self.logins.note_failure()
-            _log.warning("a login failed", user=name, address=address)
+        loop, who = asyncio.get_running_loop(), (name, address)
+        left_seconds = deadline - loop.time()
+        begin, end = partial(self.logins.check, *who), partial(self._count, *who)
+        if not await self._passwords.is_right(known and known.password_hash, password, begin, end):
             raise Unauthenticated("wrong user name or password")
-        self.logins.note_success(name, address)
         token, life_seconds = secrets.token_urlsafe(TOKEN_BYTES), self._token_ttl_seconds
         if is_renewable:
             token, life_seconds = renewable(token, life_seconds), life_seconds * (1 + SLACK)
@@ -113,10 +123,31 @@ class Administration:
             now = users.users.get(name)
             if known is None or now is None or now.password_hash != known.password_hash:
                 raise Unauthenticated("wrong user name or password")
-            return Change(users.revision, tokens={**_surplus(users), digest_of(token): record})
+            return Change(users.revision, tokens={**self._surplus(users), digest_of(token): record})
 
-        await self._change(issue, OwnCall(deadline))
+        await self._change(issue, OwnCall(loop.time() + left_seconds))
         return Login(token, self._token_ttl_seconds)
+
+    def _count(self, name: str, address: str, is_right: bool) -> None:
+        if is_right:
+            self.logins.note_success(name, address)
+        else:
+            self.logins.note_failure(name, address)
+            _log.warning("a login failed", user=name, address=address)
+
+    def _surplus(self, users: Users) -> dict[bytes, Token | None]:
+        """Return the tokens that go when another one comes: those that expired long ago, or else too many.
+
+        The search passes all tokens, so only one login in `SWEEP_SECONDS` makes it.
+        """
+        now = asyncio.get_running_loop().time()
+        if now < self._next_sweep_at:
+            return {}
+        self._next_sweep_at = now + SWEEP_SECONDS
+        tokens, oldest_ms = users.tokens, time() * 1000 - EXPIRED_KEPT_MS
+        expired = sum(token.expires_at_ms < oldest_ms for token in tokens.values())
+        count = max(min(expired, MAX_SWEPT), len(tokens) + 1 - MAX_TOKENS)
+        return dict.fromkeys(heapq.nsmallest(count, tokens, key=lambda digest: tokens[digest].expires_at_ms))
 
     # On and off
 
@@ -323,14 +354,6 @@ def _root_is_needed() -> UsersChangeRefused:
     return UsersChangeRefused(
         Obstacle.ROOT_IS_NEEDED, "user root is needed while users are enabled: meteora auth disable comes first"
     )
-
-
-def _surplus(users: Users) -> dict[bytes, Token | None]:
-    """The tokens that are to go when another one comes: all that expired long ago, or else too many."""
-    now_ms = time() * 1000
-    expired = sum(token.expires_at_ms < now_ms - EXPIRED_KEPT_MS for token in users.tokens.values())
-    count = max(expired, len(users.tokens) + 1 - MAX_TOKENS)
-    return dict.fromkeys(heapq.nsmallest(count, users.tokens, key=lambda digest: users.tokens[digest].expires_at_ms))
 
 
 def _check_name(name: str) -> None:

@@ -5,23 +5,21 @@ user from etcd has a bcrypt hash, with the cost that etcd chose, until its passw
 
 Rules:
 
-- An attempt costs the same whether or not there is such a user, and all together have a limit: a flood of logins takes
-  one core at most, and logins beyond `MAX_WAITING` are rejected.
-- The wait grows with each failed attempt: with a name from an address, with that name from anywhere,
-  and from that address with any name. But where a user has logged in before, only its own failures there count against
-  it: so nobody keeps a user out by failing under its name elsewhere. All is remembered in tables that are bounded;
-  whoever fell out begins anew.
-- An attempt counts as failed from when it begins until it succeeds, and one begins at a time: so neither many at a time
-  nor some that nobody waits for get around the wait.
-- No password is kept, or told, anywhere.
+- A wrong password costs a whole hash, whether or not there is such a user. A flood of logins takes one core at most.
+- One check runs at a time, and its result is counted before the next begins, even if its caller has gone. So neither
+  many guesses at once nor cancelled ones get around the delay of `meteora.server.access.logins`.
+- A right password is remembered as an HMAC with its stored hash, under a random key. A check looks there only in its
+  turn, after that delay. No password is kept or logged.
 """
 
 import asyncio
+import hmac
+import os
 from collections import OrderedDict
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
-from time import monotonic
-from typing import Any, Final, NamedTuple, TypeVar
+from functools import partial
+from typing import Any, Final, TypeVar
 
 import bcrypt
 from argon2 import PasswordHasher
@@ -30,26 +28,19 @@ from argon2.exceptions import VerificationError
 from meteora.errors import InvalidRequest, Overloaded
 from meteora.state.users import BCRYPT_PREFIX
 
-MAX_WAITING: Final = 32
-"""Hashes that are made or wait for it: a second's work, or so."""
+MAX_WAITING: Final = 4_096
+"""Passwords that wait for their turn. They leave three quarters of the default limit on requests to other calls."""
 
 MAX_PASSWORD_BYTES: Final = 1024
 
 BCRYPT_PASSWORD_BYTES: Final = 72
 """bcrypt, and so etcd, ignores the rest of a longer password."""
 
-FREE_FAILURES: Final = 4
-"""In a row, before the first wait."""
+REMEMBERED_SECONDS: Final = 60.0
+"""Seconds for which a right password needs no further hash, at most. etcd's Go client logs in for each stream."""
 
-FIRST_WAIT_SECONDS: Final = 0.25
-MAX_WAIT_SECONDS: Final = 30.0
-"""After a failure: doubles with each. Not longer, because whoever fails on purpose keeps others waiting, too."""
-
-MAX_REMEMBERED: Final = 10_000
-"""Names, addresses and pairs of them; and as many pairs that have logged in."""
-
-FORGOTTEN_SECONDS: Final = 600.0
-"""After the last failure."""
+IN_TURN: Final = 32
+"""Checks that need no hash in one iteration of the event loop."""
 
 T = TypeVar("T")
 
@@ -63,19 +54,29 @@ class Passwords:
         # 19 MiB and two passes: what OWASP recommends as the least. One lane, so that a check takes one core.
         self._hasher = PasswordHasher(time_cost=2, memory_cost=19 * 1024, parallelism=1)
         self._thread = ThreadPoolExecutor(1, "passwords")
-        self._waiting = 0
-        self._turn = asyncio.Lock()
+        self._waiting: OrderedDict[asyncio.Future[Any], Callable[[], Awaitable[Any]]] = OrderedDict()
+        self._worker: asyncio.Task[None] | None = None
+        self._key = os.urandom(32)
+        self._right: set[bytes] = set()
+        self._forgetting: asyncio.TimerHandle | None = None
         self._nobodys = ""
         """Checked in place of the hash of a user that there isn't. Made when it is needed first."""
 
     async def close(self) -> None:
-        """Wait for what is under way, and end the thread."""
+        """Cancel the work that waits, finish the work that has begun, and end the thread."""
+        while self._waiting:
+            self._waiting.popitem()[0].cancel()
+        if self._worker is not None:
+            await self._worker
+        if self._forgetting is not None:
+            self._forgetting.cancel()
         await asyncio.to_thread(self._thread.shutdown, cancel_futures=True)
 
     async def hash(self, password: str, *, may_be_bcrypt: bool = True) -> str:
         """Return the hash of a password. Raise `InvalidRequest` if it is too long, or `Overloaded`."""
         _check_length(password)
-        return await self._run(self._hash if may_be_bcrypt else self._hasher.hash, password)
+        make = self._hash if may_be_bcrypt else self._hasher.hash
+        return await self._in_turn(partial(self._on_thread, make, password))
 
     def _hash(self, password: str) -> str:
         # With bcrypt, any password that begins like a longer one would log in.
@@ -84,15 +85,39 @@ class Passwords:
         return bcrypt.hashpw(password.encode(), bcrypt.gensalt(self._bcrypt_cost, prefix=b"2a")).decode()
 
     async def is_right(
-        self, password_hash: str | None, password: str, begin: Callable[[], None] = lambda: None
+        self,
+        password_hash: str | None,
+        password: str,
+        begin: Callable[[], None] = lambda: None,
+        end: Callable[[bool], None] = lambda _: None,
     ) -> bool:
-        """Whether a password is that of a hash; without a hash it is not, which takes as long.
+        """Return whether a password is that of a hash. Without a hash it is not, which takes as long.
 
-        `begin` is called when it is about to be checked, once all that came before are. Raises as `hash`, and as that.
+        The check calls `begin` when it has its turn, and `end` with its result. Raises as `hash` and as `begin`.
         """
         _check_length(password)
-        is_right = await self._run(self._verify, password_hash or "", password, begin=begin)
-        return is_right and bool(password_hash)
+
+        async def check() -> bool:
+            begin()
+            is_right = await self._check(password_hash or "", password)
+            end(is_right)
+            return is_right
+
+        return await self._in_turn(check)
+
+    async def _check(self, password_hash: str, password: str) -> bool:
+        pair = f"{len(password_hash)}:{password_hash}{password}".encode()
+        if hmac.digest(self._key, pair, "sha256") in self._right:
+            return True
+        if not (await self._on_thread(self._verify, password_hash, password) and password_hash):
+            return False
+        if not self._right:
+            self._forgetting = asyncio.get_running_loop().call_later(REMEMBERED_SECONDS, self._forget)
+        self._right.add(hmac.digest(self._key, pair, "sha256"))
+        return True
+
+    def _forget(self) -> None:
+        self._key, self._right = os.urandom(32), set()
 
     def _verify(self, password_hash: str, password: str) -> bool:
         self._nobodys = self._nobodys or self._hash("")
@@ -104,88 +129,40 @@ class Passwords:
         except (VerificationError, ValueError):  # Both libraries raise `ValueError` for a malformed hash.
             return False
 
-    async def _run(self, work: Callable[..., T], *arguments: str, begin: Callable[[], None] = lambda: None) -> T:
-        if self._waiting >= MAX_WAITING:
-            raise Overloaded(f"{self._waiting} passwords wait to be checked already: try again later")
-        self._waiting += 1
+    def _on_thread(self, work: Callable[..., T], *arguments: str) -> Awaitable[T]:
+        return asyncio.get_running_loop().run_in_executor(self._thread, work, *arguments)
+
+    async def _in_turn(self, work: Callable[[], Awaitable[T]]) -> T:
+        if len(self._waiting) >= MAX_WAITING:
+            raise Overloaded(f"{MAX_WAITING} passwords wait to be checked already: try again later")
+        result: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+        self._waiting[result] = work
+        if self._worker is None or self._worker.done():
+            self._worker = asyncio.create_task(self._work())
         try:
-            async with self._turn:
-                begin()
-                return await asyncio.get_running_loop().run_in_executor(self._thread, work, *arguments)
+            return await result
         finally:
-            self._waiting -= 1
+            self._waiting.pop(result, None)
+            del result  # With its error's traceback, it would form a cycle.
+
+    async def _work(self) -> None:
+        while self._waiting:
+            for _ in range(IN_TURN):
+                if self._waiting:
+                    await _settle(*self._waiting.popitem(last=False))
+            await asyncio.sleep(0)
 
 
-class _Failed(NamedTuple):
-    """Attempts in a row that have failed, or have yet to succeed."""
-
-    times: int
-    last_at: float
-    before_at: float
-    """The one before the last."""
-
-
-class Logins:
-    """Recent attempts to log in, and their results."""
-
-    def __init__(self, clock: Callable[[], float] = monotonic) -> None:
-        self._clock = clock
-        self._failed: OrderedDict[tuple[str, str], _Failed] = OrderedDict()
-        """By user and address, either of which may be empty: any."""
-        self._welcome: OrderedDict[tuple[str, str], None] = OrderedDict()
-        """Users, and addresses from which they have logged in."""
-        self.succeeded = self.failed = 0
-        """Since the start."""
-        self.refused = 0
-        """Without a look, because too many have failed."""
-
-    def check(self, user: str, address: str) -> None:
-        """Raise `Overloaded`, with the time to wait, if too much has failed just now for another attempt."""
-        wait = max(self._may_try_at(each) for each in self._limited_by(user, address)) - self._clock()
-        if wait > 0:
-            self.refused += 1
-            raise Overloaded(f"too many failed logins: try again in {wait:.1f} s")
-
-    def _limited_by(self, user: str, address: str) -> Iterable[tuple[str, str]]:
-        pair = (user, address)
-        return (pair,) if pair in self._welcome else (pair, (user, ""), ("", address))
-
-    def _may_try_at(self, who: tuple[str, str]) -> float:
-        failed = self._failed.get(who)
-        if failed is None or failed.times <= FREE_FAILURES:
-            return 0.0
-        doublings = min(failed.times - FREE_FAILURES - 1, 20)
-        return failed.last_at + min(FIRST_WAIT_SECONDS * 2.0**doublings, MAX_WAIT_SECONDS)
-
-    def begin(self, user: str, address: str) -> None:
-        """An attempt begins, and counts as failed for now. Raises as `check`."""
-        self.check(user, address)
-        now = self._clock()
-        for each in ((user, address), (user, ""), ("", address)):
-            times, last_at, _ = self._failed.pop(each, _Failed(0, now, now))
-            self._failed[each] = _Failed(1 if now - last_at > FORGOTTEN_SECONDS else times + 1, now, last_at)
-        _trim(self._failed)
-
-    def note_failure(self) -> None:
-        """The attempt that began has failed."""
-        self.failed += 1
-
-    def note_success(self, user: str, address: str) -> None:
-        """It has not."""
-        self.succeeded += 1
-        self._failed.pop((user, address), None)
-        for each in ((user, ""), ("", address)):
-            failed = self._failed.pop(each, None)
-            if failed is not None and failed.times > 1:
-                self._failed[each] = _Failed(failed.times - 1, failed.before_at, failed.before_at)
-        self._welcome.pop((user, address), None)
-        self._welcome[user, address] = None
-        _trim(self._welcome)
-
-
-def _trim(table: OrderedDict[tuple[str, str], Any]) -> None:
-    while len(table) > MAX_REMEMBERED:
-        table.popitem(last=False)
+async def _settle(result: asyncio.Future[T], work: Callable[[], Awaitable[T]]) -> None:
+    """Do the work, and pass its outcome to the caller, if that still waits."""
+    try:
+        value = await work()
+    except Exception as error:  # noqa: BLE001  the caller gets it
+        if not result.done():
+            result.set_exception(error.with_traceback(None))
+    else:
+        if not result.done():
+            result.set_result(value)
 
 
 def _check_length(password: str) -> None:

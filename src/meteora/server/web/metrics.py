@@ -14,7 +14,7 @@ from meteora.observability import metrics, standard_streams
 from meteora.observability.etcd_metrics import ETCD_METRICS
 from meteora.observability.metrics import Exposition, Form, Sample, form_for
 from meteora.rpc.host import RpcServer
-from meteora.server.access.passwords import Logins
+from meteora.server.access.logins import Logins
 from meteora.server.activity.audit import AuditLog
 from meteora.server.background_errors import COUNT_PROPERTY, DATABASE
 from meteora.server.requests.gate import Gate

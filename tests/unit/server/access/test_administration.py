@@ -12,7 +12,8 @@ from meteora.features import FIRST_RELEASE, OWN_RELEASE, SUPPORTED_LEVEL, Releas
 from meteora.node.node import Node
 from meteora.server.access import administration
 from meteora.server.access.administration import Administration
-from meteora.server.access.passwords import FREE_FAILURES, Logins, Passwords
+from meteora.server.access.logins import FREE_FAILURES, Logins
+from meteora.server.access.passwords import Passwords
 from meteora.server.requests.gate import Gate, digest_of
 from meteora.state.users import FROM_KEY, ROOT, Access, Change, Permission, Role, Token, User
 from tests.unit.node.nodes import Network, running, soon, until
@@ -177,6 +178,7 @@ def test_tokens_that_have_expired_go_with_the_next_login(tmp_path: Path) -> None
 
 def test_the_number_of_tokens_is_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(administration, "MAX_TOKENS", 2)
+    monkeypatch.setattr(administration, "SWEEP_SECONDS", 0)
 
     async def story(users: Administration, node: Node) -> None:
         await enabled(users)
@@ -349,25 +351,67 @@ def test_many_at_an_address_who_log_in_at_a_time_do_not_slow_one_another_down(tm
     administered(tmp_path, story)
 
 
+async def give_up_during_check(users: Administration, password: str) -> None:
+    attempt = asyncio.ensure_future(users.log_in(ROOT, password, "there", soon()))
+    on_thread = users._passwords._on_thread
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        monkeypatch.setattr(users._passwords, "_on_thread", lambda *work: attempt.cancel() and on_thread(*work))
+        await asyncio.wait([attempt])
+
+
 def test_attempts_that_nobody_waits_for_are_slowed_down_too(tmp_path: Path) -> None:
     async def story(users: Administration, _: Node) -> None:
         await enabled(users)
         users.logins = at_one_time()
-        begun, begin = asyncio.Event(), users.logins.begin
-
-        def note(*who: str) -> None:
-            begin(*who)
-            begun.set()
-
-        with pytest.MonkeyPatch.context() as monkeypatch:
-            monkeypatch.setattr(users.logins, "begin", note)
-            for _ in range(FREE_FAILURES + 1):
-                attempt = asyncio.ensure_future(users.log_in(ROOT, "wrong", "there", soon()))
-                await begun.wait()
-                begun.clear()
-                attempt.cancel()
-                await asyncio.wait([attempt])
+        for _ in range(FREE_FAILURES + 1):
+            await give_up_during_check(users, "wrong")
         await refused(users.log_in(ROOT, "wrong", "there", soon()), "too many failed logins", Overloaded)
+
+    administered(tmp_path, story)
+
+
+def test_right_password_that_times_out_is_no_guess(tmp_path: Path) -> None:
+    async def story(users: Administration, _: Node) -> None:
+        await enabled(users)
+        users.logins = at_one_time()
+        for _ in range(FREE_FAILURES + 1):
+            await give_up_during_check(users, "secret")
+        assert await users.log_in(ROOT, "secret", "there", soon())
+
+    administered(tmp_path, story)
+
+
+def test_remembered_password_waits_for_earlier_guesses(tmp_path: Path) -> None:
+    async def story(users: Administration, _: Node) -> None:
+        await enabled(users)
+        users.logins = at_one_time()
+        await users.log_in(ROOT, "secret", "home", soon())
+        attempts = (users.log_in(ROOT, each, "there", soon()) for each in [*"abcdefgh", "secret"])
+        assert isinstance((await asyncio.gather(*attempts, return_exceptions=True))[-1], Overloaded)
+
+    administered(tmp_path, story)
+
+
+def test_login_waits_for_its_check_beyond_the_timeout(tmp_path: Path) -> None:
+    async def story(users: Administration, _: Node) -> None:
+        await enabled(users)
+        users._passwords._thread.submit(time.sleep, 3.5)
+        assert await users.log_in(ROOT, "secret", "there", asyncio.get_running_loop().time() + 3)
+
+    administered(tmp_path, story)
+
+
+def test_crowd_of_logins_searches_the_tokens_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(administration, "SWEEP_SECONDS", 600)
+    monkeypatch.setattr(administration, "MAX_SWEPT", 3)
+
+    async def story(users: Administration, node: Node) -> None:
+        await enabled(users)
+        expired = {bytes([each]): Token(ROOT, 1) for each in range(10)}
+        await node.change_users(Change(node.users.revision, tokens=expired), soon())
+        for _ in range(5):
+            await users.log_in(ROOT, "secret", "there", soon())
+        assert len(expired.keys() & node.users.tokens.keys()) == 7
 
     administered(tmp_path, story)
 

@@ -7,14 +7,8 @@ import pytest
 
 from meteora.errors import InvalidRequest, Overloaded
 from meteora.server.access import passwords
-from meteora.server.access.passwords import (
-    FORGOTTEN_SECONDS,
-    FREE_FAILURES,
-    MAX_PASSWORD_BYTES,
-    MAX_WAIT_SECONDS,
-    Logins,
-    Passwords,
-)
+from meteora.server.access.passwords import IN_TURN, MAX_PASSWORD_BYTES, Passwords
+from tests.unit.http2.peers import until
 
 pytestmark = pytest.mark.usefixtures("no_leaks")
 
@@ -83,7 +77,9 @@ def test_who_has_no_password_has_none_that_is_right(password_hash: str | None, p
     with_passwords(story)
 
 
-def test_more_than_may_wait_are_turned_away_at_once() -> None:
+def test_more_than_may_wait_are_turned_away_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(passwords, "MAX_WAITING", 4)
+
     async def story(made: Passwords) -> None:
         attempts = [made.is_right(None, "x") for _ in range(passwords.MAX_WAITING + 3)]
         outcomes = await asyncio.gather(*attempts, return_exceptions=True)
@@ -101,146 +97,71 @@ def test_a_password_of_any_length_is_not_hashed() -> None:
     with_passwords(story)
 
 
-class Clock:
-    now = 100.0
-
-    def __call__(self) -> float:
-        return self.now
-
-
-@pytest.fixture
-def clock() -> Clock:
-    return Clock()
+def counted_hashes(made: Passwords) -> list[str]:
+    """Return a list that gets each password that is checked by a whole hash."""
+    checked, verify = [], made._verify
+    made._verify = lambda known, password: checked.append(password) or verify(known, password)
+    return checked
 
 
-@pytest.fixture
-def logins(clock: Clock) -> Logins:
-    return Logins(clock)
+def test_crowd_with_one_password_takes_one_hash() -> None:
+    async def story(made: Passwords) -> None:
+        known, checked = await made.hash("secret"), counted_hashes(made)
+        assert all(await asyncio.gather(*(made.is_right(known, "secret") for _ in range(1_000))))
+        assert checked == ["secret"]
+
+    with_passwords(story)
 
 
-def fail(logins: Logins, clock: Clock, count: int, user: str = "a", address: str = "home") -> None:
-    """So often in a row, each time as soon as it may."""
-    for _ in range(count):
-        clock.now += MAX_WAIT_SECONDS
-        logins.begin(user, address)
-        logins.note_failure()
+def test_each_miss_takes_a_whole_hash() -> None:
+    async def story(made: Passwords) -> None:
+        known, changed = await made.hash("secret"), await made.hash("new")
+        assert await made.is_right(known, "secret")
+        checked = counted_hashes(made)
+        for attempt in 2 * [(known, "guess"), (changed, "secret"), (None, "secret"), (None, "")]:
+            assert not await made.is_right(*attempt)
+        assert len(checked) == 8
+
+    with_passwords(story, bcrypt_cost=4)
 
 
-def waits(logins: Logins, user: str, address: str) -> bool:
-    try:
-        logins.check(user, address)
-    except Overloaded:
-        return True
-    return False
+def test_right_password_is_erased_without_another_login(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(passwords, "REMEMBERED_SECONDS", 0.01)
+
+    async def story(made: Passwords) -> None:
+        known, checked = await made.hash("secret"), counted_hashes(made)
+        for _ in range(2):
+            assert await made.is_right(known, "secret")
+            await until(lambda: not made._right)
+        assert len(checked) == 2
+
+    with_passwords(story, bcrypt_cost=4)
 
 
-def test_who_mistypes_now_and_then_does_not_wait(logins: Logins, clock: Clock) -> None:
-    fail(logins, clock, FREE_FAILURES)
-    logins.check("a", "home")
+def test_only_a_check_that_has_begun_outlasts_its_caller() -> None:
+    async def story(made: Passwords) -> None:
+        known, results = await made.hash("secret"), []
+
+        def leave() -> None:
+            calls.cancel()
+
+        calls = asyncio.gather(*(made.is_right(known, each, leave, results.append) for each in ("secret", "x")))
+        with pytest.raises(asyncio.CancelledError):
+            await calls
+        await made.hash("a turn after theirs")
+        assert results == [True]
+
+    with_passwords(story, bcrypt_cost=4)
 
 
-def test_each_failure_more_doubles_the_wait_up_to_a_bound(logins: Logins, clock: Clock) -> None:
-    fail(logins, clock, FREE_FAILURES + 1)
-    with pytest.raises(Overloaded, match=r"0\.2 s|0\.3 s"):
-        logins.check("a", "home")
-    fail(logins, clock, 2)
-    with pytest.raises(Overloaded, match=r"1\.0 s"):
-        logins.begin("a", "home")
-    fail(logins, clock, 100)
-    clock.now += MAX_WAIT_SECONDS - 0.1
-    assert waits(logins, "a", "home")
-    clock.now += 0.2
-    assert not waits(logins, "a", "home")
+def test_crowd_leaves_iterations_to_other_calls() -> None:
+    async def story(made: Passwords) -> None:
+        known, results, seen = await made.hash("secret"), [], set()
+        await made.is_right(known, "secret")
+        crowd = asyncio.gather(*(made.is_right(known, "secret", end=results.append) for _ in range(3 * IN_TURN)))
+        while not crowd.done():
+            seen.add(len(results))
+            await asyncio.sleep(0)
+        assert seen == {0, IN_TURN, 2 * IN_TURN, 3 * IN_TURN}
 
-
-def test_who_is_at_an_address_that_failed_waits_under_any_name(logins: Logins, clock: Clock) -> None:
-    for number in range(FREE_FAILURES + 1):
-        fail(logins, clock, 1, f"user {number}")
-    assert waits(logins, "new", "home")
-    assert not waits(logins, "new", "elsewhere")
-
-
-def test_a_name_that_is_tried_from_everywhere_waits_at_each_new_address(logins: Logins, clock: Clock) -> None:
-    for number in range(FREE_FAILURES + 1):
-        fail(logins, clock, 1, "root", f"address {number}")
-    assert waits(logins, "root", "new")
-    assert not waits(logins, "alice", "new")
-
-
-def test_nobody_keeps_a_user_out_where_it_has_logged_in_by_failing_elsewhere_or_as_another(
-    logins: Logins, clock: Clock
-) -> None:
-    logins.begin("root", "home")
-    logins.note_success("root", "home")
-    fail(logins, clock, 100, "root", "elsewhere")
-    assert waits(logins, "root", "new")
-    assert not waits(logins, "root", "home")
-    fail(logins, clock, 100, "alice", "home")
-    assert waits(logins, "bob", "home")
-    assert not waits(logins, "root", "home")
-    fail(logins, clock, FREE_FAILURES + 1, "root", "home")
-    assert waits(logins, "root", "home")
-
-
-def test_a_login_ends_the_count_of_its_own_failures_only(logins: Logins, clock: Clock) -> None:
-    fail(logins, clock, FREE_FAILURES, "root", "home")
-    logins.begin("root", "home")
-    logins.note_success("root", "home")
-    fail(logins, clock, FREE_FAILURES, "root", "home")
-    assert not waits(logins, "root", "home")
-    assert waits(logins, "root", "elsewhere")
-    assert waits(logins, "alice", "home")
-
-
-def test_an_attempt_counts_as_failed_until_it_has_succeeded(logins: Logins) -> None:
-    for _ in range(FREE_FAILURES + 1):
-        logins.begin("a", "home")
-    assert waits(logins, "a", "home")
-    assert logins.failed == 0
-
-
-def test_failures_that_were_long_ago_are_forgotten(logins: Logins, clock: Clock) -> None:
-    fail(logins, clock, FREE_FAILURES)
-    clock.now += FORGOTTEN_SECONDS
-    fail(logins, clock, FREE_FAILURES)
-    assert not waits(logins, "a", "home")
-
-
-def test_who_logs_in_meanwhile_does_not_keep_others_waiting_for_failures_that_have_ended(
-    logins: Logins, clock: Clock
-) -> None:
-    logins.begin("root", "home")
-    logins.note_success("root", "home")
-    fail(logins, clock, 100, "root", "elsewhere")
-    fail(logins, clock, 100, "alice", "home")
-    for _ in range(4):
-        clock.now += MAX_WAIT_SECONDS / 3
-        logins.begin("root", "home")
-        logins.note_success("root", "home")
-    assert not waits(logins, "root", "new")
-    assert not waits(logins, "bob", "home")
-
-
-def test_what_came_of_them_is_counted(logins: Logins, clock: Clock) -> None:
-    fail(logins, clock, FREE_FAILURES + 1)
-    assert waits(logins, "a", "home")
-    clock.now += MAX_WAIT_SECONDS
-    logins.begin("a", "home")
-    logins.note_success("a", "home")
-    assert (logins.succeeded, logins.failed, logins.refused) == (1, FREE_FAILURES + 1, 1)
-
-
-def test_the_tables_are_bounded(logins: Logins, clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(passwords, "MAX_REMEMBERED", 6)
-    for user in "abc":
-        for _ in range(FREE_FAILURES + 1):
-            logins.begin(user, f"home of {user}")
-    assert not waits(logins, "a", "elsewhere")
-    assert waits(logins, "b", "elsewhere")
-    for user in "abcdefgh":
-        clock.now += MAX_WAIT_SECONDS
-        logins.begin(user, "office")
-        logins.note_success(user, "office")
-    fail(logins, clock, FREE_FAILURES + 1, "new", "office")
-    assert waits(logins, "a", "office")
-    assert not waits(logins, "h", "office")
+    with_passwords(story, bcrypt_cost=4)

@@ -5,7 +5,7 @@ from pathlib import Path
 from meteora.observability import metrics
 from meteora.observability.metrics import Sample
 from meteora.rpc.host import RpcServer
-from meteora.server.access.passwords import Logins
+from meteora.server.access.logins import Logins
 from meteora.server.requests.gate import Gate
 from meteora.server.tls import NodeTls
 from meteora.server.web.metrics import NodeMetrics
@@ -123,10 +123,8 @@ def test_logins_are_counted_by_what_came_of_them(tmp_path: Path) -> None:
     async def run() -> None:
         async with running(tmp_path, Network()) as one:
             logins = Logins()
-            logins.begin("alice", "host")
-            logins.note_failure()
+            logins.note_failure("alice", "host")
             for _ in range(2):
-                logins.begin("alice", "host")
                 logins.note_success("alice", "host")
             counted = values(metrics_of(one, logins), metrics.AUTH_LOGINS)
             assert counted == {("succeeded",): 2, ("failed",): 1, ("refused",): 0}
@@ -158,7 +156,7 @@ def test_a_scrape_tells_what_was_before_it(tmp_path: Path) -> None:
             logins = Logins()
             read = metrics_of(one, logins)
             for count in (1, 2):
-                logins.note_failure()
+                logins.note_failure("alice", "host")
                 [response] = await scrapes(read, 1)
                 assert f'meteora_auth_logins_total{{result="failed"}} {count}.0'.encode() in response.body
 
