@@ -15,7 +15,7 @@ Each pass of `MainLoop.run_pass` does this:
 
 Requests that come in the same turn of the event loop share one pass, so they travel together. While the log is written,
 new requests wait for the next write. That is the group commit: it has no timers, and a lone write never waits for
-others.
+others. A command that needs an entry of its own still shares the write.
 
 An error in a pass, or on the disk, stops the node: it must not go on with a state that it can't trust.
 """
@@ -65,6 +65,12 @@ may wait at any time. Beyond, the node takes in no more."""
 
 APPLIED_AT_ONCE_BYTES: Final = 1 << 20
 """Bytes of entries that one pass applies, and the entry that exceeds them. Many may have waited for a long one."""
+
+APPLYING_SECONDS = 0.01
+"""Time after which further entries wait for the next pass. A short entry may delete a thousand keys."""
+
+PROPOSED_AT_ONCE: Final = 32
+"""Entries of this node's writes that share a write to the log. A write that comes next waits for all of them."""
 
 FEW_ENTRIES: Final = 32
 """Entries that may wait whatever their size."""
@@ -212,8 +218,9 @@ class MainLoop:
         # Forwarded proposals go one hop: if this node has ceased to lead, their sender sends them again.
         payloads = forwarded if self.raw.leads else []
         if self.writes.has_queued and self.raw.leader_id and not self.raw.transferee and not self.rights.holds_writes:
-            commands = self.writes.take_batch(self._loop.time())
-            payloads += [self.state_machine.batches.encode(commands)] if commands else []
+            # While applying lags, writes stay in the queue, where clients take turns.
+            batches = self.writes.take_batches(self._loop.time(), 1 if self._to_apply else PROPOSED_AT_ONCE)
+            payloads += [self.state_machine.batches.encode(commands) for commands in batches]
         if not payloads and self.state_machine.has_work and self._is_idle_leader():
             payloads = [b""]
         if payloads:
@@ -337,14 +344,19 @@ class MainLoop:
             entries.append(self._to_apply.popleft())
             self._left_to_apply_bytes -= len(entries[-1].data)
         began_at = perf_counter()
-        results = self.state_machine.apply(entries, leaves_long=True)
+        results = self.state_machine.apply(entries, leaves_long=True, max_seconds=APPLYING_SECONDS)
         count = self.state_machine.applied_index + 1 - entries[0].index
         if count:
             self.counts.note_apply(perf_counter() - began_at, len(results))
             self._applied(entries[:count], results)
-        if count < len(entries):
+        if count == len(entries):
+            return
+        if self.state_machine.is_applying_long:
             self._to_apply.extendleft(reversed(entries[count + 1 :]))
             self._long_apply = self.lifecycle.own(self._apply_long(entries[count]))
+        else:
+            self._to_apply.extendleft(reversed(entries[count:]))
+            self._left_to_apply_bytes = 0
 
     def _applied(self, entries: Sequence[Entry], results: Sequence[Applied]) -> None:
         self.writes.applied(results)

@@ -88,6 +88,9 @@ _VERSION: Final = bytes([BATCH_VERSION])
 COMMAND_OVERHEAD_BYTES: Final = _HEADER.size
 """Bytes of a command in a batch beside its key and value."""
 
+SHORT_TRANSACTION_BYTES: Final = 64 << 10
+"""Bytes of a transaction over ranges that is decoded with its batch. A longer one may be work for a thread."""
+
 # This is the path that every write takes, on every replica: enums are looked up and not built, and a Command is made
 # by the tuple's own constructor, which takes half the time of its class's.
 _KINDS: Final = {int(kind): kind for kind in CommandKind}
@@ -134,9 +137,9 @@ def transaction_in(command: Command) -> Transaction:
 
 def with_transactions(commands: list[Command]) -> list[Command]:
     """Give the commands their decoded transactions, in place, and return them. Raises `Corruption`."""
-    transaction = CommandKind.TRANSACTION
+    transaction, of_ranges = CommandKind.TRANSACTION, CommandKind.RANGE_TRANSACTION
     for place, command in enumerate(commands):
-        if command[0] is transaction:
+        if command[0] is transaction or (command[0] is of_ranges and len(command[6]) <= SHORT_TRANSACTION_BYTES):
             commands[place] = _new(Command, (*command[:-1], decode(command.value)))
     return commands
 

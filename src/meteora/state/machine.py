@@ -17,6 +17,7 @@ stops, and each later `apply` raises the same error.
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import chain
+from math import inf
 from pathlib import Path
 from typing import Final, NamedTuple, Self
 
@@ -33,12 +34,13 @@ from meteora.state.kept_results import encode_effect, encode_result
 from meteora.state.keyspace.database import Batch
 from meteora.state.keyspace.effects import Effect
 from meteora.state.keyspace.history import Span
-from meteora.state.keyspace.leases import ignore_lease
+from meteora.state.keyspace.leases import Leases, ignore_lease
 from meteora.state.keyspace.reader import Reader
 from meteora.state.keyspace.records import Change as KeyChange
 from meteora.state.keyspace.records import Lease, encode_revision
 from meteora.state.keyspace.staging import StagedBatch, remove_staged
 from meteora.state.keyspace.store import ALONE, HistorySize, KeyspaceStore, Revisions
+from meteora.state.keyspace.views import CachedView, QueryView
 from meteora.state.legacy.conversion import FIRST_REVISION
 from meteora.state.legacy.store import LegacyStore, build_legacy_batch
 from meteora.state.records import (
@@ -175,11 +177,11 @@ class StateMachine:
 
     # Applying
 
-    def apply(self, entries: Sequence[Entry], *, leaves_long: bool = False) -> list[Applied]:
+    def apply(self, entries: Sequence[Entry], *, leaves_long: bool = False, max_seconds: float = inf) -> list[Applied]:
         """Apply commands: entries of that kind, of which the first comes after `applied_index`.
 
         With `leaves_long` it ends before an entry that would hold up the event loop. `applied_index` tells, and
-        `apply_long` applies that entry.
+        `apply_long` applies that entry. After `max_seconds`, it begins no further write.
 
         Returns what became of each command, in order. Raises `InvariantViolation` if other entries are due;
         `Corruption` if a batch can't be read, `ReleaseTooOld`, `DiskFull` or `DiskFailure`, and then ever after.
@@ -187,8 +189,8 @@ class StateMachine:
         results: list[Applied] = []
         with self.database.failure:
             self._ensure_next(entries, EntryKind.COMMAND)
-            position = 0
-            while position < len(entries):
+            position, until = 0, self.database.clock() + max_seconds
+            while position < len(entries) and (not position or self.database.clock() < until):
                 run = self._next_run(entries, position)
                 position += len(run)
                 store = self._store
@@ -196,9 +198,9 @@ class StateMachine:
                     batch = self.database.new_batch()
                     built = build_legacy_batch(batch, run, self._commands, self._sessions.judge, self._apply_rare)
                     results += self._commit_batch(run, _BuiltBatch(batch, built[0], built[1]))
-                elif not self._is_long(store, run[0]):
+                elif not _is_long(store, commands := self._commands_of(run)):
                     batch = self.database.new_batch()
-                    results += self._commit_batch(run, self._build_batch(store, batch, batch, run))
+                    results += self._commit_batch(run, self._build_batch(store, batch, batch, run, commands))
                 elif leaves_long:
                     self.reader.revisions = None
                     self.database.begin_long_write()
@@ -227,9 +229,6 @@ class StateMachine:
     def abandon_long(self) -> None:
         """End `apply_long` soon. The state can only be closed or replaced then."""
         self.database.abandon_long_write()
-
-    def _is_long(self, keyspace: KeyspaceStore, entry: Entry) -> bool:
-        return begins_with_any(entry.data, ALONE) and keyspace.is_long(self._commands(entry)[0])
 
     def _next_run(self, entries: Sequence[Entry], position: int) -> Sequence[Entry]:
         """The entries from `position` on that go into one write: one at least, and an entry is never split."""
@@ -275,6 +274,10 @@ class StateMachine:
         """The leases by id; none below the feature level of revisions."""
         return self._store.leases.times
 
+    def leases_in(self, view: QueryView) -> Leases | None:
+        """Return the leases in memory, if they are those of a query's view. A view of the disk may be older."""
+        return self._store.leases if isinstance(view, CachedView) else None
+
     def apply_membership(self, entry: Entry, membership: bytes) -> None:
         """Apply the membership change after `applied_index`: store the resulting `membership`. Raises as `apply`."""
         with self.database.failure:
@@ -300,7 +303,7 @@ class StateMachine:
         last = self.database.new_batch()
         with self.database.staging(throttle) as stage:
             ahead = StagedBatch(last, self.database.new_batch, stage)
-            return self._build_batch(keyspace, last, ahead, entries, throttle.step)
+            return self._build_batch(keyspace, last, ahead, entries, self._commands_of(entries), step=throttle.step)
 
     def _build_batch(
         self,
@@ -308,6 +311,8 @@ class StateMachine:
         last: WriteBatch,
         batch: Batch,
         entries: Sequence[Entry],
+        commands: list[list[Command]],
+        *,
         step: Callable[[], None] | None = None,
     ) -> _BuiltBatch:
         """Add the entries' changes to the write batch."""
@@ -316,7 +321,6 @@ class StateMachine:
         results: list[Applied] = []
         effects_of_entries = []
         keyspace.keyspace.is_bounded = self.level >= LEVEL_OF_BOUNDED_TRANSACTIONS
-        commands = [self._commands(entry) if entry.data else [] for entry in entries]
         keyspace.begin(batch, chain.from_iterable(commands), step)
         for entry, of_entry in zip(entries, commands, strict=True):
             first, index = len(results), entry.index
@@ -401,6 +405,9 @@ class StateMachine:
             self.timeline.untimed = revisions.latest
             batch.put(UNTIMED_KEY, encode_revision(revisions.latest))
 
+    def _commands_of(self, entries: Sequence[Entry]) -> list[list[Command]]:
+        return [self._commands(entry) if entry.data else [] for entry in entries]
+
     def _commands(self, entry: Entry) -> list[Command]:
         try:
             return self.batches.decode(entry.data)
@@ -431,6 +438,12 @@ class StateMachine:
         self.applied_index, self.applied_term = last.index, last.term
         if isinstance(self._store, KeyspaceStore):
             self._store.report_changes(self.reader.ranges, self.on_changes)
+
+
+def _is_long(keyspace: KeyspaceStore, commands: list[list[Command]]) -> bool:
+    """Return whether the commands of one write, entry by entry, are work for a thread."""
+    first = commands[0]
+    return bool(first) and first[0][0] in ALONE and keyspace.is_long(first[0])
 
 
 def _add_records(batch: Batch, records: Iterable[tuple[bytes, bytes | None]]) -> None:

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from io import BytesIO
+from math import inf
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
@@ -62,8 +63,8 @@ class _FollowedStateMachine(StateMachine):
         self._sessions.max_sessions = cluster.max_sessions
         self._replay = cluster.keyspace = cluster.keyspace.until(self.applied_index, cluster.invariants.fail)
 
-    def apply(self, entries: Sequence[Entry], *, leaves_long: bool = False) -> list[Applied]:
-        results = super().apply(entries, leaves_long=leaves_long)
+    def apply(self, entries: Sequence[Entry], *, leaves_long: bool = False, max_seconds: float = inf) -> list[Applied]:
+        results = super().apply(entries, leaves_long=leaves_long, max_seconds=max_seconds)
         self._replay.follow(entries, results)
         return results
 

@@ -80,7 +80,9 @@ class KeyspaceChanges:
         """
         reach = Reach(transaction)
         if reach.deleted_ranges:
-            return asyncio.ensure_future(self._delete_ranges(transaction, reach, deadline, request_id, client))
+            if self._space.fullest_disk() is not None:
+                return asyncio.ensure_future(self._delete_ranges(transaction, reach, deadline, request_id, client))
+            uses_reserve = False
         return self._begin_transaction(transaction, reach, deadline, request_id, client, uses_reserve=uses_reserve)
 
     def kept(self, transaction: Transaction, deadline: float, request_id: RequestId) -> Awaitable[WriteResult]:

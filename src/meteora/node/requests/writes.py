@@ -31,15 +31,15 @@ MAX_PENDING_BYTES = 64 << 20
 """Bytes of encoded commands."""
 
 MAX_BATCH_BYTES = 1 << 20
-"""Bytes of commands in one entry. One message carries it, and applying it holds up the event loop."""
+"""Bytes of commands that are handed on at once. One message carries them, and applying them holds up the loop."""
 
 MAX_HANDED_ON_BYTES = 4 * MAX_BATCH_BYTES
 """Bytes on their way from which no further entry follows. Four entries keep all busy: the link to the leader, its disk,
 the links to the followers, and their disks."""
 
 ENTRY_COST_BYTES = 16 << 10
-"""Cost in the queue of a write that needs an entry of its own. Without it, a client with many such writes would cut the
-entries of all others down to single writes."""
+"""Extra cost of a write that needs an entry of its own, in the queue and on its way. Without it, a client with many
+such writes would fill the log ahead of all others."""
 
 PATIENT_BYTES_PER_SECOND = 8 << 20
 """The rate of a long write on a slow disk or network."""
@@ -54,6 +54,7 @@ class PendingWrite:
     __slots__ = (
         "client",
         "command",
+        "cost_bytes",
         "deadline",
         "handed_on_at",
         "has_missed_entry",
@@ -78,6 +79,7 @@ class PendingWrite:
         flood would fill the session's window."""
         self.client = client
         self.size_bytes = size_bytes
+        self.cost_bytes = size_bytes + (ENTRY_COST_BYTES if command[0] in ALONE else 0)
         self.deadline = deadline
         """The event loop's time, in seconds."""
         self.result = result
@@ -227,10 +229,11 @@ class PendingWrites:
             )
         return NoRoom(f"{NO_ROOM}: {why}")
 
-    def take_batch(self, now: float) -> list[Command]:
-        """Take the commands that fit one entry out of the queue. They count as handed on. There may be none."""
-        batch: list[Command] = []
+    def take_batches(self, now: float, max_entries: int) -> list[list[Command]]:
+        """Take the commands for one write to the log out of the queue, entry by entry. They count as handed on."""
+        batches: list[list[Command]] = []
         size_bytes = taken = 0
+        is_entry_closed = True
         is_overtaken = False
         if self._bytes - self._handed_on_bytes > MAX_BATCH_BYTES:
             self._queue.arrange()
@@ -241,7 +244,9 @@ class PendingWrites:
                 self._forget(write)
                 continue
             is_alone = write.command[0] in ALONE
-            if batch and (is_alone or size_bytes + write.size_bytes > MAX_BATCH_BYTES):
+            begins_entry = is_alone or is_entry_closed
+            is_full = (begins_entry and len(batches) == max_entries) or size_bytes + write.size_bytes > MAX_BATCH_BYTES
+            if batches and is_full:
                 is_overtaken, write.has_missed_entry = write.has_missed_entry, True
                 break
             if not write.is_numbered and not self._number(write):
@@ -249,15 +254,16 @@ class PendingWrites:
             taken += 1
             size_bytes += write.size_bytes
             write.is_queued, write.handed_on_at = False, now
-            batch.append(write.command)
-            if is_alone:
-                break
+            self._handed_on_bytes += write.cost_bytes
+            if begins_entry:
+                batches.append([])
+            batches[-1].append(write.command)
+            is_entry_closed = is_alone
         self._queue.remove_first(taken)
         if is_overtaken:
             # It begins the next entry. Else one small write in each pass would keep it out of all.
             self._queue.pin_first()
-        self._handed_on_bytes += size_bytes
-        return batch
+        return batches
 
     def _number(self, write: PendingWrite) -> bool:
         """Give a write the next sequence. Return False if the session would forget one that may be sent again."""
@@ -314,7 +320,7 @@ class PendingWrites:
             if write.handed_on_at + write.size_bytes // PATIENT_BYTES_PER_SECOND <= not_since:
                 write.mark_retried()
                 write.is_queued = True
-                self._handed_on_bytes -= write.size_bytes
+                self._handed_on_bytes -= write.cost_bytes
                 late.append(write)
         if late:
             self._queue.add_first(late)
@@ -365,11 +371,11 @@ class PendingWrites:
         self._count -= 1
         self._bytes -= write.size_bytes
         if not write.is_queued:
-            self._handed_on_bytes -= write.size_bytes
+            self._handed_on_bytes -= write.cost_bytes
 
 
 def _claim_of(write: PendingWrite) -> tuple[Client, int]:
-    return write.client, write.size_bytes + (ENTRY_COST_BYTES if write.command.kind in ALONE else 0)
+    return write.client, write.cost_bytes
 
 
 def _is_same(command: Command, other: Command) -> bool:

@@ -33,7 +33,7 @@ def put(sequence: int, value: bytes = b"v", *, retry: bool = False) -> Command:
 
 
 def batch(writes: PendingWrites, now: float = 1.0) -> list[Command]:
-    return writes.take_batch(now)
+    return [command for commands in writes.take_batches(now, 1) for command in commands]
 
 
 def applied(*sequences: int, client_id: int = CLIENT, outcome: Outcome = Outcome.APPLIED) -> list[Applied]:
@@ -57,8 +57,8 @@ def test_everything_that_waits_is_handed_on_together_in_its_order() -> None:
 def test_a_write_is_handed_on_once() -> None:
     def story(writes: PendingWrites) -> None:
         writes.add(put(1), DEADLINE)
-        writes.take_batch(1.0)
-        assert writes.take_batch(1.0) == []
+        batch(writes, 1.0)
+        assert batch(writes, 1.0) == []
 
     with_writes(story)
 
@@ -76,7 +76,7 @@ def test_a_write_that_is_longer_than_a_batch_goes_alone() -> None:
     def story(writes: PendingWrites) -> None:
         writes.add(put(1, bytes(2 * MAX_BATCH_BYTES)), DEADLINE)
         writes.add(put(2), DEADLINE)
-        assert [len(writes.take_batch(1.0)) for _ in range(3)] == [1, 1, 0]
+        assert [len(batch(writes, 1.0)) for _ in range(3)] == [1, 1, 0]
 
     with_writes(story)
 
@@ -84,7 +84,7 @@ def test_a_write_that_is_longer_than_a_batch_goes_alone() -> None:
 def test_what_was_handed_on_and_not_applied_is_handed_on_again_as_a_retry() -> None:
     def story(writes: PendingWrites) -> None:
         writes.add(put(1), DEADLINE)
-        writes.take_batch(now=1.0)
+        batch(writes, now=1.0)
         writes.hand_on_again(not_since=1.0)
         assert batch(writes) == [put(1, retry=True)]
 
@@ -94,7 +94,7 @@ def test_what_was_handed_on_and_not_applied_is_handed_on_again_as_a_retry() -> N
 def test_what_was_handed_on_lately_is_not_handed_on_again() -> None:
     def story(writes: PendingWrites) -> None:
         writes.add(put(1), DEADLINE)
-        writes.take_batch(now=1.0)
+        batch(writes, now=1.0)
         writes.hand_on_again(not_since=0.9)
         assert not writes.has_queued
 
@@ -104,7 +104,7 @@ def test_what_was_handed_on_lately_is_not_handed_on_again() -> None:
 def test_a_long_write_has_more_time_before_it_is_handed_on_again() -> None:
     def story(writes: PendingWrites) -> None:
         writes.add(put(1, bytes(2 * PATIENT_BYTES_PER_SECOND)), DEADLINE)
-        writes.take_batch(now=1.0)
+        batch(writes, now=1.0)
         writes.hand_on_again(not_since=2.9)
         assert not writes.has_queued
         writes.hand_on_again(not_since=3.0)
@@ -125,7 +125,7 @@ def test_what_was_never_handed_on_is_no_retry() -> None:
 def test_what_waits_to_be_handed_on_again_is_queued_once() -> None:
     def story(writes: PendingWrites) -> None:
         writes.add(put(1), DEADLINE)
-        writes.take_batch(now=1.0)
+        batch(writes, now=1.0)
         writes.hand_on_again(not_since=1.0)
         writes.hand_on_again(not_since=1.0)
         assert len(batch(writes)) == 1
@@ -189,7 +189,7 @@ def test_writes_of_this_session_say_which_of_them_are_still_outstanding() -> Non
 def test_a_write_is_answered_when_it_is_applied() -> None:
     def story(writes: PendingWrites) -> None:
         first, second = writes.add(put(1), DEADLINE), writes.add(put(2), DEADLINE)
-        writes.take_batch(1.0)
+        batch(writes, 1.0)
         writes.applied(applied(1))
         assert (first.done(), second.done()) == (True, False)
         assert first.result() == RESULT
@@ -241,7 +241,7 @@ def test_a_write_that_was_never_handed_on_was_certainly_not_applied() -> None:
 def test_the_outcome_of_a_write_that_was_handed_on_is_unknown() -> None:
     def story(writes: PendingWrites) -> None:
         result = writes.add(put(1), DEADLINE)
-        writes.take_batch(1.0)
+        batch(writes, 1.0)
         writes.expire(DEADLINE, "no answer in time")
         assert isinstance(error := result.exception(), OutcomeUnknown)
         assert str(error) == (
@@ -292,7 +292,7 @@ def test_a_write_that_nobody_waits_for_any_more_is_dropped() -> None:
 def test_a_write_that_nobody_waits_for_any_more_may_be_applied() -> None:
     def story(writes: PendingWrites) -> None:
         writes.add(put(1), DEADLINE).cancel()
-        writes.take_batch(1.0)
+        batch(writes, 1.0)
         writes.applied(applied(1))
         assert len(writes) == 0
 
@@ -306,7 +306,7 @@ def test_the_number_of_pending_writes_is_bounded_even_if_they_are_handed_on() ->
     def story(writes: PendingWrites) -> None:
         for sequence in range(1, MAX_PENDING_WRITES + 1):
             writes.add(put(sequence), DEADLINE)
-        writes.take_batch(1.0)
+        batch(writes, 1.0)
         with pytest.raises(Overloaded, match=f"^{MAX_PENDING_WRITES} writes of .* are pending already"):
             writes.add(put(MAX_PENDING_WRITES + 1), DEADLINE)
 
@@ -381,7 +381,7 @@ def test_a_write_that_nobody_waits_for_any_more_is_forgotten_when_its_turn_comes
 def _answered_before_its_turn(writes: PendingWrites) -> None:
     """Put 1 is applied while it waits to be handed on again."""
     writes.add(put(1), DEADLINE)
-    writes.take_batch(now=1.0)
+    batch(writes, now=1.0)
     writes.hand_on_again(not_since=1.0)
     writes.applied(applied(1))
 
@@ -445,7 +445,7 @@ def test_what_is_handed_on_again_goes_before_what_came_later() -> None:
     def story(writes: PendingWrites) -> None:
         for sequence in (1, 2):
             writes.add(put(sequence), DEADLINE)
-        writes.take_batch(now=1.0)
+        batch(writes, now=1.0)
         writes.add(put(3), DEADLINE)
         writes.hand_on_again(not_since=1.0)
         assert [each.sequence for each in batch(writes)] == [1, 2, 3]
