@@ -162,7 +162,7 @@ def test_each_request_of_one_message_gets_its_own_answer(cluster, root, users_ch
     async def answers(server):
         requests = LeaseRequests(server.node, ask)
         return await asyncio.gather(
-            requests.remaining(LEASE + 1, math.inf),
+            requests.remaining([LEASE + 1], math.inf),
             requests.renew_unchecked(short, math.inf, None),
             requests.renew(long, math.inf),
         )
@@ -173,7 +173,7 @@ def test_each_request_of_one_message_gets_its_own_answer(cluster, root, users_ch
                 root.add_role(f"role{next(_numbers)}")
             answered = pool.submit(follower.run, answers)
             assert asked.wait(CALL_SECONDS)
-        assert answered.result() == [GONE, USERS_CHANGED if users_change else 700, 800]
+        assert answered.result() == [[GONE], USERS_CHANGED if users_change else 700, 800]
 
 
 @pytest.fixture

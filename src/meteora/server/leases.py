@@ -3,11 +3,15 @@
 There is one message under way at a time, in which clients take turns. A request whose answer is not decided, or got
 lost, goes again until its deadline: renewing a lease twice does no harm. So no lease that is about to end holds up the
 others. A message goes again as soon as the leader changes: a silent one would keep it until its timeout.
+
+Each message costs a round. So routine renewals that closely follow a message are gathered for the next one. No request
+joins a message that has left: its round must begin after its arrival.
 """
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final, NamedTuple
+from dataclasses import dataclass
+from typing import Any, Final
 
 import grpc
 
@@ -27,6 +31,12 @@ MAX_WAITING: Final = 200_000
 MAX_IN_MESSAGE: Final = 2_000
 """Leases in one message: some milliseconds of work for the leader."""
 
+GATHER_SECONDS: Final = 0.05
+"""Time after a message in which routine renewals wait for the next one."""
+
+MAX_GATHERED: Final = 32
+"""Renewals that are worth a round without further waiting."""
+
 PAUSE_SECONDS: Final = 0.02
 """Before a request goes again."""
 
@@ -43,15 +53,16 @@ Ask = Callable[[str, peer_pb2.LeasesReq, float], Awaitable[peer_pb2.LeasesReply]
 """Sends a request to the leader at a Raft address, with a timeout in seconds. Raises `RequestError`."""
 
 
-class _Waiting(NamedTuple):
-    """A request that waits for its answer, in seconds."""
+@dataclass(slots=True)
+class _Waiting:
+    """A request that waits for its answer: the renewal of one lease, or a question about several."""
 
-    lease: int
+    leases: Sequence[int]
     is_renewed: bool
     deadline: float
-    answer: asyncio.Future[int]
+    answer: asyncio.Future[Any]
     client: Client
-    users_revision: int | None
+    users_revision: int | None = None
     """The revision of users at which alone the leader may renew the lease; None: at any."""
 
 
@@ -62,49 +73,81 @@ class LeaseRequests:
         self._node = node
         self._ask = ask
         self._loop = asyncio.get_running_loop()
-        self._waiting: FairQueue[_Waiting] = FairQueue(lambda each: (each.client, 1))
+        self._waiting: FairQueue[_Waiting] = FairQueue(lambda each: (each.client, len(each.leases)))
         self._held = Holdings(lambda: [(each.client, 1) for each in self._waiting.items()])
         self._later = 0
         """Requests that pause."""
+        self._gathered: list[_Waiting] = []
+        self._gathers_until = 0.0
+        self._timer: asyncio.TimerHandle | None = None
+        """Sends the gathered renewals."""
         self._task: asyncio.Task[None] | None = None
         self._is_closed = False
 
-    def renew(self, lease: int, deadline: float, client: Client = None) -> asyncio.Future[int]:
+    def renew(
+        self, lease: int, deadline: float, client: Client = None, is_routine: bool = False
+    ) -> asyncio.Future[int]:
         """Let a lease begin again. Return its whole time in seconds; 0 if there is no such lease.
 
+        `is_routine`: the owner renews by a timer, so the answer may take `GATHER_SECONDS` longer.
         Raises `Overloaded`; the future also `NotApplied` if no leader answers in time.
         """
-        return self._add(lease, deadline, client, is_renewed=True)
+        return self._add(_Waiting((lease,), True, deadline, self._loop.create_future(), client), is_routine)
 
-    def renew_unchecked(self, lease: int, deadline: float, client: Client) -> asyncio.Future[int]:
+    def renew_unchecked(
+        self, lease: int, deadline: float, client: Client, is_routine: bool = False
+    ) -> asyncio.Future[int]:
         """Do the same for a caller that only this node's present users allow it. The result may be `USERS_CHANGED`."""
-        return self._add(lease, deadline, client, is_renewed=True, users_revision=self._node.users.revision)
+        revision = self._node.users.revision
+        return self._add(_Waiting((lease,), True, deadline, self._loop.create_future(), client, revision), is_routine)
 
-    def remaining(self, lease: int, deadline: float, client: Client = None) -> asyncio.Future[int]:
-        """Return the remaining time of a lease; -1 if there is no such lease. Raises as `renew`."""
-        return self._add(lease, deadline, client, is_renewed=False)
+    def remaining(self, leases: Sequence[int], deadline: float, client: Client = None) -> asyncio.Future[list[int]]:
+        """Return the remaining times of 1 to `MAX_IN_MESSAGE` leases; -1 for an unknown one. Raises as `renew`."""
+        return self._add(_Waiting(leases, False, deadline, self._loop.create_future(), client), False)
 
     async def close(self) -> None:
         """Answer all that wait: the node stops."""
         self._is_closed = True
+        self._queue_gathered()
         if self._task is not None:
             self._task.cancel()
             await asyncio.wait([self._task])
-        self._try_again(self._take(self._waiting.count), _stopping())
+        while self._waiting.count:
+            self._try_again(self._take(), _stopping())
 
-    def _add(
-        self, lease: int, deadline: float, client: Client, *, is_renewed: bool, users_revision: int | None = None
-    ) -> asyncio.Future[int]:
+    def _add(self, request: _Waiting, is_routine: bool) -> asyncio.Future[Any]:
         if self._is_closed:
             raise _stopping()
         count = self._waiting.count + self._later + 1
-        if count > MAX_WAITING and not self._held.admit(client, 1, MAX_WAITING, count):
+        if count > MAX_WAITING and not self._held.admit(request.client, 1, MAX_WAITING, count):
             raise Overloaded(f"{MAX_WAITING} requests about leases are pending already: try again later")
-        answer: asyncio.Future[int] = self._loop.create_future()
-        self._send([_Waiting(lease, is_renewed, deadline, answer, client, users_revision)])
-        return answer
+        if is_routine and self._may_gather(request.leases[0]):
+            self._gather(request)
+        else:
+            self._send([request])
+        return request.answer
+
+    def _may_gather(self, lease: int) -> bool:
+        return (
+            not self._waiting.count
+            and len(self._gathered) < MAX_GATHERED
+            and self._loop.time() < self._gathers_until
+            and self._node.leases.has_ample_time(lease)
+        )
+
+    def _gather(self, request: _Waiting) -> None:
+        self._gathered.append(request)
+        if self._timer is None:
+            self._timer = self._loop.call_at(self._gathers_until, self._send, [])
+
+    def _queue_gathered(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._waiting.extend(self._gathered)
+            self._timer, self._gathered = None, []
 
     def _send(self, requests: list[_Waiting]) -> None:
+        self._queue_gathered()
         self._waiting.extend(requests)
         if self._task is None:
             self._task = self._loop.create_task(self._send_all())
@@ -112,12 +155,19 @@ class LeaseRequests:
     async def _send_all(self) -> None:
         try:
             while self._waiting.count:
-                await self._send_one(self._take(MAX_IN_MESSAGE))
+                self._gathers_until = self._loop.time() + GATHER_SECONDS
+                await self._send_one(self._take())
         finally:
             self._task = None
 
-    def _take(self, count: int) -> list[_Waiting]:
-        taken = self._waiting.in_order()[:count]
+    def _take(self) -> list[_Waiting]:
+        """Take the requests of one message: up to the one that fills it."""
+        taken, leases = [], 0
+        for each in self._waiting.in_order():
+            taken.append(each)
+            leases += len(each.leases)
+            if leases >= MAX_IN_MESSAGE:
+                break
         self._waiting.remove_first(len(taken))
         self._held.forget()
         return taken
@@ -132,8 +182,7 @@ class LeaseRequests:
             self._try_again(asked, _stopping())
             raise
         undecided = []
-        for each in asked:
-            seconds = answers.get(each, USERS_CHANGED)
+        for each, seconds in answers:
             if seconds == UNDECIDED:
                 undecided.append(each)
             elif not each.answer.done():
@@ -141,11 +190,12 @@ class LeaseRequests:
         if undecided:
             self._try_again(undecided, NotApplied("whether the lease has ended was not decided in time: try again"))
 
-    async def _answers(self, asked: list[_Waiting]) -> dict[_Waiting, int]:
-        """Return the answers, but none to a renewal that older users have allowed. Raises `RequestError`."""
+    async def _answers(self, asked: list[_Waiting]) -> list[tuple[_Waiting, int | list[int]]]:
+        """Return each request with its answer, or with `UNDECIDED`. Raises `RequestError`."""
         revision = self._node.users.revision
         checked = [each for each in asked if each.is_renewed and each.users_revision is None]
         unchecked = [each for each in asked if each.users_revision == revision]
+        outdated = [each for each in asked if each.users_revision not in (None, revision)]
         others = [each for each in asked if not each.is_renewed]
         request = peer_pb2.LeasesReq(
             renewed=_ids(checked), asked=_ids(others), unchecked=_ids(unchecked), users_revision=revision
@@ -158,10 +208,18 @@ class LeaseRequests:
             if self._node.users.revision == revision:
                 reply = await self._reply_to(peer_pb2.LeasesReq(renewed=_ids(renewed), asked=_ids(others)))
             else:
-                renewed = checked
-        if (len(reply.ttl_seconds), len(reply.remaining_seconds)) != (len(renewed), len(others)):
+                renewed, outdated = checked, outdated + unchecked
+        ttls, remaining = reply.ttl_seconds[:], reply.remaining_seconds[:]
+        if (len(ttls), len(remaining)) != (len(renewed), len(request.asked)):
             raise NotApplied("the leader has not answered for all leases")
-        return dict(zip(renewed + others, [*reply.ttl_seconds, *reply.remaining_seconds], strict=True))
+        answers: list[tuple[_Waiting, int | list[int]]] = [(each, USERS_CHANGED) for each in outdated]
+        answers += zip(renewed, ttls, strict=True)
+        first = 0
+        for each in others:
+            times = remaining[first : first + len(each.leases)]
+            first += len(times)
+            answers.append((each, UNDECIDED if UNDECIDED in times else times))
+        return answers
 
     async def _reply_to(self, request: peer_pb2.LeasesReq) -> peer_pb2.LeasesReply:
         node = self._node
@@ -217,12 +275,12 @@ async def answer_as_leader(node: Node, request: peer_pb2.LeasesReq, deadline: fl
     renewed = list(request.renewed)
     if request.unchecked and await node.rights.have_revision(request.users_revision, deadline):
         renewed += request.unchecked
-    ttls, remaining = await node.leases.answer(renewed, request.asked, deadline)
+    ttls, remaining = await node.leases.answer(renewed, request.asked[:], deadline)
     return peer_pb2.LeasesReply(ttl_seconds=ttls, remaining_seconds=remaining)
 
 
 def _ids(requests: list[_Waiting]) -> list[int]:
-    return [each.lease for each in requests]
+    return [lease for each in requests for lease in each.leases]
 
 
 def _stopping() -> NotApplied:

@@ -49,6 +49,9 @@ ENDED_AT_ONCE: Final = 200
 RECORDED_AT_ONCE: Final = 500
 """Remaining times that one command records."""
 
+AMPLE_TTL_SECONDS: Final = 3
+"""The shortest lease that has over a second left when its remaining time is first recorded."""
+
 _REVOCATIONS: Final = frozenset({CommandKind.REVOKE_LEASE})
 
 
@@ -241,6 +244,11 @@ class Leases:
 
     # Answers
 
+    def has_ample_time(self, lease: int) -> bool:
+        """Return whether this node's state shows a lease as far from its end. Any node may ask."""
+        found = self._state_machine.leases.get(lease)
+        return found is not None and found.ttl_seconds >= AMPLE_TTL_SECONDS and not found.remaining_seconds
+
     async def answer(
         self, renewed: Sequence[int], asked: Sequence[int], deadline: float
     ) -> tuple[list[int], list[int]]:
@@ -250,9 +258,9 @@ class Leases:
         left, or `GONE`. Each may be `UNDECIDED`. Raises `NotApplied` if this node does not lead; and as `Node.get`.
         """
         self._ensure_leads()
-        term = self._term
+        term, now = self._term, self._now()
         for lease in renewed:
-            if self._renew(lease) == UNDECIDED:
+            if self._renew(lease, now) == UNDECIDED:
                 self._take_back(lease)
         index = await self._confirm(deadline)
         unsettled = self._unsettled((*renewed, *asked), index)
@@ -262,8 +270,9 @@ class Leases:
         self._ensure_leads()
         if self._term != term:
             raise NotApplied("another node has led meanwhile: ask again")
-        ttls = [UNDECIDED if lease in unsettled else self._renew(lease) for lease in renewed]
-        return ttls, [UNDECIDED if lease in unsettled else self._remaining(lease) for lease in asked]
+        now = self._now()
+        ttls = [UNDECIDED if lease in unsettled else self._renew(lease, now) for lease in renewed]
+        return ttls, [UNDECIDED if lease in unsettled else self._remaining(lease, now) for lease in asked]
 
     def _unsettled(self, leases: Sequence[int], index: int) -> set[int]:
         """Return those of the leases that an unapplied entry up to `index` may grant or revoke."""
@@ -283,12 +292,12 @@ class Leases:
             self._times.take_over(lease, found, self._recorded_ends().get(lease, inf))
         return found
 
-    def _renew(self, lease: int) -> int:
+    def _renew(self, lease: int, now: float) -> int:
         """Put off the end of a lease. Return what its owner may be told."""
         found = self._find(lease)
         if found is None:
             return 0
-        is_renewed = self._times.renew(lease, found.ttl_seconds, self._now())
+        is_renewed = self._times.renew(lease, found.ttl_seconds, now)
         return found.ttl_seconds if is_renewed and not self._times.is_recorded(lease) else UNDECIDED
 
     def _take_back(self, lease: int) -> None:
@@ -299,5 +308,5 @@ class Leases:
             self._to_record[lease] = 0
             self._lifecycle.wake()
 
-    def _remaining(self, lease: int) -> int:
-        return GONE if self._find(lease) is None else int(self._times.remaining_seconds(lease, self._now()))
+    def _remaining(self, lease: int, now: float) -> int:
+        return GONE if self._find(lease) is None else int(self._times.remaining_seconds(lease, now))

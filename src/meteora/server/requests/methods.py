@@ -190,10 +190,10 @@ _ROWS: Final = (
     *_service(
         "etcdserverpb.Lease",
         _OF_CLUSTER | Trait.ETCD,
-        LeaseGrant=(Needs.LOGIN, Trait.COUNTED),
-        LeaseRevoke=(Needs.KEYS, Trait.COUNTED),
+        LeaseGrant=(Needs.LOGIN, Trait.FAST | Trait.COUNTED),
+        LeaseRevoke=(Needs.KEYS, Trait.FAST | Trait.COUNTED),
         LeaseKeepAlive=(Needs.LOGIN, Trait.UNAUDITED | Trait.LASTS | Trait.RENEWING),
-        LeaseTimeToLive=(Needs.KEYS, Trait.UNAUDITED | Trait.COUNTED),
+        LeaseTimeToLive=(Needs.KEYS, Trait.FAST | Trait.UNAUDITED | Trait.COUNTED),
         LeaseLeases=(Needs.LOGIN, Trait.UNAUDITED | Trait.COUNTED),
     ),
     *_service("etcdserverpb.Auth", _OF_CLUSTER | Trait.ETCD | Trait.USERS, **_OF_AUTH),

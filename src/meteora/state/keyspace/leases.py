@@ -31,6 +31,8 @@ class Leases:
         """Leases that have ended and are still among `times`."""
         self._batch: Batch
         self._prefixes: dict[int, bytes] = {}
+        self._shortened: set[int] = set()
+        """Leases whose prefix may be less than a whole key."""
         for key, lease in attached:
             self._count(key, lease)
 
@@ -74,6 +76,7 @@ class Leases:
         for lease in ended:
             del self.times[lease]
             self._prefixes.pop(lease, None)
+            self._shortened.discard(lease)
             self.on_change(lease, None)
 
     def attach(self, key: bytes, lease: int) -> None:
@@ -88,6 +91,16 @@ class Leases:
         while not key.startswith(prefix):
             prefix = prefix[:-1]
         self._prefixes[lease] = prefix
+        if count or prefix != key:
+            self._shortened.add(lease)
+        else:
+            self._shortened.discard(lease)
+
+    def known_keys(self, lease: int) -> list[bytes] | None:
+        """Return the keys of a lease that has none, or whose prefix is its only key; else None."""
+        if lease not in self.attached:
+            return []
+        return None if lease in self._shortened else [self._prefixes[lease]]
 
     def prefix(self, lease: int) -> bytes | None:
         """Return a prefix of all keys of a lease, perhaps not the longest; None if it has no keys."""

@@ -102,7 +102,7 @@ class KvOperations:
     ) -> bytes | Parts:
         """Check, apply and answer a write. `single` is its operation, if the client has sent a put or a delete.
 
-        A write that deletes a range is not queued `at_once`: the node reads that range first.
+        A write that deletes a range is not queued `at_once`: the node may read that range first.
         """
         node, deadline, request_id = self.node, request.deadline, request.request_id()
         await request.admit_write(is_retry=request_id is not None and request_id.retry, at_once=at_once)
