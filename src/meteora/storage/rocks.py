@@ -34,7 +34,8 @@ from dataclasses import dataclass
 from itertools import chain, islice, takewhile
 from operator import itemgetter
 from pathlib import Path
-from typing import Final, NamedTuple
+from time import thread_time
+from typing import Final, NamedTuple, TypeVar
 from weakref import WeakSet
 
 from rocksdict import (
@@ -62,6 +63,8 @@ from meteora.storage.disk_errors import classified, disk_errors
 from meteora.storage.durable_files import make_directory
 from meteora.storage.endless_records import refuse_endless_records
 from meteora.storage.open_directory import DESCRIPTORS, OpenDirectory
+
+_T = TypeVar("_T")
 
 MEBIBYTE: Final = 1024 * 1024
 
@@ -95,6 +98,15 @@ bytes with its end. No key may begin with so many bytes 0xff."""
 
 COUNTED_IN_STEP: Final = 256
 """Pairs that `View.count` passes in one go: some 0.1 ms."""
+
+SCAN_SECONDS: Final = 0.0005
+PAIR_SECONDS: Final = 5e-6
+BYTE_SECONDS: Final = 5e-9
+"""CPU time that a scan may take: to begin, for each pair, and for each byte of a pair that is read singly. The rest
+counts as lost to deleted pairs, because rocksdict does not report how many an iterator has passed."""
+
+TIMED_PAIRS: Final = 8
+"""Singly read pairs whose time a scan measures. The clock costs more than such a pair."""
 
 CORRUPTION_ADVICE: Final = (
     "The files are kept as they are. Remove this node from the cluster, and let it join anew with an empty directory; "
@@ -229,21 +241,34 @@ class Scan(Iterator[tuple[bytes, bytes]]):
     Sees the database as it was when the scan was made. Ends only where the data ends: anything unreadable raises.
     """
 
-    __slots__ = ("__weakref__", "_cursor", "_exhausted", "_keys", "_pairs", "_path", "release")
+    __slots__ = (
+        "__weakref__",
+        "_cursor",
+        "_exhausted",
+        "_keys",
+        "_lost_seconds",
+        "_pairs",
+        "_rocks",
+        "_timed_pairs",
+        "release",
+    )
 
-    def __init__(self, path: Path, cursor: _Cursor, lower: bytes, upper: bytes, backwards: bool) -> None:
+    def __init__(self, rocks: Rocks, cursor: _Cursor, lower: bytes, upper: bytes, backwards: bool) -> None:
         self.release: Callable[[_Cursor], None] | None = None
         """Gets the cursor at the end."""
-        self._path = path
+        self._rocks = rocks
+        self._lost_seconds = -SCAN_SECONDS
+        self._timed_pairs = 0
         self._exhausted = False
         self._cursor: _Cursor | None = cursor
-        iterator = cursor.iterator
+        iterator, began_at = cursor.iterator, thread_time()
         if backwards:
             iterator.seek_for_prev(upper)
             if iterator.key() == upper:
                 iterator.prev()
         else:
             iterator.seek(lower)
+        self._lost_seconds += thread_time() - began_at
         # These run no Python code. Each key begins with its move, because there may be many deleted pairs behind the
         # last one that the caller wants. An iterator without a key must not move: it would crash.
         moves = chain([None], iter(iterator.prev if backwards else iterator.next, False))
@@ -254,42 +279,57 @@ class Scan(Iterator[tuple[bytes, bytes]]):
         self._pairs: Iterator[tuple[bytes, bytes]] = zip(self._keys, iter(iterator.value, None), strict=False)
 
     def __next__(self) -> tuple[bytes, bytes]:
-        pair = next(self._pairs, None)
+        pair = next(self._pairs, None) if self._timed_pairs == TIMED_PAIRS else self._timed_pair()
         if pair is None:
             self._end()
             raise StopIteration
         return pair
 
+    def _timed_pair(self) -> tuple[bytes, bytes] | None:
+        self._timed_pairs += 1
+        began_at = thread_time()
+        pair = next(self._pairs, None)
+        self._lost_seconds += thread_time() - began_at - (PAIR_SECONDS + BYTE_SECONDS * len(pair[1]) if pair else 0)
+        return pair
+
     def page(self, count: int) -> list[tuple[bytes, bytes]]:
         """Return the next pairs, at most `count`."""
-        pairs = list(islice(self._pairs, count))
+        pairs = self._take(self._pairs, count)
         if len(pairs) < count:
             self._end()
         return pairs
 
     def skip(self, count: int) -> int:
         """Pass the next pairs, at most `count`, and return their number."""
-        passed = len(list(islice(self._keys, count)))
+        passed = len(self._take(self._keys, count))
         if passed < count:
             self._end()
         return passed
+
+    def _take(self, items: Iterator[_T], count: int) -> list[_T]:
+        began_at = thread_time()
+        taken = list(islice(items, count))
+        self._lost_seconds += thread_time() - began_at - PAIR_SECONDS * len(taken)
+        return taken
 
     def _end(self) -> None:
         """Raise unless the data ends here."""
         if self._exhausted:
             return
         if self._cursor is None:
-            raise InvariantViolation(f"a scan of {self._path} was closed before its end")
+            raise InvariantViolation(f"a scan of {self._rocks.path} was closed before its end")
         try:
             self._cursor.iterator.status()
         except Exception as error:
-            raise _classified(error, self._path) from error
+            raise _classified(error, self._rocks.path) from error
         finally:
             self.close()
         self._exhausted = True
 
     def close(self) -> None:
         """Let go of the database. Going on with a scan that was closed before its end raises `InvariantViolation`."""
+        if self._cursor is not None and self._lost_seconds > 0:
+            self._rocks.lost_seconds += self._lost_seconds
         if self._cursor is not None and self.release is not None:
             self.release(self._cursor)
         self._cursor = self.release = None
@@ -306,12 +346,11 @@ class View:
     a scan moves the bound of one to the end of its range, or just behind that.
     """
 
-    __slots__ = ("__weakref__", "_database", "_on_scan", "_path", "_scans", "_snapshot", "_spare")
+    __slots__ = ("__weakref__", "_database", "_rocks", "_scans", "_snapshot", "_spare")
 
-    def __init__(self, path: Path, database: Rdict, on_scan: Callable[[], None], *, fills_cache: bool) -> None:
+    def __init__(self, rocks: Rocks, database: Rdict, *, fills_cache: bool) -> None:
         """Use `Rocks.view`."""
-        self._on_scan = on_scan
-        self._path = path
+        self._rocks = rocks
         self._database = database
         self._scans: WeakSet[Scan] = WeakSet()
         while True:
@@ -332,7 +371,7 @@ class View:
             # rocksdict raises no KeyError here.
             if str(error) == "key not found":
                 return None
-            raise _classified(error, self._path) from error
+            raise _classified(error, self._rocks.path) from error
         return value
 
     def get_fixed(self, keys: list[bytes]) -> list[bytes | None]:
@@ -341,7 +380,7 @@ class View:
         try:
             values: list[bytes | None] = self._database.get([*keys]) or []
         except Exception as error:
-            raise _classified(error, self._path) from error
+            raise _classified(error, self._rocks.path) from error
         return [self.get(key) if value is None else value for key, value in zip(keys, values, strict=True)]
 
     def scan(self, lower: bytes, upper: bytes, *, backwards: bool = False) -> Scan:
@@ -352,11 +391,10 @@ class View:
         assert cursor.bound is not None
         _overwrite(cursor.bound, _limit(upper))
         try:
-            scan = Scan(self._path, cursor, lower, upper, backwards)
+            scan = Scan(self._rocks, cursor, lower, upper, backwards)
         except Exception as error:
-            raise _classified(error, self._path) from error
+            raise _classified(error, self._rocks.path) from error
         scan.release = self._spare.append
-        self._on_scan()
         self._scans.add(scan)
         return scan
 
@@ -386,7 +424,7 @@ class View:
 
     def _open(self) -> Snapshot:
         if self._snapshot is None:
-            raise InvariantViolation(f"a view of {self._path} was closed before its last read")
+            raise InvariantViolation(f"a view of {self._rocks.path} was closed before its last read")
         return self._snapshot
 
 
@@ -455,7 +493,7 @@ class Rocks:
         With `read_only` it must be there, and stays as it is, whereas opening it cuts its write-ahead log at the first
         record that can't be read. Raises `Corruption`, `DiskFull` or `DiskFailure`.
         """
-        self._path = path
+        self.path = path
         self._readers: WeakSet[Scan | View] = WeakSet()
         with disk_errors(path):
             if not read_only:
@@ -471,7 +509,8 @@ class Rocks:
         write_options.disable_wal = not profile.write_ahead_log  # type: ignore[method-assign, assignment]
         self._database.set_write_options(write_options)
         self._open = True
-        self._was_scanned = False
+        self.lost_seconds = 0.0
+        """Estimated CPU time that ended scans have spent on deleted pairs. The owner resets it."""
         self._are_merges_suspended = False
 
     def get(self, key: bytes) -> bytes | None:
@@ -479,7 +518,7 @@ class Rocks:
         try:
             value: bytes | None = self._database.get(key)
         except Exception as error:
-            raise _classified(error, self._path) from error
+            raise _classified(error, self.path) from error
         return value
 
     def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
@@ -487,7 +526,7 @@ class Rocks:
         try:
             values: list[bytes | None] | None = self._database.get(list(keys))
         except Exception as error:
-            raise _classified(error, self._path) from error
+            raise _classified(error, self.path) from error
         return values or []
 
     def write(self, batch: WriteBatch) -> None:
@@ -496,14 +535,14 @@ class Rocks:
         try:
             self._database.write(raw)
         except Exception as error:
-            raise _classified(error, self._path) from error
+            raise _classified(error, self.path) from error
 
     def flush(self) -> None:
         """Return once everything written so far is in table files, fsynced. Other threads run meanwhile."""
         try:
             self._database.flush(True)
         except Exception as error:
-            raise _classified(error, self._path) from error
+            raise _classified(error, self.path) from error
 
     def ingest(self, table: Path) -> None:
         """Take in a table that `TableWriter` made, none of whose keys is here yet; durable when this returns.
@@ -525,9 +564,9 @@ class Rocks:
         """
         try:
             cursor = _cursor(self._database, None if backwards else upper, fills_cache=fills_cache)
-            scan = Scan(self._path, cursor, lower, upper, backwards)
+            scan = Scan(self, cursor, lower, upper, backwards)
         except Exception as error:
-            raise _classified(error, self._path) from error
+            raise _classified(error, self.path) from error
         self._readers.add(scan)
         return scan
 
@@ -539,7 +578,7 @@ class Rocks:
         try:
             # No variable may hold the cursor: an error's traceback would keep the database open beyond its descriptor.
             return Scan(
-                self._path,
+                self,
                 _cursor(self._database, upper, fills_cache=True, max_skipped=MAX_SKIPPED),
                 lower,
                 upper,
@@ -556,19 +595,11 @@ class Rocks:
         What a long one reads should not fill the cache, as in `scan`.
         """
         try:
-            view = View(self._path, self._database, self._note_scan, fills_cache=fills_cache)
+            view = View(self, self._database, fills_cache=fills_cache)
         except Exception as error:
-            raise _classified(error, self._path) from error
+            raise _classified(error, self.path) from error
         self._readers.add(view)
         return view
-
-    def _note_scan(self) -> None:
-        self._was_scanned = True
-
-    def was_scanned(self) -> bool:
-        """Return whether a view has begun a scan since the last call."""
-        was_scanned, self._was_scanned = self._was_scanned, False
-        return was_scanned
 
     def merge(self, lower: bytes, upper: bytes) -> None:
         """Merge the tables with keys from lower up to upper into one level, so that what was deleted takes no room.
@@ -581,7 +612,7 @@ class Rocks:
         try:
             self._database.compact_range(lower, upper, options)
         except Exception as error:
-            raise _classified(error, self._path) from error
+            raise _classified(error, self.path) from error
         # RocksDB merges such a table again when any view closes, unless the table has the last write. An empty range
         # counts as a write. The view is for the case that the others have closed during the merge.
         if not self.write_delay_seconds(1):
@@ -655,7 +686,7 @@ class Rocks:
         try:
             self._database.close()
         except Exception as error:
-            raise _classified(error, self._path) from error
+            raise _classified(error, self.path) from error
         finally:
             self._directory.close()
 

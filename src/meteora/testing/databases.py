@@ -163,6 +163,7 @@ class SimulatedDatabase(Rocks):
         self._files = disk.open_state(path)
         self._delay_seconds = write_delay_seconds
         self._is_open = True
+        self.lost_seconds = 0.0
         self.pairs = dict(self._files.pairs)
         self.digest = 0
         """Of all pairs: equal ones have the same, within one run of Python."""
@@ -249,10 +250,6 @@ class SimulatedDatabase(Rocks):
     def tables(self) -> list[Table]:
         """As `Rocks`: one for all pairs."""
         return [Table(1, self.stored_bytes(), b"", END, deletions=min(self._files.dead_bytes, 1))]
-
-    def was_scanned(self) -> bool:
-        """Say yes, so that short runs have many merges."""
-        return True
 
     def merge(self, lower: bytes, upper: bytes) -> None:  # noqa: ARG002  there is one table
         """As `Rocks`, which also merges by itself. The model never does."""

@@ -230,12 +230,24 @@ def test_view_is_of_one_instant_while_others_write(rocks: Rocks) -> None:
         writer.join()
 
 
-def test_scan_of_a_view_is_reported_once(rocks: Rocks) -> None:
-    view = rocks.view()
-    view.get(b"a")
-    assert not rocks.was_scanned()
-    view.page(b"a", b"b", 1)
-    assert [rocks.was_scanned(), rocks.was_scanned()] == [True, False]
+@pytest.mark.parametrize("lower", [b"a", b"b"], ids=["in a step", "in the seek"])
+@pytest.mark.parametrize(
+    "read",
+    [
+        lambda rocks, lower: list(rocks.scan(lower, b"c")),
+        lambda rocks, lower: rocks.view().page(lower, b"c", 2),
+        lambda rocks, lower: rocks.view().count(lower, b"c"),
+    ],
+    ids=["scan", "page", "count"],
+)
+def test_scan_reports_time_lost_to_deleted_pairs(rocks: Rocks, read, lower: bytes) -> None:
+    batch = WriteBatch()
+    batch.put(b"a", b"")
+    for number in range(200_000):
+        batch.delete(b"b%06d" % number)
+    rocks.write(batch)
+    read(rocks, lower)
+    assert rocks.lost_seconds > 0
 
 
 def test_an_exhausted_scan_stays_exhausted(rocks: Rocks) -> None:

@@ -4,7 +4,8 @@ RocksDB merges by itself only while it gets writes. A merge can rewrite the whol
 has removed enough: the less space is left, the less is enough.
 
 A scan passes each deleted record of its range until that is merged. So many deletions also cause a merge, of all
-records but the large values and the keys of leases.
+records but the large values and the keys of leases. It also rewrites keys that never change. So it waits until the
+deletions, or the time that scans have lost to them, are in proportion to its bytes.
 """
 
 import asyncio
@@ -30,10 +31,18 @@ PAUSE_FACTOR: Final = 9
 """Pause after a merge, as a multiple of the time that it took. A node that is short of space pauses for a second."""
 
 MANY_DELETIONS: Final = 5_000
-"""Deleted records that are worth a merge: a scan passes them in 2 ms."""
+"""Fewest deleted records that are worth a merge: a scan passes them in 2 ms."""
 
-MANY_UNSCANNED_DELETIONS: Final = 50_000
-"""The same while no read scans the database. The scans of writes, which compare or delete a range, don't count."""
+BURST_DELETIONS: Final = 50_000
+BURST_GAP_SECONDS: Final = 0.25
+"""The same while no scan is slow, and deletions follow one another within this time."""
+
+MAX_DELETIONS: Final = 500_000
+"""Deleted records that are worth a merge of any size: their first scan would stop the event loop for too long."""
+
+BYTES_PER_DELETION: Final = 512
+BYTES_PER_LOST_SECOND: Final = 256 << 20
+"""Bytes that a merge may rewrite for each deleted record, and for each second that scans have lost."""
 
 DELETIONS_SHARE: Final = 1 / 20
 SAVED_SECONDS: Final = 120.0
@@ -61,6 +70,8 @@ class Reclaiming:
         """Deletions before the last merge. Those that a start finds count as later ones."""
         self._deletions_at = -math.inf
         """Earliest time of the next merge because of deletions."""
+        self._seen_deletions = state_machine.deletions
+        self._burst_until = -math.inf
 
     def check(self, now: float) -> None:
         """Begin a merge, if one is due."""
@@ -68,20 +79,37 @@ class Reclaiming:
         if self._is_under_way or state.has_work:
             return
         self._merged_deletions = min(self._merged_deletions, state.deletions)
-        many = MANY_DELETIONS if state.database.rocks.was_scanned() else MANY_UNSCANNED_DELETIONS
+        if state.deletions != self._seen_deletions:
+            self._seen_deletions, self._burst_until = state.deletions, now + BURST_GAP_SECONDS
         if self._is_due(now):
             self._is_under_way = True
             self._lifecycle.own(self._run(now))
-        elif state.deletions - self._merged_deletions >= many and now >= self._deletions_at:
+        elif self._are_deletions_due(now):
             self._is_under_way = not self._monitor.is_short and not state.is_applying_long
             if self._is_under_way:
                 self._lifecycle.own(self._merge_deletions(now))
+
+    def _are_deletions_due(self, now: float) -> bool:
+        database = self._state_machine.database
+        rocks, deletions = database.rocks, self._state_machine.deletions - self._merged_deletions
+        if deletions < MANY_DELETIONS:
+            rocks.lost_seconds = 0.0
+            return False
+        is_early = deletions < BURST_DELETIONS and now < self._burst_until and not rocks.lost_seconds
+        if is_early or now < self._deletions_at:
+            return False
+        size_bytes = database.unflushed_bytes + sum(
+            each.size_bytes for each in rocks.tables() if each.last_key >= DELETED
+        )
+        allowed_bytes = deletions * BYTES_PER_DELETION + rocks.lost_seconds * BYTES_PER_LOST_SECOND
+        return size_bytes <= allowed_bytes or deletions >= MAX_DELETIONS
 
     async def _merge_deletions(self, began_at: float) -> None:
         state = self._state_machine
         self._merged_deletions = state.deletions
         if not self._lifecycle.is_over:
             await state.database.reclaim(self._monitor.free_bytes, state.history_size.kept_bytes, DELETED)
+        state.database.rocks.lost_seconds = 0.0
         took_seconds = asyncio.get_running_loop().time() - began_at
         self._deletions_at = max(self._deletions_at, began_at - SAVED_SECONDS) + took_seconds / DELETIONS_SHARE
         self._is_under_way = False
@@ -106,9 +134,10 @@ class Reclaiming:
             self._is_under_way = False
             return
         history, free_bytes = self._state_machine.history_size, self._monitor.free_bytes
+        deletions = self._state_machine.deletions
         needed_bytes = await self._state_machine.database.reclaim(free_bytes, history.kept_bytes)
         if not needed_bytes:
-            self._merged_bytes = history.removed_bytes
+            self._merged_bytes, self._merged_deletions = history.removed_bytes, deletions
         elif not self._is_blocked:
             _log.warning("merging tables needs more free disk space", needed=size_text(needed_bytes))
         self._is_blocked = bool(needed_bytes)
