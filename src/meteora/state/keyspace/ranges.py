@@ -16,13 +16,25 @@ from meteora.state.keyspace.query import Order, Query
 from meteora.state.keyspace.reads import Found, Reading, value_of, values_of_page, version_at
 from meteora.state.keyspace.records import apart_bytes_in, latest_key, latest_range
 from meteora.state.keyspace.store import Revisions
-from meteora.state.keyspace.views import BRIEF_PAIRS, BYTES_IN_STEP, SMALL_KEYS, CachedView, NotCached, QueryView
+from meteora.state.keyspace.views import (
+    BRIEF_PAIRS,
+    BYTES_IN_STEP,
+    SMALL_KEYS,
+    SORTED_KEYS,
+    CachedView,
+    DiskView,
+    NotCached,
+    QueryView,
+)
 
 VALUES_BYTES: Final = 256 << 10
 """Bytes of long values that are looked up together, and the value that exceeds them."""
 
 PART_BYTES: Final = 1 << 20
 """Bytes of the pairs in one message of a stream, and the part that exceeds them."""
+
+LONG_KEYS: Final = 4_000
+"""Keys that no brief read gets through: see `BRIEF_STEPS`."""
 
 JOINED_PAIRS: Final = 1_000
 """Pairs from memory that are joined at once."""
@@ -62,7 +74,9 @@ def range_answer(
             query = query._replace(revision=0)
         if not query.end and not query.has_filters:
             return _single(query, view, budget, revisions.latest)
-    pairs = cache_if_small(query, view, revisions)
+    # Only a read that renews the estimate relies on it.
+    estimate = view.counts.estimate(query.key, query.end) if isinstance(view, DiskView) and changed_later is None else 0
+    pairs = cache_if_small(query, view, revisions) if not estimate or estimate <= _small_keys(query) else None
     if query.revision and isinstance(view, CachedView):
         past = view.at(query.revision, frozenset() if changed_later is None else changed_later)
         return _answer(query, Reading(past, query._replace(revision=0)), view, budget, revisions)
@@ -72,8 +86,13 @@ def range_answer(
         pairs = view.pairs(*latest_range(query.key, query.end)) if pairs is None else pairs
         if pairs is not None:
             return _selected(query, pairs, budget, revisions.latest)
+    if estimate > LONG_KEYS and not query.count_only and (_is_sorted(query) or not query.limit):
+        # First, so that a brief read ends before it has done the work.
+        view.take_steps(estimate)
     reading = _reading(query, view, revisions)
     answer = _answer(query, reading, view, budget, revisions)
+    if max(estimate, reading.count) > SMALL_KEYS:
+        view.counts.add(revisions, RangeAt(query.end, query.revision or revisions.latest, query.key), reading.count)
     _count_next_page(query, reading, view, revisions)
     return answer
 
@@ -150,6 +169,15 @@ def _is_present(query: Query) -> bool:
     return bool(query.end) and not (query.revision or query.order is not Order.KEY or query.has_filters)
 
 
+def _is_sorted(query: Query) -> bool:
+    """Return whether a query reads all keys of its range, whatever its limit."""
+    return query.order is not Order.KEY or query.is_descending or query.has_filters
+
+
+def _small_keys(query: Query) -> int:
+    return SORTED_KEYS if _is_sorted(query) else SMALL_KEYS
+
+
 def cache_if_small(query: Query, view: QueryView, revisions: Revisions) -> list[bytes] | None:
     """Cache a small range that the query alone would not cache, and return all its present pairs."""
     if view.runs is None or not query.end or 0 < query.revision <= revisions.latest - RECENT_CHANGES:
@@ -158,8 +186,9 @@ def cache_if_small(query: Query, view: QueryView, revisions: Revisions) -> list[
     if not is_partial or query.limit > SMALL_KEYS:
         return None
     lower, upper = latest_range(query.key, query.end)
-    found = view.page(lower, upper, SMALL_KEYS + 1)
-    small = encode_inline([(key[1:], record) for key, record in found]) if len(found) <= SMALL_KEYS else None
+    max_keys = _small_keys(query)
+    found = view.page(lower, upper, max_keys + 1)
+    small = encode_inline([(key[1:], record) for key, record in found]) if len(found) <= max_keys else None
     if small is None or sum(map(len, small)) > MAX_CACHED_BYTES:
         return None
     view.runs.append(Run(lower, upper, [key for key, _ in found], [record for _, record in found], list(small)))

@@ -6,7 +6,8 @@ what it found. Blocks; for a thread, throttled.
 The way into the past: the changes of a revision hold the versions that they replaced. If there were few changes since,
 a read of a range undoes them. Otherwise it goes from the latest version of a key back to the one that a revision had,
 `SKIPPED_VERSIONS` at a time where there are so many. For a key that is gone, or was made again since, it begins at the
-first mark of a deletion after that revision.
+first mark of a deletion after that revision. A range may have many other marks: the read undoes one more change for
+each that it passes, and so ends by the shorter way.
 """
 
 import sys
@@ -20,7 +21,6 @@ from meteora.state.keyspace.query import Order, Query
 from meteora.state.keyspace.records import (
     CHANGES,
     CREATE_REVISION_AT,
-    DELETED,
     MOD_REVISION_AT,
     NUMBER_BYTES,
     VERSION_AT,
@@ -34,8 +34,8 @@ from meteora.state.keyspace.records import (
     decode_version,
     deleted_key,
     deleted_prefix,
+    deleted_range,
     encode_revision,
-    escaped,
     inline_value,
     is_inline,
     latest_key,
@@ -44,7 +44,7 @@ from meteora.state.keyspace.records import (
     revision_of,
     value_key,
 )
-from meteora.state.keyspace.transaction import FROM_KEY, is_in_range
+from meteora.state.keyspace.transaction import is_in_range
 
 # As in `meteora.state.command`: half the time of a class's own constructor.
 _new = tuple.__new__
@@ -53,10 +53,13 @@ PAGE_KEYS: Final = 256
 """Keys, and marks of deletions, that are read in one go: no other thread runs meanwhile."""
 
 UNDONE_CHANGES: Final = 1_000
-"""Changes that a read of a range undoes. A transaction is followed by a few before its response is made."""
+"""Changes that a read of a range undoes at once. A transaction is followed by a few before its response is made."""
 
 UNDONE_REVISIONS: Final = 200
-"""Revisions after which a read does not begin to undo changes."""
+"""Revisions after which a read does not begin by undoing changes."""
+
+MAX_UNDONE_BYTES: Final = 16 << 20
+"""Memory for the versions that a read has found by undoing changes."""
 
 KEPT_RECORDS: Final = 64
 """Records of changes that a read of the past keeps for the next keys."""
@@ -183,6 +186,7 @@ class Reading:
         query, view = self._query, self._view
         order, limit = query.order, query.limit
         kept: list[_Ranked] = []
+        is_descending, at = query.is_descending, _RANKS_AT.get(order, 0)
         size_bytes = 0
         for page in pages_of(view, query.key, query.end, query.revision, self._changed_later):
             self.count += len(page)
@@ -190,7 +194,12 @@ class Reading:
             for key, record in _within(
                 passing, CREATE_REVISION_AT, query.min_create_revision, query.max_create_revision
             ):
-                rank = _rank(view, key, record, order)
+                rank = (
+                    record[at : at + NUMBER_BYTES] if at else key if order is Order.KEY else value_of(view, key, record)
+                )
+                # After a cut, the first `limit` keys are sorted. A key that comes after them all is of no use.
+                if self.has_more and (rank <= kept[limit - 1][0] if is_descending else rank >= kept[limit - 1][0]):
+                    continue
                 kept.append((rank, key, record))
                 size_bytes += KEY_BYTES + len(rank) + len(key) + len(record)
                 if size_bytes > MAX_SORTED_BYTES or len(kept) == 2 * limit + PAGE_KEYS:
@@ -273,11 +282,11 @@ def pages_of(
     upper, left = latest_range(key, end)[1], limit or sys.maxsize
     following: bytes | None = key
     while following is not None and left > 0:
-        count = min(left, PAGE_KEYS)
-        page = [(record_key[1:], record) for record_key, record in view.page(latest_key(following), upper, count)]
+        first, count = following, min(left, PAGE_KEYS)
+        page = [(record_key[1:], record) for record_key, record in view.page(latest_key(first), upper, count)]
         following = page[-1][0] + b"\x00" if len(page) == count else None
         if past is not None:
-            page, following = past.page(page, following)
+            page, following = past.page(first, page, following)
         if page:
             yield page[:left]
             left -= len(page)
@@ -297,35 +306,35 @@ class _Past:
         self._view = view
         self._revision = revision
         self._changed_later = changed_later
+        self._earliest = revision - bool(changed_later)
         self._replacements = Replacements(view)
-        self._undone = _versions_before_changes(view, revision, changed_later)
-        self._deletions = None if self._undone is not None else _Deletions(view, key, end)
-        self._changed = sorted(
-            [each for each in (self._undone or {}).items() if each[1] and is_in_range(each[0], key, end)]
-        )
+        self._undoing = _Undoing(view, key, end, revision, changed_later)
+        is_undone = self._undoing.advance(UNDONE_CHANGES, UNDONE_REVISIONS)
+        self._deletions = None if is_undone else _Deletions(view, key, end)
 
-    def page(self, present: list[Found], following: bytes | None) -> tuple[list[Found], bytes | None]:
-        """Return what was there before `following`, or a part of it, with the key to go on from."""
+    def page(self, first: bytes, present: list[Found], following: bytes | None) -> tuple[list[Found], bytes | None]:
+        """Return the keys from `first` up to `following`, or a part of them, with the key to go on from."""
         if self._deletions is not None:
-            return self._looked_up(self._deletions, present, following)
-        undone = self._undone or {}
-        count = len(self._changed) if following is None else bisect_left(self._changed, (following, b""))
-        page = sorted([each for each in present if each[0] not in undone] + self._changed[:count])
-        del self._changed[:count]
-        return page, following
+            deleted = self._deletions.take(following, self._earliest, self._undoing)
+            if deleted is not None:
+                return self._looked_up(self._deletions, deleted, present, following)
+            self._deletions = None
+        return self._undoing.page(first, present, following)
 
     def _looked_up(
-        self, deletions: "_Deletions", present: list[Found], following: bytes | None
+        self,
+        deletions: "_Deletions",
+        deleted: dict[bytes, tuple[int, int]],
+        present: list[Found],
+        following: bytes | None,
     ) -> tuple[list[Found], bytes | None]:
-        earliest = self._revision - bool(self._changed_later)
-        deleted = deletions.take(following, earliest)
         if len(deleted) == PAGE_KEYS:
             following = max(deleted) + b"\x00"
             present = present[: bisect_left(present, (following, b""))]
         page: list[Found] = []
         for key, record in present:
             deleted.pop(key, None)
-            then = record if revision_of(record) <= earliest else self._version(key, record)
+            then = record if revision_of(record) <= self._earliest else self._version(key, record)
             if then is not None:
                 page.append((key, then))
         for key, (deleted_at, number) in deleted.items():
@@ -339,30 +348,67 @@ class _Past:
         return version_at(self._view, key, latest, self._revision - (key in self._changed_later), self._replacements)
 
 
-def _versions_before_changes(view: View, revision: int, changed_later: Container[bytes]) -> dict[bytes, bytes] | None:
-    """The versions at a revision of all keys that were changed later, empty for new ones; None for many changes."""
-    if view.page(changes_key(revision + UNDONE_REVISIONS, 0), _CHANGES_END, 1):
-        return None
-    # The last record that begins before the changes to undo, or with them.
-    first = next(view.scan(CHANGES, changes_key(revision, 1), backwards=True), (CHANGES, b""))
-    found: dict[bytes, bytes] = {}
-    count = 0
-    for _, record in view.scan(first[0], _CHANGES_END):
-        count += undo(decode_changes(record), revision, changed_later, found)
-        if count > UNDONE_CHANGES:
-            return None
-    return found
+class _Undoing:
+    """The keys of a range that changed after a revision, as they were then. It reads the changes in steps."""
+
+    def __init__(self, view: View, key: bytes, end: bytes, revision: int, changed_later: Container[bytes]) -> None:
+        self._view = view
+        self._key = key
+        self._end = end
+        self._revision = revision
+        self._changed_later = changed_later
+        self._next_record = b""
+        self._read_changes = 0
+        self._size_bytes = 0
+        self._undone: dict[bytes, bytes] = {}
+        """The versions by key; empty for new keys."""
+        self._sorted: list[Found] = []
+
+    def advance(self, max_changes: int, max_revisions: int) -> bool:
+        """Read on, within these limits for all steps together. Return whether all changes are undone."""
+        view, revision = self._view, self._revision
+        if self._is_beyond(max_changes):
+            return False
+        if not self._next_record:
+            if view.page(changes_key(revision + max_revisions, 0), _CHANGES_END, 1):
+                return False
+            # The last record that begins before the changes to undo, or with them.
+            first = changes_key(revision + 1 - bool(self._changed_later), 1)
+            self._next_record = next(view.scan(CHANGES, first, backwards=True), (CHANGES, b""))[0]
+        for record_key, record in view.scan(self._next_record, _CHANGES_END):
+            if self._is_beyond(max_changes):
+                self._next_record = record_key
+                return False
+            changes = list(decode_changes(record))
+            self._read_changes += len(changes)
+            changes = [each for each in changes if is_in_range(each[0], self._key, self._end)]
+            self._size_bytes += undo(changes, revision, self._changed_later, self._undone)
+        self._sorted = sorted([each for each in self._undone.items() if each[1]])
+        return True
+
+    def _is_beyond(self, max_changes: int) -> bool:
+        return self._read_changes > max_changes or self._size_bytes > MAX_UNDONE_BYTES
+
+    def page(self, first: bytes, present: list[Found], following: bytes | None) -> tuple[list[Found], bytes | None]:
+        """Return a page as `_Past` does, once all changes are undone."""
+        begin = bisect_left(self._sorted, (first, b""))
+        end = len(self._sorted) if following is None else bisect_left(self._sorted, (following, b""))
+        if end > begin + PAGE_KEYS:
+            end = begin + PAGE_KEYS
+            following = self._sorted[end][0]
+            present = present[: bisect_left(present, (following, b""))]
+        return sorted([each for each in present if each[0] not in self._undone] + self._sorted[begin:end]), following
 
 
 def undo(changes: Iterable[Change], revision: int, changed_later: Container[bytes], found: dict[bytes, bytes]) -> int:
-    """Add the versions at a revision that later changes replaced to `found`. Return the number of those changes."""
-    count = 0
+    """Add the versions at a revision that later changes replaced to `found`. Return the memory that they take."""
+    size_bytes = 0
     for key, new, old in changes:
         changed_at = revision_of(new)
-        if changed_at > revision or (changed_at == revision and key in changed_later):
-            found.setdefault(key, old)
-            count += 1
-    return count
+        if key not in found and (changed_at > revision or (changed_at == revision and key in changed_later)):
+            found[key] = old
+            size_bytes += KEY_BYTES + len(key) + len(old)
+    return size_bytes
 
 
 class _Deletions:
@@ -370,21 +416,30 @@ class _Deletions:
 
     def __init__(self, view: View, key: bytes, end: bytes) -> None:
         self._view = view
-        self._marks = view.scan(escaped(key), bytes([DELETED[0] + 1]) if end == FROM_KEY else escaped(end))
+        self._marks = view.scan(*deleted_range(key, end))
+        self._passed = 0
+        """Marks that were of no use."""
         self._mark = next(self._marks, None)
         self._replaced: dict[tuple[bytes, int], bytes] = {}
         """By key and revision, all of the record that was read last: it has the changes of many neighbours."""
 
-    def take(self, end: bytes | None, revision: int) -> dict[bytes, tuple[int, int]]:
-        """Return the next `PAGE_KEYS` keys that were deleted after a revision: when first, and by which change."""
+    def take(self, end: bytes | None, revision: int, undoing: _Undoing) -> dict[bytes, tuple[int, int]] | None:
+        """Return the next `PAGE_KEYS` keys that were deleted after a revision: when first, and by which change.
+
+        None if `undoing`, which keeps pace with the other marks, ends first.
+        """
         deleted: dict[bytes, tuple[int, int]] = {}
         while self._mark is not None:
             key, deleted_at = decode_deleted(self._mark[0])
-            if key not in deleted:
-                if (end is not None and key >= end) or len(deleted) == PAGE_KEYS:
-                    break
-                if deleted_at > revision:
-                    deleted[key] = deleted_at, decode_number(self._mark[1])
+            is_new = key not in deleted
+            if is_new and ((end is not None and key >= end) or len(deleted) == PAGE_KEYS):
+                break
+            if is_new and deleted_at > revision:
+                deleted[key] = deleted_at, decode_number(self._mark[1])
+            else:
+                self._passed += 1
+                if self._passed % PAGE_KEYS == 0 and undoing.advance(UNDONE_CHANGES + self._passed, self._passed):
+                    return None
             self._mark = next(self._marks, None)
         return deleted
 
@@ -496,10 +551,3 @@ def _long_value(value: bytes | None, record: bytes) -> bytes:
     if value is None:
         raise Corruption(f"the value that revision {revision_of(record)} gave to a key is not there")
     return value
-
-
-def _rank(view: View, key: bytes, record: bytes, order: Order) -> bytes:
-    if order in _RANKS_AT:
-        at = _RANKS_AT[order]
-        return record[at : at + NUMBER_BYTES]
-    return key if order is Order.KEY else value_of(view, key, record)

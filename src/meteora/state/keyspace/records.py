@@ -332,6 +332,11 @@ def deleted_prefix(key: bytes) -> bytes:
     return escaped(key) + b"\x00\x00"
 
 
+def deleted_range(key: bytes, end: bytes) -> tuple[bytes, bytes]:
+    """Return where the deletion marks are of a range that has an end."""
+    return escaped(key), bytes([DELETED[0] + 1]) if end == FROM_KEY else escaped(end)
+
+
 def escaped(key: bytes) -> bytes:
     """Where the marks of the deletions of a key, and of all keys above it, begin."""
     return DELETED + key.replace(b"\x00", b"\x00\xff")
@@ -426,7 +431,7 @@ def decode_changes(record: bytes) -> Iterator[Change]:
         key_end = offset + lengths[position]
         new_end = key_end + lengths[position + 1]
         end = new_end + lengths[position + 2]
-        yield Change(record[offset:key_end], record[key_end:new_end], record[new_end:end])
+        yield _new(Change, (record[offset:key_end], record[key_end:new_end], record[new_end:end]))
         offset = end
 
 

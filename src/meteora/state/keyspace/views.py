@@ -12,13 +12,16 @@ from meteora.state.keyspace.reads import View, undo
 from meteora.state.keyspace.records import LATEST, inline_value, is_inline
 
 SMALL_KEYS: Final = 256
-"""Keys of a small range. It is cached as a whole, whatever a request wants of it, and the event loop may sort it."""
+"""Keys of a small range. It is cached as a whole, whatever a request wants of it."""
+
+SORTED_KEYS: Final = 1_000
+"""The same for a request that sorts or filters, and so reads all keys anyway. The event loop may sort so many."""
 
 BRIEF_PAIRS: Final = 32
 """Keys of a range in a brief query of the caches."""
 
 MAX_CACHED_RANGES: Final = 4
-"""Ranges that one query reads from the cache. With more, a thread answers."""
+"""Ranges, or pages of them, that one query reads from the cache. With more, a thread answers."""
 
 COUNT_STEPS: Final = 100
 """Steps that each step of `View.count` counts for."""
@@ -108,11 +111,11 @@ class CachedView:
 
     def page(self, lower: bytes, upper: bytes, count: int) -> list[tuple[bytes, bytes]]:
         """As `View`, for small ranges."""
-        records = self._ranges.records(lower, upper, BRIEF_PAIRS if self._is_brief else SMALL_KEYS)
+        records = self._ranges.records(lower, upper, count, BRIEF_PAIRS if self._is_brief else SORTED_KEYS)
         self._ranges_left -= 1
         if records is None or self._ranges_left < 0:
             raise NotCached
-        return records[:count]
+        return records
 
     def count(self, *_: Any, **__: Any) -> int:
         """As `View`."""
@@ -142,14 +145,14 @@ class RecentView:
     def page(self, lower: bytes, upper: bytes, count: int) -> list[tuple[bytes, bytes]]:
         """As `View`."""
         undone = self._undone
-        records = [each for each in self._present.page(lower, upper, SMALL_KEYS) if each[0] not in undone]
+        records = [each for each in self._present.page(lower, upper, count + len(undone)) if each[0] not in undone]
         records += [(key, old) for key, old in undone.items() if old and lower <= key < upper]
         records.sort()
         return records[:count]
 
     def count(self, lower: bytes, upper: bytes, _: Callable[[], None] = lambda: None) -> int:
         """As `View`."""
-        return len(self.page(lower, upper, SMALL_KEYS + len(self._undone)))
+        return len(self.page(lower, upper, SORTED_KEYS + len(self._undone)))
 
 
 class DiskView:

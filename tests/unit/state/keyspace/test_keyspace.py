@@ -300,3 +300,31 @@ def test_past_of_a_long_revision_is_read_in_linear_time(tmp_path, monkeypatch):
         found = read_range(view, Query(b"0", FROM_KEY, revision=store.model.revision - 1))
     assert [pair.value for pair in found.pairs] == [b"old"] * len(keys)
     assert sum(steps) < 5 * len(keys)
+
+
+def test_recent_past_is_read_without_all_deleted_keys(store):
+    keys, steps = [b"a%04d" % number for number in range(5_000)], []
+    store.do([Transaction((), tuple(Put(key, b"") for key in keys), ())])
+    store.do([Transaction((), (Delete(keys[1], b"b"),), ())])
+    revision = store.model.revision
+    for _ in range(300):
+        store.put(b"other", b"")
+    view = DiskView(store.database.view(), Counts(), steps.append)
+    assert read_range(view, Query(b"a", b"b", revision=revision)).count == 1
+    assert sum(steps) < 1_000
+
+
+@pytest.mark.usefixtures("small")
+@pytest.mark.parametrize("max_bytes", [2_000, reads.MAX_UNDONE_BYTES])
+def test_read_may_turn_from_marks_to_undoing_at_any_key(store, monkeypatch, max_bytes):
+    monkeypatch.setattr(reads, "MAX_UNDONE_BYTES", max_bytes)
+    random = Random(1)
+    for number in range(400):
+        key = b"%02d" % random.randrange(30)
+        store.do([Transaction((), (random.choice([Put(key, b"%d" % number), Delete(key, b"")]),), ())])
+    for revision in range(2, store.model.revision):
+        found = store.range(Query(b"05", b"25", revision=revision)).pairs
+        then = sorted(store.model.history[revision].items())
+        assert [(pair.key, pair.value) for pair in found] == [
+            (key, pair.value) for key, pair in then if b"05" <= key < b"25"
+        ]

@@ -16,16 +16,16 @@ from meteora.state.keyspace.budget import DEFAULT_BUFFERED_BYTES, Budget
 from meteora.state.keyspace.copying import CopiedKeys, CopiedPair
 from meteora.state.keyspace.counts import Counts
 from meteora.state.keyspace.query import Order, Query
-from meteora.state.keyspace.ranges import range_answer
+from meteora.state.keyspace.ranges import LONG_KEYS, range_answer
 from meteora.state.keyspace.reader import BRIEF_STEPS, PendingRead
 from meteora.state.keyspace.transaction import FROM_KEY
-from meteora.state.keyspace.views import MAX_CACHED_RANGES, DiskView, NotCached
+from meteora.state.keyspace.views import MAX_CACHED_RANGES, SORTED_KEYS, DiskView, NotCached
 from meteora.state.legacy import conversion
 from meteora.state.records import viewed
 from meteora.testing.keyspace import Model
 from tests.unit.state.keyspace.test_keyspace import KEYS
 from tests.unit.state.keyspace.test_store import LEVEL, Replica, command, some_entries
-from tests.unit.state.state_machines import entry_of, put
+from tests.unit.state.state_machines import delete, entry_of, put
 
 
 @pytest.fixture
@@ -221,6 +221,42 @@ def test_long_answer_comes_from_a_thread(replica):
         replica.machine.reader.read_cached(partial(answered, Query(b"a", b"c")))
     counted = partial(answered, Query(b"a", b"c", count_only=True))
     assert asyncio.run(replica.machine.reader.read_brief([counted])) == [replica.machine.reader.read_cached(counted)]
+
+
+OLDEST_JOB = Query(b"j", b"k", limit=1, order=Order.MOD_REVISION)
+
+
+def add_jobs(replica, count):
+    replica.apply(entry_of(3, *(put(b"j%d" % number, b"") for number in reversed(range(count)))))
+
+
+@pytest.mark.parametrize("revisions_ago", [0, 2])
+def test_queue_that_has_shrunk_is_sorted_from_memory(filled, revisions_ago):
+    add_jobs(filled, SORTED_KEYS + 1)
+    outcomes(filled, partial(answered, OLDEST_JOB))
+    filled.apply(entry_of(4, delete(b"j0"), delete(b"j%d" % SORTED_KEYS), put(b"j", b"")))
+    answer = partial(answered, OLDEST_JOB._replace(revision=filled.machine.revisions().latest - revisions_ago))
+    outcomes(filled, answer, answer)
+    assert filled.machine.reader.read_cached(answer) == from_disk(filled, answer)
+
+
+def steps_of_second_read(replica, query):
+    counts, steps = Counts(), []
+    with viewed(replica.machine.database.rocks) as (view, revisions):
+        answered(query, DiskView(view, counts, lambda _: None, []), revisions)
+        answered(query, DiskView(view, counts, steps.append, []), revisions)
+    return steps
+
+
+@pytest.mark.parametrize("query", [OLDEST_JOB, Query(b"j", b"k")])
+def test_brief_read_of_a_known_long_range_ends_at_once(filled, query):
+    add_jobs(filled, LONG_KEYS + 1)
+    assert steps_of_second_read(filled, query)[0] > BRIEF_STEPS
+
+
+def test_head_of_a_known_long_range_costs_one_step(filled):
+    add_jobs(filled, LONG_KEYS + 1)
+    assert sum(steps_of_second_read(filled, Query(b"j", b"k", limit=1))) == 1
 
 
 def test_small_range_of_long_keys_is_answered(replica):

@@ -148,8 +148,8 @@ class RangeCache:
             run = self._runs[position]
         return None
 
-    def records(self, lower: bytes, upper: bytes, max_count: int) -> list[tuple[bytes, bytes]] | None:
-        """Return the record keys and records of a range; None if it has too many, or is not within one run."""
+    def records(self, lower: bytes, upper: bytes, count: int, max_count: int) -> list[tuple[bytes, bytes]] | None:
+        """Return the first `count` records of a range; None if it has over `max_count`, or is not within one run."""
         if self._changes:
             self._catch_up()
         position = bisect_right(self._lowers, lower) - 1
@@ -157,7 +157,10 @@ class RangeCache:
             return None
         run = self._runs[position]
         begin, end = bisect_left(run.keys, lower), bisect_left(run.keys, upper)
-        return list(zip(run.keys[begin:end], run.records[begin:end], strict=True)) if end - begin <= max_count else None
+        if end - begin > max_count:
+            return None
+        end = min(end, begin + count)
+        return list(zip(run.keys[begin:end], run.records[begin:end], strict=True))
 
     def _catch_up(self) -> None:
         changes, self._changes = self._changes, []

@@ -72,7 +72,7 @@ class Store:
         found = self.runs.read(lower, upper)
         keys, records, pairs = self.pairs(lower, upper)
         assert found in (None, pairs)
-        assert self.runs.records(lower, upper, 100) in (None, list(zip(keys, records, strict=True)))
+        assert self.runs.records(lower, upper, 100, 100) in (None, list(zip(keys, records, strict=True)))
         assert self.runs._size_bytes == sum(run.size_bytes() for run in self.runs._runs)
         return found is not None
 
