@@ -30,6 +30,7 @@ _BOUNDS: Final[tuple[tuple[str, tuple[ModuleType, ...], tuple[int, ...]], ...]] 
     ("PART_BYTES", (watches,), (200, 2_000)),
     ("MAX_STREAM_BYTES", (watches,), (500, 5_000)),
     ("MAX_QUEUED_BYTES", (watches,), (2_000, 20_000)),
+    ("NEAR_REVISIONS", (watches,), (0,)),
 )
 """By name: the modules that have it, and what it may be."""
 

@@ -32,13 +32,18 @@ ITEM_BYTES: Final = 200
 class Watch:
     """The range of one watcher, and its progress."""
 
-    __slots__ = ("is_over", "is_quiet", "next_revision", "selection", "stream")
+    __slots__ = ("convoy", "convoy_until", "is_new", "is_over", "is_quiet", "next_revision", "selection", "stream")
 
     def __init__(self, stream: "WatchStream", selection: Selection, next_revision: int) -> None:
         self.stream = stream
         self.selection = selection
         self.next_revision = next_revision
         """The first revision that the watch has not got. A live watch does not update it."""
+        self.is_new = True
+        """Whether the watch has never had a turn at the history."""
+        self.convoy = 0
+        self.convoy_until = -1
+        """The number of the watch's last convoy, and the revision after which it leaves that."""
         self.is_over = False
         self.is_quiet = True
         """Whether no event came since the last answer about its progress was due."""

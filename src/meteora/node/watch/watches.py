@@ -12,6 +12,9 @@ A watch is in one of three states:
 Rule: a watch goes from one state to another by its next revision alone, within one step of the loop. So no event falls
 between the two, and none comes twice.
 
+Watches that are behind at the same time form a *convoy*, up to the revision of that time. Each page begins at the
+hindmost watch of the oldest convoy, and serves all watches ahead of it. So newcomers never hold back earlier watches.
+
 An installed snapshot has the history, too: all live watches are behind then.
 """
 
@@ -45,6 +48,8 @@ from meteora.state.keyspace.events import (
     read_page,
     read_rest,
     selected,
+    skip_quiet,
+    wants,
 )
 from meteora.state.keyspace.history import Span
 from meteora.state.keyspace.range_index import RangeIndex
@@ -75,6 +80,9 @@ PART_REVISIONS: Final = 1_000
 
 WATCHES_AT_ONCE: Final = 1_000
 """Watches for which one page of history is read."""
+
+NEAR_REVISIONS: Final = 64
+"""Revisions that a new watch reads without first looking whether its keys have changed."""
 
 RECENT_WATCHES: Final = 16
 """Watches of a stream that catch up from memory in one step of the event loop."""
@@ -165,6 +173,7 @@ class Watches:
         self._served: dict[WatchStream, None] = {}
         """Streams that wait for more, and have watches that are behind."""
         self._is_reading = False
+        self._convoys = 0
         self.precedence = Precedence(lifecycle.wake)
         self._full: dict[WatchStream, None] = {}
         """Streams to which events were added beyond a bound in this turn of the event loop."""
@@ -263,9 +272,9 @@ class Watches:
 
     def _leave_group(self, watch: Watch) -> None:
         selection = watch.selection
-        if not self._is_live(watch):
+        group = self._groups.get(selection)
+        if group is None or watch not in group.get(watch.stream, ()):
             return
-        group = self._groups[selection]
         del group[watch.stream][watch]
         if not group[watch.stream]:
             del group[watch.stream]
@@ -323,20 +332,28 @@ class Watches:
 
     def _send(self, changes: Iterable[Change]) -> None:
         left_bytes = LIVE_BYTES
-        for selection, wanted in selected(changes, self._index).items():
-            encoded, size_bytes = self._encoded(selection, wanted, left_bytes) if left_bytes > 0 else (None, 0)
+        for selections, wanted in selected(changes, self._index):
+            encoded, size_bytes = self._encoded(selections[0], wanted, left_bytes) if left_bytes > 0 else (None, 0)
             left_bytes -= size_bytes
             if encoded is None:
-                for watch in self._members(selection):
+                for watch in [watch for each in selections for watch in self._members(each)]:
                     self._fall_behind(watch, revision_of(wanted[0].new))
                 continue
             parts = _parts(encoded)
+            for stream, watches in self._receivers(selections).items():
+                self._push(stream, watches, parts)
+
+    def _receivers(self, selections: list[Selection]) -> dict[WatchStream, list[Watch]]:
+        """Return the live watches of some groups, by their streams."""
+        receivers: dict[WatchStream, list[Watch]] = {}
+        for selection in selections:
             for stream, watches in self._groups[selection].items():
-                self._push(stream, tuple(watches), parts)
+                receivers.setdefault(stream, []).extend(watches)
+        return receivers
 
     def _push(self, stream: WatchStream, watches: Sequence[Watch], parts: list[Events]) -> None:
         for _, first_revision, responses, size_bytes in parts:
-            stream.push_events(Events(watches, first_revision, responses, size_bytes))
+            stream.push_events(tuple.__new__(Events, (watches, first_revision, responses, size_bytes)))
         self._check_size(stream)
 
     def _encoded(
@@ -398,7 +415,7 @@ class Watches:
         if changes is None or revisions is None or start <= revisions.compacted:
             return
         wanted = [each for each in changes if is_in_range(each.key, selection.key, selection.end)]
-        wanted = [each for each in wanted if selection.wants(each)]
+        wanted = [each for each in wanted if wants(selection, each)]
         if wanted:
             encoded, _ = self._encoded(selection, wanted, PART_BYTES)
             if encoded is None:
@@ -440,12 +457,14 @@ class Watches:
         # All streams together must be able to queue the page.
         max_bytes = max(min(PAGE_BYTES, MAX_QUEUED_BYTES // 2 // len(streams), MAX_STREAM_BYTES // 2), PART_BYTES)
         self.precedence.begin_page([stream.last_page for stream in streams], self.revision)
-        read = partial(read_page, starts=_by_selection(starts), max_bytes=max_bytes)
-        page = await self._state_machine.database.read_history(read)
-        if page is not None:
-            self._send_page(page, starts)
-            self._read_rest([watch for watch in starts if self._is_behind(watch)])
+        far = {
+            watch: start for watch, start in starts.items() if watch.is_new and start + NEAR_REVISIONS <= self.revision
+        }
+        await self._read_and_send(skip_quiet, far)
+        await self._read_and_send(partial(read_page, max_bytes=max_bytes), self._with_convoy(self._starts(starts)))
+        self._read_rest(self._starts(starts))
         for watch, start in starts.items():
+            watch.is_new = False
             if self._is_behind(watch):
                 self._assign(watch)
             last_page = LastPage(self._loop.time(), self.revision, watch.next_revision - start)
@@ -459,10 +478,35 @@ class Watches:
     def _is_behind(self, watch: Watch) -> bool:
         return watch in watch.stream.behind
 
-    def _read_rest(self, watches: list[Watch]) -> None:
+    def _starts(self, watches: Iterable[Watch]) -> dict[Watch, int]:
+        """Return the next revisions of those watches that still lack some."""
+        return {
+            each: each.next_revision
+            for each in watches
+            if self._is_behind(each) and each.next_revision <= self.revision
+        }
+
+    def _with_convoy(self, starts: dict[Watch, int]) -> dict[Watch, int]:
+        """Return the watches of the oldest convoy, and all that are not behind it. Form a convoy if there is none."""
+        members = [(watch.convoy, start) for watch, start in starts.items() if start <= watch.convoy_until]
+        if members:
+            first = min(members)[1]
+            return {watch: start for watch, start in starts.items() if start >= first}
+        self._convoys += 1
+        for watch in starts:
+            watch.convoy, watch.convoy_until = self._convoys, self.revision
+        return starts
+
+    async def _read_and_send(self, read: Callable[..., Page], starts: dict[Watch, int]) -> None:
+        if starts and not self._lifecycle.is_over:
+            page = await self._state_machine.database.read_history(partial(read, starts=_by_selection(starts)))
+            if page is not None:
+                self._send_page(page, starts)
+
+    def _read_rest(self, starts: dict[Watch, int]) -> None:
         """Read what was written while the thread was reading, so that the watches can go on live."""
-        starts = {watch: watch.next_revision for watch in watches if watch.next_revision <= self.revision}
-        if starts and self.revision - min(starts.values()) < WATCHES_AT_ONCE:
+        starts = {watch: start for watch, start in starts.items() if self.revision - start < WATCHES_AT_ONCE}
+        if starts and not self._lifecycle.is_over:
             with viewed(self._state_machine.database.rocks) as (view, revisions):
                 page = read_rest(view, revisions, _by_selection(starts))
             if page is not None:

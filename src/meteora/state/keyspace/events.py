@@ -1,7 +1,7 @@
 """The events of the keyspace: the changes as watchers get them.
 
 Events come from the changes that a write has just made, or from the records of changes, which hold the same. One page
-of history is read for all watchers that are behind.
+of history is read for all watchers that are behind. A watcher of a few quiet keys needs none: see `skip_quiet`.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -16,8 +16,12 @@ from meteora.state.keyspace.records import (
     apart_bytes_in,
     changes_key,
     decode_changes,
+    decode_deleted,
     decode_version,
+    deleted_key,
+    deleted_range,
     is_deletion,
+    latest_range,
     revision_of,
 )
 from meteora.state.keyspace.store import Revisions
@@ -42,6 +46,15 @@ JOINED_EVENTS: Final = 1_000
 REST_CHANGES: Final = 1_000
 REST_BYTES: Final = 2 << 20
 """Changes that are read on the event loop at most, and bytes of their events: a few milliseconds."""
+
+QUIET_KEYS: Final = 64
+"""Keys, or marks of deletions, from which on `skip_quiet` leaves a range to the pages."""
+
+STEP_CHANGES: Final = 64
+"""Changes that a page passes in one step, if no selection has their keys."""
+
+# As in `meteora.state.command`: half the time of a class's own constructor.
+_new = tuple.__new__
 
 
 class Event(NamedTuple):
@@ -68,10 +81,6 @@ class Selection(NamedTuple):
     has_previous: bool = False
     """Whether each event has the previous version."""
 
-    def wants(self, change: Change) -> bool:
-        """Return whether a change of a key in the range is wanted."""
-        return self.has_deletes if is_deletion(change[1]) else self.has_puts
-
     def meets(self, first_key: bytes, last_key: bytes) -> bool:
         """Return whether the range may have keys from the first one up to the last."""
         return self.key <= last_key and (self.end == FROM_KEY or first_key < (self.end or self.key + b"\x00"))
@@ -97,15 +106,23 @@ class Page(NamedTuple):
     """The selection whose next revision exceeds `MAX_REVISION_BYTES`."""
 
 
-def selected(changes: Iterable[Change], index: RangeIndex[Selection]) -> dict[Selection, list[Change]]:
-    """Return the changes that each selection wants."""
+def wants(selection: Selection, change: Change) -> bool:
+    """Return whether a selection wants a change of a key in its range."""
+    return selection.has_deletes if is_deletion(change[1]) else selection.has_puts
+
+
+def selected(changes: Iterable[Change], index: RangeIndex[Selection]) -> list[tuple[list[Selection], list[Change]]]:
+    """Return the changes that selections want. Selections come together if their encoded events are equal."""
     found: dict[Selection, list[Change]] = {}
-    find = index.find
     for change in changes:
-        for selection in find(change[0]):
-            if selection.wants(change):
+        for selection in index.find(change[0]):
+            if wants(selection, change):
                 found.setdefault(selection, []).append(change)
-    return found
+    shared: dict[object, tuple[list[Selection], list[Change]]] = {}
+    for selection, wanted in found.items():
+        events = (selection.encode, selection.has_previous, tuple([id(each) for each in wanted]))
+        shared.setdefault(events, ([], wanted))[0].append(selection)
+    return list(shared.values())
 
 
 def long_values_bytes(changes: Iterable[Change], *, has_previous: bool) -> int:
@@ -132,18 +149,43 @@ def _revision_of(change: Change) -> int:
 def _event(values: Values, revision: int, change: Change, has_previous: bool) -> Event:
     key, new, old = change
     pair = None if is_deletion(new) else _pair(values, key, new)
-    return Event(key, revision, pair, _pair(values, key, old) if old and has_previous else None)
+    return _new(Event, (key, revision, pair, _pair(values, key, old) if old and has_previous else None))
 
 
 def _pair(values: Values, key: bytes, record: bytes) -> KeyValue:
     version = decode_version(record)
-    return KeyValue(key, version, value_of(values, key, record))
+    return _new(KeyValue, (key, version, value_of(values, key, record)))
+
+
+def skip_quiet(view: View, revisions: Revisions, step: Callable[[], None], *, starts: Mapping[Selection, int]) -> Page:
+    """Return a page without events. It takes each selection past the revisions in which its keys did not change."""
+    next_revisions: dict[Selection, int] = {}
+    for selection, start in starts.items():
+        # A sweep removes the marks up to the compacted revision.
+        is_kept = start > revisions.compacted
+        next_revisions[selection] = _quiet_until(view, selection, start, revisions.latest) if is_kept else start
+        step()
+    return Page(revisions, next_revisions, {selection: [] for selection in starts})
+
+
+def _quiet_until(view: View, selection: Selection, start: int, latest: int) -> int:
+    """Return the first revision from `start` on that may have changed a range, by its marks and latest versions."""
+    key, end = selection.key, selection.end or selection.key + b"\x00"
+    marks = view.page(deleted_key(key, start), deleted_range(key, end)[1], QUIET_KEYS)
+    if len(marks) == QUIET_KEYS or any(decode_deleted(mark)[1] >= start for mark, _ in marks):
+        return start
+    lower, upper = latest_range(key, end)
+    found = view.page(lower, upper, QUIET_KEYS)
+    if len(found) == QUIET_KEYS:
+        return start
+    created = [decode_version(record).create_revision for _, record in found if revision_of(record) >= start]
+    return max(start, min([latest + 1, *created]))
 
 
 def read_page(
     view: View, revisions: Revisions, step: Callable[[], None], *, starts: Mapping[Selection, int], max_bytes: int
 ) -> Page:
-    """Read a part of the history, each selection from its own revision on. Blocks; calls `step` after each change."""
+    """Read a part of the history, each selection from its own revision on. Blocks; calls `step` now and then."""
     changes = changes_since(view, _first(revisions, starts), revisions)
     return _page(view, revisions, starts, changes, step=step, max_bytes=max_bytes)
 
@@ -188,7 +230,9 @@ def _page(
             read += 1
             for reader in index.find(change[0]):
                 size_bytes += _offer(view, change, reader, active, is_full=size_bytes >= REVISION_BYTES)
-            step()
+                step()
+            if read % STEP_CHANGES == 0:
+                step()
             if active and active[0].size_bytes > MAX_REVISION_BYTES:
                 earlier = {selection: reader.encoded for selection, reader in readers.items()}
                 return Page(revisions, dict.fromkeys(readers, revision), earlier, active[0].selection)
@@ -236,7 +280,7 @@ class _Reader:
 
     def wants(self, change: Change, revision: int) -> bool:
         """Return whether a change in the range belongs in the page."""
-        return revision >= self._start and not self.left_at and self.selection.wants(change)
+        return revision >= self._start and not self.left_at and wants(self.selection, change)
 
     @property
     def has_events(self) -> bool:
@@ -256,7 +300,7 @@ class _Reader:
     def end(self, revision: int) -> None:
         """Add the revision that was read to the page."""
         events = [*self._joined, b"".join(self._events)] if self._joined else self._events
-        self.encoded.append(EncodedEvents(revision, events))
+        self.encoded.append(_new(EncodedEvents, (revision, events)))
         self._joined, self._events = [], []
 
     def leave(self, revision: int) -> None:

@@ -122,11 +122,11 @@ class _Node(Generic[T]):
 def _added(node: _Node[T] | None, new: _Node[T]) -> _Node[T]:
     if node is None:
         return new
-    bounds, new_bounds = (node.start, node.end), (new.start, new.end)
-    if new_bounds == bounds:
+    if new.start == node.start and new.end == node.end:
         node.items |= new.items
         return node
-    if new_bounds < bounds:
+    node.last_end = max(node.last_end, new.end)
+    if _is_before(new.start, new.end, node):
         below = node.left = _added(node.left, new)
         if below.priority > node.priority:
             node.left, below.right = below.right, node
@@ -138,21 +138,23 @@ def _added(node: _Node[T] | None, new: _Node[T]) -> _Node[T]:
             node.right, below.left = below.left, node
             node.measured()
             return below.measured()
-    return node.measured()
+    return node
+
+
+def _is_before(start: bytes, end: bytes, node: _Node[T]) -> bool:
+    return end < node.end if start == node.start else start < node.start
 
 
 def _removed(node: _Node[T] | None, start: bytes, end: bytes, item: T) -> _Node[T] | None:
     assert node is not None
-    bounds, wanted = (node.start, node.end), (start, end)
-    if wanted < bounds:
-        node.left = _removed(node.left, start, end, item)
-    elif wanted > bounds:
-        node.right = _removed(node.right, start, end, item)
-    else:
+    if start == node.start and end == node.end:
         del node.items[item]
-        if not node.items:
-            return _joined(node.left, node.right)
-    return node.measured()
+        return node if node.items else _joined(node.left, node.right)
+    if _is_before(start, end, node):
+        node.left = _removed(node.left, start, end, item)
+    else:
+        node.right = _removed(node.right, start, end, item)
+    return node.measured() if node.last_end == end else node
 
 
 def _joined(left: _Node[T] | None, right: _Node[T] | None) -> _Node[T] | None:

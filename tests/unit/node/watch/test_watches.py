@@ -23,7 +23,7 @@ from meteora.testing.keyspace import Model
 from tests.unit.state.keyspace.test_keyspace import ENDS, KEYS
 from tests.unit.state.keyspace.test_staging import long_from
 from tests.unit.state.keyspace.test_store import LEVEL, some_entries
-from tests.unit.state.state_machines import entry_of, put
+from tests.unit.state.state_machines import delete, entry_of, put
 
 ELECTION_SECONDS = 1.0
 PROGRESS_SECONDS = 600.0
@@ -212,6 +212,7 @@ def small(monkeypatch):
     monkeypatch.setattr(watches, "MAX_QUEUED_BYTES", 30_000)
     monkeypatch.setattr(watches, "MAX_STREAM_BYTES", 6_000)
     monkeypatch.setattr(watches, "WATCHES_AT_ONCE", 5)
+    monkeypatch.setattr(watches, "NEAR_REVISIONS", 0)
     monkeypatch.setattr(events, "PAGE_CHANGES", 20)
     monkeypatch.setattr(watches, "PART_REVISIONS", 5)
     monkeypatch.setattr(events, "REST_CHANGES", 6)
@@ -314,6 +315,81 @@ def test_live_events_of_a_revision_are_a_response_with_its_number(run):
         node.apply(put(b"a", b"1"), put(b"b", b""), put(b"a", b"2"))
         item = await stream.next()
         assert [(each.revision, len(each.events)) for each in item.responses] == [(2, 1), (4, 1)]
+
+    run(test)
+
+
+def test_overlapping_ranges_share_a_live_event(run):
+    async def test(node):
+        stream = node.watches.open()
+        alike = {stream.watch(A._replace(end=end)) for end in (b"", b"b", b"c")}
+        other = stream.watch(A._replace(end=b"d", has_previous=True))
+        node.apply(put(b"a", b"1"))
+        assert [set((await stream.next()).watches) for _ in range(2)] == [alike, {other}]
+
+    run(test)
+
+
+@pytest.fixture
+def pages(monkeypatch):
+    """Return a list that gets the first revision of each page of history. A page has ten changes."""
+    firsts = []
+
+    def read_page(*arguments, starts, max_bytes):
+        firsts.append(min(starts.values()))
+        return events.read_page(*arguments, starts=starts, max_bytes=max_bytes)
+
+    monkeypatch.setattr(events, "PAGE_CHANGES", 10)
+    monkeypatch.setattr(events, "REST_CHANGES", 1)
+    monkeypatch.setattr(watches, "RECENT_WATCHES", 0)
+    monkeypatch.setattr(watches, "read_page", read_page)
+    return firsts
+
+
+@pytest.mark.parametrize("end", [b"", b"b"])
+def test_watch_of_quiet_keys_reads_no_history(run, pages, end):
+    async def test(node):
+        node.apply(put(b"a", b""), put(b"aa", b""), delete(b"aa"), *[put(b"b", b"")] * 200)
+        stream = node.watches.open()
+        stream.watch(A._replace(end=end), 5)
+        stream.ask_progress()
+        assert await stream.next() == Progress(None, 204)
+        assert not pages
+
+    run(test)
+
+
+@pytest.mark.parametrize("quiet_keys", [1, 2, events.QUIET_KEYS])
+@pytest.mark.parametrize("end", [b"", b"b"])
+def test_skipping_misses_no_event(run, monkeypatch, end, quiet_keys):
+    monkeypatch.setattr(events, "QUIET_KEYS", quiet_keys)
+    keys = [b"a", b"ab", b"a", b"ab", b"b", b"a", b"b", b"a", b"ac", b"b", b"ac", b"ad", b"a"]
+
+    async def test(node):
+        node.apply(*[delete(key) if at in {3, 5} else put(key, b"") for at, key in enumerate(keys)])
+        node.apply(*[put(b"b", b"")] * 100)
+        for start in range(1, len(keys) + 2):
+            stream = node.watches.open()
+            stream.watch(A._replace(end=end), start)
+            found = [each.event.revision for each in (await stream.next()).responses[0].events]
+            assert found == [at for at, key in enumerate(keys, 2) if at >= start and is_in_range(key, b"a", end)]
+
+    run(test)
+
+
+def test_newcomers_share_the_next_pass_over_the_history(run, pages):
+    async def test(node):
+        node.apply(put(b"a", b""), *[put(b"b", b"")] * 199, delete(b"a"))
+        waiting = []
+        while len(pages) < 15:
+            stream = node.watches.open()
+            stream.watch(A, 3)
+            waiting.append(asyncio.create_task(stream.next()))
+            await asyncio.sleep(0)
+            # This takes turns with the pages on their thread.
+            await node.machine.database.read_history(lambda *_: None)
+        await asyncio.gather(*waiting)
+        assert pages == [*range(3, 203, 10)] * 2
 
     run(test)
 
@@ -453,7 +529,7 @@ def test_quiet_watch_is_told_of_its_progress_and_a_busy_one_is_not(run):
         stream = node.watches.open()
         quiet, busy = stream.watch(Selection(encode, b"b"), notifies=True), stream.watch(A, notifies=True)
         node.apply(put(b"a", b""))
-        assert (await stream.next()).watches == (busy,)
+        assert (await stream.next()).watches == [busy]
         now = asyncio.get_running_loop().time() + PROGRESS_SECONDS + 1
         node.watches.check(now, has_leader=True)
         assert await stream.next() == Progress(quiet, 2)
