@@ -83,8 +83,9 @@ class Endpoint(EndpointState[ServerConnection]):
         before, self._refused = self._refused, (self.refused_connections, self.refused_requests)
         self.is_crowded = self._refused != before
         to_end = self.bounds.max_connections // IDLE_SHARE + 1 if self._refused[0] > before[0] else 0
+        now = loop.time()
         for connection in tuple(self.connections):
-            connection.sweep(loop.time())
+            connection.sweep(now)
             if connection.is_idle_again() and to_end:
                 to_end -= 1
                 connection.leave()

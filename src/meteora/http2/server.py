@@ -80,6 +80,8 @@ class ServerConnection(Responder):
         self._drainer: asyncio.TimerHandle | None = None
         self._is_swept = False
         """Whether it was closing already at the last check."""
+        self._is_active = False
+        """Whether data came since the last check, or a request waited for its client then."""
         self._taken = Taken()
         self._swept_id = -2
         """The last stream that the client had opened then."""
@@ -105,6 +107,7 @@ class ServerConnection(Responder):
 
     def data_received(self, data: bytes) -> None:
         """Check the preface, and process frames."""
+        self._is_active = True
         if self._missing_preface:
             if self._other is not None:
                 self._other.data_received(data)
@@ -254,16 +257,18 @@ class ServerConnection(Responder):
             self.abort()
         self._is_swept = self._is_closing
         # Requests whose bodies wait for a turn wait for this node, and not for their client.
-        if not self._rest:
+        if not self._rest and (self._is_active or self._endpoint.is_crowded):
             self._sweep_streams(is_crowded=self._endpoint.is_crowded)
 
     def _sweep_streams(self, *, is_crowded: bool) -> None:
         streams = list(self.streams.values())
-        if any(stream.queue for stream in streams):
+        self._is_active = any(stream.queue for stream in streams)
+        if self._is_active:
             self._taken = Taken(self._taken.now, *(self.bytes_taken() or (0, 0)))
         for stream in streams:
             assert isinstance(stream, ServerStream)
             self.held.let_go += stream.sweep(self._taken, is_crowded=is_crowded)
+            self._is_active |= not stream.is_opened
 
     def is_idle_again(self) -> bool:
         """Return whether no request came since the last call, and none is in progress."""

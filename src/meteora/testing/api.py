@@ -106,6 +106,12 @@ class Api:
         """Take the handlers that run without a task."""
         self._fast.update({f"/{service_name}/{name}": each for name, each in methods.items()})
 
+    def add_duplex_methods(self, service_name: str, methods: object) -> None:
+        """Do nothing: their registered handlers run the same objects."""
+
+    def refuse_by(self, code: object) -> None:
+        """Do nothing: a simulated port has no limits."""
+
     def screen_long_requests(self, screen: object) -> None:
         """Do nothing: no simulated call comes by plain HTTP."""
 

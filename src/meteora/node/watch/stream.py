@@ -9,7 +9,7 @@ Rule: an answer about progress promises that all earlier events were sent. So it
 
 import asyncio
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from enum import Enum
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -101,8 +101,10 @@ class WatchStream:
         self._queue: deque[bytes | Events | Progress | Compacted] = deque()
         self._answers = 0
         self._ending: Ending | None = None
-        self._reader: asyncio.Future[None] | None = None
-        self._writer: asyncio.Future[None] | None = None
+        self.is_read = False
+        """Whether the reader has taken everything, and waits for more."""
+        self.on_item: Callable[[], None] | None = None
+        """Called when a reader that waits should `poll` again."""
 
     @property
     def revision(self) -> int:
@@ -130,12 +132,24 @@ class WatchStream:
     def close(self) -> None:
         """End the stream with all its watches. The reader has gone."""
         self._watches.close(self)
+        self.on_item = None
 
     # For the service
 
     async def next(self) -> "bytes | Events | Progress | Compacted | Ending":
-        """Return the next item, once there is one: an answer of the service itself, or what the class says."""
-        while True:
+        """Return the next item, once there is one."""
+        while (item := self.poll()) is None:
+            has_item = asyncio.Event()
+            self.on_item = has_item.set
+            try:
+                await has_item.wait()
+            finally:
+                self.is_read = False
+        return item
+
+    def poll(self) -> "bytes | Events | Progress | Compacted | Ending | None":
+        """Return the next item, or None and then call `on_item`. Bytes are an answer of the service itself."""
+        while not self.is_read:
             if self._ending is not None:
                 return self._ending
             if self._queue:
@@ -144,30 +158,23 @@ class WatchStream:
                     self._release(item)
                 elif isinstance(item, bytes):
                     self._answers -= 1
-                    _wake(self._writer)
                 if not _is_void(item):
                     return item
                 continue
-            self._reader = asyncio.get_running_loop().create_future()
+            self.is_read = True
             if self.behind:
                 self._watches.catch_up(self)
-            await self._reader
+        return None
 
     def answer(self, response: bytes) -> None:
         """Add an answer of the service, behind all that waits."""
         self._answers += 1
         self._push(response)
 
-    async def room(self) -> None:
-        """Return once not too many answers wait."""
-        while self._answers >= MAX_ANSWERS and self._ending is None:
-            self._writer = asyncio.get_running_loop().create_future()
-            await self._writer
-
     @property
-    def is_read(self) -> bool:
-        """Whether the reader has taken everything, and waits for more."""
-        return self._reader is not None and not self._reader.done()
+    def is_full(self) -> bool:
+        """Whether so many answers wait that the stream takes no further request."""
+        return self._answers >= MAX_ANSWERS
 
     @property
     def is_ended(self) -> bool:
@@ -207,7 +214,9 @@ class WatchStream:
 
     def wake(self) -> None:
         """Have the reader look at the stream again."""
-        _wake(self._reader)
+        was_read, self.is_read = self.is_read, False
+        if was_read and self.on_item is not None:
+            self.on_item()
 
     def _release(self, events: Events) -> None:
         self.size_bytes -= events.size_bytes
@@ -236,7 +245,6 @@ class WatchStream:
         self._queue.clear()
         self._ending = self._ending or ending
         self.wake()
-        _wake(self._writer)
 
 
 def _is_void(item: bytes | Events | Progress | Compacted) -> bool:
@@ -244,8 +252,3 @@ def _is_void(item: bytes | Events | Progress | Compacted) -> bool:
     if isinstance(item, Events):
         return all(watch.is_over for watch in item.watches)
     return isinstance(item, Progress) and item.watch is not None and item.watch.is_over
-
-
-def _wake(waiter: "asyncio.Future[None] | None") -> None:
-    if waiter is not None and not waiter.done():
-        waiter.set_result(None)

@@ -1,29 +1,34 @@
 """The gRPC host: serves coroutines on Meteora's own HTTP/2, many times as fast as grpcio's server.
 
 `application` finds the method of a call. `serving` runs its handler in a task, with a `ServerCall`. `fast_path` runs
-the handlers of the most frequent methods by a `driver`, without a task. `running` has the calls in progress, and
-`admission` limits their memory. `server` connects all this with `meteora.http2`. `json` serves calls by plain HTTP.
+the handlers of the most frequent methods by a `driver`, without a task, and `duplex_call` those of the most
+frequent streams. `running` has the calls in progress, and `admission` limits their memory. `server` connects all this
+with `meteora.http2`. `json` serves calls by plain HTTP.
 
 Rule: a handler ends its call with an error by raising `CallFailed`.
 """
 
 from meteora.http2 import Bounds
 from meteora.http2.bounds import HeldBytes
-from meteora.rpc.host.call import ServerCall, aborted
+from meteora.rpc.host.call import ServerCall, aborted, peer_text
 from meteora.rpc.host.driver import Driver
+from meteora.rpc.host.duplex import Call, Duplex
 from meteora.rpc.host.fast_path import FastHandler
 from meteora.rpc.host.handover import each_request
 from meteora.rpc.host.json.connect import longest_body_bytes
 from meteora.rpc.host.json.plain_call import described
 from meteora.rpc.host.remote import Remote
 from meteora.rpc.host.server import Pressure, RpcServer
+from meteora.rpc.host.serving import responses_of
 from meteora.rpc.host.slots import slots_of
 from meteora.rpc.wire.framing import frame
 from meteora.rpc.wire.parts import Messages, Parts, each_message
 
 __all__ = [
     "Bounds",
+    "Call",
     "Driver",
+    "Duplex",
     "FastHandler",
     "HeldBytes",
     "Messages",
@@ -38,5 +43,7 @@ __all__ = [
     "each_request",
     "frame",
     "longest_body_bytes",
+    "peer_text",
+    "responses_of",
     "slots_of",
 ]

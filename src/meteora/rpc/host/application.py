@@ -12,6 +12,8 @@ import grpc
 
 from meteora.http2 import Header, Headers, Route, ServerStream, encode_headers
 from meteora.rpc.host.call import send_status
+from meteora.rpc.host.duplex import DuplexHandler
+from meteora.rpc.host.duplex_call import DuplexCall
 from meteora.rpc.host.fast_path import FastHandler, FastRoute
 from meteora.rpc.host.method import Handler, Method, methods_of
 from meteora.rpc.host.running import Running, stopping
@@ -19,7 +21,8 @@ from meteora.rpc.host.serving import serve
 from meteora.rpc.wire.metadata import encode_metadata
 from meteora.rpc.wire.status import CallFailed, StatusCode, number_of, status_headers
 
-_EXHAUSTED: Final = number_of(grpc.StatusCode.RESOURCE_EXHAUSTED)
+RefusalCode = Callable[[str, Mapping[bytes, bytes]], grpc.StatusCode]
+"""Takes the path and the metadata of a call beyond a limit, and returns its status."""
 
 _TEXT: Final = (b"content-type", b"text/plain; charset=utf-8")
 
@@ -40,6 +43,8 @@ class Application:
         self.running = Running(max_message_bytes, refusal_metadata)
         self._methods: dict[str, Method] = {}
         self._fast: dict[str, FastRoute] = {}
+        self._duplex: dict[str, DuplexHandler] = {}
+        self.refusal_code: RefusalCode = lambda *_: grpc.StatusCode.RESOURCE_EXHAUSTED
         self.route_other: Callable[[Headers], Route] | None = None
         """Returns the route of a request that is not gRPC's. Without it, such requests are rejected."""
 
@@ -57,6 +62,10 @@ class Application:
         for name, fast in methods.items():
             path = f"/{service_name}/{name}"
             self._fast[path] = FastRoute(self._methods[path], fast, self.running)
+
+    def add_duplex_methods(self, service_name: str, methods: Mapping[str, DuplexHandler]) -> None:
+        """Serve registered methods with two streams without a task."""
+        self._duplex.update({f"/{service_name}/{name}": handler for name, handler in methods.items()})
 
     def route(self, request: Headers) -> Route:
         """Return the route of a request by its headers, for an `Endpoint`."""
@@ -78,17 +87,22 @@ class Application:
 
     def _refuse(self, path: str, stream: ServerStream, reason: str) -> None:
         """Reject a call of which nothing was done."""
+        code = number_of(self.refusal_code(path, stream.known.fields))
         if path in self._methods and not stream.is_opened:
             counts = self._methods[path].counts
             counts.seen += 1
-            counts.count(_EXHAUSTED)
-        send_status(stream, status_headers(_EXHAUSTED, reason, self._refusal_headers))
+            counts.count(code)
+        send_status(stream, status_headers(code, reason, self._refusal_headers))
 
     def _serve(self, path: str, stream: ServerStream) -> None:
         try:
             method = self._find(path)
         except CallFailed as failure:
             send_status(stream, status_headers(number_of(failure.code), failure.details))
+            return
+        if path in self._duplex:
+            driven = DuplexCall(method, self.running, stream)
+            driven.start(driven.serve(self._duplex[path]))
             return
         call = self.running.new_call(method, stream, stream.known.headers)
         self.running.serve(stream, serve(call))

@@ -124,13 +124,7 @@ class ServerCall:
 
     def peer(self) -> str:
         """Return the client's address as `ipv4:host:port`, `ipv6:%5Bhost%5D:port` or `unix:number`."""
-        client = self.stream.peer
-        if client is None:
-            return "unknown:"
-        host, port = client
-        if host == UNIX:
-            return f"{UNIX}:{port}"
-        return f"ipv6:{quote(f'[{host}]', safe=':')}:{port}" if ":" in host else f"ipv4:{host}:{port}"
+        return peer_text(self.stream.peer)
 
     def called_host(self) -> str:
         """Return the host that the client has called, without port and brackets; empty if it has named none."""
@@ -208,12 +202,7 @@ class ServerCall:
         if not self._has_started:
             self._has_started = True
             self.stream.send_headers(START)
-        self.method.counts.sent_bytes += len(message) if isinstance(message, bytes) else sum(map(len, message))
-        if isinstance(message, Parts):
-            for piece in message.framed():
-                self.stream.send(piece)
-        else:
-            self.stream.send(message.framed() if isinstance(message, Messages) else frame(message))
+        self.method.counts.sent_bytes += send_message(self.stream, message)
         try:
             await self.stream.drained()
         except StreamEnded:
@@ -295,6 +284,16 @@ class ServerCall:
             send_status(self.stream, headers)
 
 
+def peer_text(client: tuple[str, int] | None) -> str:
+    """Return a client's address as gRPC writes it."""
+    if client is None:
+        return "unknown:"
+    host, port = client
+    if host == UNIX:
+        return f"{UNIX}:{port}"
+    return f"ipv6:{quote(f'[{host}]', safe=':')}:{port}" if ":" in host else f"ipv4:{host}:{port}"
+
+
 def aborted(code: grpc.StatusCode, details: str, metadata: Metadata = ()) -> CallFailed:
     """Return the error that ends a call with one of grpcio's codes."""
     return CallFailed(StatusCode(number_of(code)), details, metadata)
@@ -317,6 +316,16 @@ def trailers_of(failure: CallFailed) -> Headers:
     if isinstance(failure, UnknownEncoding):
         trailers.append((b"grpc-accept-encoding", ACCEPTED_ENCODINGS))
     return trailers
+
+
+def send_message(stream: ServerStream, message: bytes | Parts | Messages) -> int:
+    """Send an encoded response, and return its length."""
+    if isinstance(message, bytes):
+        stream.send(frame(message))
+        return len(message)
+    for piece in message.framed() if isinstance(message, Parts) else (message.framed(),):
+        stream.send(piece)
+    return sum(map(len, message))
 
 
 def send_status(stream: ServerStream, headers: Headers) -> None:

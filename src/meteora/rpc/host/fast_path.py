@@ -9,7 +9,7 @@ from typing import Final
 
 from meteora.http2 import ServerStream
 from meteora.observability.histogram import MEASURED_OF
-from meteora.rpc.host.call import START, TRAILERS_OK, failure_of, send_status, trailers_of
+from meteora.rpc.host.call import START, TRAILERS_OK, failure_of, send_message, send_status, trailers_of
 from meteora.rpc.host.driver import Driver
 from meteora.rpc.host.method import Method
 from meteora.rpc.host.remote import Remote
@@ -59,20 +59,36 @@ class FastRoute:
         return True
 
 
-class FastCall(Driver):
+class DrivenCall(Driver):
+    """A call without a task."""
+
+    def __init__(self, stream: ServerStream) -> None:
+        Driver.__init__(self)
+        self.stream = stream
+        self._timer: asyncio.TimerHandle | None = None
+        self._interruption: CallFailed | None = None
+
+    def interrupt(self, reason: CallFailed) -> None:
+        """Cancel the handler, and end the call with `reason`."""
+        if self._interruption is None:
+            self._interruption = reason
+            self.cancel()
+
+    def _expire(self) -> None:
+        self.interrupt(expiry())
+
+
+class FastCall(DrivenCall):
     """One call on the fast path."""
 
     def __init__(self, route: FastRoute, stream: ServerStream) -> None:
-        Driver.__init__(self)
+        DrivenCall.__init__(self, stream)
         self._route = route
-        self._stream = stream
-        self._timer: asyncio.TimerHandle | None = None
         self._admitted_bytes = 0
-        self._interruption: CallFailed | None = None
 
     async def serve(self, message: bytes) -> None:
         """Run the handler, and send its response or its error."""
-        route, stream = self._route, self._stream
+        route, stream = self._route, self.stream
         try:
             timeout_seconds = self._enter(len(message))
             response = await route.handler(message, stream.known.fields, timeout_seconds, stream.server_connection)
@@ -83,30 +99,21 @@ class FastCall(Driver):
             self._leave()
             self._respond(response)
 
-    def interrupt(self, reason: CallFailed) -> None:
-        """Cancel the handler, and end the call with `reason`."""
-        if self._interruption is None:
-            self._interruption = reason
-            self.cancel()
-
     def _enter(self, size_bytes: int) -> float | None:
         """Register the call, and return its timeout in seconds. Raise `CallFailed`."""
-        running, fields = self._route.running, self._stream.known.fields
+        running, fields = self._route.running, self.stream.known.fields
         running.fast_calls.add(self)
-        self._stream.on_ended = self.cancel
+        self.stream.on_ended = self.cancel
         timeout_seconds = parse_timeout_seconds(fields[_TIMEOUT]) if _TIMEOUT in fields else None
         if timeout_seconds is not None and timeout_seconds <= TIMER_SECONDS:
             if not timeout_seconds:
                 raise expiry()
             self._timer = running.loop.call_later(timeout_seconds, self._expire)
-        self._admitted_bytes = running.admission.enter(size_bytes, self._stream.server_connection.peer)
+        self._admitted_bytes = running.admission.enter(size_bytes, self.stream.server_connection.peer)
         return timeout_seconds
 
-    def _expire(self) -> None:
-        self.interrupt(expiry())
-
     def _leave(self) -> None:
-        route, stream = self._route, self._stream
+        route, stream = self._route, self.stream
         route.running.fast_calls.discard(self)
         stream.on_ended = None
         if self._timer is not None:
@@ -117,20 +124,19 @@ class FastCall(Driver):
             route.counts.end(stream)
 
     def _respond(self, response: bytes | Parts) -> None:
-        counts, stream = self._route.counts, self._stream
+        counts, stream = self._route.counts, self.stream
         counts.ok += 1
         counts.sent_bytes += size_of(response)
         if isinstance(response, bytes):
             stream.respond(START, frame(response), TRAILERS_OK)
             return
         stream.send_headers(START)
-        for piece in response.framed():
-            stream.send(piece)
+        send_message(stream, response)
         stream.send_headers(TRAILERS_OK, is_end=True)
 
     def _fail(self, failure: CallFailed) -> None:
-        if self._stream.ending is not None:
+        if self.stream.ending is not None:
             self._route.counts.count(StatusCode.CANCELLED.value)
             return
         self._route.counts.count(failure.code.value)
-        send_status(self._stream, status_headers(failure.code, failure.details, trailers_of(failure)))
+        send_status(self.stream, status_headers(failure.code, failure.details, trailers_of(failure)))

@@ -16,7 +16,7 @@ from meteora.rpc.host.method import Method
 from meteora.rpc.wire.status import CallFailed, StatusCode
 
 if TYPE_CHECKING:
-    from meteora.rpc.host.fast_path import FastCall
+    from meteora.rpc.host.fast_path import DrivenCall
 
 Screen = Callable[[str, ServerCall], Awaitable[None]]
 """Takes the path of a method and a call whose message is unread. Raises `CallFailed` to reject the call."""
@@ -37,7 +37,7 @@ class Running:
         self.is_stopping = False
         self.loop: asyncio.AbstractEventLoop
         """The event loop, set before the first request. Each call would otherwise look it up several times."""
-        self.fast_calls: set[FastCall] = set()
+        self.fast_calls: set[DrivenCall] = set()
         self.calls: set[ServerCall] = set()
         """Calls with tasks."""
         self._tasks: set[asyncio.Task[None]] = set()

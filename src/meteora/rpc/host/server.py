@@ -14,7 +14,8 @@ from meteora.http1 import Http1Gateway
 from meteora.http2 import Bounds, Endpoint, Protocols
 from meteora.observability.histogram import CallCounts
 from meteora.rpc.host import listener
-from meteora.rpc.host.application import Application
+from meteora.rpc.host.application import Application, RefusalCode
+from meteora.rpc.host.duplex import DuplexHandler
 from meteora.rpc.host.fast_path import FastHandler
 from meteora.rpc.host.json.connect import add_connect_methods
 from meteora.rpc.host.json.gateway import add_gateway_methods
@@ -95,6 +96,14 @@ class RpcServer:
     def add_fast_methods(self, service_name: str, methods: Mapping[str, FastHandler]) -> None:
         """Give registered methods a fast path, before `start`."""
         self._application.add_fast_methods(service_name, methods)
+
+    def add_duplex_methods(self, service_name: str, methods: Mapping[str, DuplexHandler]) -> None:
+        """Serve registered methods with two streams without a task. Call it before `start`."""
+        self._application.add_duplex_methods(service_name, methods)
+
+    def refuse_by(self, code: RefusalCode) -> None:
+        """Let a function choose the status of a call beyond a limit."""
+        self._application.refusal_code = code
 
     def screen_long_requests(self, screen: Screen) -> None:
         """Ask `screen` before a long request by plain HTTP is converted, because all such requests share one thread."""

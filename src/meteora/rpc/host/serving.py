@@ -1,9 +1,12 @@
 """Serves a call by its handler in a task, from the request to the end of the response."""
 
+import asyncio
+from collections.abc import AsyncIterator
 from contextlib import aclosing
 from typing import Any
 
 from meteora.rpc.host.call import ServerCall
+from meteora.rpc.host.duplex import Call, DuplexHandler
 from meteora.rpc.host.request_stream import Requests
 
 
@@ -24,6 +27,38 @@ async def serve(call: ServerCall) -> None:
             raise
     finally:
         call.leave()
+
+
+async def responses_of(handler: DuplexHandler, requests: AsyncIterator[Any], call: Call) -> AsyncIterator[Any]:
+    """Yield the responses of a `Duplex`, for a call that has a task: one by plain HTTP, or a simulated one."""
+    duplex = handler(call)
+
+    def read() -> asyncio.Future[Any]:
+        request = asyncio.ensure_future(anext(requests, None))
+        request.add_done_callback(duplex.wake)
+        return request
+
+    reading: asyncio.Future[Any] | None = None
+    try:
+        await duplex.open()
+        reading = read()
+        while not duplex.is_over:
+            if reading is not None and reading.done() and not duplex.is_full():
+                duplex.take(reading.result())
+                reading = None if reading.result() is None else read()
+            elif (response := duplex.respond()) is not None:
+                yield response
+                del response  # An idle stream must not keep it.
+            elif not duplex.is_over:
+                await duplex.woken(asyncio.get_running_loop())
+    except BaseException as error:
+        duplex.close(error)
+        raise
+    else:
+        duplex.close(None)
+    finally:
+        if reading is not None and reading.cancel():
+            await asyncio.wait([reading])
 
 
 async def _write_all(responses: Any, call: ServerCall) -> None:

@@ -29,6 +29,9 @@ BEGINNING: Final = "etcdserver: "
 _GO_CLIENT_KEY: Final = b"client-api-version"
 """Metadata that etcd's Go client sends with every call."""
 
+BEFORE_EVENTS: Final = {"/etcdserverpb.Auth/Authenticate": "log in", "/etcdserverpb.Watch/Watch": "watch"}
+"""The calls by which that client resumes its watches, and their words in an error."""
+
 _Code = grpc.StatusCode
 
 
@@ -155,16 +158,21 @@ def raise_status(error: BaseException, metadata: Mapping[bytes, bytes]) -> None:
     errors.raise_status(error, metadata)
 
 
-def raise_login_status(error: BaseException, metadata: Mapping[bytes, bytes]) -> None:
-    """Do as `raise_status` for a login, but let etcd's Go client repeat one that may succeed later.
+def refusal_code(path: str, metadata: Mapping[bytes, bytes]) -> grpc.StatusCode:
+    """Return the status of a call that an overloaded node does not begin; see `raise_repeatable_status`."""
+    return _Code.UNAVAILABLE if path in BEFORE_EVENTS and _GO_CLIENT_KEY in metadata else _Code.RESOURCE_EXHAUSTED
 
-    That client logs in before each stream. It ends its watches for good at any text of etcd, and at any other code.
+
+def raise_repeatable_status(action: str, error: BaseException, metadata: Mapping[bytes, bytes]) -> None:
+    """Do as `raise_status` for a call of `BEFORE_EVENTS`, but let etcd's Go client repeat one that may succeed later.
+
+    That client ends its watches for good at texts of etcd, and at other codes than `UNAVAILABLE`.
     """
     if _GO_CLIENT_KEY in metadata and isinstance(error, NotApplied | OutcomeUnknown | Overloaded):
         is_asked_for = metadata.get(b"hasleader") == b"true" and status_of(metadata, error)[1] == Reason.NO_LEADER.text
         if not is_asked_for:
             outcome = (errors.OUTCOME_KEY, errors.outcome_of(error))
-            raise aborted(_Code.UNAVAILABLE, f"can't log in now: {error}", (outcome,))
+            raise aborted(_Code.UNAVAILABLE, f"can't {action} now: {error}", (outcome,))
     raise_status(error, metadata)
 
 

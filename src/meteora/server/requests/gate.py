@@ -15,8 +15,7 @@ Rules:
 
 import asyncio
 import hmac
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from hashlib import sha256
 from time import time
 from typing import Final, NamedTuple
@@ -81,8 +80,8 @@ class Gate:
         self._renewals = TokenRenewals(node, clock)
         self.users = node.users
         self._known: dict[str, _Known] = {}
-        self._certified: dict[str, Caller] = {}
-        """The users that certificates have named."""
+        self._callers: dict[str, Caller] = {}
+        """The users that tokens and certificates have named."""
         self._known_at_revision = 0
         self.unauthenticated = 0
         """Requests, and operations of batches, that were refused because their caller was not logged in."""
@@ -107,11 +106,11 @@ class Gate:
 
     def _user_named(self, name: str) -> Caller:
         self._forget_outdated()
-        if name not in self._certified:
+        if name not in self._callers:
             if name not in self.users.users:
                 return NOBODY
-            self._certified[name] = caller_of(self.users, name)
-        return self._certified[name]
+            self._callers[name] = caller_of(self.users, name)
+        return self._callers[name]
 
     async def admit(
         self,
@@ -187,29 +186,6 @@ class Gate:
 
     # Tokens
 
-    @contextmanager
-    def using(self, credential: Credential) -> Iterator[None]:
-        """Count a renewable token as used for as long as a block runs."""
-        # The token's own word is enough for the pause: this node may not know the token yet.
-        ttl_ms = ttl_ms_of(credential) if isinstance(credential, str) else 0
-        if not ttl_ms:
-            yield
-            return
-        loop, pause_seconds = asyncio.get_running_loop(), max(ttl_ms / 1000 * SLACK, MIN_USE_PAUSE_SECONDS)
-        timer: asyncio.TimerHandle
-
-        def use() -> None:
-            nonlocal timer
-            self.identify(credential)
-            timer = loop.call_later(pause_seconds, use)
-
-        timer = loop.call_later(pause_seconds, use)
-        try:
-            yield
-        finally:
-            timer.cancel()
-            self.identify(credential)
-
     def _may_be_newer(self, credential: str | CertificateName) -> bool:
         """Return whether a credential is invalid here, and another node may know its token, renewal or user."""
         if isinstance(credential, CertificateName):
@@ -220,7 +196,7 @@ class Gate:
     def _forget_outdated(self) -> None:
         if self._known_at_revision != self.users.revision or len(self._known) > MAX_REMEMBERED:
             self._known.clear()
-            self._certified.clear()
+            self._callers.clear()
             self._known_at_revision = self.users.revision
 
     def _look_up(self, authorization: str) -> _Known | None:
@@ -240,7 +216,29 @@ class Gate:
         token = self.users.tokens.get(digest)
         if token is None or token.user not in self.users.users:
             return None
-        return _Known(caller_of(self.users, token.user), digest, ttl_ms_of(secret))
+        return _Known(self._user_named(token.user), digest, ttl_ms_of(secret))
+
+
+class TokenUse:
+    """Counts a renewable token as used until `close`."""
+
+    def __init__(self, gate: Gate, credential: Credential) -> None:
+        self._gate = gate
+        self._credential = credential
+        # The token's own word is enough for the pause: this node may not know the token yet.
+        ttl_ms = ttl_ms_of(credential) if isinstance(credential, str) else 0
+        self._pause_seconds = max(ttl_ms / 1000 * SLACK, MIN_USE_PAUSE_SECONDS)
+        self._timer = asyncio.get_running_loop().call_later(self._pause_seconds, self._use) if ttl_ms else None
+
+    def _use(self) -> None:
+        self._gate.identify(self._credential)
+        self._timer = asyncio.get_running_loop().call_later(self._pause_seconds, self._use)
+
+    def close(self) -> None:
+        """Use the token for the last time."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._gate.identify(self._credential)
 
 
 def digest_of(token: str) -> bytes:

@@ -4,16 +4,13 @@ Rule: watches leave slots for locks, both leave slots for keepalives, and all le
 the slots that one kind leaves to the next are a reserve for clients with few long calls.
 """
 
-from collections import Counter
-from collections.abc import Iterator
-from contextlib import contextmanager
 from math import ceil
 from typing import Final
 
 import grpc
 
 from meteora.fairness import is_admitted
-from meteora.rpc.host import Bounds, ServerCall, aborted, slots_of
+from meteora.rpc.host import Bounds, Remote, aborted, peer_text, slots_of
 from meteora.server.requests.errors import NOT_APPLIED_METADATA
 
 WATCHING: Final = 28 / 32
@@ -28,24 +25,37 @@ class LongCalls:
     """The long calls of one port."""
 
     def __init__(self, bounds: Bounds) -> None:
-        self._bounds = bounds
-        self._counts: Counter[str] = Counter()
+        self.bounds = bounds
+        self.counts: dict[object, int] = {}
+        """Open calls by scope."""
 
-    @contextmanager
-    def counting(self, share: float, call: ServerCall) -> Iterator[None]:
-        """Count a call while a block runs, or end it with `RESOURCE_EXHAUSTED`."""
-        slots = slots_of(call, self._bounds)
-        *_, own = slots
-        for where, count in slots.items():
-            limit, reserve = ceil(share * count), 0 if where == own else int(RESERVE * count)
-            if not is_admitted(limit, self._counts[where] + 1, self._counts[own], reserve):
-                reason = f"{self._counts[where]} watches and other long calls {where} are the limit: end some"
+
+class Slots:
+    """The slots of one long call."""
+
+    def __init__(self, port: LongCalls, share: float, remote: Remote) -> None:
+        self._counts = port.counts
+        self._share = share
+        self._limits = slots_of(remote, port.bounds)
+        self._is_taken = False
+
+    def take(self) -> None:
+        """Count the call, or end it with `RESOURCE_EXHAUSTED`."""
+        counts, own = self._counts, self._limits[-1][0]
+        for scope, count in self._limits:
+            limit, reserve = ceil(self._share * count), 0 if scope is own else int(RESERVE * count)
+            if not is_admitted(limit, counts.get(scope, 0) + 1, counts.get(own, 0), reserve):
+                where = scope if isinstance(scope, str) else f"on the connection from {peer_text(scope)}"
+                reason = f"{counts.get(scope, 0)} watches and other long calls {where} are the limit: end some"
                 raise aborted(grpc.StatusCode.RESOURCE_EXHAUSTED, reason, NOT_APPLIED_METADATA)
-        self._counts.update(slots.keys())
-        try:
-            yield
-        finally:
-            for where in slots:
-                self._counts[where] -= 1
-                if not self._counts[where]:
-                    del self._counts[where]
+        for scope, _ in self._limits:
+            counts[scope] = counts.get(scope, 0) + 1
+        self._is_taken = True
+
+    def close(self) -> None:
+        """Free the slots, if they were taken."""
+        if self._is_taken:
+            for scope, _ in self._limits:
+                self._counts[scope] -= 1
+                if not self._counts[scope]:
+                    del self._counts[scope]

@@ -5,6 +5,7 @@ Rule: a node does not start with a method that has no row here.
 
 from collections.abc import Iterator, Mapping
 from enum import Enum, Flag, auto
+from functools import partial
 from typing import Final
 
 from meteora.raft.errors import ensure
@@ -42,6 +43,8 @@ class Trait(Flag):
     """The handler takes the `ServerCall` and no `Request`: it belongs to another project, or to the transport."""
     FAST = auto()
     """The handler runs without a task, and its messages are encoded: see `meteora.rpc.host.driver`."""
+    DUPLEX = auto()
+    """The handler takes the call and the `Request`, and returns a `Conversation`."""
     UNAUDITED = auto()
     """The method only reads, or renews a lease, and is no administration. The audit log has all others."""
     COUNTED = auto()
@@ -80,8 +83,8 @@ class Rpc:
         """Share of the slots that long calls have taken when the node refuses this one; None for a short call."""
         self.raise_status = etcd_errors.raise_status if self.is_of_etcd else errors.raise_status
         """Raises the status and the words that clients of this API expect for an error."""
-        if self.is_of_etcd and method == "Authenticate":
-            self.raise_status = etcd_errors.raise_login_status
+        if action := etcd_errors.BEFORE_EVENTS.get(f"/{self.name}"):
+            self.raise_status = partial(etcd_errors.raise_repeatable_status, action)
 
 
 def _service(name: str, common: Trait, **methods: tuple[Needs, Trait]) -> Iterator[Rpc]:
@@ -185,14 +188,14 @@ _ROWS: Final = (
     *_service(
         "etcdserverpb.Watch",
         _OF_CLUSTER | Trait.ETCD,
-        Watch=(Needs.KEYS, Trait.UNAUDITED | Trait.LASTS | Trait.WATCHING),
+        Watch=(Needs.KEYS, Trait.DUPLEX | Trait.UNAUDITED | Trait.LASTS | Trait.WATCHING),
     ),
     *_service(
         "etcdserverpb.Lease",
         _OF_CLUSTER | Trait.ETCD,
         LeaseGrant=(Needs.LOGIN, Trait.FAST | Trait.COUNTED),
         LeaseRevoke=(Needs.KEYS, Trait.FAST | Trait.COUNTED),
-        LeaseKeepAlive=(Needs.LOGIN, Trait.UNAUDITED | Trait.LASTS | Trait.RENEWING),
+        LeaseKeepAlive=(Needs.LOGIN, Trait.DUPLEX | Trait.UNAUDITED | Trait.LASTS | Trait.RENEWING),
         LeaseTimeToLive=(Needs.KEYS, Trait.FAST | Trait.UNAUDITED | Trait.COUNTED),
         LeaseLeases=(Needs.LOGIN, Trait.UNAUDITED | Trait.COUNTED),
     ),

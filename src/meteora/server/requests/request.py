@@ -9,7 +9,7 @@ Rules:
 
 import asyncio
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import contextmanager
 from socket import gethostname
 from typing import Final
 
@@ -23,7 +23,7 @@ from meteora.server.activity.record import Record
 from meteora.server.requests.call import FORWARDED_KEY
 from meteora.server.requests.caller import NOBODY, Caller, Kind
 from meteora.server.requests.errors import OTHER_CLUSTER_METADATA
-from meteora.server.requests.gate import AUTHORIZATION_KEY, TOKEN_KEY, CertificateName, Credential
+from meteora.server.requests.gate import AUTHORIZATION_KEY, TOKEN_KEY, CertificateName, Credential, TokenUse
 from meteora.server.requests.methods import Needs, Rpc, Trait
 from meteora.server.requests.policy import Policy, deadline_after
 from meteora.server.requests.request_ids import REQUEST_ID_KEY, parse_request_id
@@ -76,6 +76,8 @@ class Request(Record):
         self._users_revision = policy.users.revision
         self._caller: Caller | None = None
         self._call: ServerCall | None = None
+        self.may_outlast_token = False
+        """Whether the call is a stream, or has a task. Each check then looks at its token again."""
         self._obstacle: NotApplied | Overloaded | None = None
         """The reason why `wait` found no leader, or could not catch up."""
         self._is_here = True
@@ -86,6 +88,7 @@ class Request(Record):
     def attach(self, call: ServerCall, *, takes_members: bool) -> None:
         """Note the call of a request with a task. `takes_members`: it came by the port on which members prove it."""
         self._call = call
+        self.may_outlast_token = True
         self.is_of_peer = takes_members
         self.is_forwarded = self.was_forwarded and takes_members
         if takes_members and isinstance(self._credential, CertificateName):
@@ -130,8 +133,8 @@ class Request(Record):
         return self._policy.users.revision != self._users_revision
 
     def caller(self) -> Caller:
-        """Return the caller, by the users and roles of this moment. A call with a task may outlast its token."""
-        if self._caller is None or self._call is not None or self.have_users_changed:
+        """Return the caller, by the users and roles of this moment."""
+        if self._caller is None or self.may_outlast_token or self.have_users_changed:
             self._caller = self._policy.gate.identify(self._credential, takes_members=self.is_of_peer)
             self.user = self.user or self._caller.user
         return self._caller
@@ -230,9 +233,9 @@ class Request(Record):
         """Return when to give up the next request of a lasting stream, in the loop's time."""
         return self._policy.deadline(None)
 
-    def using_token(self) -> AbstractContextManager[None]:
-        """Keep the caller's token alive while a block runs, if it is one of etcd's API."""
-        return self._policy.gate.using(self._credential)
+    def using_token(self) -> TokenUse:
+        """Keep the caller's token alive until the result is closed, if it is one of etcd's API."""
+        return TokenUse(self._policy.gate, self._credential)
 
     def permissions(self) -> StreamPermissions:
         """Return what the caller may do from now on, for a stream that outlasts its token."""

@@ -10,16 +10,19 @@ Rules:
 
 import inspect
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import aclosing, contextmanager, nullcontext, suppress
+from contextlib import aclosing, closing, contextmanager, nullcontext, suppress
+from functools import partial
 from typing import Any, Final
 
 import grpc
 
 from meteora.errors import NotApplied, Overloaded
 from meteora.raft.errors import ensure
-from meteora.rpc.host import FastHandler, Messages, Parts, RpcServer, ServerCall
+from meteora.rpc.host import FastHandler, Messages, Parts, RpcServer, ServerCall, responses_of
+from meteora.server.requests.conversation import converse
+from meteora.server.requests.etcd_errors import refusal_code
 from meteora.server.requests.fast_entry import FastEntry
-from meteora.server.requests.long_calls import LongCalls
+from meteora.server.requests.long_calls import LongCalls, Slots
 from meteora.server.requests.methods import METHODS, Needs, Rpc, Trait, rpc_of
 from meteora.server.requests.policy import Policy
 from meteora.server.requests.request import Request
@@ -37,6 +40,7 @@ class PolicyServer:
         self._takes_members = takes_members
         self._long_calls = long_calls
         server.screen_long_requests(self._ensure_login)
+        server.refuse_by(refusal_code)
 
     def serve(self, add: Callable[[Any, Any], None], service: object) -> None:
         """Serve a service by the function that is generated for it. Its handlers take what `methods` says of them."""
@@ -53,12 +57,21 @@ class PolicyServer:
             for name, handler in method_handlers.items()
             if Trait.FAST in rpcs[name].traits
         }
-        handlers = {
-            name: _in_task(fast[name]) if name in fast else self._judged(rpcs[name], handler)
+        duplex = {
+            name: partial(converse, self._policy, rpcs[name], self._long_calls, handler.stream_stream)
             for name, handler in method_handlers.items()
+            if Trait.DUPLEX in rpcs[name].traits
         }
+        handlers = {}
+        for name, handler in method_handlers.items():
+            if name in duplex:
+                responses = partial(responses_of, duplex[name])
+                handlers[name] = _FACTORIES[True, True](responses, handler.request_deserializer, _kept_encoded(bytes))
+            else:
+                handlers[name] = _in_task(fast[name]) if name in fast else self._judged(rpcs[name], handler)
         self._server.add_registered_method_handlers(service_name, handlers)
         self._server.add_fast_methods(service_name, fast)
+        self._server.add_duplex_methods(service_name, duplex)
 
     async def _ensure_login(self, path: str, call: ServerCall) -> None:
         """Reject a call that lacks a needed login, before the host converts its message."""
@@ -83,13 +96,18 @@ class PolicyServer:
         request.attach(call, takes_members=self._takes_members)
         request.message = message
         share, long_calls = rpc.share, self._long_calls
+        slots = None if share is None or long_calls is None else Slots(long_calls, share, call.stream)
         try:
-            with nullcontext() if share is None or long_calls is None else long_calls.counting(share, call):
-                yield request
+            if slots is not None:
+                slots.take()
+            yield request
         except BaseException as error:
             request.end(error, 0)
             rpc.raise_status(error, call.metadata)
             raise
+        finally:
+            if slots is not None:
+                slots.close()
         request.end(None, 0)
 
     def _judged(self, rpc: Rpc, handler: Any) -> Any:
@@ -111,7 +129,7 @@ class PolicyServer:
         async def stream(message: Any, call: ServerCall) -> Any:
             with self._request(rpc, message, call) as request:
                 await request.admit()
-                with nullcontext() if takes_context else request.using_token():
+                with nullcontext() if takes_context else closing(request.using_token()):
                     async with aclosing(behaviour(message, call if takes_context else request)) as responses:
                         async for response in responses:
                             ensure_asked(request)

@@ -1,12 +1,13 @@
 """Tokens of etcd's API live while they are used, on every node."""
 
 import asyncio
+from contextlib import closing
 
 import pytest
 
 from meteora.errors import Unauthenticated
 from meteora.features import OWN_RELEASE, SUPPORTED_LEVEL
-from meteora.server.requests.gate import Gate, digest_of
+from meteora.server.requests.gate import Gate, TokenUse, digest_of
 from meteora.server.requests.token_renewals import renewable
 from meteora.state.users import Change, Token, User
 from tests.unit.node.nodes import soon, three, until
@@ -114,7 +115,7 @@ def test_late_renewal_revives_no_token_of_an_old_password(run):
 
 def test_open_stream_counts_as_use(run):
     async def story(cluster):
-        with cluster.gates[cluster.follower].using(TOKEN):
+        with closing(TokenUse(cluster.gates[cluster.follower], TOKEN)):
             for cluster.now in (1, 2):
                 await cluster.until_expiry_is(cluster.now * 1_000 + 1_250)
 
@@ -125,7 +126,7 @@ def test_token_with_another_ttl_is_refused(run):
     async def story(cluster):
         gate = cluster.gates[cluster.leader]
         for token in ("secret.9000", "fixed.1000", "secret." + "9" * 5_000, "secret.²"):
-            with gate.using(token), pytest.raises(Unauthenticated):
+            with closing(TokenUse(gate, token)), pytest.raises(Unauthenticated):
                 await gate.admit(token, soon())
 
     run(story)

@@ -138,7 +138,7 @@ class Claims:
             # The withdrawal needs the result, too.
             effect = effect_of(await asyncio.shield(written), _REASONS)
             request.note_effect(effect)
-            with request.using_token():
+            with closing(request.using_token()):
                 return await self._wait(name, key, effect.revision, request, permissions)
         except BaseException as error:
             self._own(self._withdraw(name, key, written, request))

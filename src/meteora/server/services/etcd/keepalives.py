@@ -1,23 +1,23 @@
 """`LeaseKeepAlive`: streams of renewals, with one response for each request, in order.
 
-A task reads ahead of the responses, so a renewal that waits keeps no later one from the leader.
+A stream reads ahead of the responses, so a renewal that waits keeps no later one from the leader.
 """
 
 import asyncio
 import math
 from collections import deque
-from collections.abc import AsyncIterator
-from contextlib import suppress
-from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
+from meteora.errors import RequestError
 from meteora.features import LEVEL_OF_REVISIONS
 from meteora.node.node import Node
 from meteora.pb.etcd import rpc_pb2
-from meteora.rpc.host import Messages
+from meteora.rpc.host import Call, Messages
 from meteora.server.leases import GATHER_SECONDS, USERS_CHANGED, LeaseRequests
+from meteora.server.requests.conversation import Conversation
 from meteora.server.requests.etcd_errors import EtcdError, Reason
 from meteora.server.requests.request import Request
+from meteora.server.requests.stream_permissions import StreamPermissions
 from meteora.server.services.etcd.headers import Headers
 from meteora.server.services.etcd.lease_access import ensure_may_decide
 
@@ -42,40 +42,26 @@ class Keepalives:
         self._streams: dict[_Stream, None] = {}
         self._leader_check: asyncio.Handle | None = None
 
-    async def serve(
-        self, messages: AsyncIterator[rpc_pb2.LeaseKeepAliveRequest], request: Request
-    ) -> AsyncIterator[bytes | Messages]:
+    def serve(self, _: Call, request: Request) -> Conversation:
         """Let leases begin again."""
-        self.node.feature_level.ensure(LEVEL_OF_REVISIONS)
-        stream = _Stream(self, request)
+        return _Stream(self, request)
+
+    def add(self, stream: "_Stream") -> None:
+        """Note a stream that begins."""
         self._streams[stream] = None
-        if request.wants_leader and self._leader_check is None:
+        if stream.request.wants_leader and self._leader_check is None:
             self._leader_check = self.loop.call_soon(self._check_leader)
-        reading = self.loop.create_task(stream.read(messages))
-        try:
-            while stream.renewals or not stream.is_over:
-                await stream.next_answer()
-                if responses := stream.take_responses():
-                    yield responses[0] if len(responses) == 1 else Messages(responses)
-                    del responses  # An idle stream must not keep them.
-            if stream.error is not None:
-                raise stream.error
-        finally:
-            del self._streams[stream]
-            # The error's traceback refers to the stream.
-            stream.error = None
-            reading.cancel()
-            if stream.renewals:
-                await stream.cancel_renewals()
-            with suppress(asyncio.CancelledError):
-                await reading
+
+    def remove(self, stream: "_Stream") -> None:
+        """Forget a stream that has ended."""
+        del self._streams[stream]
 
     def end_streams(self) -> None:
         """End all streams: the node stops."""
         if self._leader_check is not None:
             self._leader_check.cancel()
         for stream in self._streams:
-            stream.end(EtcdError(Reason.STOPPED))
+            stream.finish(EtcdError(Reason.STOPPED))
 
     def _check_leader(self) -> None:
         """End the streams that need a leader when such watches end, so that their clients turn to another node."""
@@ -84,55 +70,67 @@ class Keepalives:
         if left_seconds <= 0 and not self.node.leader_id:
             for stream in self._streams:
                 if stream.request.wants_leader:
-                    stream.end(EtcdError(Reason.NO_LEADER))
+                    stream.finish(EtcdError(Reason.NO_LEADER))
         elif self._streams:
             self._leader_check = self.loop.call_later(max(left_seconds, LEADER_CHECK_SECONDS), self._check_leader)
 
 
-@dataclass(slots=True)
 class _Renewal:
     """A keepalive on its way."""
 
-    lease: int
-    revision: int
-    ttl_seconds: asyncio.Future[int]
+    def __init__(self, lease: int, revision: int, ttl_seconds: asyncio.Future[int]) -> None:
+        self.lease = lease
+        self.revision = revision
+        self.ttl_seconds = ttl_seconds
 
 
-class _Stream:
+class _Stream(Conversation):
     """The renewals of one call."""
 
     def __init__(self, service: Keepalives, request: Request) -> None:
-        self.request = request
-        self.renewals: deque[_Renewal] = deque()
-        self.is_over = False
-        self.error: Exception | None = None
+        Conversation.__init__(self, request)
+        self._renewals: deque[_Renewal] = deque()
+        self._is_finishing = False
+        self._error: RequestError | None = None
         self._service = service
-        self._permissions = request.permissions()
+        self._permissions: StreamPermissions
         self._routine_from = math.inf
         """Loop time from which a renewal counts as routine. The first of a stream never does."""
-        self._answered: asyncio.Future[None] | None = None
-        self._has_space: asyncio.Future[None] | None = None
+        self._awaited: asyncio.Future[int] | None = None
 
-    async def read(self, messages: AsyncIterator[rpc_pb2.LeaseKeepAliveRequest]) -> None:
-        """Begin a renewal for each request, until the stream is over."""
+    async def begin(self) -> None:
+        """Join the streams of the node."""
+        self._service.node.feature_level.ensure(LEVEL_OF_REVISIONS)
+        self._permissions = self.request.permissions()
+        self._service.add(self)
+
+    def end(self) -> None:
+        """Drop the renewals without a response."""
+        self._service.remove(self)
+        # The traceback of an error refers to the stream.
+        self._error = self._awaited = None
+        while self._renewals:
+            self._renewals.pop().ttl_seconds.cancel()
+
+    def is_full(self) -> bool:
+        """Return whether the stream begins no further renewal now."""
+        return self._is_finishing or len(self._renewals) >= MAX_AHEAD
+
+    def take(self, message: Any) -> None:
+        """Begin a renewal."""
+        if message is None:
+            self.finish(None)
+            return
         try:
-            async for message in messages:
-                while len(self.renewals) >= MAX_AHEAD:
-                    self._has_space = self._service.loop.create_future()
-                    await self._has_space
-                if self.is_over:
-                    return
-                self._begin(message.ID)
-        except Exception as error:  # noqa: BLE001  whatever it is, the stream ends with it
-            self.end(error)
-        else:
-            self.end(None)
+            self._begin(message.ID)
+        except RequestError as error:
+            self.finish(error)
 
-    def end(self, error: Exception | None) -> None:
+    def finish(self, error: RequestError | None) -> None:
         """End the stream after the responses to the renewals that have begun."""
-        if not self.is_over:
-            self.is_over, self.error = True, error
-            _release(self._answered)
+        if not self._is_finishing:
+            self._is_finishing, self._error = True, error
+            self.wake()
 
     def _begin(self, lease: int) -> None:
         service, request = self._service, self.request
@@ -142,58 +140,45 @@ class _Stream:
             answer = service.leases.renew_unchecked(lease, request.next_deadline(), request.client, is_routine)
         else:
             answer = service.loop.create_task(self._renew_checked(lease, is_routine))
-        if not self.renewals:
-            answer.add_done_callback(self._wake)
-        self.renewals.append(_Renewal(lease, service.node.revision, answer))
+        self._renewals.append(_Renewal(lease, service.node.revision, answer))
 
     async def _renew_checked(self, lease: int, is_routine: bool) -> int:
         deadline, client = self.request.next_deadline(), self.request.client
         await ensure_may_decide(self._service.node, self._permissions, (lease,), deadline, client)
         return await self._service.leases.renew(lease, deadline, client, is_routine)
 
-    def next_answer(self) -> asyncio.Future[None]:
-        """Return a future that is done when the first renewal has its answer, or the stream ends."""
-        self._answered = self._service.loop.create_future()
-        if self.renewals:
-            self.renewals[0].ttl_seconds.add_done_callback(self._wake)
-        return self._answered
+    def respond(self) -> bytes | Messages | None:
+        """Return the responses that are due. Raises the error that ends the stream."""
+        if responses := self._take_responses():
+            self._routine_from = self._service.loop.time() + ROUTINE_SECONDS
+            return responses[0] if len(responses) == 1 else Messages(responses)
+        if not self._renewals:
+            if self._error is not None:
+                raise self._error
+            self.is_over = self._is_finishing
+        elif (first := self._renewals[0].ttl_seconds) is not self._awaited:
+            self._awaited = first
+            first.add_done_callback(self.wake)
+        return None
 
-    def _wake(self, _: object) -> None:
-        _release(self._answered)
-
-    def take_responses(self) -> list[bytes]:
+    def _take_responses(self) -> list[bytes]:
         """Return the responses that are due. Raises the error of a renewal once all earlier ones are taken."""
         responses: list[bytes] = []
-        while self.renewals and (first := self.renewals[0]).ttl_seconds.done():
+        while self._renewals and (first := self._renewals[0]).ttl_seconds.done():
             if responses and first.ttl_seconds.exception() is not None:
                 break
             ttl_seconds = first.ttl_seconds.result()
             if ttl_seconds == USERS_CHANGED:
                 self._repeat_outdated()
                 break
-            self.renewals.popleft()
+            self._renewals.popleft()
             response = rpc_pb2.LeaseKeepAliveResponse(ID=first.lease, TTL=ttl_seconds)
             responses.append(self._service.headers.cached(first.revision) + response.SerializeToString())
-        self._routine_from = self._service.loop.time() + ROUTINE_SECONDS
-        _release(self._has_space)
         return responses
 
     def _repeat_outdated(self) -> None:
         """Repeat the renewals that have met a change of users, all at once: in turn, each would take its own rounds."""
-        for each in self.renewals:
+        for each in self._renewals:
             answer = each.ttl_seconds
             if answer.done() and answer.exception() is None and answer.result() == USERS_CHANGED:
                 each.ttl_seconds = self._service.loop.create_task(self._renew_checked(each.lease, False))
-
-    async def cancel_renewals(self) -> None:
-        """Drop the renewals without a response, and wait for their tasks."""
-        answers = [each.ttl_seconds for each in self.renewals]
-        self.renewals.clear()
-        for each in answers:
-            each.cancel()
-        await asyncio.gather(*answers, return_exceptions=True)
-
-
-def _release(waiter: asyncio.Future[None] | None) -> None:
-    if waiter is not None and not waiter.done():
-        waiter.set_result(None)

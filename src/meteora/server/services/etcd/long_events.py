@@ -4,12 +4,10 @@ The limits of a port count only the response that is on its way: neither later f
 its conversion to JSON.
 """
 
-from collections.abc import Iterator
-from contextlib import contextmanager
 from typing import Final
 
 from meteora.node.watch.stream import Events
-from meteora.rpc.host import HeldBytes, ServerCall
+from meteora.rpc.host import Call, HeldBytes
 from meteora.rpc.wire.status import CallFailed, StatusCode
 from meteora.state.keyspace.events import MAX_REVISION_BYTES
 
@@ -22,7 +20,7 @@ class _Senders:
 
     def __init__(self) -> None:
         self.owner = object()
-        self.calls: list[ServerCall] = []
+        self.calls: list[Call] = []
 
     def let_go(self) -> None:
         reason = f"long events that wait for clients exceed {MAX_BYTES} bytes: watch again"
@@ -38,19 +36,20 @@ class LongEvents:
         self._senders: dict[int, _Senders] = {}
         """By the identity of the shared responses."""
 
-    @contextmanager
-    def sending(self, events: Events, call: ServerCall) -> Iterator[None]:
-        """Count events while a call sends them. At the limit this call or others end with `UNAVAILABLE`."""
-        key = id(events.responses)
-        senders = self._senders.setdefault(key, _Senders())
+    def begin(self, events: Events, call: Call) -> None:
+        """Count events until `end`. At the limit this call or others end with `UNAVAILABLE`."""
+        senders = self._senders.setdefault(id(events.responses), _Senders())
         senders.calls.append(call)
         if len(senders.calls) == 1:
             self._held.hold(senders, events.size_bytes)
-        try:
-            yield
-        finally:
-            if call in senders.calls:
-                senders.calls.remove(call)
-            if not senders.calls:
-                self._held.drop(senders)
-                self._senders.pop(key, None)
+
+    def end(self, events: Events, call: Call) -> None:
+        """Note that a call has sent the events, or has ended."""
+        senders = self._senders.get(id(events.responses))
+        if senders is None:
+            return
+        if call in senders.calls:
+            senders.calls.remove(call)
+        if not senders.calls:
+            self._held.drop(senders)
+            del self._senders[id(events.responses)]

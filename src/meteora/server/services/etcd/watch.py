@@ -6,19 +6,20 @@ Responses are put together from encoded parts, because watchers of the same keys
 protobuf's encoding the parts of a message may follow one another in any order.
 """
 
-import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Iterator, Sequence
-from contextlib import aclosing, nullcontext, suppress
-from typing import Any, Final, NamedTuple, TypeGuard
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from typing import Any, Final
 
 from meteora.errors import RequestError, Unauthenticated
 from meteora.features import LEVEL_OF_REVISIONS
 from meteora.node.node import Node
 from meteora.node.watch.stream import Compacted, Ending, Events, Progress, Watch, WatchStream
 from meteora.pb.etcd import rpc_pb2
-from meteora.rpc.host import Messages, Parts
+from meteora.rpc.host import Call, Messages, Parts
+from meteora.server.requests.conversation import Conversation
 from meteora.server.requests.etcd_errors import EtcdError, Reason, in_words
 from meteora.server.requests.request import Request
+from meteora.server.requests.stream_permissions import StreamPermissions
 from meteora.server.services.etcd.answers import encode_event
 from meteora.server.services.etcd.headers import Headers
 from meteora.server.services.etcd.long_events import LongEvents
@@ -51,35 +52,15 @@ class WatchService:
     """Serves the watches of one node."""
 
     def __init__(self, node: Node, cluster_id: int) -> None:
-        self._node = node
-        self._headers = Headers(node, cluster_id)
-        self._long_events = LongEvents()
+        self.node = node
+        self.headers = Headers(node, cluster_id)
+        self.long_events = LongEvents()
         self.watchers: dict[WatchStream, Request] = {}
         """The open streams, with their calls."""
 
-    async def Watch(  # noqa: N802  the name in the proto
-        self, messages: AsyncIterator[rpc_pb2.WatchRequest], request: Request
-    ) -> AsyncIterator[bytes | Parts | Messages]:
+    def Watch(self, call: Call, request: Request) -> Conversation:  # noqa: N802  the name in the proto
         """Create and cancel watches as the client asks, and send it their events."""
-        self._node.feature_level.ensure(LEVEL_OF_REVISIONS)
-        # The refusal of an unknown caller is a response to each watch that it asks for.
-        with suppress(Unauthenticated):
-            await request.identify()
-        client = _Client(self._node, request, self._headers)
-        self.watchers[client.stream] = request
-        receiving = asyncio.create_task(client.take_all(messages))
-        try:
-            async with aclosing(client.responses(self._long_events)) as responses:
-                async for response in responses:
-                    yield response
-                    del response  # An idle stream must not keep it.
-            # The requests could not be read.
-            await receiving
-        finally:
-            del self.watchers[client.stream]
-            client.close()
-            receiving.cancel()
-            await asyncio.wait([receiving])
+        return _Client(self, call, request)
 
 
 def _fields(**fields: Any) -> bytes:
@@ -91,30 +72,51 @@ class _Refused(Exception):
     """A watch can't be created. The text is etcd's."""
 
 
-class _Known(NamedTuple):
+class _Known:
     """A watch that the client knows."""
 
-    watch: Watch
-    watch_id: int
-    encoded_id: bytes
-    takes_fragments: bool
+    __slots__ = ("encoded_id", "takes_fragments", "watch", "watch_id")
+
+    def __init__(self, watch: Watch, watch_id: int, takes_fragments: bool) -> None:
+        self.watch = watch
+        self.watch_id = watch_id
+        self.encoded_id = _WATCH_ID + varint(watch_id % 2**64) if watch_id else b""
+        self.takes_fragments = takes_fragments
 
 
-class _Client:
+class _Client(Conversation):
     """The stream of one client."""
 
-    def __init__(self, node: Node, request: Request, headers: Headers) -> None:
-        needs_leader = request.wants_leader
-        self._request = request
-        self._headers = headers
-        self._permissions = request.permissions()
-        self.stream = node.watches.open(needs_leader=needs_leader)
+    def __init__(self, service: WatchService, call: Call, request: Request) -> None:
+        Conversation.__init__(self, request)
+        self._service = service
+        self._call = call
+        self._headers = service.headers
+        self._permissions: StreamPermissions
+        self.stream: WatchStream
         self._known: dict[int, _Known] = {}
         self._known_by_watch: dict[Watch, _Known] = {}
         self._next_id = 0
+        self._unsent: Iterator[bytes | Parts | Messages] | None = None
+        """The remaining responses of the item that was taken last."""
+        self._long_item: Events | None = None
 
-    def close(self) -> None:
+    async def begin(self) -> None:
+        """Open the node's stream."""
+        node, request = self._service.node, self.request
+        node.feature_level.ensure(LEVEL_OF_REVISIONS)
+        # The refusal of an unknown caller is a response to each watch that it asks for.
+        with suppress(Unauthenticated):
+            await request.identify()
+        self._permissions = request.permissions()
+        self.stream = node.watches.open(needs_leader=request.wants_leader)
+        self.stream.on_item = self.wake
+        self._service.watchers[self.stream] = request
+
+    def end(self) -> None:
         """End all watches."""
+        del self._service.watchers[self.stream]
+        self._drop_item()
         self.stream.close()
 
     def _response(self, revision: int, **fields: Any) -> bytes:
@@ -122,37 +124,34 @@ class _Client:
 
     # Requests
 
-    async def take_all(self, requests: AsyncIterator[rpc_pb2.WatchRequest]) -> None:
+    def is_full(self) -> bool:
+        """Return whether too many answers wait."""
+        return self.stream.is_full
+
+    def take(self, message: Any) -> None:
         """Do what the client asks for. The stream goes on when it asks for nothing more."""
-        try:
-            async for request in requests:
-                await self.stream.room()
-                match request.WhichOneof("request_union"):
-                    case "create_request":
-                        self._create(request.create_request)
-                    case "cancel_request":
-                        self._cancel(request.cancel_request.watch_id)
-                    case "progress_request":
-                        self.stream.ask_progress()
-        except BaseException:
-            self.stream.end(Ending.CLOSED)
-            raise
+        match None if message is None else message.WhichOneof("request_union"):
+            case "create_request":
+                self._create(message.create_request)
+            case "cancel_request":
+                self._cancel(message.cancel_request.watch_id)
+            case "progress_request":
+                self.stream.ask_progress()
 
     def _create(self, request: rpc_pb2.WatchCreateRequest) -> None:
-        self._request.count_message(request.key)
+        self.request.count_message(request.key)
         revision = self.stream.revision
         try:
             watch = self._begin(request)
         except RequestError as error:
-            self._refuse(in_words(self._request.metadata, error))
+            self._refuse(in_words(self.request.metadata, error))
         except _Refused as refusal:
             self._refuse(str(refusal))
         else:
             watch_id = request.watch_id or self._free_id()
-            encoded_id = _WATCH_ID + varint(watch_id % 2**64) if watch_id else b""
-            known = _Known(watch, watch_id, encoded_id, request.fragment)
+            known = _Known(watch, watch_id, request.fragment)
             self._known[watch_id] = self._known_by_watch[watch] = known
-            self.stream.answer(self._headers.cached(revision) + encoded_id + _CREATED)
+            self.stream.answer(self._headers.cached(revision) + known.encoded_id + _CREATED)
 
     def _refuse(self, reason: str) -> None:
         fields = {"watch_id": NO_WATCH, "created": True, "canceled": True, "cancel_reason": reason}
@@ -165,7 +164,7 @@ class _Client:
     def _begin(self, request: rpc_pb2.WatchCreateRequest) -> Watch:
         """Begin a watch. Raises `_Refused` or a `RequestError`."""
         key, end = request.key or b"\x00", request.range_end
-        self._request.ensure_may(Access.READ, key, end)
+        self.request.ensure_may(Access.READ, key, end)
         if end not in (b"", FROM_KEY) and end <= key:
             raise _Refused(_EMPTY_RANGE)
         if request.watch_id and request.watch_id in self._known:
@@ -200,32 +199,44 @@ class _Client:
 
     # Responses
 
-    async def responses(self, long_events: LongEvents) -> AsyncGenerator[bytes | Parts | Messages, None]:
-        """Return all responses, until the requests can't be read. Raises `EtcdError` if the stream ends here."""
+    def respond(self) -> bytes | Parts | Messages | None:
+        """Return the next response. Raises `EtcdError` if the stream ends here."""
         while True:
-            item = await self.stream.next()
+            if self._unsent is not None and (response := next(self._unsent, None)) is not None:
+                return response
+            self._drop_item()
+            item = self.stream.poll()
+            if item is None:
+                return None
             if isinstance(item, Ending):
-                if item is Ending.CLOSED:
-                    return
                 raise EtcdError(Reason.NO_LEADER if item is Ending.NO_LEADER else Reason.STOPPED)
-            if self._permissions.has_changed():
-                for refusal in self._judge_again():
-                    yield refusal
-            with long_events.sending(item, self._request.call) if _is_long(item) else nullcontext():
-                for response in self._translated(item):
-                    yield response
-                    del response
-            del item  # An idle stream must not keep it.
+            self._unsent = self._responses(item)
 
-    def _judge_again(self) -> Iterator[bytes]:
-        """End the watches of keys that the caller may no longer read."""
-        for watch_id, (watch, *_) in list(self._known.items()):
+    def _responses(self, item: bytes | Events | Progress | Compacted) -> Iterator[bytes | Parts | Messages]:
+        if isinstance(item, Events) and item.size_bytes > LONG_BYTES:
+            self._long_item = item
+            self._service.long_events.begin(item, self._call)
+        if self._permissions.has_changed():
+            yield from self._judge_again()
+        yield from self._translated(item)
+
+    def _drop_item(self) -> None:
+        if self._long_item is not None:
+            self._service.long_events.end(self._long_item, self._call)
+        self._unsent = self._long_item = None
+
+    def _judge_again(self) -> list[bytes]:
+        """End the watches of keys that the caller may no longer read, and return the responses that say so."""
+        refusals = []
+        for watch_id, known in list(self._known.items()):
             try:
-                self._permissions.ensure_may(Access.READ, watch.selection.key, watch.selection.end)
+                self._permissions.ensure_may(Access.READ, known.watch.selection.key, known.watch.selection.end)
             except RequestError as error:
-                reason = in_words(self._request.metadata, error)
+                reason = in_words(self.request.metadata, error)
                 self._forget(watch_id)
-                yield self._response(self._shown_revision(), watch_id=watch_id, canceled=True, cancel_reason=reason)
+                fields = {"watch_id": watch_id, "canceled": True, "cancel_reason": reason}
+                refusals.append(self._response(self._shown_revision(), **fields))
+        return refusals
 
     def _translated(self, item: bytes | Events | Progress | Compacted) -> Iterable[bytes | Parts | Messages]:
         if isinstance(item, bytes):
@@ -253,7 +264,7 @@ class _Client:
         size_bytes = 0
         for revision, events in item.responses:
             header = self._headers.cached(revision)
-            if _is_long(item):
+            if item.size_bytes > LONG_BYTES:
                 for each in known:
                     yield from _long(header + each.encoded_id, events, takes_fragments=each.takes_fragments)
                 continue
@@ -266,10 +277,6 @@ class _Client:
                     messages, size_bytes = [], 0
         if messages:
             yield Messages(messages)
-
-
-def _is_long(item: object) -> TypeGuard[Events]:
-    return isinstance(item, Events) and item.size_bytes > LONG_BYTES
 
 
 def _long(beginning: bytes, events: Sequence[bytes], *, takes_fragments: bool) -> Iterator[bytes | Parts]:

@@ -1,0 +1,65 @@
+"""The way of a stream through the policy to a handler that runs without a task."""
+
+from collections.abc import Callable
+
+from meteora.raft.errors import ensure
+from meteora.rpc.host import Call, Duplex
+from meteora.server.requests.gate import TokenUse
+from meteora.server.requests.long_calls import LongCalls, Slots
+from meteora.server.requests.methods import Needs, Rpc
+from meteora.server.requests.policy import Policy
+from meteora.server.requests.request import Request
+
+
+class Conversation(Duplex):
+    """The base of a service's `Duplex`. It has a place among the long calls, and keeps its caller's token alive."""
+
+    def __init__(self, request: Request) -> None:
+        Duplex.__init__(self)
+        self.request = request
+        self.slots: Slots | None = None
+        self._token: TokenUse | None = None
+        self._has_begun = False
+
+    async def begin(self) -> None:
+        """Begin the service's part, after the admission."""
+        raise NotImplementedError
+
+    def end(self) -> None:
+        """End the service's part, if `begin` has returned."""
+        raise NotImplementedError
+
+    async def open(self) -> None:
+        """Admit the call."""
+        request = self.request
+        if self.slots is not None:
+            self.slots.take()
+        await request.admit()
+        self._token = request.using_token()
+        await self.begin()
+        self._has_begun = True
+        ensure(request.is_identified or request.rpc.needs is not Needs.KEYS, "a stream does not ask who calls")
+
+    def close(self, error: BaseException | None) -> None:
+        """Pass the call's record to the journal, and raise the status of its error."""
+        if self.slots is not None:
+            self.slots.close()
+        if self._token is not None:
+            self._token.close()
+        if self._has_begun:
+            self.end()
+        self.request.end(error, 0)
+        if isinstance(error, Exception):
+            self.request.rpc.raise_status(error, self.request.metadata)
+
+
+def converse(
+    policy: Policy, rpc: Rpc, long_calls: LongCalls | None, handler: Callable[[Call, Request], Conversation], call: Call
+) -> Conversation:
+    """Return the handler of a new call."""
+    request = Request(policy, rpc, call.metadata, call.time_remaining(), call.stream)
+    request.may_outlast_token = True
+    conversation = handler(call, request)
+    if long_calls is not None and rpc.share is not None:
+        conversation.slots = Slots(long_calls, rpc.share, call.stream)
+    return conversation
