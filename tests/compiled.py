@@ -9,6 +9,7 @@ from tests.house.source import compiled_modules
 REPLACED_CONSTANTS = {
     "test_a_connection_stands_so_many_calls_cancelled_at_once_and_no_more",
     "test_blocks_of_headers_are_remembered_up_to_a_bound_for_all",
+    "test_cancel_after_a_read_answer_is_no_rapid_reset",
     "test_our_client_gets_a_write_through_although_its_connection_is_closed_for_what_it_cancels",
     "test_who_gives_up_many_requests_over_a_long_time_is_not_cut_off",
 }

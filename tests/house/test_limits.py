@@ -40,7 +40,7 @@ from meteora.state.keyspace.lease_commands import MAX_TTL_SECONDS
 from meteora.state.keyspace.reads import KEY_BYTES, MAX_SORTED_BYTES
 from meteora.storage import raft_log
 from meteora.storage.rocks import KEY_VALUE
-from meteora.tls import incoming, layer
+from meteora.tls import handshakes, layer
 from meteora.transport import queue
 from meteora.web import application
 from tests.house.source import ROOT
@@ -120,7 +120,7 @@ ROWS: Final[dict[str, list[str]]] = {
     "frames that are read from a connection in one turn": [number(turns.TURN_FRAMES), size(turns.TURN_BYTES)],
     "writes of one node on their way through the log": [size(writes.MAX_HANDED_ON_BYTES)],
     "calls on one connection": [number(server.MAX_STREAMS)],
-    "cancelled calls and empty frames": [number(server.MAX_RESETS), "ten seconds"],
+    "calls that are cancelled without an answer, and empty frames": [number(server.MAX_RESETS), "ten seconds"],
     "unread data on one connection": [size(connection.CONNECTION_WINDOW_BYTES), size(stream.STREAM_WINDOW_BYTES)],
     "frame": [size(frames.MAX_FRAME_BYTES)],
     "unread answers to pings and settings": [number(sending.MAX_CONTROL_FRAMES), size(sending.MAX_CONTROL_BYTES)],
@@ -146,7 +146,9 @@ ROWS: Final[dict[str, list[str]]] = {
     ],
     "values that are read from the disk together": [size(local_member.READ_BYTES)],
     f"watch events above {size(watch.LONG_BYTES)} that are being sent": [size(long_events.MAX_BYTES)],
-    "TLS handshakes": [number(incoming.MAX_HANDSHAKES), f"{layer.HANDSHAKE_SECONDS:g} s"],
+    "TLS handshakes in progress": [number(handshakes.MAX_HANDSHAKES), f"{handshakes.STALLED_SECONDS:g} s"],
+    "time for a TLS handshake, with its wait": [f"{layer.ACCEPTED_SECONDS:g} s"],
+    "hello of a TLS client": [size(layer.MAX_HELLO_BYTES)],
     "logins that wait for a password check": [number(passwords.MAX_WAITING)],
     "operations in a transaction": [number(etcd_requests.MAX_OPERATIONS)],
     "history": ["ten minutes"],

@@ -4,12 +4,14 @@ import asyncio
 import gc
 import shutil
 from collections.abc import AsyncIterator
+from pathlib import Path
 
 import grpc
 import pytest
 
 from meteora.rpc.host import each_request
 from meteora.rpc.host.call import ServerCall
+from meteora.rpc.host.listener import BACKLOG
 from tests.rpc.http2_client import framed, http2_client
 from tests.rpc.probe import METHOD, Context, calling, echo, run, serving, stream_stream, until
 
@@ -139,11 +141,13 @@ def test_a_name_that_is_no_ascii_ends_its_request_alone() -> None:
 
 @pytest.mark.skipif(shutil.which("ss") is None, reason="ss is not installed (Debian: apt-get install iproute2)")
 def test_as_many_connections_may_wait_to_be_taken_as_for_any_listener() -> None:
+    of_system = int(Path("/proc/sys/net/core/somaxconn").read_text())
+
     async def story() -> None:
         async with serving(stream_stream(echo)) as address:
             port = int(address.rpartition(":")[2])
             shown = await asyncio.create_subprocess_exec("ss", "-Hltn", f"sport = :{port}", stdout=-1)
             out, _ = await shown.communicate()
-            assert int(out.split()[2]) == 1024
+            assert int(out.split()[2]) == min(BACKLOG, of_system)
 
     run(story())

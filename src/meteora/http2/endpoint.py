@@ -7,6 +7,7 @@ from functools import partial
 from typing import Final
 
 from meteora.http2 import frames
+from meteora.http2.accepting import Acceptor
 from meteora.http2.bounds import Bounds
 from meteora.http2.endpoint_state import EndpointState, Protocols
 from meteora.http2.frames import PREFACE, ErrorCode
@@ -41,7 +42,7 @@ class Endpoint(EndpointState[ServerConnection]):
         self._tls = tls
         self._refused = (0, 0)
         """Connections and requests that were rejected before the last check."""
-        self._servers: list[asyncio.Server] = []
+        self._acceptor = Acceptor(self._free_connections, self._warn_of_exhaustion)
         self._sweeper: asyncio.TimerHandle | None = None
 
     async def start(
@@ -58,7 +59,7 @@ class Endpoint(EndpointState[ServerConnection]):
         loop = asyncio.get_running_loop()
         for listener in listeners:
             accept = partial(self._accept, None if listener in plain else self._tls, (protocols or {}).get(listener))
-            self._servers.append(await loop.create_server(accept, sock=listener, backlog=backlog))
+            self._acceptor.add(listener, backlog, accept)
         self._sweeper = loop.call_later(SWEEP_SECONDS, self._sweep, loop)
 
     def _accept(self, tls: IncomingTls | None, protocols: Protocols | None) -> asyncio.Protocol:
@@ -73,10 +74,15 @@ class Endpoint(EndpointState[ServerConnection]):
 
     def _takes_connection(self, reason: str) -> bool:
         """Return whether one more connection fits. If none does, an unfinished handshake is dropped for it."""
-        free, tls = self.bounds.max_connections - len(self.connections), self._tls
-        if tls is not None and free > 0 and tls.handshakes >= free:
-            tls.drop_oldest(reason)
-        return free > (0 if tls is None else tls.handshakes)
+        if self._tls is not None and self._tls.handshakes and self._free_connections() <= 0:
+            self._tls.drop_oldest(reason)
+        return self._free_connections() > 0
+
+    def _free_connections(self) -> int:
+        return self.bounds.max_connections - len(self.connections) - (0 if self._tls is None else self._tls.handshakes)
+
+    def _warn_of_exhaustion(self, error: OSError) -> None:
+        self.told.warning("the node can't accept connections", "accept", cause=error.strerror)
 
     def _sweep(self, loop: asyncio.AbstractEventLoop) -> None:
         self._sweeper = loop.call_later(SWEEP_SECONDS, self._sweep, loop)
@@ -110,13 +116,14 @@ class Endpoint(EndpointState[ServerConnection]):
 
     def _stop_listening(self) -> None:
         self.is_stopping = True
-        for server in self._servers:
-            server.close()
+        self._acceptor.close()
 
     async def stop(self, seconds: float) -> None:
         """Take no more requests; cut connections off that have not ended after `seconds`."""
         if self._sweeper is not None:
             self._sweeper.cancel()
+        self._stop_listening()
+        await self._acceptor.wait_closed()
         if self._tls is not None:
             self._tls.stop()
         self.leave()
@@ -124,8 +131,6 @@ class Endpoint(EndpointState[ServerConnection]):
         for connection in tuple(self.connections):
             connection.abort()
         await self._wait_for_end(seconds)
-        for server in self._servers:
-            await server.wait_closed()
 
     async def _wait_for_end(self, seconds: float) -> None:
         if self.connections:

@@ -5,6 +5,7 @@ Rules:
 - A handshake waits from the client's first bytes until it has a place. So a silent connection takes no place.
 - Each iteration of the event loop begins a few handshakes. So open connections are served in between.
 - Hosts take turns, and a stalled handshake yields its place to one that waits.
+- Of one host, the newest handshake goes first. In a long queue the oldest is about to time out, and so would each next.
 """
 
 import asyncio
@@ -28,7 +29,7 @@ class Handshakes:
 
     def __init__(self) -> None:
         self._waiting: dict[str, dict[TlsLayer, None]] = {}
-        """Handshakes by host, both in the order of their turns."""
+        """Handshakes in the order of their arrival, by hosts in the order of their turns."""
         self._begun: dict[TlsLayer, float] = {}
         """The time at which each counts as stalled, the earliest first."""
         self._is_turn_due = False
@@ -82,8 +83,7 @@ class Handshakes:
     def _next(self) -> TlsLayer:
         host = next(iter(self._waiting))
         of_host = self._waiting.pop(host)
-        layer = next(iter(of_host))
-        del of_host[layer]
+        layer, _ = of_host.popitem()
         if of_host:
             self._waiting[host] = of_host
         return layer

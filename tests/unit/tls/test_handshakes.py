@@ -53,7 +53,7 @@ def answered(visitors):
 
 def test_crowd_waits_for_places_and_none_is_cut_off(tls, visit):
     async def story():
-        crowd = [visit().speak() for _ in range(6)]
+        crowd = [visit().speak() for _ in range(6)][::-1]
         for done, each in enumerate(crowd):
             await turns()
             assert answered(crowd) == list(range(min(done + 2, 6)))
@@ -76,7 +76,7 @@ def test_stalled_handshake_yields_to_one_that_waits(tls, visit, monkeypatch):
     monkeypatch.setattr(handshakes, "STALLED_SECONDS", 0.02)
 
     async def story():
-        crowd = [visit().speak() for _ in range(3)]
+        crowd = [visit().speak() for _ in range(3)][::-1]
         await until(lambda: crowd[2].written)
         assert [each.is_closing() for each in crowd] == [True, False, False]
         assert tls.counters.refused == {Refusal.CROWDED_OUT: 1}
@@ -84,18 +84,18 @@ def test_stalled_handshake_yields_to_one_that_waits(tls, visit, monkeypatch):
     run(story())
 
 
-def test_hosts_take_turns(visit):
+def test_hosts_take_turns_with_their_newest(visit):
     async def story():
         crowd = [*(visit().speak() for _ in range(5)), visit("127.0.0.2").speak()]
         await turns()
-        assert answered(crowd) == [0, 5]
+        assert answered(crowd) == [4, 5]
 
     run(story())
 
 
 def test_client_that_has_left_gets_no_turn(visit):
     async def story():
-        crowd = [visit().speak() for _ in range(4)]
+        crowd = [visit().speak() for _ in range(4)][::-1]
         await turns()
         crowd[2].lose()
         crowd[0].lose()
