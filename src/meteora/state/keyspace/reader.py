@@ -1,10 +1,11 @@
 """The reader: it answers each read of keys in the cheapest way that has the answer.
 
-A read is the lookup of one key, or a query: a function of a view and its revisions. The reader tries a query up to
-three times, so a query must have no effects.
+A read is the lookup of one key, or a query: a function of a view and its revisions. The reader tries a query in
+three ways, so a query must have no effects.
 
 1. On the event loop, from the caches. `CachedView` ends the attempt when the query needs any other record.
-2. On the thread that all reads share, for `BRIEF_STEPS` at most. The ranges that it reads go into the cache.
+2. On the thread that all reads share, for `BRIEF_STEPS` at most. The ranges that it reads go into the cache, and
+   the queries that have waited behind it try the caches again.
 3. On the thread for long reads, throttled. Brief reads never wait for it.
 
 A key takes the first two ways. The thread looks up many keys in one call of RocksDB. Clients take turns on both
@@ -107,6 +108,8 @@ class Reader:
         self._queries = _Line(self._run_queries)
         self._long_queries = _Line(self._run_long)
         self._has_progressed = False
+        self._has_cached = False
+        """Whether the last queries on the shared thread have found ranges to cache."""
         self._store: KeyspaceStore | None = None
         self._cached: CachedView
         self._counts = Counts()
@@ -197,12 +200,28 @@ class Reader:
         return await self._shared_thread.run(look_up, self._database.rocks, keys)
 
     async def _run_queries(self, reads: list[PendingRead], spawn: Spawn) -> int:
+        count = self._retry_caches(reads) if self._has_cached else 0
+        if count:
+            # The event loop has a turn before the next reads.
+            await self._shared_thread.run(lambda: None)
+            return count
         outcomes = await self.read_brief([read.query for read in reads if read.query is not None])
         if outcomes:
             return self._finish(reads, outcomes)
         reads[0].is_long = True
         self._long_queries.add(reads[:1], 1, spawn)
         return 1
+
+    def _retry_caches(self, reads: list[PendingRead]) -> int:
+        """Answer the first reads from ranges that were cached while they waited. Return their number."""
+        until = self._database.clock() + ANSWERING_SECONDS
+        for count, read in enumerate(reads):
+            if (count and self._database.clock() >= until) or not (
+                read.result.done() or self._answer_from_caches(read)
+            ):
+                return count
+            del self.running[read]
+        return len(reads)
 
     async def read_brief(self, queries: Sequence[KeyspaceQuery[Any]]) -> list[Any]:
         """Return the results or errors of the first queries, as many as are brief together, all of one instant."""
@@ -214,6 +233,7 @@ class Reader:
             return await self._shared_thread.run(_run, rocks, queries, self._counts, _Steps().take, runs)
         finally:
             ranges.end(reading, runs or [])
+            self._has_cached = bool(runs)
 
     # 3. The thread for long reads
 

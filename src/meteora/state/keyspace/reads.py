@@ -333,10 +333,13 @@ class _Past:
             present = present[: bisect_left(present, (following, b""))]
         page: list[Found] = []
         for key, record in present:
-            deleted.pop(key, None)
-            then = record if revision_of(record) <= self._earliest else self._version(key, record)
-            if then is not None:
-                page.append((key, then))
+            was_deleted = deleted.pop(key, None) is not None
+            if revision_of(record) <= self._earliest:
+                page.append((key, record))
+            elif was_deleted or decode_version(record).create_revision <= self._revision:
+                then = self._version(key, record)
+                if then is not None:
+                    page.append((key, then))
         for key, (deleted_at, number) in deleted.items():
             is_later = deleted_at > self._revision - (key in self._changed_later)
             then = self._version(key, deletions.replaced(key, deleted_at, number) if is_later else None)

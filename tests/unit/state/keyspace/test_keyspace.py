@@ -328,3 +328,11 @@ def test_read_may_turn_from_marks_to_undoing_at_any_key(store, monkeypatch, max_
         assert [(pair.key, pair.value) for pair in found] == [
             (key, pair.value) for key, pair in then if b"05" <= key < b"25"
         ]
+
+
+def test_read_of_the_past_looks_up_no_newer_key(store, monkeypatch):
+    store.put(b"a", b"")
+    for number in range(300):
+        store.put(b"a%d" % number, b"")
+    monkeypatch.delattr(reads, "version_at")
+    assert store.range(Query(b"a", b"b", revision=2)).count == 1

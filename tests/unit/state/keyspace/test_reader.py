@@ -150,6 +150,14 @@ def test_query_of_many_cached_ranges_leaves_the_loop(filled, ranges, thread):
     assert outcomes(filled, read, read) == [thread] * 2
 
 
+def test_waiting_queries_use_the_range_of_the_first(filled):
+    def read(view, revisions):
+        answered(Query(b"a", b"z"), view, revisions)
+        return threading.current_thread().name
+
+    assert outcomes(filled, read, read, read, at_once=1) == ["kv reads", "MainThread", "MainThread"]
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(8))
 def test_ranges_in_memory_are_those_of_the_database(replica, monkeypatch, seed):
