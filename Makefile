@@ -132,12 +132,12 @@ sim: $(develop_ready) ## 300 simulated clusters under faults; sim_seeds=N sim_fi
 sim-mutants: $(develop_ready) ## the simulation against classic mistakes: each must be found
 	$(python) -m tests.simulation.mutants
 
-bench: $(bench_ready) $(needed_etcd) ## all of it, beside etcd and PySyncObj: more than an hour; ARGS="throughput" for a part
+bench: $(bench_ready) $(needed_etcd) client-go ## all of it, beside etcd and PySyncObj: more than an hour; ARGS="throughput" for a part
 	@bench/install.sh
 	@$(MAKE) --no-print-directory $(compiled_ready)
 	PYTHONPATH=$(compiled) $(python) -m bench $(or $(ARGS),--full all)
 
-bench-quick: $(bench_ready) $(needed_etcd) ## whether every part of the benchmark works; its numbers mean nothing
+bench-quick: $(bench_ready) $(needed_etcd) client-go ## whether every part of the benchmark works; its numbers mean nothing
 	$(python) -m bench --quick --output .bench/quick $(or $(ARGS),all)
 
 soak: $(bench_ready) ## 30 minutes under load and random kills: whether memory, handles and disk stay flat; ARGS="--minutes 120"
@@ -181,9 +181,10 @@ test-clients: $(develop_ready) $(needed_etcd) $(CLIENTS:%=client-%) ## etcd's cl
 
 # Each of these checks the format of its program, lints it, and builds it in build/clients.
 client-go:
-	go vet -C $(clients)/go .
+	go vet -C $(clients)/go ./...
 	unformatted=$$(gofmt -d $(clients)/go) && test -z "$$unformatted" || { echo "Run gofmt -w $(clients)/go" >&2; exit 1; }
 	go build -C $(clients)/go -o "$(abspath build/clients/go/story)"
+	go build -C $(clients)/go -o "$(abspath build/clients/go/fleet)" ./fleet
 
 client-node:
 	mkdir -p build/clients/node && cp $(clients)/node/* build/clients/node

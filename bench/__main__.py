@@ -1,6 +1,7 @@
 """The benchmark's command line: what `make bench` calls."""
 
 import argparse
+import resource
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
@@ -11,6 +12,7 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 from bench import (
+    fleet,
     flood,
     latency,
     machine,
@@ -40,6 +42,8 @@ PARTS: Final[Mapping[str, Callable[[Bench], None]]] = {
     "kubernetes": partial(workloads.run, kubernetes.PART, kubernetes.run),
     "coordination": partial(workloads.run, coordination.PART, coordination.run),
     "settings": partial(workloads.run, settings.PART, settings.run),
+    "fleet": partial(fleet.run, has_passwords=False),
+    "passwords": partial(fleet.run, has_passwords=True),
     "steady": partial(workloads.run_alone, steady.PART, steady.run),
     "throughput": throughput.run,
     "python": python_client.run,
@@ -59,6 +63,8 @@ MEASURED: Final[Mapping[str, str]] = {
     "kubernetes": "100,000 objects of 2 to 10 KB: updates under a watch, lists, counts, events, deletes",
     "coordination": "with tokens: bursts of small calls, and 10,000 leases",
     "settings": "many readers and watchers, few writes",
+    "fleet": "5,000 of etcd's Go clients with TLS, a session and a watch each, whose node is killed and restarted",
+    "passwords": "the same with 1,000 clients that log in",
     "steady": "thirty minutes of leases, a lock and queues: the first and the last minute, elections, memory",
     "throughput": "puts and linearizable gets at the peak (8 connections with 32 streams each), single puts,"
     " gets through a follower, memory; 1 and 3 nodes",
@@ -101,6 +107,7 @@ def parser() -> argparse.ArgumentParser:
     made.add_argument("--seconds", type=float, help="of each load")
     made.add_argument("--keys", type=int, help="that are written first and picked from")
     made.add_argument("--objects", type=int, help="of the Kubernetes workload")
+    made.add_argument("--clients", type=int, help="of a fleet")
     made.add_argument("--only", choices=SYSTEMS, help="runs the workloads on one system alone")
     made.add_argument("--values", type=_numbers, metavar="BYTES,...", help="the sizes of the values")
     made.add_argument("--nodes", type=_numbers, metavar="N,...", help="the sizes of the clusters")
@@ -150,6 +157,7 @@ def chosen_plan(options: argparse.Namespace) -> Plan:
         "seconds": options.seconds,
         "keys": options.keys,
         "objects": options.objects,
+        "clients": options.clients,
         "systems": options.only and (options.only,),
         "value_sizes_bytes": options.values,
         "nodes": options.nodes,
@@ -181,6 +189,8 @@ def run(parts: Sequence[str], plan: Plan, data: Path, output: Path, *, needs_idl
     if needs_idle and cores >= machine.IDLE_CORES:
         print(f"The machine is not idle: {cores:.2f} cores are at work. Stop other programs, or give --busy.")
         return 1
+    most_files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))
     failed = False
     with TemporaryDirectory(dir=data) as folder:
         described = {**machine.settings(), **plan.described()}

@@ -1,4 +1,4 @@
-"""Certificates for mutual TLS among the nodes of one run, and with their clients."""
+"""Certificates for TLS among the nodes of one run, and with their clients."""
 
 import ssl
 from dataclasses import dataclass
@@ -18,12 +18,14 @@ class Certificates:
     authority: Path
     certificate: Path
     key: Path
+    is_mutual: bool = True
+    """False: only the port for clients has TLS, and it asks for no certificate."""
 
     @classmethod
-    def made_in(cls, folder: Path) -> Self:
-        """Write new files."""
-        made, authority = cls(folder / "ca.pem", folder / "cert.pem", folder / "key.pem"), trustme.CA()
-        issued = authority.issue_cert("127.0.0.1")
+    def made_in(cls, folder: Path, *, is_mutual: bool = True) -> Self:
+        """Write new files. The key is of ECDSA for mutual TLS, and else of RSA, whose handshakes cost a node more."""
+        made, authority = cls(folder / "ca.pem", folder / "cert.pem", folder / "key.pem", is_mutual), trustme.CA()
+        issued = authority.issue_cert("127.0.0.1", key_type=trustme.KeyType.ECDSA if is_mutual else trustme.KeyType.RSA)
         authority.cert_pem.write_to_path(made.authority)
         issued.cert_chain_pems[0].write_to_path(made.certificate)
         issued.private_key_pem.write_to_path(made.key)
@@ -31,6 +33,8 @@ class Certificates:
 
     def flags(self) -> list[str]:
         """Return the flags of a node, which are the same for Meteora and etcd."""
+        if not self.is_mutual:
+            return [f"--cert-file={self.certificate}", f"--key-file={self.key}"]
         files = {"trusted-ca-file": self.authority, "cert-file": self.certificate, "key-file": self.key}
         flags = [*(f"{name}={path}" for name, path in files.items()), "client-cert-auth"]
         return [f"--{port}{flag}" for port in ("", "peer-") for flag in flags]
@@ -51,3 +55,8 @@ class Certificates:
         context.load_cert_chain(self.certificate, self.key)
         context.set_alpn_protocols([protocol])
         return context
+
+
+def schemes(certificates: Certificates | None) -> tuple[str, str]:
+    """Return the schemes of a node's URLs for clients and for peers."""
+    return ("https", "https" if certificates.is_mutual else "http") if certificates else ("http", "http")

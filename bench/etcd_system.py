@@ -13,7 +13,7 @@ from typing import Any, Final
 from urllib.error import URLError
 from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
 
-from bench.certificates import Certificates
+from bench.certificates import Certificates, schemes
 from bench.processes import NotReady, ServerProcess, free_port
 from meteora.embedded.process import stop_all, wait_until
 from tools.find_etcd import find_etcd
@@ -46,7 +46,8 @@ class EtcdCluster:
         """Start nothing. `outer_port` returns the port at which others reach a port of a node."""
         self._outer_port = outer_port
         self._folder = folder
-        self._scheme, self._flags = ("https", certificates.flags()) if certificates else ("http", [])
+        self._scheme, self._peer_scheme = schemes(certificates)
+        self._flags = certificates.flags() if certificates else []
         self._opener = build_opener(
             ProxyHandler({}), HTTPSHandler(context=certificates.context("http/1.1") if certificates else None)
         )
@@ -104,24 +105,23 @@ class EtcdCluster:
 
     def _prepare_node(self, place: int, state: str) -> None:
         client, peer, name = free_port(), self._peers[place], f"n{place + 1}"
-        members = ",".join(f"n{each + 1}={self._outer_url(port)}" for each, port in enumerate(self._peers))
+        members = ",".join(f"n{each + 1}={self._peer_url(port)}" for each, port in enumerate(self._peers))
         command = [str(find_etcd()), "--name", name, "--data-dir", str(self._folder / str(place + 1) / "data")]
-        command += ["--listen-client-urls", self._url(client), "--advertise-client-urls", self._outer_url(client)]
-        command += ["--listen-peer-urls", self._url(peer), "--initial-advertise-peer-urls", self._outer_url(peer)]
+        command += ["--listen-client-urls", f"{self._scheme}://127.0.0.1:{client}"]
+        command += ["--advertise-client-urls", f"{self._scheme}://127.0.0.1:{self._outer_port(client)}"]
+        command += ["--listen-peer-urls", f"{self._peer_scheme}://127.0.0.1:{peer}"]
+        command += ["--initial-advertise-peer-urls", self._peer_url(peer)]
         command += ["--initial-cluster", members, "--initial-cluster-state", state]
         command += ["--quota-backend-bytes", str(QUOTA_BYTES), *self._flags]
         self.nodes.append(ServerProcess(command, self._folder / f"{name}.log"))
         self.addresses.append(f"127.0.0.1:{self._outer_port(client)}")
 
-    def _url(self, port: int) -> str:
-        return f"{self._scheme}://127.0.0.1:{port}"
-
-    def _outer_url(self, port: int) -> str:
-        return self._url(self._outer_port(port))
+    def _peer_url(self, port: int) -> str:
+        return f"{self._peer_scheme}://127.0.0.1:{self._outer_port(port)}"
 
     def _adds_member(self, peer_port: int) -> bool:
         try:
-            self._ask(0, "cluster/member/add", CHANGE_SECONDS, peerURLs=[self._outer_url(peer_port)])
+            self._ask(0, "cluster/member/add", CHANGE_SECONDS, peerURLs=[self._peer_url(peer_port)])
         except NotReady:
             return False
         return True

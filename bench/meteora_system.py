@@ -8,7 +8,7 @@ from typing import Final
 
 import grpc
 
-from bench.certificates import Certificates
+from bench.certificates import Certificates, schemes
 from bench.processes import ServerProcess, free_port
 from meteora.client import Client, ClusterStatus
 from meteora.embedded.process import local_options, stop_all, wait_until
@@ -48,6 +48,7 @@ class MeteoraCluster:
         self._outer_port = outer_port
         self._command = _command(package_folder)
         self._folder = folder
+        self._scheme, self._peer_scheme = schemes(certificates)
         self._flags = certificates.flags() if certificates else []
         self._tls = certificates.client_config() if certificates else None
         self._raft_ports: list[int] = []
@@ -112,8 +113,8 @@ class MeteoraCluster:
         self._raft_ports.append(raft_port)
         first_port = self._outer_port(self._raft_ports[0]) if place else raft_port
         options = local_options(place + 1, raft_port, kv_port, self._folder, first_port)
-        for option, port in (("--advertise-client-urls", kv_port), ("--advertise-peer-url", raft_port)):
-            options += [option, f"{'https' if self._tls else 'http'}://127.0.0.1:{self._outer_port(port)}"]
+        options += ["--advertise-client-urls", f"{self._scheme}://127.0.0.1:{self._outer_port(kv_port)}"]
+        options += ["--advertise-peer-url", f"{self._peer_scheme}://127.0.0.1:{self._outer_port(raft_port)}"]
         self.nodes.append(
             ServerProcess([*self._command, "start", *options, *self._flags], self._folder / f"{place + 1}.log")
         )

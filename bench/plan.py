@@ -34,6 +34,9 @@ class Plan:
     objects: int = 100_000
     """Objects of the Kubernetes workload."""
     leases: int = 10_000
+    clients: int = 0
+    """Clients of a fleet; 0 for its usual number."""
+    session_seconds: int = 30
     systems: tuple[str, ...] = ("meteora", "etcd")
     """The systems that run the workloads, the floods and the calls one after another."""
     restart_keys: int = 1_000_000
@@ -73,6 +76,8 @@ QUICK: Final = Plan(
     growing_nodes=(1, 3),
     objects=2_000,
     leases=500,
+    clients=20,
+    session_seconds=10,
     restart_keys=2_000,
     catch_up_bytes=4 << 20,
     steady_seconds=4.0,

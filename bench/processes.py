@@ -34,9 +34,13 @@ class ServerProcess(Process):
     @property
     def memory_mib(self) -> float:
         """Return its current memory. Raise `NotReady` if it does not run."""
-        for line in (self._proc() / "status").read_text().splitlines():
-            if line.startswith("VmRSS:"):
-                return int(line.split()[1]) / 1024
+        return self.counter("status", "VmRSS") / 1024
+
+    def counter(self, file: str, name: str) -> int:
+        """Return a number from one of its files in /proc. Raise `NotReady` if it does not run."""
+        for line in (self._proc() / file).read_text().splitlines():
+            if line.startswith(f"{name}:"):
+                return int(line.split()[1])
         raise NotReady(f"{self.command[0]} is ending")
 
     @property

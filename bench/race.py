@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 from bench.certificates import Certificates
 from bench.meteora_system import MeteoraCluster
-from bench.plan import Bench
+from bench.plan import Bench, Plan
 from bench.results import BASELINE
 from bench.slow_disks import slow_disks
 from bench.slow_links import SlowLinks
@@ -47,18 +47,23 @@ class Racer(NamedTuple):
         return sum(node.cpu_seconds for node in self.cluster.nodes)
 
 
+def makers(plan: Plan) -> dict[str, Callable[..., Cluster]]:
+    """Return the constructors of the plan's systems by name."""
+    found = {system: SYSTEMS[system] for system in plan.systems}
+    if plan.baseline is not None:
+        found[BASELINE] = partial(MeteoraCluster, package_folder=plan.baseline)
+    return found
+
+
 @contextmanager
 def racers(bench: Bench, delays: Delays | None = None) -> Iterator[dict[str, Racer]]:
     """Yield the plan's systems by name. In the end they are stopped, and their data are gone."""
-    makers: dict[str, Callable[..., Cluster]] = {system: SYSTEMS[system] for system in bench.plan.systems}
-    if bench.plan.baseline is not None:
-        makers[BASELINE] = partial(MeteoraCluster, package_folder=bench.plan.baseline)
     nodes = max(bench.plan.nodes)
     with ExitStack() as running:
         folder = running.enter_context(new_folder(bench.folder))
         certificates, links = Certificates.made_in(folder), SlowLinks()
         systems = {}
-        for system, make in makers.items():
+        for system, make in makers(bench.plan).items():
             (folder / system).mkdir()
             outer_port = links.outer_port if delays else int
             cluster = make(nodes, folder / system, certificates=certificates, outer_port=outer_port)

@@ -32,6 +32,8 @@ P99: Final = Measure("p99", "ms")
 P999: Final = Measure("p99.9", "ms")
 LONGEST: Final = Measure("longest wait", "ms")
 MEMORY: Final = Measure("memory of the largest node", "MiB")
+RESIDENT: Final = Measure("memory", "MiB")
+COUNT: Final = Measure("count", "")
 DISK: Final = Measure("disk of a node", "MiB")
 DURATION: Final = Measure("time", "s")
 ELECTIONS: Final = Measure("elections", "")
@@ -41,9 +43,8 @@ OF_PLAIN: Final = Measure("server CPU, relative to the plain form", "")
 OF_BASELINE: Final = Measure("server CPU, relative to another Meteora", "")
 
 _TIMES: Final = (P50, P99, P999, LONGEST, DURATION)
-MEASURES: Final = {
-    each.name: each for each in (THROUGHPUT, *_TIMES, MEMORY, DISK, ELECTIONS, FAILURES, CPU, OF_PLAIN, OF_BASELINE)
-}
+_AMOUNTS: Final = (MEMORY, RESIDENT, DISK, COUNT, ELECTIONS, FAILURES)
+MEASURES: Final = {each.name: each for each in (THROUGHPUT, *_TIMES, *_AMOUNTS, CPU, OF_PLAIN, OF_BASELINE)}
 
 OURS: Final = "meteora"
 PEER: Final = "etcd"

@@ -81,14 +81,15 @@ def running(system: str, nodes: int, folder: Path) -> AbstractContextManager[Clu
 
 @contextmanager
 def started(make: Callable[[int, Path], Cluster], nodes: int, folder: Path) -> Iterator[Cluster]:
-    """A fresh cluster that serves; afterwards it is stopped and its data are gone."""
+    """A fresh cluster that serves; afterwards it is killed and its data are gone."""
     with new_folder(folder) as data:
         cluster = make(nodes, data)
         try:
             cluster.start()
             yield cluster
         finally:
-            cluster.stop()
+            for node in cluster.nodes:
+                node.kill()
 
 
 def leader_address(cluster: Cluster) -> str:
