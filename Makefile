@@ -132,7 +132,7 @@ sim: $(develop_ready) ## 300 simulated clusters under faults; sim_seeds=N sim_fi
 sim-mutants: $(develop_ready) ## the simulation against classic mistakes: each must be found
 	$(python) -m tests.simulation.mutants
 
-bench: $(bench_ready) $(needed_etcd) client-go ## all of it, beside etcd and PySyncObj: more than an hour; ARGS="throughput" for a part
+bench: $(bench_ready) $(needed_etcd) client-go ## all of it, beside etcd and PySyncObj: hours; takes Go; ARGS="throughput" for a part
 	@bench/install.sh
 	@$(MAKE) --no-print-directory $(compiled_ready)
 	PYTHONPATH=$(compiled) $(python) -m bench $(or $(ARGS),--full all)

@@ -23,15 +23,16 @@ from bench import (
     shapes,
     shared_state,
     throughput,
+    wide,
     workloads,
 )
 from bench.calls import LoadFailed
 from bench.meteora_system import MeteoraCluster
 from bench.plan import DEFAULT, FULL, QUICK, Bench, Plan
 from bench.processes import NotReady
-from bench.results import BASELINE, Results, from_json, save
+from bench.results import BASELINE, Results, from_json, merged, save
 from bench.systems import SYSTEMS
-from bench.workloads import coordination, kubernetes, settings, steady
+from bench.workloads import bursts, coordination, kubernetes, settings, steady
 
 ROOT: Final = Path(__file__).resolve().parent.parent
 
@@ -40,8 +41,11 @@ PARTS: Final[Mapping[str, Callable[[Bench], None]]] = {
     "delayed": latency.run_delayed,
     "flood": flood.run,
     "kubernetes": partial(workloads.run, kubernetes.PART, kubernetes.run),
+    "bursts": partial(workloads.run, bursts.PART, bursts.run),
     "coordination": partial(workloads.run, coordination.PART, coordination.run),
     "settings": partial(workloads.run, settings.PART, settings.run),
+    "wide": partial(wide.run, is_tenth=False),
+    "tenth": partial(wide.run, is_tenth=True),
     "fleet": partial(fleet.run, has_passwords=False),
     "passwords": partial(fleet.run, has_passwords=True),
     "steady": partial(workloads.run_alone, steady.PART, steady.run),
@@ -61,8 +65,11 @@ MEASURED: Final[Mapping[str, str]] = {
     "delayed": "those with round trips of 1 ms and fsyncs of 2 ms; needs root",
     "flood": "a quiet client's get, put and renewal beside another client's flood of small or large puts",
     "kubernetes": "100,000 objects of 2 to 10 KB: updates under a watch, lists, counts, events, deletes",
+    "bursts": "small puts, gets and transactions, 256 at a time, without tokens",
     "coordination": "with tokens: bursts of small calls, and 10,000 leases",
     "settings": "many readers and watchers, few writes",
+    "wide": "the cost of many connections, watches and leases, of long lists, and of old stores",
+    "tenth": "those loads at a tenth of their size, to find the costs that grow with it",
     "fleet": "5,000 of etcd's Go clients with TLS, a session and a watch each, whose node is killed and restarted",
     "passwords": "the same with 1,000 clients that log in",
     "steady": "thirty minutes of leases, a lock and queues: the first and the last minute, elections, memory",
@@ -79,7 +86,19 @@ MEASURED: Final[Mapping[str, str]] = {
 }
 """The measurements of each part, for the help."""
 
-DEFAULT_PARTS: Final = ("latency", "delayed", "flood", "kubernetes", "coordination", "settings")
+DEFAULT_PARTS: Final = (
+    "latency",
+    "delayed",
+    "flood",
+    "kubernetes",
+    "bursts",
+    "coordination",
+    "settings",
+    "wide",
+    "tenth",
+    "fleet",
+    "passwords",
+)
 """The parts that the manual's tables are made of."""
 
 IDLE_WAIT_SECONDS: Final = 30.0
@@ -103,11 +122,14 @@ def parser() -> argparse.ArgumentParser:
     made.add_argument("--busy", action="store_true", help="runs on a machine that is not idle, too")
     made.add_argument("--full", action="store_true", help="values of 64 B, 1 KiB and 64 KiB; 1, 64 and 1,024 tasks")
     made.add_argument("--rounds", type=int, help="of each system, in turns")
-    made.add_argument("--long-rounds", type=int, help="the same, of parts that take long, and of longer values")
+    made.add_argument(
+        "--long-rounds", type=int, help="the same, of fleets, wide loads, other long parts, longer values"
+    )
     made.add_argument("--seconds", type=float, help="of each load")
     made.add_argument("--keys", type=int, help="that are written first and picked from")
     made.add_argument("--objects", type=int, help="of the Kubernetes workload")
     made.add_argument("--clients", type=int, help="of a fleet")
+    made.add_argument("--loads", type=_loads, metavar="NAME,...", help=f"wide ones: any of {', '.join(wide.LOADS)}")
     made.add_argument("--only", choices=SYSTEMS, help="runs the workloads on one system alone")
     made.add_argument("--values", type=_numbers, metavar="BYTES,...", help="the sizes of the values")
     made.add_argument("--nodes", type=_numbers, metavar="N,...", help="the sizes of the clusters")
@@ -127,6 +149,7 @@ def parser() -> argparse.ArgumentParser:
     made.add_argument(
         "--report", type=Path, metavar="JSON", help="runs nothing: writes the report of these results anew"
     )
+    made.add_argument("--merge", action="store_true", help="keeps the loads in --output that this run does not repeat")
     return made
 
 
@@ -139,6 +162,12 @@ def _shapes(text: str) -> tuple[str, ...]:
         return tuple(request_shapes.chosen(text.split(",")))
     except ValueError as error:
         raise argparse.ArgumentTypeError(str(error)) from error
+
+
+def _loads(text: str) -> tuple[str, ...]:
+    if unknown := set(text.split(",")) - wide.LOADS.keys():
+        raise argparse.ArgumentTypeError(f"there is no load {min(unknown)}: choose from {', '.join(wide.LOADS)}")
+    return tuple(text.split(","))
 
 
 def _package_folder(text: str) -> Path:
@@ -158,6 +187,7 @@ def chosen_plan(options: argparse.Namespace) -> Plan:
         "keys": options.keys,
         "objects": options.objects,
         "clients": options.clients,
+        "loads": options.loads,
         "systems": options.only and (options.only,),
         "value_sizes_bytes": options.values,
         "nodes": options.nodes,
@@ -179,8 +209,8 @@ def chosen_parts(words: Sequence[str]) -> list[str]:
     return [part for part in PARTS if part in wanted]
 
 
-def run(parts: Sequence[str], plan: Plan, data: Path, output: Path, *, needs_idle: bool) -> int:
-    """Runs the parts, and writes what is known after each of them. The exit status: 1 if a part failed."""
+def run(parts: Sequence[str], plan: Plan, data: Path, output: Path, *, needs_idle: bool, merges: bool) -> int:
+    """Runs the parts, and writes what is known after each load. The exit status: 1 if a part failed."""
     data.mkdir(parents=True, exist_ok=True)
     if (kind := machine.file_system(data)) in machine.MEMORY_FILE_SYSTEMS:
         print(f"{data} is in memory ({kind}): an fsync costs nothing there. Name a folder on a disk with --data.")
@@ -198,15 +228,22 @@ def run(parts: Sequence[str], plan: Plan, data: Path, output: Path, *, needs_idl
         if plan.baseline is not None:
             versions[BASELINE] = MeteoraCluster.version(plan.baseline)
         results = Results(machine.machine(Path(folder), cores), versions, described)
-        bench = Bench(plan, Path(folder), results)
+        path = output.with_suffix(".json")
+        try:
+            runs = [from_json(path.read_text()), results] if merges and path.exists() else [results]
+            merged(runs)
+        except ValueError as error:
+            print(f"This run can't be merged into {path}: {error}. Name another --output.")
+            return 1
+        bench = Bench(plan, Path(folder), results, lambda: save(merged(runs), path))
         for part in parts:
             try:
                 PARTS[part](bench)
             except (LoadFailed, NotReady, TimeoutError) as error:
                 failed = True
-                print(f"{part} failed, and is not in the results: {error}", flush=True)
-            save(results, output.with_suffix(".json"))
-    write_report(results, output)
+                print(f"{part} failed, and has no new figures of the failed load: {error}", flush=True)
+            bench.save()
+    write_report(merged(runs), output)
     return int(failed)
 
 
@@ -231,7 +268,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except ValueError as error:
         parser().error(str(error))
     output = options.output or ROOT / "bench" / "results" / datetime.now(UTC).strftime("%Y-%m-%d-%H%M")
-    return run(parts, chosen_plan(options), options.data, output, needs_idle=not (options.busy or options.quick))
+    if options.merge and (options.quick or not options.output):
+        parser().error("--merge needs --output, and does not take the figures of --quick")
+    needs_idle = not (options.busy or options.quick)
+    return run(parts, chosen_plan(options), options.data, output, needs_idle=needs_idle, merges=options.merge)
 
 
 if __name__ == "__main__":

@@ -32,6 +32,12 @@ PREFIX_BYTES: Final = 5
 ENTRY_OVERHEAD_BYTES: Final = 32
 """Bytes that an entry of the dynamic table takes beside its name and value (RFC 7541, section 4.1)."""
 
+GREETING: Final = (
+    frames.PREFACE
+    + frames.settings_frame({frames.Setting.INITIAL_WINDOW_SIZE: WINDOW_BYTES})
+    + frames.window_update_frame(0, WINDOW_BYTES)
+)
+
 _HUFFMAN: Final = HuffmanEncoder(REQUEST_CODES, REQUEST_CODES_LENGTH)
 _STATIC: Final = {header: index for index, header in enumerate(HeaderTable.STATIC_TABLE, 1)}
 _STATIC_NAMES: Final = {name: index for (name, _), index in _STATIC.items()}
@@ -135,18 +141,21 @@ class _Answer:
     headers: dict[bytes, bytes] = field(default_factory=dict)
 
 
-class Connection:
-    """A client's side of HTTP/2 below the calls: headers, frames and windows."""
+def connected(address: str, tls: SSLContext | None) -> socket.socket:
+    """Return a socket on which HTTP/2 has begun."""
+    host, _, port = address.rpartition(":")
+    opened = socket.create_connection((host, int(port)), SILENCE_SECONDS)
+    opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    if tls is not None:
+        opened = tls.wrap_socket(opened, server_hostname=host)
+    opened.sendall(GREETING)
+    return opened
 
-    def __init__(self, address: str, tls: SSLContext | None) -> None:
-        """Connect. The caller closes `socket`."""
-        host, _, port = address.rpartition(":")
-        self.socket = socket.create_connection((host, int(port)), SILENCE_SECONDS)
-        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        if tls is not None:
-            self.socket = tls.wrap_socket(self.socket, server_hostname=host)
-        settings = frames.settings_frame({frames.Setting.INITIAL_WINDOW_SIZE: WINDOW_BYTES})
-        self.socket.sendall(frames.PREFACE + settings + frames.window_update_frame(0, WINDOW_BYTES))
+
+class Connection:
+    """A client's side of HTTP/2 below the calls, after `GREETING`: headers, frames and windows. It does no I/O."""
+
+    def __init__(self, address: str) -> None:
         self.max_streams = frames.MAX_STREAM_ID
         """Calls that the server takes at a time, as far as it has said."""
         self._authority = address.encode()
@@ -173,9 +182,8 @@ class Connection:
         )
         return stream_id, frames.frame(frames.HEADERS, frames.END_HEADERS, stream_id, self._encoder.encode(headers))
 
-    def _read(self, reply: Callable[[bytes], object]) -> list[tuple[int, int, int, bytes]]:
-        """Read from the socket, and `reply` to control frames. Return kind, flags, stream id and payload of others."""
-        received = self.socket.recv(RECEIVE_BYTES)
+    def _read(self, received: bytes, reply: Callable[[bytes], object]) -> list[tuple[int, int, int, bytes]]:
+        """Take in bytes, and `reply` to control frames. Return kind, flags, stream id and payload of others."""
         if not received:
             raise LoadFailed("the server closed the connection")
         data, at, found = self._received + received, 0, []
@@ -210,7 +218,8 @@ class _PreparedConnection(Connection):
     """A connection whose calls are encoded before the load."""
 
     def __init__(self, address: str, tls: SSLContext | None, streams: int) -> None:
-        super().__init__(address, tls)
+        super().__init__(address)
+        self.socket = connected(address, tls)
         self._free_streams = streams
         self._unsent: deque[tuple[bytes, int, int, int]] = deque()
         """Each DATA frame, the first one behind its HEADERS; its stream id; and its begin and end in the body."""
@@ -249,7 +258,7 @@ class _PreparedConnection(Connection):
 
     def receive(self) -> list[float]:
         """Read from the socket, and return the seconds of each call that has ended."""
-        found, now, ended = self._read(self.socket.sendall), monotonic(), []
+        found, now, ended = self._read(self.socket.recv(RECEIVE_BYTES), self.socket.sendall), monotonic(), []
         for kind, flags, stream_id, payload in found:
             if kind in (frames.DATA, frames.HEADERS):
                 self._answer_frames.append((kind, stream_id, payload))

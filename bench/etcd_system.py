@@ -1,7 +1,9 @@
-"""The etcd that tools/find_etcd.py finds, with its default settings but for one.
+"""The etcd that tools/find_etcd.py finds, with its default settings but for two.
 
-Its quota of 2 GiB is raised, so that it doesn't stop taking writes in the middle of a run. It is put under load
-by gRPC; what else it is asked goes through the JSON gateway that it has built in.
+Its quota of 2 GiB is raised, so that it doesn't stop taking writes in the middle of a run. It logs only errors,
+because a warning for each slow request would cost it CPU.
+
+It is put under load by gRPC; what else it is asked goes through the JSON gateway that it has built in.
 """
 
 import json
@@ -26,7 +28,7 @@ CHANGE_SECONDS: Final = 30.0
 QUOTA_BYTES: Final = 8 << 30
 """The most that etcd's own documentation advises."""
 
-SETTINGS: Final = f"--quota-backend-bytes={QUOTA_BYTES}, else all as by default"
+SETTINGS: Final = f"--quota-backend-bytes={QUOTA_BYTES} --log-level=error, else all as by default"
 
 
 class EtcdCluster:
@@ -112,7 +114,7 @@ class EtcdCluster:
         command += ["--listen-peer-urls", f"{self._peer_scheme}://127.0.0.1:{peer}"]
         command += ["--initial-advertise-peer-urls", self._peer_url(peer)]
         command += ["--initial-cluster", members, "--initial-cluster-state", state]
-        command += ["--quota-backend-bytes", str(QUOTA_BYTES), *self._flags]
+        command += ["--quota-backend-bytes", str(QUOTA_BYTES), "--log-level", "error", *self._flags]
         self.nodes.append(ServerProcess(command, self._folder / f"{name}.log"))
         self.addresses.append(f"127.0.0.1:{self._outer_port(client)}")
 

@@ -69,7 +69,7 @@ def run(bench: Bench, *, has_passwords: bool) -> None:
         return {(f"{name}: {figure}", measure): outcome[figure] for figure, measure in FIGURES.items()}
 
     turns = {system: partial(turn, make) for system, make in makers(bench.plan).items()}
-    bench.results.add(PART, take_turns(turns, bench.plan.long_rounds, bench.say))
+    bench.record(PART, take_turns(turns, bench.plan.long_rounds, bench.say))
 
 
 def _lose(node: ServerProcess, options: list[str]) -> Any:

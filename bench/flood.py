@@ -48,17 +48,18 @@ def beside(call: str, flood: str) -> str:
 def run(bench: Bench) -> None:
     """Measure the quiet client's calls, and the rate of the puts that the flood gets through."""
     with racers(bench) as systems:
+        clusters = [each.cluster for each in systems.values()]
 
         def turn(racer: Racer, name: str) -> Sample:
-            settle(systems.values())
+            settle(clusters, quiet_samples=1)
             _compact(racer)
-            settle(systems.values())
+            settle(clusters)
             return _turn(bench, racer, name)
 
         for name in FLOODS:
             bench.say(f"{PART}: {name}")
             turns = {system: partial(turn, racer, name) for system, racer in systems.items()}
-            bench.results.add(PART, take_turns(turns, bench.plan.rounds, bench.say))
+            bench.record(PART, take_turns(turns, bench.plan.rounds, bench.say))
 
 
 def _turn(bench: Bench, racer: Racer, name: str) -> Sample:

@@ -82,7 +82,7 @@ def _race(bench: Bench, part: str, systems: dict[str, Racer]) -> None:
                 operations = load.prepare(client)
                 client.repeat(bench.plan.warm_up_seconds / 10, operations)
                 turns[system] = partial(_turn, name, racer, client, operations, seconds)
-            bench.results.add(part, take_turns(turns, bench.plan.rounds, bench.say))
+            bench.record(part, take_turns(turns, bench.plan.rounds, bench.say))
 
 
 def _turn(name: str, racer: Racer, client: Client, operations: Sequence[Operation], seconds: float) -> Sample:

@@ -10,7 +10,8 @@ from contextlib import ExitStack, suppress
 from itertools import cycle
 from random import Random
 from selectors import EVENT_READ, EVENT_WRITE, DefaultSelector
-from ssl import SSLContext, SSLWantReadError, SSLWantWriteError
+from socket import socket
+from ssl import SSLWantReadError, SSLWantWriteError
 from time import monotonic
 from typing import Any, Final, Self
 
@@ -19,10 +20,13 @@ from google.protobuf.message import Message
 from bench.calls import (
     FRAME_BYTES,
     PREFIX_BYTES,
+    RECEIVE_BYTES,
     SILENCE_SECONDS,
+    WINDOW_BYTES,
     Connection,
     Header,
     LoadFailed,
+    connected,
     prefixed_message,
     timeout_header,
 )
@@ -64,12 +68,20 @@ class Stream:
         return self
 
     def __await__(self) -> Generator[Self, None, bytes]:
-        while self.trailers is None and (self.is_unary or not self._message_end()):
+        while not self.is_ready():
             yield self
+        return self.take()
+
+    def is_ready(self) -> bool:
+        """Return whether the next message or the end is here."""
+        return self.trailers is not None or (not self.is_unary and self._message_end() > 0)
+
+    def take(self) -> bytes:
+        """Return the next message of a stream that is ready. Raise `CallFailed`."""
         end, trailers = self._message_end(), self.trailers or {}
         if not end or (self.is_unary and trailers.get(b"grpc-status") != OK):
             raise CallFailed(f"{self.path} failed: {trailers}")
-        message = bytes(self.received[PREFIX_BYTES:end])
+        message = bytes(memoryview(self.received)[PREFIX_BYTES:end])
         del self.received[:end]
         return message
 
@@ -80,11 +92,11 @@ class Stream:
 
 
 class Channel(Connection):
-    """A connection that never blocks."""
+    """The calls of one connection. Its owner moves the bytes."""
 
-    def __init__(self, address: str, tls: SSLContext | None, metadata: Sequence[Header]) -> None:
-        super().__init__(address, tls)
-        self.socket.setblocking(False)
+    def __init__(self, address: str, metadata: Sequence[Header], *, pings: bool = True) -> None:
+        super().__init__(address)
+        self._pings = pings
         self.sending: deque[Stream] = deque()
         """The streams that have bytes to send."""
         self._metadata = metadata
@@ -98,14 +110,11 @@ class Channel(Connection):
     def call(self, path: str, request: Message, deadline_seconds: float = DEADLINE_SECONDS) -> Stream:
         """Begin a call with one request and one response."""
         timeout = timeout_header(int(deadline_seconds * 1e6) - self._random.getrandbits(12))
-        return self._open(path, (timeout, *self._metadata), is_unary=True).send(request)
+        return self.open(path, timeout, is_unary=True).send(request)
 
-    def open(self, path: str) -> Stream:
-        """Begin a call with streams of messages, which `cancel` ends."""
-        return self._open(path, self._metadata, is_unary=False)
-
-    def _open(self, path: str, metadata: Sequence[Header], *, is_unary: bool) -> Stream:
-        stream_id, head = self._begin(path, metadata)
+    def open(self, path: str, *metadata: Header, is_unary: bool = False) -> Stream:
+        """Begin a call, by default with streams of messages, which `cancel` ends."""
+        stream_id, head = self._begin(path, (*metadata, *self._metadata))
         self._out += head
         stream = self._streams[stream_id] = Stream(self, stream_id, path, is_unary=is_unary)
         return stream
@@ -121,18 +130,15 @@ class Channel(Connection):
         self._streams.pop(stream.id, None)
         self._granted_bytes.pop(stream.id, None)
 
-    def flush(self) -> bool:
-        """Send as much as the windows allow. Return whether the socket has taken it all."""
+    def outgoing(self) -> bytearray:
+        """Return the bytes that the windows allow. The caller deletes those that it has sent."""
         for _ in range(len(self.sending)):
             if self._window_bytes <= 0:
                 break
             self._add_data(stream := self.sending.popleft())
             if stream.unsent:
                 self.sending.append(stream)
-        with suppress(*_WOULD_BLOCK):
-            while self._out:
-                del self._out[: self.socket.send(self._out)]
-        return not self._out
+        return self._out
 
     def _add_data(self, stream: Stream) -> None:
         window_bytes = self._stream_window_bytes + self._granted_bytes[stream.id]
@@ -143,14 +149,10 @@ class Channel(Connection):
             stream.sent_bytes += size
             self._window_bytes -= size
 
-    def receive(self) -> list[Stream]:
-        """Read from the socket, and return the streams that have news."""
-        try:
-            found = self._read(self._out.extend)
-        except _WOULD_BLOCK:
-            return []
+    def receive(self, received: bytes) -> list[Stream]:
+        """Take in bytes, and return the streams that have news."""
         news = {}
-        for kind, flags, stream_id, payload in found:
+        for kind, flags, stream_id, payload in self._read(received, self._out.extend):
             headers = self._decoder.decode(payload) if kind == frames.HEADERS else ()
             if kind == frames.DATA:
                 self._note_data(len(payload))
@@ -172,11 +174,12 @@ class Channel(Connection):
     def _note_data(self, size_bytes: int) -> None:
         """Ping as Go does to estimate the bandwidth: once at a time, together with an update of the window."""
         self._unreturned_bytes += size_bytes
-        if self._unreturned_bytes and not self._is_pinging:
-            self._out += frames.window_update_frame(0, self._unreturned_bytes) + frames.frame(
-                frames.PING, 0, 0, bytes(8)
-            )
-            self._is_pinging, self._unreturned_bytes = True, 0
+        if self._is_pinging or self._unreturned_bytes <= (0 if self._pings else WINDOW_BYTES // 4):
+            return
+        self._out += frames.window_update_frame(0, self._unreturned_bytes)
+        if self._pings:
+            self._out += frames.frame(frames.PING, 0, 0, bytes(8))
+        self._is_pinging, self._unreturned_bytes = self._pings, 0
 
 
 class Client:
@@ -187,11 +190,14 @@ class Client:
         tls = certificates.context("h2") if certificates else None
         metadata = [(b"token", token.encode())] if token else []
         self.channels: list[Channel] = []
+        self._sockets: dict[Channel, socket] = {}
         with ExitStack() as opened:
             self._selector = opened.enter_context(DefaultSelector())
             for address in addresses:
-                channel = Channel(address, tls, metadata)
-                self._selector.register(opened.enter_context(channel.socket), EVENT_READ, channel)
+                channel = Channel(address, metadata)
+                end = self._sockets[channel] = opened.enter_context(connected(address, tls))
+                end.setblocking(False)
+                self._selector.register(end, EVENT_READ, channel)
                 self.channels.append(channel)
             self._opened = opened.pop_all()
         self.next_channel = cycle(self.channels).__next__
@@ -232,10 +238,10 @@ class Client:
             left = sum(map(_advance, tasks))
             while left:
                 for channel in self.channels:
-                    self._selector.modify(channel.socket, EVENT_READ | EVENT_WRITE * (not channel.flush()), channel)
+                    self._send(channel)
                 if not (ready := self._selector.select(SILENCE_SECONDS)):
                     raise LoadFailed(f"no answer came for {SILENCE_SECONDS:g} s")
-                for stream in [stream for key, _ in ready for stream in key.data.receive()]:
+                for stream in [stream for key, _ in ready for stream in self._receive(key.data)]:
                     task, stream.task = stream.task, None
                     left -= task is not None and not _advance(task)
         except OSError as error:
@@ -243,6 +249,19 @@ class Client:
         finally:
             for each in tasks:
                 each.close()
+
+    def _send(self, channel: Channel) -> None:
+        end, out = self._sockets[channel], channel.outgoing()
+        with suppress(*_WOULD_BLOCK):
+            while out:
+                del out[: end.send(out)]
+        self._selector.modify(end, EVENT_READ | EVENT_WRITE * bool(out), channel)
+
+    def _receive(self, channel: Channel) -> list[Stream]:
+        try:
+            return channel.receive(self._sockets[channel].recv(RECEIVE_BYTES))
+        except _WOULD_BLOCK:
+            return []
 
 
 def _advance(task: Task) -> bool:

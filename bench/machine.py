@@ -6,12 +6,14 @@ import subprocess
 import sysconfig
 import time
 from datetime import UTC, datetime
+from functools import partial
 from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
 from statistics import median
 from typing import Final
 
 from bench import etcd_system, meteora_system, pysyncobj_system
+from bench.results import BEGAN, IDLE
 
 FSYNCS: Final = 200
 BLOCK_BYTES: Final = 4096
@@ -23,9 +25,6 @@ MEMORY_FILE_SYSTEMS: Final = ("tmpfs", "ramfs")
 IDLE_CORES: Final = 0.1
 IDLE_SECONDS: Final = 2.0
 """A machine is idle if its programs take fewer cores than that for so long."""
-
-BEGAN: Final = "at the start"
-IDLE: Final = "idle"
 
 
 def busy_cores(wait_seconds: float) -> float:
@@ -115,10 +114,11 @@ def _optimisation() -> str:
 
 
 def _commit() -> str:
-    """The commit of the source, with a plus if it has changes that aren't committed; nothing outside of a clone."""
-    line = ["git", "describe", "--always", "--dirty=+", "--exclude=*"]
-    done = subprocess.run(line, capture_output=True, text=True, check=False, cwd=Path(__file__).parent)
-    return f" ({done.stdout.strip()})" if done.returncode == 0 else ""
+    """The commit of the source, with a plus if its code has other changes; nothing outside of a clone."""
+    run = partial(subprocess.run, capture_output=True, text=True, check=False, cwd=Path(__file__).parent)
+    commit = run(["git", "rev-parse", "--short", "HEAD"]).stdout.strip()
+    changes = run(["git", "status", "--porcelain", "../src", ".", ":!results"]).stdout
+    return f" ({commit}{'+' * bool(changes)})" if commit else ""
 
 
 def _package(name: str) -> str:

@@ -1,11 +1,12 @@
 """How much is run: the sizes and times of every part, as set by default, for everything, or for a quick look."""
 
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
 from bench.calls import Shape
-from bench.results import Results
+from bench.results import Results, Sample
 
 PEAK: Final = Shape(connections=8, streams=32)
 LONE: Final = Shape(connections=1, streams=1)
@@ -18,7 +19,7 @@ class Plan:
     rounds: int = 5
     """Of each system, in turns."""
     long_rounds: int = 3
-    """The same, where a turn takes minutes, or nothing is aimed at: growth, restart, catching up, longer values."""
+    """The same, where a turn takes minutes, or nothing is aimed at: fleets, wide loads, growth, longer values."""
     seconds: float = 4.0
     """Of each load, measured after the warm-up."""
     warm_up_seconds: float = 1.0
@@ -37,6 +38,12 @@ class Plan:
     clients: int = 0
     """Clients of a fleet; 0 for its usual number."""
     session_seconds: int = 30
+    loads: tuple[str, ...] = ()
+    """The names of the wide loads to run; empty for all."""
+    wide_divisor: int = 1
+    """Divides every count of a wide load."""
+    freeing_seconds: float = 45.0
+    """Seconds from the compaction of the deleted objects until their disk is measured."""
     systems: tuple[str, ...] = ("meteora", "etcd")
     """The systems that run the workloads, the floods and the calls one after another."""
     restart_keys: int = 1_000_000
@@ -52,7 +59,8 @@ class Plan:
     def described(self) -> dict[str, str]:
         """As it stands in the results."""
         return {
-            "rounds": f"{self.rounds}; {self.long_rounds} of growth, restart, catch-up, longer values; steady 1",
+            "rounds": f"{self.rounds}; {self.long_rounds} of fleets, wide loads, growth, restart, catch-up, "
+            "longer values; steady 1",
             "each load": f"{self.seconds:g} s after {self.warm_up_seconds:g} s of warm-up",
             "each shape": f"{self.calls} calls in each of {self.long_rounds} rounds",
             "workloads": f"{self.objects} objects; {self.leases} leases",
@@ -77,6 +85,8 @@ QUICK: Final = Plan(
     objects=2_000,
     leases=500,
     clients=20,
+    wide_divisor=50,
+    freeing_seconds=1.0,
     session_seconds=10,
     restart_keys=2_000,
     catch_up_bytes=4 << 20,
@@ -94,6 +104,13 @@ class Bench:
     folder: Path
     """For the data of the systems, all on one disk."""
     results: Results
+    save: Callable[[], None] = lambda: None
+    """Stores the results."""
+
+    def record(self, part: str, samples: Mapping[str, Iterable[Sample]]) -> None:
+        """Add the turns of a load to the results, and store them: a run that is interrupted keeps its loads."""
+        self.results.add(part, samples)
+        self.save()
 
     def say(self, text: str) -> None:
         """Tells whoever watches."""

@@ -44,6 +44,12 @@ class ServerProcess(Process):
         raise NotReady(f"{self.command[0]} is ending")
 
     @property
+    def wake_ups(self) -> int:
+        """The times that its present threads have slept."""
+        threads = (self._proc() / "task").iterdir()
+        return sum(self.counter(f"task/{each.name}/status", "voluntary_ctxt_switches") for each in threads)
+
+    @property
     def handles(self) -> int:
         """The files and sockets that it has open now. Raises `NotReady` if it does not run."""
         return len(list((self._proc() / "fd").iterdir()))

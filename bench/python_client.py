@@ -26,7 +26,7 @@ def run(bench: Bench) -> None:
         bench.say(f"Python program: {tasks} at a time, {named_nodes(nodes)}")
         turns: dict[str, Turn] = {system: partial(_turn, bench, system, nodes, tasks) for system in SYSTEMS}
         turns["pysyncobj"] = partial(_pysyncobj_turn, bench, nodes, tasks)
-        bench.results.add(PART, take_turns(turns, bench.plan.rounds, bench.say))
+        bench.record(PART, take_turns(turns, bench.plan.rounds, bench.say))
 
 
 def name(nodes: int, tasks: int, operation: str = "put") -> str:

@@ -13,13 +13,13 @@ from bench.plan import Bench, Plan
 from bench.results import BASELINE
 from bench.slow_disks import slow_disks
 from bench.slow_links import SlowLinks
-from bench.systems import SYSTEMS, Cluster, new_folder
+from bench.systems import SYSTEMS, Cluster, cpu_seconds, new_folder
 
-SETTLED_CORES: Final = 0.25
-"""Cores that all nodes together take at most when they have only their timers to serve."""
+SETTLED_CORES: Final = 0.05
+"""Cores that a node takes at most when it has only its timers to serve."""
 
-SAMPLE_SECONDS: Final = 0.2
-MAX_SETTLE_SECONDS: Final = 30.0
+SAMPLE_SECONDS: Final = 0.5
+MAX_SETTLE_SECONDS: Final = 60.0
 
 
 class Delays(NamedTuple):
@@ -44,7 +44,7 @@ class Racer(NamedTuple):
 
     def cpu_seconds(self) -> float:
         """Return the CPU time of all nodes together."""
-        return sum(node.cpu_seconds for node in self.cluster.nodes)
+        return cpu_seconds(self.cluster)
 
 
 def makers(plan: Plan) -> dict[str, Callable[..., Cluster]]:
@@ -78,11 +78,16 @@ def racers(bench: Bench, delays: Delays | None = None) -> Iterator[dict[str, Rac
         yield systems
 
 
-def settle(systems: Iterable[Racer]) -> None:
-    """Wait until the work that a turn has left is done, such as merges: it would slow the next system down."""
-    systems, ends_at = list(systems), time.monotonic() + MAX_SETTLE_SECONDS
-    while time.monotonic() < ends_at:
-        before = sum(each.cpu_seconds() for each in systems)
-        time.sleep(SAMPLE_SECONDS)
-        if sum(each.cpu_seconds() for each in systems) - before < SETTLED_CORES * SAMPLE_SECONDS:
+def settle(clusters: Iterable[Cluster], quiet_samples: int = 3) -> None:
+    """Wait until the work that a load has left is done, such as merges: it would slow the next load down.
+
+    A node looks for such work once a second, so by default the quiet has to last longer.
+    """
+    clusters, quiet, ends_at = list(clusters), 0, time.monotonic() + MAX_SETTLE_SECONDS
+    while quiet < quiet_samples:
+        if time.monotonic() > ends_at:
+            print(f"The nodes are still at work after {MAX_SETTLE_SECONDS:g} s. The run goes on.", flush=True)
             return
+        limits = {each: cpu_seconds(each) + SETTLED_CORES * SAMPLE_SECONDS * len(each.nodes) for each in clusters}
+        time.sleep(SAMPLE_SECONDS)
+        quiet = quiet + 1 if all(cpu_seconds(each) < limit for each, limit in limits.items()) else 0

@@ -7,10 +7,11 @@ those of the rounds in brackets. Nothing is left out, whoever is ahead.
 import math
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-from bench import request_shapes, shapes
+from bench import request_shapes, shapes, wide
 from bench.figures import Summary, advantage, is_tie, ratio, summary
-from bench.results import CPU, OF_BASELINE, OF_PLAIN, OURS, PEER, Measure, Results, Series
+from bench.results import BASELINE, CPU, OF_BASELINE, OF_PLAIN, OURS, PEER, Measure, Results, Series
 from bench.targets import TARGETS
+from bench.wide import costs
 
 
 def markdown(results: Results) -> str:
@@ -42,8 +43,22 @@ def _section(results: Results, part: str) -> str:
     ours = [each for each in results.series if each.part == part]
     systems = list(dict.fromkeys(each.system for each in ours))
     rows = [_row(load, what, by_system, systems) for (load, what), by_system in _side_by_side(ours).items()]
-    titles = ("", "", *systems, f"{OURS} / {PEER}", "ahead")
-    return f"### {part[0].upper()}{part[1:]}\n\n{table(titles, rows)}"
+    titles = ("", "", *systems, *[f"{OURS} / {BASELINE}"] * (BASELINE in systems), f"{OURS} / {PEER}", "ahead")
+    notes = [costs.overall(results), costs.growth(results)] if part == wide.PART else []
+    return "\n\n".join(filter(None, [f"### {part[0].upper()}{part[1:]}", table(titles, rows), *notes, origins(ours)]))
+
+
+def origins(series: Iterable[Series]) -> str:
+    """Return a sentence with the builds and days of some figures, and the numbers of their turns."""
+    turns: dict[str, set[int]] = {}
+    for each in series:
+        if each.origin:
+            turns.setdefault(each.origin, set()).add(len(each.values))
+    runs = [
+        f"{' or '.join(map(str, sorted(counts)))} turn{'s' * (counts != {1})} of {origin}"
+        for origin, counts in turns.items()
+    ]
+    return f"From {'; '.join(runs)}." if runs else ""
 
 
 def _shapes_section(results: Results) -> str:
@@ -81,11 +96,13 @@ def _side_by_side(series: Iterable[Series]) -> Mapping[tuple[str, Measure], Mapp
 
 def _row(load: str, what: Measure, by_system: Mapping[str, Sequence[float]], systems: Sequence[str]) -> tuple[str, ...]:
     cells = [_cell(summary(by_system[system])) if system in by_system else "" for system in systems]
-    return (load, f"{what.name}, {what.unit}".removesuffix(", "), *cells, *_compared(what, by_system))
+    if BASELINE in systems:
+        cells.append(_compared(what, by_system, BASELINE)[0])
+    return (load, f"{what.name}, {what.unit}".removesuffix(", "), *cells, *_compared(what, by_system, PEER))
 
 
-def _compared(what: Measure, by_system: Mapping[str, Sequence[float]]) -> tuple[str, str]:
-    ours, theirs = by_system.get(OURS, ()), by_system.get(PEER, ())
+def _compared(what: Measure, by_system: Mapping[str, Sequence[float]], other: str) -> tuple[str, str]:
+    ours, theirs = by_system.get(OURS, ()), by_system.get(other, ())
     if not ours or not theirs or 0 in theirs:
         return "", ""
     return _cell(ratio(ours, theirs)), winner(what, ours, theirs)
@@ -115,7 +132,7 @@ def number(value: float) -> str:
 
 
 def _circumstances(results: Results) -> str:
-    lines = [f"### Where and with what\n\n{table(('', ''), results.machine.items())}"]
+    lines = [f"### Where and with what the latest run was made\n\n{table(('', ''), results.machine.items())}"]
     lines += [table(("settings", ""), results.settings.items()), table(("version of", ""), results.versions.items())]
     return "\n\n".join(lines)
 

@@ -6,7 +6,7 @@ of two systems at one place were measured one right after the other.
 
 import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from statistics import median
 from typing import Any, Final
@@ -41,15 +41,27 @@ FAILURES: Final = Measure("failed calls", "", figure=sum)
 CPU: Final = Measure("server CPU", "µs/request")
 OF_PLAIN: Final = Measure("server CPU, relative to the plain form", "")
 OF_BASELINE: Final = Measure("server CPU, relative to another Meteora", "")
+UNIT_CPU: Final = Measure("CPU", "µs")
+UNIT_TIME: Final = Measure("elapsed time", "µs")
+UNIT_MEMORY: Final = Measure("added memory", "KiB")
+DELAY: Final = Measure("delay", "ms")
+WRITTEN: Final = Measure("written to disk", "B")
+ATTEMPTS: Final = Measure("attempts", "")
+WAKE_UPS: Final = Measure("wake-ups", "")
 
+_COSTS: Final = (CPU, UNIT_CPU, UNIT_TIME, UNIT_MEMORY, DELAY, WRITTEN, ATTEMPTS, WAKE_UPS)
 _TIMES: Final = (P50, P99, P999, LONGEST, DURATION)
 _AMOUNTS: Final = (MEMORY, RESIDENT, DISK, COUNT, ELECTIONS, FAILURES)
-MEASURES: Final = {each.name: each for each in (THROUGHPUT, *_TIMES, *_AMOUNTS, CPU, OF_PLAIN, OF_BASELINE)}
+MEASURES: Final = {each.name: each for each in (THROUGHPUT, *_TIMES, *_AMOUNTS, *_COSTS, OF_PLAIN, OF_BASELINE)}
 
 OURS: Final = "meteora"
 PEER: Final = "etcd"
 BASELINE: Final = "baseline"
 """The names of the systems. The baseline is another release of Meteora."""
+
+BEGAN: Final = "at the start"
+IDLE: Final = "idle"
+"""A fact about the machine, and its first word if no other program was at work."""
 
 Sample = Mapping[tuple[str, Measure], float]
 """The results of one turn of one system: by workload and measure."""
@@ -64,6 +76,13 @@ class Series:
     system: str
     measure: Measure
     values: tuple[float, ...]
+    origin: str = ""
+    """The build and the day of its run, once it is merged with other runs."""
+
+    @property
+    def key(self) -> tuple[str, str, str, Measure]:
+        """The fields that another run of the same load shares."""
+        return self.part, self.workload, self.system, self.measure
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,8 +116,28 @@ class Results:
     def values(self, part: str, workload: str, system: str, measure: Measure) -> tuple[float, ...]:
         """Those of one series; none if it was not measured."""
         wanted = (part, workload, system, measure)
-        found = [each for each in self.series if (each.part, each.workload, each.system, each.measure) == wanted]
+        found = [each for each in self.series if each.key == wanted]
         return found[-1].values if found else ()
+
+
+def merged(runs: Sequence[Results]) -> Results:
+    """Return the latest of each series, with its origin. Raise `ValueError` for runs that can't be compared."""
+    if len({(*run.versions[PEER].split(".")[:2], run.machine.get("processor")) for run in runs}) > 1:
+        raise ValueError("these results are of different processors or minor versions of etcd")
+    series = {
+        each.key: replace(each, origin=each.origin or _origin(run, each.system)) for run in runs for each in run.series
+    }
+    timelines = {(each.system, each.workload): each for run in runs for each in run.timelines}
+    facts = {name: fact for run in runs for name, fact in run.machine.items()}
+    return replace(runs[-1], machine=facts, series=list(series.values()), timelines=list(timelines.values()))
+
+
+def _origin(run: Results, system: str) -> str:
+    build = f"{'Meteora' if system == OURS else system} {run.versions.get(system, '')}".strip()
+    if system != PEER and "without optimisation" in run.versions.get("python", ""):
+        build += " with an unoptimised Python"
+    is_idle = run.machine[BEGAN].startswith(IDLE)
+    return f"{build} on {run.machine['date'].split()[0]}" + ", on a **busy** machine" * (not is_idle)
 
 
 def to_json(results: Results) -> str:
@@ -115,7 +154,7 @@ def from_json(text: str) -> Results:
     if document.pop("format", None) != FORMAT:
         raise ValueError(f"these are no results of format {FORMAT}")
     series = [
-        Series(each["part"], each["workload"], each["system"], MEASURES[each["measure"]], tuple(each["values"]))
+        Series(**each | {"measure": MEASURES[each["measure"]], "values": tuple(each["values"])})
         for each in document["series"]
     ]
     timelines = [

@@ -51,7 +51,7 @@ def run(bench: Bench) -> None:
     """Measure Meteora and etcd."""
     bench.say(f"{PART}: {bench.plan.calls:,} calls of each")
     turns = {system: partial(_turn, bench, make, is_etcd=system == "etcd") for system, make in SYSTEMS.items()}
-    bench.results.add(PART, take_turns(turns, bench.plan.long_rounds, bench.say))
+    bench.record(PART, take_turns(turns, bench.plan.long_rounds, bench.say))
 
 
 def load_name(shape: str, *, has_token: bool) -> str:
@@ -101,8 +101,8 @@ def fill(address: str, keys: int) -> None:
     call_all(address, PEAK, [_call("/etcdserverpb.Lease/LeaseGrant", grant) for grant in grants])
 
 
-def enable_auth(address: str, tls: SSLContext | None = None) -> bytes:
-    """Enable auth, and return the token of a user who is not root and may use the keys of the loads."""
+def enable_auth(address: str, tls: SSLContext | None = None, *, token_of: str = USER) -> bytes:
+    """Enable auth, and return a token. `USER` is not root, and may use the keys of the loads."""
     permission = auth_pb2.Permission(permType=auth_pb2.Permission.READWRITE, key=b"0", range_end=b"p")
     steps = [
         ("UserAdd", etcd.AuthUserAddRequest(name="root", password=PASSWORD)),
@@ -112,7 +112,7 @@ def enable_auth(address: str, tls: SSLContext | None = None) -> bytes:
         ("UserAdd", etcd.AuthUserAddRequest(name=USER, password=PASSWORD)),
         ("UserGrantRole", etcd.AuthUserGrantRoleRequest(user=USER, role=USER)),
         ("AuthEnable", etcd.AuthEnableRequest()),
-        ("Authenticate", etcd.AuthenticateRequest(name=USER, password=PASSWORD)),
+        ("Authenticate", etcd.AuthenticateRequest(name=token_of, password=PASSWORD)),
     ]
     calls = [_call(f"/etcdserverpb.Auth/{method}", request) for method, request in steps]
     replies = call_all(address, LONE, calls, tls)

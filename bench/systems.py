@@ -103,6 +103,11 @@ def follower_address(cluster: Cluster) -> str:
     return next(address for place, address in enumerate(cluster.addresses) if place != leader)
 
 
+def cpu_seconds(cluster: Cluster) -> float:
+    """Return the CPU time of all nodes together."""
+    return sum(node.cpu_seconds for node in cluster.nodes)
+
+
 def memory_mib(cluster: Cluster) -> float:
     """Of the node that needs the most."""
     return max(node.memory_mib for node in cluster.nodes)

@@ -4,15 +4,17 @@ A later file replaces the loads of an earlier one, so one part can be run again.
 """
 
 import argparse
+import math
 import re
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from bench import flood, latency, machine
+from bench import fleet, flood, latency, wide
 from bench.figures import advantage
-from bench.report import number, times, winner
+from bench.report import origins, winner
 from bench.results import (
+    COUNT,
     DISK,
     DURATION,
     FAILURES,
@@ -26,14 +28,17 @@ from bench.results import (
     Measure,
     Results,
     from_json,
+    merged,
 )
-from bench.workloads import coordination, kubernetes, settings
+from bench.wide import costs
+from bench.workloads import bursts, coordination, kubernetes, settings
 
 ROOT: Final = Path(__file__).resolve().parent.parent
 PAGES: Final = (ROOT / "README.md", ROOT / "docs" / "performance.md")
 
 _BLOCK: Final = re.compile(r"(<!-- bench\.tables: (?P<name>\w+) -->\n).*?(<!-- end -->)", re.DOTALL)
-_UNITS: Final = {THROUGHPUT: "/s", P99: " ms, p99", FAILURES: ""}
+_UNITS: Final = {THROUGHPUT: "/s", P99: " ms, p99"}
+_MISSING: Final = "These results do not have this part."
 
 
 class Row(NamedTuple):
@@ -61,31 +66,32 @@ def _kubernetes(load: str, measure: Measure = THROUGHPUT, title: str = "") -> Ro
     return Row(kubernetes.PART, load, measure, title)
 
 
-_SMALL_FLOOD: Final = next(iter(flood.FLOODS))
-_BURSTS: Final = [Row(coordination.PART, load, THROUGHPUT, f"{load}, 256 at a time") for load in coordination.SMALL]
-_SIZES: Final = [
-    _kubernetes(kubernetes.SIZE, MEMORY, "memory of a node with the Kubernetes objects"),
-    _kubernetes(kubernetes.SIZE, DISK, "disk of a node with the Kubernetes objects"),
+def _fleet(clients: int, *, has_passwords: bool) -> list[Row]:
+    name = fleet.fleet_name(clients, has_passwords=has_passwords)
+    return [Row(fleet.PART, f"{name}: {figure}", measure) for figure, measure in fleet.FIGURES.items()]
+
+
+_BURSTS: Final = [Row(bursts.PART, load, THROUGHPUT, f"{load}, 256 at a time") for load in bursts.SMALL]
+_FLEET: Final = fleet.fleet_name(fleet.CLIENTS, has_passwords=False)
+
+SUMMARY: Final = [
+    *_BURSTS[:2],
+    Row(latency.PART, latency.LEADER_PUT, P50),
+    _kubernetes(kubernetes.UPDATES[64], title="Kubernetes: updates, 64 writers"),
+    Row(fleet.PART, f"{_FLEET}: {fleet.KEYS_LOST}", COUNT, f"leased keys lost when the node of {_FLEET} is killed"),
 ]
+"""The README's rows. The worst row of all tables follows them."""
 
 TABLES: Final = {
-    "summary": [
-        *_BURSTS[:2],
-        *(row for row in _calls(latency.PART) if row.load in (latency.LEADER_PUT, latency.EVENT, latency.MUTEX)),
-        Row(latency.DELAYED_PART, latency.LEADER_PUT, P50, "lone put with round trips of 1 ms and fsyncs of 2 ms"),
-        Row(flood.PART, flood.beside("get", _SMALL_FLOOD), P50),
-        _kubernetes(kubernetes.UPDATES[64], title="Kubernetes: updates, 64 writers"),
-        _kubernetes(kubernetes.LISTS, title="Kubernetes: pages of 500 objects"),
-        _kubernetes(kubernetes.FIRST_COUNTS, title="Kubernetes: first counts of a range"),
-        _kubernetes(kubernetes.CATCH_UP, DURATION, "Kubernetes: a watch catches up 2,000 events"),
-        *_SIZES,
-    ],
+    "fleet": _fleet(fleet.CLIENTS, has_passwords=False),
+    "passwords": _fleet(fleet.CLIENTS_WITH_PASSWORDS, has_passwords=True),
     "latency": _calls(latency.PART),
     "delayed": _calls(latency.DELAYED_PART),
     "flood": list(_floods()),
     "bursts": [
         *_BURSTS,
-        Row(coordination.PART, coordination.KEEPALIVES, THROUGHPUT, "batches of 100 keepalives"),
+        *(Row(coordination.PART, load, THROUGHPUT, f"{load} with a token, 256 at a time") for load in bursts.SMALL),
+        Row(coordination.PART, coordination.KEEPALIVES, THROUGHPUT, "batches of 100 keepalives with a token"),
         Row(coordination.PART, "a node", MEMORY, "memory of a node with the leases"),
         Row(settings.PART, settings.GETS, THROUGHPUT),
         Row(settings.PART, settings.RANGES, THROUGHPUT),
@@ -101,44 +107,75 @@ TABLES: Final = {
         *(_kubernetes(kubernetes.get_beside(load), P50) for load in (kubernetes.UPDATES[64], kubernetes.LISTS)),
         _kubernetes(kubernetes.LARGE_DELETE, LONGEST, "longest put during a delete of half of the objects"),
         *(_kubernetes(load, P50) for load in (kubernetes.BESIDE_DELETED, kubernetes.OVER_DELETED)),
-        *_SIZES,
+        _kubernetes(kubernetes.SIZE, MEMORY, "memory of a node with the Kubernetes objects"),
+        _kubernetes(kubernetes.SIZE, DISK, "disk of a node with the Kubernetes objects"),
+        _kubernetes(kubernetes.EMPTIED, DISK, f"disk of {kubernetes.EMPTIED}"),
     ],
 }
+
+
+def two_digits(value: float) -> str:
+    """Return a figure with two significant digits: turns differ by more than the third."""
+    rounded = float(f"{value:.2g}")
+    return f"{rounded:,.{max(1 - math.floor(math.log10(abs(rounded))), 0)}f}" if rounded else "0"
+
+
+def _measured(rows: Iterable[Row], results: Results) -> Iterable[tuple[Row, Sequence[float], Sequence[float]]]:
+    for row in rows:
+        ours, theirs = (results.values(row.part, row.load, system, row.measure) for system in (OURS, PEER))
+        if ours and theirs:
+            # Memory can shrink under a load, and leases can end before a whole second. That is a cost of zero.
+            yield row, [max(each, 0) for each in ours], [max(each, 0) for each in theirs]
 
 
 def table(rows: Iterable[Row], results: Results) -> str:
     """Return a table in which a higher ratio is better in every row."""
     lines = []
-    for part, load, measure, title in rows:
-        ours, theirs = (results.values(part, load, system, measure) for system in (OURS, PEER))
-        if ours and theirs:
-            unit = _UNITS.get(measure, f" {measure.unit}")
-            figures = (number(measure.figure(each)) + unit for each in (ours, theirs))
-            cells = (title or load, *figures, times(advantage(measure, ours, theirs)), winner(measure, ours, theirs))
-            lines.append(f"| {' | '.join(cells)} |")
+    for (_, load, measure, title), ours, theirs in _measured(rows, results):
+        unit, factor = _UNITS.get(measure, f" {measure.unit}".rstrip()), advantage(measure, ours, theirs)
+        figures = (
+            f"{each:,.0f}" if measure in (COUNT, FAILURES) else two_digits(each) + unit
+            for each in map(measure.figure, (ours, theirs))
+        )
+        times = two_digits(factor) if 0 < factor < math.inf else "-"
+        lines.append(f"| {' | '.join((title or load, *figures, times, winner(measure, ours, theirs)))} |")
     head = ["| load | Meteora | etcd | times as good | ahead |", "|---|--:|--:|--:|---|"]
-    return "\n".join(head + lines) if lines else "These results do not have this part."
+    return "\n".join(head + lines) if lines else _MISSING
 
 
-def _source(names: Sequence[str], runs: Sequence[Results]) -> str:
-    first = runs[0]
-    is_idle = all(run.machine.get(machine.BEGAN, "").startswith(machine.IDLE) for run in runs)
-    turns = max(len(each.values) for each in first.series)
+def worst(rows: Iterable[Row], results: Results) -> list[Row]:
+    """Return the one row in which Meteora is furthest behind, if any has figures."""
+    factors = {row: advantage(row.measure, ours, theirs) for row, ours, theirs in _measured(rows, results)}
+    ascending = sorted(factors, key=factors.__getitem__)
+    return [row._replace(title=f"our worst, among {row.part}: {row.title or row.load}") for row in ascending[:1]]
+
+
+def _with_origins(rows: Sequence[Row], results: Results) -> str:
+    keys = {(row.part, row.load, system, row.measure) for row in rows for system in (OURS, PEER)}
+    return f"{table(rows, results)}\n\n{origins(each for each in results.series if each.key in keys)}".strip()
+
+
+def _loads() -> str:
+    lines = [f"| `{name}` | {load.size:,} | {load.work.__doc__} |" for name, load in wide.LOADS.items()]
+    return "\n".join(["| load | size | |", "|---|--:|---|", *lines])
+
+
+def _source(paths: Sequence[Path], results: Results) -> str:
+    names = ", ".join(f"`{path.resolve().relative_to(ROOT)}`" for path in paths)
     return (
-        f"Three nodes with mutual TLS beside etcd {first.versions[PEER].removeprefix('etcd Version: ')}, "
-        f"on one machine ({first.machine['processor']}) that was {'' if is_idle else '**not** '}idle at the start. "
-        f"Figures are medians of {turns} turns, from {', '.join(f'`{name}`' for name in names)}."
+        f"Meteora and etcd take turns on one machine ({results.machine['processor']}), "
+        f"in most loads as three nodes with mutual TLS. Figures are medians, from {names}."
     )
 
 
 def rewritten(page: str, paths: Sequence[Path]) -> str:
     """Return a page with its generated blocks made from the results in these files, which are in the repository."""
-    runs = [from_json(path.read_text()) for path in paths]
-    if len({run.versions[PEER] for run in runs}) > 1:
-        raise ValueError("these results are of different versions of etcd")
-    merged = Results({}, {}, {}, [each for run in runs for each in run.series])
-    blocks = {name: table(rows, merged) for name, rows in TABLES.items()}
-    blocks["source"] = _source([str(path.resolve().relative_to(ROOT)) for path in paths], runs)
+    results = merged([from_json(path.read_text()) for path in paths])
+    tables = TABLES | {"wide": [Row(wide.PART, *figure, str(figure)) for figure in costs.figures(results)]}
+    tables["summary"] = SUMMARY + worst((row for rows in tables.values() for row in rows), results)
+    blocks = {name: _with_origins(rows, results) for name, rows in tables.items()}
+    blocks["costs"] = f"{costs.overall(results)}\n\n{costs.growth(results)}".strip() or _MISSING
+    blocks |= {"source": _source(paths, results), "loads": _loads()}
     return _BLOCK.sub(lambda found: f"{found[1]}\n{blocks[found['name']]}\n\n{found[3]}", page)
 
 

@@ -27,7 +27,7 @@ from bench.results import (
     Measure,
     Results,
 )
-from bench.workloads import coordination, kubernetes
+from bench.workloads import bursts, coordination, kubernetes
 
 QUIET_MS: Final = 20
 """A quiet client's latency that is good enough beside a flood, whatever etcd's is."""
@@ -82,9 +82,11 @@ def _of_calls() -> Iterator[Target]:
         yield from (Target(flood.PART, flood.beside(call, name), P50, 1, enough=QUIET_MS) for call in flood.CALLS)
         yield Target(flood.PART, flood.beside(flood.ALL_CALLS, name), FAILURES, math.inf, enough=0)
         yield Target(flood.PART, name, THROUGHPUT, OF_BASELINE, BASELINE)
-    for load in coordination.SMALL:
+    for load in (latency.LEADER_PUT, latency.FOLLOWER_PUT):
+        yield Target(latency.PART, load, P50, OF_BASELINE, BASELINE)
+    for load in bursts.SMALL:
         yield Target(coordination.PART, load, THROUGHPUT, 2)
-        yield Target(coordination.PART, load, THROUGHPUT, OF_BASELINE, BASELINE)
+        yield from (Target(part, load, THROUGHPUT, OF_BASELINE, BASELINE) for part in (bursts.PART, coordination.PART))
 
 
 def _of_kubernetes() -> Iterator[Target]:
@@ -101,6 +103,7 @@ def _of_kubernetes() -> Iterator[Target]:
     yield target(kubernetes.SIZE, DISK, 1.4)
     writes = kubernetes.FILL, *kubernetes.UPDATES.values(), kubernetes.LEASED
     yield from (target(load, THROUGHPUT, OF_BASELINE, BASELINE) for load in (*writes, *reads))
+    yield from (target(load, DISK, OF_BASELINE, BASELINE) for load in (kubernetes.SIZE, kubernetes.EMPTIED))
 
 
 def _of_shared_state() -> Iterator[Target]:

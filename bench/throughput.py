@@ -80,7 +80,7 @@ def _compare(
             return sample | {(f"after the load, {setting}", MEMORY): memory_mib(cluster)}
 
     turns = {system: partial(turn, system) for system in SYSTEMS}
-    bench.results.add(part, take_turns(turns, rounds or bench.plan.long_rounds, bench.say))
+    bench.record(part, take_turns(turns, rounds or bench.plan.long_rounds, bench.say))
 
 
 def fill(cluster: Cluster, keys: int, value_bytes: int) -> None:

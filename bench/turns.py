@@ -23,7 +23,11 @@ def take_turns(turns: Mapping[str, Turn], rounds: int, say: Callable[[str], None
 
 def told(sample: Sample) -> str:
     """Return the headline figures of a turn."""
-    return "; ".join(f"{load}: {value:,.2f} {what.unit}" for (load, what), value in sample.items() if is_headline(what))
+    return "; ".join(
+        f"{load}, {what.name}: {value:,.2f} {what.unit}".rstrip()
+        for (load, what), value in sample.items()
+        if is_headline(what)
+    )
 
 
 def is_headline(measure: Measure) -> bool:

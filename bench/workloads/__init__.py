@@ -24,7 +24,7 @@ def run(part: str, workload: Workload, bench: Bench) -> None:
     bench.say(part)
     with racers(bench) as systems:
         try:
-            bench.results.add(part, asyncio.run(_take_turns(bench, workload, systems)))
+            bench.record(part, asyncio.run(_take_turns(bench, workload, systems)))
         except grpc.RpcError as error:
             raise LoadFailed(f"a call failed: {error}") from error
 
@@ -45,9 +45,10 @@ async def _take_turns(bench: Bench, workload: Workload, systems: Mapping[str, Ra
         with suppress(StopAsyncIteration):
             for number in count(1):
                 for turn, step in zip(turns, steps, strict=True):
-                    settle(systems.values())
+                    settle(each.cluster for each in turns)
                     turn.sample = {}
                     await anext(step)
                     samples[turn.system].append(turn.sample)
-                    bench.say(f"turn {number}, {turn.system}: {told(turn.sample)}")
+                    if turn.sample:
+                        bench.say(f"turn {number}, {turn.system}: {told(turn.sample)}")
     return samples

@@ -5,6 +5,7 @@ import time
 from collections.abc import AsyncIterator
 from functools import partial
 from itertools import count
+from random import Random
 from typing import Final
 
 from bench.results import DURATION, LONGEST, P50, P99
@@ -37,6 +38,7 @@ COLD_GETS: Final = "gets of any object"
 LEASED: Final = "events on a lease"
 COMPACTION: Final = "updates during a compaction"
 SIZE: Final = "a node"
+EMPTIED: Final = "a node after the deletes and a compaction"
 BESIDE_DELETED: Final = "a range beside the deleted objects"
 OVER_DELETED: Final = "a range over the deleted objects"
 LARGE_DELETE: Final = "puts during a delete of half of the objects"
@@ -59,17 +61,28 @@ async def run(turn: Turn) -> AsyncIterator[None]:
     await objects.fill()
     yield
     for _ in range(turn.plan.rounds):
-        async with observing(prober, turn.store.access) as gets:
-            await objects.update_under_a_watch()
-            await objects.read()
-            await objects.compact()
-        for load in HEAVY:
-            turn.note_latency(get_beside(load), P50, 0.5, gets, load)
-            turn.note_latency(get_beside(load), P99, 0.99, gets, load)
+        for step in (objects.update_under_a_watch, objects.read, objects.compact):
+            turn.spans.clear()
+            async with observing(prober, turn.store.access) as gets:
+                await step()
+            for load in (each for each in HEAVY if each in turn.spans):
+                turn.note_latency(get_beside(load), P50, 0.5, gets, load)
+                turn.note_latency(get_beside(load), P99, 0.99, gets, load)
+            yield
         turn.note_size(SIZE)
-        yield
     await objects.delete()
     yield
+    await turn.store.compact((await turn.store.put(key=b"/probe")).header.revision)
+    freed_at = time.monotonic() + turn.plan.freeing_seconds
+    yield
+    await asyncio.sleep(freed_at - time.monotonic())
+    turn.note_size(EMPTIED)
+    yield
+
+
+def half_compressible(random: Random, pieces: int) -> bytes:
+    """Return pieces of 64 bytes that compress to about a half."""
+    return b"".join(random.randbytes(32) + b'"metadata":{"labels":{"app":""}}' for _ in range(pieces))
 
 
 class _Objects:
@@ -81,10 +94,7 @@ class _Objects:
         self._revisions = [0] * self._count
         self._busy: set[int] = set()
         self._events = count()
-        # It compresses to about a half.
-        self._material = b"".join(
-            turn.random.randbytes(32) + b'"metadata":{"labels":{"app":""}}' for _ in range(50_000)
-        )
+        self._material = half_compressible(turn.random, 50_000)
 
     def _value(self, sizes: tuple[int, int] = OBJECT_BYTES) -> bytes:
         start = self._random.randrange(len(self._material) - sizes[1])
@@ -137,12 +147,12 @@ class _Objects:
 
     async def read(self) -> None:
         turn, store = self._turn, self._store
-        await turn.load(LISTS, _Pager(turn, 0).next_page, 1)
+        await self._list(LISTS, 0)
         past = (await store.range(key=PODS)).header.revision
         await for_each(range(PAST_UPDATES), lambda _: self._update(), 64)
         async with meanwhile(self._update, 8, per_second=WRITES_BESIDE):
             await self._catch_up(past + 1)
-            await turn.load(PAST_LISTS, _Pager(turn, past).next_page, 1)
+            await self._list(PAST_LISTS, past)
             await turn.load(COUNTS, partial(self._count_of, PODS, self._count, count_only=True), 1)
             await turn.load(FIRST_COUNTS, self._first_count, 1)
         await turn.load(COLD_GETS, self._get, 64)
@@ -154,6 +164,19 @@ class _Objects:
             expect((await store.txn(compare=[unchanged(key, 0)], success=[put])).succeeded, True, "an event is new")
 
         await turn.load(LEASED, event, 64)
+
+    async def _list(self, load: str, revision: int) -> None:
+        """Read every page. Early pages alone would be unfair to etcd, which counts the remaining keys for each."""
+        rest = prefixed(PODS)
+        async with self._turn.measured(load) as latencies:
+            for left in range(self._count, 0, -PAGE_KEYS):
+                began = time.monotonic()
+                page = await self._store.range(**rest, limit=PAGE_KEYS, revision=revision)
+                expect((page.count, len(page.kvs)), (left, min(PAGE_KEYS, left)), "the count and the keys of a page")
+                rest["key"], revision = page.kvs[-1].key + b"\0", revision or page.header.revision
+                expect(max(each.mod_revision for each in page.kvs) <= revision, True, "a page is of its revision")
+                latencies.append(time.monotonic() - began)
+        self._turn.sample[load, P50] = milliseconds_at(0.5, latencies)
 
     async def _count_of(self, prefix: bytes, wanted: int, **options: int) -> None:
         expect((await self._store.range(**prefixed(prefix), **options)).count, wanted, "the count")
@@ -189,27 +212,6 @@ class _Objects:
         by_age = {"sort_target": etcd.RangeRequest.CREATE, "sort_order": etcd.RangeRequest.ASCEND}
         await turn.load(BESIDE_DELETED, partial(self._count_of, NODES, 1, **by_age), 1)
         await turn.load(OVER_DELETED, partial(self._count_of, PODS, 1, **by_age), 1)
-
-
-class _Pager:
-    """Lists all objects page by page, again and again: at one revision, or each time at that of the first page."""
-
-    def __init__(self, turn: Turn, revision: int) -> None:
-        self._store, self._count = turn.store, turn.plan.objects
-        self._first = self._next = {**prefixed(PODS), "limit": PAGE_KEYS, "revision": revision}
-        self._listed = 0
-
-    async def next_page(self) -> None:
-        page = await self._store.range(**self._next)
-        expect(self._listed + page.count, self._count, "the count of a page")
-        expect(len(page.kvs), min(PAGE_KEYS, page.count), "the keys of a page")
-        revision = self._next["revision"] or page.header.revision
-        expect(max(each.mod_revision for each in page.kvs) <= revision, True, "a page is of its revision")
-        if page.more:
-            self._listed += len(page.kvs)
-            self._next = {**self._next, "key": page.kvs[-1].key + b"\0", "revision": revision}
-        else:
-            self._listed, self._next = 0, self._first
 
 
 def _pod(number: int) -> bytes:

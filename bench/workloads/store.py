@@ -23,6 +23,7 @@ OPTIONS: Final = (
 )
 
 T = TypeVar("T")
+R = TypeVar("R")
 
 
 class Access(NamedTuple):
@@ -92,8 +93,8 @@ class Store:
 
 
 def prefixed(prefix: bytes) -> dict[str, Any]:
-    """Return the range of a prefix that ends with a slash."""
-    return {"key": prefix, "range_end": prefix[:-1] + b"0"}
+    """Return the range of a prefix whose last byte is below 255."""
+    return {"key": prefix, "range_end": prefix[:-1] + bytes([prefix[-1] + 1])}
 
 
 def put_op(key: bytes, value: bytes, lease: int = 0) -> etcd.RequestOp:
@@ -122,12 +123,14 @@ def expect(found: object, wanted: object, what: str) -> None:
         raise LoadFailed(f"{what}: {found!r}, not {wanted!r}")
 
 
-async def for_each(items: Iterable[T], work: Callable[[T], Awaitable[object]], tasks: int) -> None:
-    """Do the work for each item, so many at a time."""
+async def for_each(items: Iterable[T], work: Callable[[T], Awaitable[R]], tasks: int) -> list[R]:
+    """Do the work for each item, so many at a time. Return the results in the order of their ends."""
     left = iter(items)
+    results: list[R] = []
 
     async def worker() -> None:
         for item in left:
-            await work(item)
+            results.append(await work(item))  # noqa: PERF401 - all workers append
 
     await asyncio.gather(*(worker() for _ in range(tasks)))
+    return results

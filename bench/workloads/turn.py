@@ -73,9 +73,9 @@ def milliseconds_at(share: float, seconds: Sequence[float]) -> float:
 
 @asynccontextmanager
 async def meanwhile(
-    work: Work, tasks: int, latencies: list[float] | None = None, *, per_second: float = 0
+    work: Work, tasks: int, latencies: list[float] | None = None, *, per_second: float = 0, pause_seconds: float = 0
 ) -> AsyncIterator[None]:
-    """Repeat some work in several tasks while a block runs: as fast as it goes, or at a rate."""
+    """Repeat some work in several tasks while a block runs: as fast as it goes, at a rate, or with pauses."""
     is_over, began, numbers = False, time.monotonic(), count()
 
     async def repeat() -> None:
@@ -86,10 +86,15 @@ async def meanwhile(
             await work()
             if latencies is not None:
                 latencies.append(time.monotonic() - before)
+            if pause_seconds:
+                await asyncio.sleep(pause_seconds)
 
     running = asyncio.gather(*(repeat() for _ in range(tasks)))
     try:
         yield
+    except asyncio.CancelledError:
+        running.cancel()
+        raise
     finally:
         is_over = True
         await running

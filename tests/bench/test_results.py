@@ -1,6 +1,6 @@
 import pytest
 
-from bench.results import P50, THROUGHPUT, Results, Timeline, from_json, to_json
+from bench.results import BEGAN, P50, THROUGHPUT, Results, Timeline, from_json, merged, to_json
 
 
 @pytest.fixture
@@ -28,3 +28,22 @@ def test_results_come_back_from_json_as_they_were(results: Results) -> None:
 def test_json_of_another_format_is_refused() -> None:
     with pytest.raises(ValueError, match="format"):
         from_json("{}")
+
+
+def run_of(build: str, state: str, *loads: str, etcd: str = "3.7") -> Results:
+    found = Results({"date": "2026-01-02 03:04 UTC", BEGAN: state}, {"meteora": build, "etcd": etcd}, {})
+    found.add("part", {"meteora": [{(load, P50): 1.0 for load in loads}]})
+    return found
+
+
+def test_load_that_is_not_repeated_keeps_its_origin() -> None:
+    stored = from_json(to_json(merged([run_of("1", "busy", "put", "get"), run_of("2", "idle", "get")])))
+    assert [(each.workload, each.origin) for each in merged([stored, run_of("3", "idle", "get")]).series] == [
+        ("put", "Meteora 1 on 2026-01-02, on a **busy** machine"),
+        ("get", "Meteora 3 on 2026-01-02"),
+    ]
+
+
+def test_runs_beside_different_etcds_are_not_merged() -> None:
+    with pytest.raises(ValueError, match="versions of etcd"):
+        merged([run_of("1", "idle"), run_of("1", "idle", etcd="3.6")])

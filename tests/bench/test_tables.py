@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from bench.results import P50, THROUGHPUT, Results
-from bench.tables import PAGES, ROOT, Row, rewritten, table
+from bench.tables import PAGES, ROOT, Row, rewritten, table, two_digits, worst
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda path: path.name)
@@ -22,7 +22,17 @@ def test_higher_ratio_is_better_in_every_row() -> None:
     results.add("part", {system: [dict(zip(loads, each, strict=True))] for system, each in figures.items()})
     rows = [Row("part", *load) for load in [*loads, ("not measured", P50)]]
     assert table(rows, results).splitlines()[2:] == [
-        "| put | 1 ms | 2 ms | 2.00 | Meteora |",
+        "| put | 1.0 ms | 2.0 ms | 2.0 | Meteora |",
         "| lock | 100/s | 200/s | 0.50 | etcd |",
-        "| get | 1 ms | 1.05 ms | 1.05 | tie |",
+        "| get | 1.0 ms | 1.1 ms | 1.1 | tie |",
     ]
+
+
+def test_worst_row_is_the_one_furthest_behind() -> None:
+    results, ours = Results({}, {}, {}), {("put", P50): 2.0, ("lock", THROUGHPUT): 0.1, ("get", P50): 0.01}
+    results.add("part", {"meteora": [ours], "etcd": [dict.fromkeys(ours, 1.0)]})
+    assert [row.load for row in worst([Row("part", *load) for load in ours], results)] == ["lock"]
+
+
+def test_figures_have_two_digits() -> None:
+    assert list(map(two_digits, [17_411, 9.96, 1.04, 0.0182, 0])) == ["17,000", "10", "1.0", "0.018", "0"]
