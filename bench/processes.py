@@ -34,10 +34,20 @@ class ServerProcess(Process):
     @property
     def memory_mib(self) -> float:
         """Return its current memory. Raise `NotReady` if it does not run."""
-        for line in (self._proc() / "status").read_text().splitlines():
-            if line.startswith("VmRSS:"):
-                return int(line.split()[1]) / 1024
+        return self.counter("status", "VmRSS") / 1024
+
+    def counter(self, file: str, name: str) -> int:
+        """Return a number from one of its files in /proc. Raise `NotReady` if it does not run."""
+        for line in (self._proc() / file).read_text().splitlines():
+            if line.startswith(f"{name}:"):
+                return int(line.split()[1])
         raise NotReady(f"{self.command[0]} is ending")
+
+    @property
+    def wake_ups(self) -> int:
+        """The times that its present threads have slept."""
+        threads = (self._proc() / "task").iterdir()
+        return sum(self.counter(f"task/{each.name}/status", "voluntary_ctxt_switches") for each in threads)
 
     @property
     def handles(self) -> int:

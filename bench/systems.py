@@ -81,14 +81,15 @@ def running(system: str, nodes: int, folder: Path) -> AbstractContextManager[Clu
 
 @contextmanager
 def started(make: Callable[[int, Path], Cluster], nodes: int, folder: Path) -> Iterator[Cluster]:
-    """A fresh cluster that serves; afterwards it is stopped and its data are gone."""
+    """A fresh cluster that serves; afterwards it is killed and its data are gone."""
     with new_folder(folder) as data:
         cluster = make(nodes, data)
         try:
             cluster.start()
             yield cluster
         finally:
-            cluster.stop()
+            for node in cluster.nodes:
+                node.kill()
 
 
 def leader_address(cluster: Cluster) -> str:
@@ -100,6 +101,11 @@ def follower_address(cluster: Cluster) -> str:
     """host:port of the API of a node that doesn't lead, the first one."""
     leader = cluster.leader()
     return next(address for place, address in enumerate(cluster.addresses) if place != leader)
+
+
+def cpu_seconds(cluster: Cluster) -> float:
+    """Return the CPU time of all nodes together."""
+    return sum(node.cpu_seconds for node in cluster.nodes)
 
 
 def memory_mib(cluster: Cluster) -> float:
