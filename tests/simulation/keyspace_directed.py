@@ -66,6 +66,59 @@ async def deposed_leader_renews_no_lease(cluster: Cluster) -> None:
     assert await renewing == TTL_SECONDS
 
 
+async def gathered_renewal_waits_for_a_later_round(cluster: Cluster) -> None:
+    old, _, _ = await begin(cluster)
+    await asyncio.sleep(5.0)
+    await grant(cluster)
+    apis = Apis(cluster)
+
+    def renew_routinely(machine: Machine) -> asyncio.Future[int]:
+        return apis.of(machine).leases.renew(LEASE, deadline(), is_routine=True)
+
+    # By its own clock, its last round is still recent when another machine leads.
+    await ask(cluster, old, renew_routinely)
+    process_of(old).set_clock_rate(0.001)
+    cut_off(cluster, old)
+    await another_leads(cluster, old)
+    renewing = asyncio.ensure_future(ask(cluster, old, renew_routinely))
+    await asyncio.sleep(0.1)
+    process_of(old).set_clock_rate(1.0)
+    await asyncio.sleep(0.5)
+    assert not renewing.done()
+    cluster.network.heal()
+    assert await renewing == TTL_SECONDS
+
+
+async def leases_revoked_together_are_not_renewed(cluster: Cluster) -> None:
+    leader, follower, _ = await begin(cluster)
+    await asyncio.sleep(5.0)
+    leases = (LEASE + 1, LEASE)
+    for lease in leases:
+        await grant(cluster, lease)
+
+    async def revoke(machine: Machine) -> None:
+        await asyncio.gather(*(node_of(machine).keyspace.revoke_lease(lease, deadline()) for lease in leases))
+
+    # The follower applies and acknowledges both before the leader applies either.
+    leader.stall_until = cluster.loop.now + 1.0
+    await ask(cluster, follower, revoke)
+    assert LEASE in leader.state_machine.leases
+    assert await renew(cluster, leader) == 0
+
+
+async def revoke_deletes_a_key_of_the_same_fsync(cluster: Cluster) -> None:
+    leader, _, _ = await begin(cluster)
+    await grant(cluster)
+
+    async def put_and_revoke(machine: Machine) -> bytes | None:
+        node = node_of(machine)
+        node.keyspace.transact(Transaction((), (Put(b"key", b"", LEASE),), ()), deadline())
+        await node.keyspace.revoke_lease(LEASE, deadline())
+        return await node.get(b"key", deadline())
+
+    assert await ask(cluster, leader, put_and_revoke) is None
+
+
 async def renewed_lease_survives_its_leader(cluster: Cluster) -> None:
     leader, _, _ = await begin(cluster)
     await grant(cluster)
@@ -265,6 +318,9 @@ async def watch_gets_each_change_before_and_after_a_snapshot(cluster: Cluster) -
 
 
 KEYSPACE_DIRECTED: dict[str, Story] = {
+    "answers a gathered renewal by an earlier round": gathered_renewal_waits_for_a_later_round,
+    "puts all writes of an fsync into one entry": revoke_deletes_a_key_of_the_same_fsync,
+    "notes only the first revoke of an fsync": leases_revoked_together_are_not_renewed,
     "renews leases as a leader that is deposed": deposed_leader_renews_no_lease,
     "does not take back the recorded time of a lease": renewed_lease_survives_its_leader,
     "writes without the condition that the lock is held": holder_that_lost_its_lock_writes_nothing,

@@ -4,8 +4,11 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 from unittest.mock import patch
 
+from meteora.node.lease.leases import Leases
+from meteora.node.requests.writes import PendingWrites
 from meteora.node.watch.stream import Progress, Watch, WatchStream
 from meteora.node.watch.watches import Watches
+from meteora.server.leases import LeaseRequests
 from meteora.state.keyspace import changes, reads
 from meteora.state.keyspace.cache.ranges import RangeCache
 from meteora.state.keyspace.changes import Keyspace
@@ -96,7 +99,33 @@ def _keeps_the_old_lease(keyspace: Keyspace, key: bytes, value: bytes, lease: in
 _put = Keyspace._put
 
 
+def _trusts_the_last_round(requests: LeaseRequests, request: Any) -> None:
+    leases = requests._node.leases
+    if leases._leads() and (ttl_seconds := leases._renew(request.leases[0], leases._now())) > 0:
+        request.answer.set_result(ttl_seconds)
+    else:
+        requests._send([request])
+
+
+def _shares_the_entry(writes: PendingWrites, now: float, max_entries: int) -> list[Any]:
+    commands = [command for batch in _take_batches(writes, now, max_entries) for command in batch]
+    return [commands] if commands else []
+
+
+_take_batches = PendingWrites.take_batches
+
+
+def _notes_the_first(leases: Leases, payloads: list[bytes]) -> None:
+    _note_proposed(leases, payloads[:1])
+
+
+_note_proposed = Leases.note_proposed
+
+
 KEYSPACE_MUTANTS: dict[str, Mutant] = {
+    "answers a gathered renewal by an earlier round": instead(LeaseRequests, "_gather", _trusts_the_last_round),
+    "puts all writes of an fsync into one entry": instead(PendingWrites, "take_batches", _shares_the_entry),
+    "notes only the first revoke of an fsync": instead(Leases, "note_proposed", _notes_the_first),
     "skips a revision for some puts": instead(Keyspace, "put", _skips_a_revision),
     "compares with what the transaction itself has put": instead(Keyspace, "transact", _sees_its_own_writes),
     "reads a range at two revisions": instead(reads, "pages_of", _goes_on_at_the_latest),

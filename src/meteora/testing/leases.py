@@ -2,11 +2,14 @@
 
 Owners ask any machine, and a leader that is deposed and doesn't know it more often than chance would have it. Each
 answer promises that the lease lives for its whole time from the request on. Clocks may run too fast, and the promise is
-shorter by as much.
+shorter by as much. Most renewals are routine, so nodes gather them. Groups of leases are revoked at once, so their
+entries share fsyncs.
 """
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
+from itertools import compress
 from typing import Final, TypeVar
 
 from meteora.errors import RequestError
@@ -24,6 +27,8 @@ from meteora.testing.outages import Outages
 from meteora.testing.simulation import Story
 
 OWNERS: Final = 6
+GROUP: Final = 4
+"""Leases that are revoked together."""
 TTLS: Final = (2, 3, 5, 10)
 """Seconds to live."""
 
@@ -131,6 +136,7 @@ class Owners:
     async def run(self, seconds: float) -> None:
         """Come and go for so long."""
         owners = [asyncio.ensure_future(self._own(number)) for number in range(OWNERS)]
+        owners.append(asyncio.ensure_future(self._revoke_groups()))
         asking = asyncio.ensure_future(self._ask_old_leaders())
         end = self._cluster.loop.now + seconds
         while self._cluster.loop.now < end:
@@ -163,7 +169,12 @@ class Owners:
             await asyncio.sleep(ASK_SECONDS)
             if len(self._leaders()) > 1:
                 self._left.update(self._promised)
-                await asyncio.gather(*map(self._renew, self._promised))
+                await asyncio.gather(*map(self._renew_soon, self._promised))
+
+    async def _renew_soon(self, lease: int) -> None:
+        """Renew after a pause, so that a node gathers the renewal behind another one."""
+        await asyncio.sleep(self._random.uniform(0, ASK_SECONDS))
+        await self._renew(lease)
 
     def _leaders(self) -> list[Machine]:
         """Return all machines that believe to lead, the oldest leader first."""
@@ -182,6 +193,21 @@ class Owners:
                 await asyncio.sleep(ttl_seconds * self._random.uniform(0, 0.9))
                 if lease in self._left or not await self._renew(lease):
                     break
+
+    async def _revoke_groups(self) -> None:
+        while not self._is_over:
+            await asyncio.sleep(self._random.random())
+            leases = [self._random.getrandbits(62) + 1 for _ in range(GROUP)]
+            await asyncio.gather(*(self._grant(lease, max(TTLS)) for lease in leases))
+            await asyncio.gather(*map(self._renew_soon, leases))
+            for lease in leases:
+                self._promised.pop(lease, None)
+            revoked = await self._ask(partial(_attach_and_revoke, leases))
+            await asyncio.gather(*map(self._ensure_revoked, revoked or ()))
+
+    async def _ensure_revoked(self, lease: int) -> None:
+        if await self._ask(lambda machine: self._apis.of(machine).leases.renew(lease, _soon(), is_routine=True)):
+            raise Violation(f"revoked leases stay so: {lease} was renewed")
 
     # Requests
 
@@ -207,11 +233,11 @@ class Owners:
     async def _renew(self, lease: int) -> bool:
         """Return whether there may still be such a lease."""
         sent_at = self._cluster.loop.now
-
+        is_routine = self._random.random() < 0.8
         newest_term = max((leader.term for leader in self._leaders()), default=0)
 
         async def renew(machine: Machine) -> int:
-            ttl_seconds = await self._apis.of(machine).leases.renew(lease, _soon())
+            ttl_seconds = await self._apis.of(machine).leases.renew(lease, _soon(), is_routine=is_routine)
             if ttl_seconds and machine.is_leader and machine.term < newest_term:
                 # An error of this process alone would end as a request without an answer.
                 what = f"a leader of term {machine.term} promises in {newest_term}"
@@ -247,6 +273,17 @@ class Owners:
             return await cluster.call(cluster.loop.outside, "owner", machine.raft_address, serve, CALL_SECONDS)
         except (ConnectionRefused, TimeoutError, RequestError):
             return None
+
+
+async def _attach_and_revoke(leases: list[int], machine: Machine) -> list[int]:
+    """Give each lease a key, and revoke it, all in one turn. Return the leases that this has ended."""
+    keyspace = node_of(machine).keyspace
+
+    async def end(lease: int) -> bool:
+        keyspace.transact(alone(Put(b"owned%d" % lease, b"", lease)), _soon())
+        return (await keyspace.revoke_lease(lease, _soon())).effect is not Refusal.NO_LEASE
+
+    return list(compress(leases, await asyncio.gather(*map(end, leases))))
 
 
 def _soon() -> float:
