@@ -15,7 +15,8 @@ from meteora.node import Node
 from meteora.pb import peer_pb2
 from meteora.rpc.host import Driver, FastHandler, Parts, each_message
 from meteora.server.access.administration import Administration
-from meteora.server.access.passwords import Logins, Passwords
+from meteora.server.access.logins import Logins
+from meteora.server.access.passwords import Passwords
 from meteora.server.leases import answer_as_leader
 from meteora.server.requests.gate import Gate
 from meteora.server.services.registration import Backend, Port, Services
@@ -104,6 +105,12 @@ class Api:
     def add_fast_methods(self, service_name: str, methods: Mapping[str, FastHandler]) -> None:
         """Take the handlers that run without a task."""
         self._fast.update({f"/{service_name}/{name}": each for name, each in methods.items()})
+
+    def add_duplex_methods(self, service_name: str, methods: object) -> None:
+        """Do nothing: their registered handlers run the same objects."""
+
+    def refuse_by(self, code: object) -> None:
+        """Do nothing: a simulated port has no limits."""
 
     def screen_long_requests(self, screen: object) -> None:
         """Do nothing: no simulated call comes by plain HTTP."""
