@@ -20,10 +20,11 @@ from time import time
 from typing import Final
 
 from meteora.config import MAX_KEY_BYTES
-from meteora.errors import InvalidRequest, NotApplied, OutcomeUnknown, Unauthenticated
+from meteora.errors import InvalidRequest, NotApplied, Unauthenticated
 from meteora.features import LEVEL_OF_BCRYPT
 from meteora.node.node import Node
 from meteora.observability.logs import get_logger
+from meteora.server.access.grouping import Grouping
 from meteora.server.access.logins import Logins
 from meteora.server.access.passwords import Passwords
 from meteora.server.access.refusals import Obstacle, UsersChangeRefused
@@ -85,6 +86,7 @@ class Administration:
     ) -> None:
         self._has_cert_users = has_cert_users
         self._node = node
+        self._grouping = Grouping(node)
         self._passwords = passwords
         self._token_ttl_seconds = token_ttl_seconds
         self.logins = Logins()
@@ -307,16 +309,12 @@ class Administration:
         while True:
             await node.catch_up(deadline)
             call.ensure_allowed()
-            change = decide(node.users)
             try:
-                await node.change_users(change, deadline)
+                await self._grouping.attempt(decide, deadline)
             except NotApplied:
                 if asyncio.get_running_loop().time() >= deadline:
                     raise
                 continue
-            if not node.users.has(change):
-                # A snapshot came between, and with it what others did afterwards.
-                raise OutcomeUnknown("the change may have been made, and something after it: look at what is there")
             return
 
 

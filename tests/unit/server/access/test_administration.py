@@ -65,7 +65,7 @@ def test_changes_that_are_made_at_once_are_all_made(tmp_path: Path) -> None:
     async def story(users: Administration, node: Node) -> None:
         await asyncio.gather(*(users.add_user(f"user{number}", "", own()) for number in range(20)))
         assert len(node.users.users) == 20
-        assert node.users.revision == 20
+        assert 0 < node.users.revision <= 20
 
     administered(tmp_path, story)
 
