@@ -87,7 +87,7 @@ MAX_UNMERGED_TABLES: Final = 12
 """Tables of level 0 at which merges must go on. RocksDB delays writes at 20, and stops them at 36."""
 
 MAX_SKIPPED: Final = 100
-"""Deleted pairs in a row that `Rocks.count` passes."""
+"""Deleted pairs in a row that `Rocks.few` passes."""
 
 MAX_SCANS_OF_VIEW: Final = 6
 """Scans of one view that may be open at a time. Reads need up to three; a view makes an iterator for each at once."""
@@ -570,24 +570,25 @@ class Rocks:
         self._readers.add(scan)
         return scan
 
-    def count(self, lower: bytes, upper: bytes, limit: int) -> int:
-        """Return how many pairs there are with lower <= key < upper, or `limit` if there are more.
+    def few(self, lower: bytes, upper: bytes, limit: int) -> list[tuple[bytes, bytes]] | None:
+        """Return the pairs with lower <= key < upper; None if there are more than `limit`.
 
-        Also `limit` if much was deleted there: so the call is quick.
+        Also None if much was deleted there: so the call is quick.
         """
         try:
             # No variable may hold the cursor: an error's traceback would keep the database open beyond its descriptor.
-            return Scan(
+            pairs = Scan(
                 self,
                 _cursor(self._database, upper, fills_cache=True, max_skipped=MAX_SKIPPED),
                 lower,
                 upper,
                 backwards=False,
-            ).skip(limit)
+            ).page(limit + 1)
         except StorageError as error:
             if str(error.__cause__).startswith("Result incomplete"):
-                return limit
+                return None
             raise
+        return pairs if len(pairs) <= limit else None
 
     def view(self, *, fills_cache: bool = True) -> View:
         """All records as they are now. It keeps RocksDB from removing what it merges: close it soon.

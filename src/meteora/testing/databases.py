@@ -225,9 +225,10 @@ class SimulatedDatabase(Rocks):
         pairs = sorted(pair for pair in self.pairs.items() if lower <= pair[0] < upper)
         return SimulatedScan(pairs[::-1] if backwards else pairs)
 
-    def count(self, lower: bytes, upper: bytes, limit: int) -> int:
+    def few(self, lower: bytes, upper: bytes, limit: int) -> list[tuple[bytes, bytes]] | None:
         """As `Rocks`."""
-        return min(limit, sum(lower <= key < upper for key in self.pairs))
+        pairs = sorted(pair for pair in self.pairs.items() if lower <= pair[0] < upper)
+        return pairs if len(pairs) <= limit else None
 
     def view(self, *, fills_cache: bool = True) -> View:  # noqa: ARG002
         """As `Rocks`."""

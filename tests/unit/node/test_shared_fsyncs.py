@@ -13,12 +13,13 @@ from meteora.state.alarms import AlarmChange
 from meteora.state.command import Command, CommandKind
 from meteora.state.keyspace.copying import CopiedKeys, CopiedRevisions
 from meteora.state.keyspace.lease_commands import Grant, encode_revocation
-from meteora.state.keyspace.records import encode_revision
+from meteora.state.keyspace.records import encode_revision, latest_key
 from meteora.state.keyspace.store import ALONE
 from meteora.state.keyspace.transaction import Delete, Put, alone, encode
 from meteora.state.users import Change, Token
+from meteora.storage import rocks
 from tests.unit.node import test_floods
-from tests.unit.node.nodes import soon, three, until
+from tests.unit.node.nodes import Network, running, soon, three, until
 
 pytestmark = pytest.mark.long
 
@@ -124,5 +125,20 @@ def test_entries_on_their_way_are_bounded(tmp_path):
             while node._writes.has_queued:
                 entries += len(node._writes.take_batches(0.0, 1))
             assert entries <= MAX_HANDED_ON_BYTES // ENTRY_COST_BYTES
+
+    asyncio.run(story())
+
+
+def test_short_delete_reads_its_range_once(tmp_path, monkeypatch):
+    bounds, cursor = [], rocks._cursor
+    monkeypatch.setattr(rocks, "_cursor", lambda *given, **more: bounds.append(given[1]) or cursor(*given, **more))
+
+    async def story():
+        async with running(tmp_path, Network(), release=OWN_RELEASE) as one:
+            await until(lambda: one.node.feature_level.current == SUPPORTED_LEVEL)
+            for count in (1, 2):
+                await one.node.keyspace.transact(alone(Put(b"a%d" % count, b"")), soon())
+                result = await one.node.keyspace.transact(alone(Delete(b"a", b"b")), soon())
+                assert (result.effect.changes, bounds.count(latest_key(b"b"))) == (1, count)
 
     asyncio.run(story())

@@ -33,5 +33,5 @@ class Records(Protocol):
 class Database(Records, Protocol):
     """All records of a state."""
 
-    def count(self, lower: bytes, upper: bytes, limit: int) -> int:
-        """Return how many records there are with lower <= key < upper, or `limit`. Quick."""
+    def few(self, lower: bytes, upper: bytes, limit: int) -> list[tuple[bytes, bytes]] | None:
+        """Return the records with lower <= key < upper; None if there are more than `limit`, or reading is slow."""

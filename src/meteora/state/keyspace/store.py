@@ -55,7 +55,6 @@ from meteora.state.legacy.conversion import (
     UNCONVERTED,
     UNCONVERTED_KEY,
     Unconverted,
-    unconverted_range,
 )
 
 SWEEP_KEY: Final = b"msweep"
@@ -169,19 +168,14 @@ class KeyspaceStore:
         return self._unconverted is not None or self._sweep is not None
 
     def is_long(self, command: Command) -> bool:
-        """Return whether a command that is alone in its entry takes too long for the event loop."""
+        """Return whether a command that is alone in its entry takes too long for the event loop. Apply it next."""
         match command.kind:
             case CommandKind.RANGE_TRANSACTION if len(command.value) > LONG_VALUES_BYTES:
                 return True
             case CommandKind.RANGE_TRANSACTION:
-                reach, left = Reach(transaction_in(command)), LONG_KEYS
-                if len(reach.keys) > LONG_KEYS:
+                reach = Reach(transaction_in(command))
+                if len(reach.keys) > LONG_KEYS or not self._read_ranges(reach.ranges):
                     return True
-                for key, end in reach.ranges:
-                    for lower, upper in self._record_ranges(key, end):
-                        left -= self._records.count(lower, upper, left + 1)
-                        if left < 0:
-                            return True
                 found = self._records.get_many([latest_key(key) for key in reach.read_values])
                 return sum(decode_version(record).apart_bytes for record in found if record) > LONG_VALUES_BYTES
             case CommandKind.REVOKE_LEASE:
@@ -191,10 +185,20 @@ class KeyspaceStore:
                 return self.keyspace.leases.count_keys([each.lease for each in leases]) > LONG_KEYS
         return False
 
-    def _record_ranges(self, key: bytes, end: bytes) -> Iterable[tuple[bytes, bytes]]:
-        """Return the ranges of records that have the keys of a range."""
-        bounds = latest_range(key, end)
-        return (bounds,) if self._unconverted is None else (bounds, unconverted_range(*bounds))
+    def _read_ranges(self, ranges: list[tuple[bytes, bytes]]) -> bool:
+        """Read the ranges of the next command for it. Return False if they have too many keys."""
+        if ranges and self._unconverted is not None:
+            # The records of keys without versions hold values of any length.
+            return False
+        left = LONG_KEYS
+        for key, end in ranges:
+            lower, upper = latest_range(key, end)
+            found = self._records.few(lower, upper, left)
+            if found is None:
+                return False
+            left -= len(found)
+            self.keyspace.versions.scanned[lower, upper] = found
+        return True
 
     def begin(self, batch: Batch, commands: Iterable[Command], step: Callable[[], None] | None = None) -> None:
         """Put the effects of these commands into `batch`. `step`: see `Keyspace.begin`."""

@@ -126,7 +126,7 @@ class _Removing:
 
     def delete_range(self, lower: bytes, upper: bytes, /) -> None:
         if lower.startswith(LATEST):
-            self._batch.delete_range(*unconverted_range(lower, upper))
+            self._batch.delete_range(*_unconverted_range(lower, upper))
             for key in [each for each in self._page if lower <= latest_key(each) < upper]:
                 del self._page[key]
         self._batch.delete_range(lower, upper)
@@ -173,16 +173,16 @@ class UnconvertedView:
     def count(self, lower: bytes, upper: bytes, step: Callable[[], None] = lambda: None) -> int:
         """As `View`."""
         count = self._view.count(lower, upper, step)
-        return count + self._view.count(*unconverted_range(lower, upper), step) if lower.startswith(LATEST) else count
+        return count + self._view.count(*_unconverted_range(lower, upper), step) if lower.startswith(LATEST) else count
 
 
 def _merged(scan: _Scan, lower: bytes, upper: bytes) -> _Pairs:
     """The versions in a range of records, with those that are not converted. No key has both."""
-    old = ((latest_key(key[1:]), converted(value)) for key, value in scan(*unconverted_range(lower, upper)))
+    old = ((latest_key(key[1:]), converted(value)) for key, value in scan(*_unconverted_range(lower, upper)))
     return merge(scan(lower, upper), old, key=lambda pair: pair[0])
 
 
-def unconverted_range(lower: bytes, upper: bytes) -> tuple[bytes, bytes]:
+def _unconverted_range(lower: bytes, upper: bytes) -> tuple[bytes, bytes]:
     """Return where the old records are of a range of versions."""
     return UNCONVERTED + lower[1:], UNCONVERTED + upper[1:] if upper.startswith(LATEST) else _END
 

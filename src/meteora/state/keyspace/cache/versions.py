@@ -39,6 +39,8 @@ class LatestVersions:
         self._older: dict[bytes, bytes | None] = {}
         self.unwritten_values: dict[bytes, bytes] = {}
         """Long values of this batch, by the keys of their records."""
+        self.scanned: dict[tuple[bytes, bytes], list[tuple[bytes, bytes]]] = {}
+        """Records that were read for this batch, by the bounds of their ranges."""
         self.step: Callable[[], None] = go_on
         """Called now and then during a scan."""
         self._is_long = False
@@ -83,7 +85,8 @@ class LatestVersions:
         step = self.step
         # A scan that finds no key may still pass many deleted ones.
         step()
-        for count, (record_key, record) in enumerate(self.records.scan(lower, upper), 1):
+        known = self.scanned.get((lower, upper))
+        for count, (record_key, record) in enumerate(self.records.scan(lower, upper) if known is None else known, 1):
             yield record_key[1:], record
             if not count % KEYS_IN_STEP:
                 step()
@@ -103,6 +106,7 @@ class LatestVersions:
     def end_batch(self) -> None:
         """Begin another generation if this one is full: the batch is complete."""
         self.unwritten_values.clear()
+        self.scanned.clear()
         if len(self.recent) >= CACHED_KEYS or self.recent_bytes >= CACHED_BYTES:
             self._older, self.recent, self.recent_bytes = self.recent, {}, 0
 
