@@ -13,7 +13,7 @@ Rule: a watch goes from one state to another by its next revision alone, within 
 between the two, and none comes twice.
 
 Watches that are behind at the same time form a *convoy*, up to the revision of that time. Each page begins at the
-hindmost watch of the oldest convoy, and serves all watches ahead of it. So newcomers never hold back earlier watches.
+hindmost watch of the oldest convoy, and serves all watches ahead of it. So newcomers never hold back an older convoy.
 
 An installed snapshot has the history, too: all live watches are behind then.
 """
@@ -173,7 +173,8 @@ class Watches:
         self._served: dict[WatchStream, None] = {}
         """Streams that wait for more, and have watches that are behind."""
         self._is_reading = False
-        self._convoys = 0
+        self._next_convoy = 0
+        """The number of the convoy that takes newcomers, until its first page."""
         self.precedence = Precedence(lifecycle.wake)
         self._full: dict[WatchStream, None] = {}
         """Streams to which events were added beyond a bound in this turn of the event loop."""
@@ -487,15 +488,16 @@ class Watches:
         }
 
     def _with_convoy(self, starts: dict[Watch, int]) -> dict[Watch, int]:
-        """Return the watches of the oldest convoy, and all that are not behind it. Form a convoy if there is none."""
-        members = [(watch.convoy, start) for watch, start in starts.items() if start <= watch.convoy_until]
-        if members:
-            first = min(members)[1]
-            return {watch: start for watch, start in starts.items() if start >= first}
-        self._convoys += 1
-        for watch in starts:
-            watch.convoy, watch.convoy_until = self._convoys, self.revision
-        return starts
+        """Return the watches of the oldest convoy, and all that are not behind it. Newcomers join the next convoy."""
+        if not starts:
+            return starts
+        for watch, start in starts.items():
+            if start > watch.convoy_until or watch.convoy == self._next_convoy:
+                watch.convoy, watch.convoy_until = self._next_convoy, self.revision
+        convoy, first = min([(watch.convoy, start) for watch, start in starts.items()])
+        if convoy == self._next_convoy:
+            self._next_convoy += 1
+        return {watch: start for watch, start in starts.items() if start >= first}
 
     async def _read_and_send(self, read: Callable[..., Page], starts: dict[Watch, int]) -> None:
         if starts and not self._lifecycle.is_over:

@@ -394,6 +394,21 @@ def test_newcomers_share_the_next_pass_over_the_history(run, pages):
     run(test)
 
 
+def test_watch_gets_a_turn_beside_many_that_stay_behind(run, pages, monkeypatch):
+    monkeypatch.setattr(watches, "WATCHES_AT_ONCE", 2)
+
+    async def test(node):
+        node.apply(*[put(b"a", b"")] * 100)
+        stream = node.watches.open()
+        _, chasing, hindmost = [stream.watch(A, start) for start in (87, 87, 2)]
+        while hindmost not in (receivers := (await stream.next()).watches):
+            assert len(pages) < 100
+            if chasing in receivers:
+                node.apply(*[put(b"a", b"")] * 10)
+
+    run(test)
+
+
 def test_a_full_entry_of_large_objects_is_told_live(run):
     async def test(node):
         stream = node.watches.open()
