@@ -71,11 +71,11 @@ class Counts:
         self.add(revisions, wanted, count)
         return count
 
-    def estimate(self, key: bytes, end: bytes) -> int:
-        """Return the last count of a range, at whatever revision; 0 if there is none."""
+    def estimate(self, revisions: Revisions, key: bytes, end: bytes) -> int:
+        """Return the last count of a range, at any revision that is kept; 0 if there is none."""
         with self._lock:
             known = self._last.get((key, end))
-            return 0 if known is None else self._counts[known]
+            return 0 if known is None or known.revision < revisions.compacted else self._counts[known]
 
     def add(self, revisions: Revisions, wanted: RangeAt, count: int) -> None:
         """Keep the number of keys of a range."""

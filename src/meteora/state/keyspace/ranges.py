@@ -75,7 +75,8 @@ def range_answer(
         if not query.end and not query.has_filters:
             return _single(query, view, budget, revisions.latest)
     # Only a read that renews the estimate relies on it.
-    estimate = view.counts.estimate(query.key, query.end) if isinstance(view, DiskView) and changed_later is None else 0
+    renews = isinstance(view, DiskView) and changed_later is None
+    estimate = view.counts.estimate(revisions, query.key, query.end) if renews else 0
     pairs = cache_if_small(query, view, revisions) if not estimate or estimate <= _small_keys(query) else None
     if query.revision and isinstance(view, CachedView):
         past = view.at(query.revision, frozenset() if changed_later is None else changed_later)

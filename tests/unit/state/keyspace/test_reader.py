@@ -18,6 +18,7 @@ from meteora.state.keyspace.counts import Counts
 from meteora.state.keyspace.query import Order, Query
 from meteora.state.keyspace.ranges import LONG_KEYS, range_answer
 from meteora.state.keyspace.reader import BRIEF_STEPS, PendingRead
+from meteora.state.keyspace.records import encode_revision
 from meteora.state.keyspace.transaction import FROM_KEY
 from meteora.state.keyspace.views import MAX_CACHED_RANGES, SORTED_KEYS, DiskView, NotCached
 from meteora.state.legacy import conversion
@@ -245,6 +246,17 @@ def test_queue_that_has_shrunk_is_sorted_from_memory(filled, revisions_ago):
     filled.apply(entry_of(4, delete(b"j0"), delete(b"j%d" % SORTED_KEYS), put(b"j", b"")))
     answer = partial(answered, OLDEST_JOB._replace(revision=filled.machine.revisions().latest - revisions_ago))
     outcomes(filled, answer, answer)
+    assert filled.machine.reader.read_cached(answer) == from_disk(filled, answer)
+
+
+def test_emptied_and_compacted_range_is_read_from_memory(filled):
+    add_jobs(filled, LONG_KEYS + 1)
+    answer = partial(answered, Query(b"j", b"k"))
+    outcomes(filled, answer)
+    filled.apply(entry_of(4, *(delete(b"j%d" % number) for number in range(LONG_KEYS))))
+    filled.apply(entry_of(5, command(CommandKind.COMPACT, encode_revision(filled.machine.revisions().latest))))
+    outcomes(filled, answer)
+    outcomes(filled, answer)
     assert filled.machine.reader.read_cached(answer) == from_disk(filled, answer)
 
 
