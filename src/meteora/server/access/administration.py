@@ -12,6 +12,7 @@ Each change is decided anew until none came in between (see `meteora.state.users
 import asyncio
 import heapq
 import secrets
+from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
@@ -144,10 +145,7 @@ class Administration:
         if now < self._next_sweep_at:
             return {}
         self._next_sweep_at = now + SWEEP_SECONDS
-        tokens, oldest_ms = users.tokens, time() * 1000 - EXPIRED_KEPT_MS
-        expired = sum(token.expires_at_ms < oldest_ms for token in tokens.values())
-        count = max(min(expired, MAX_SWEPT), len(tokens) + 1 - MAX_TOKENS)
-        return dict.fromkeys(heapq.nsmallest(count, tokens, key=lambda digest: tokens[digest].expires_at_ms))
+        return dict.fromkeys(_spare_tokens(users.tokens))
 
     # On and off
 
@@ -354,6 +352,19 @@ def _root_is_needed() -> UsersChangeRefused:
     return UsersChangeRefused(
         Obstacle.ROOT_IS_NEEDED, "user root is needed while users are enabled: meteora auth disable comes first"
     )
+
+
+def _spare_tokens(tokens: Mapping[bytes, Token]) -> list[bytes]:
+    """Return the digests of tokens to remove. Logins are cheap, so a user with most tokens loses its own first."""
+    oldest_ms = time() * 1000 - EXPIRED_KEPT_MS
+    expired = [digest for digest, token in tokens.items() if token.expires_at_ms < oldest_ms]
+    excess = len(tokens) + 1 - MAX_TOKENS
+    if excess <= len(expired):
+        return expired[: max(excess, MAX_SWEPT)]
+    ((user, held),) = Counter(token.user for token in tokens.values()).most_common(1)
+    is_flood = held >= excess + MAX_TOKENS // 2
+    digests = [digest for digest, token in tokens.items() if not is_flood or token.user == user]
+    return heapq.nsmallest(excess, digests, key=lambda digest: tokens[digest].expires_at_ms)
 
 
 def _check_name(name: str) -> None:

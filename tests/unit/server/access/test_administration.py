@@ -189,6 +189,20 @@ def test_the_number_of_tokens_is_bounded(tmp_path: Path, monkeypatch: pytest.Mon
     administered(tmp_path, story)
 
 
+def test_flood_of_logins_ends_no_token_of_another_user(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(administration, "MAX_TOKENS", 4)
+    monkeypatch.setattr(administration, "SWEEP_SECONDS", 0)
+
+    async def story(users: Administration, node: Node) -> None:
+        await enabled(users)
+        await users.add_user("alice", "secret", own())
+        for name in (ROOT, *["alice"] * 8):
+            await users.log_in(name, "secret", "there", soon())
+        assert sorted(token.user for token in node.users.tokens.values()) == [*["alice"] * 3, ROOT]
+
+    administered(tmp_path, story)
+
+
 def test_a_role_that_is_deleted_is_taken_from_all_who_have_it(tmp_path: Path) -> None:
     async def story(users: Administration, node: Node) -> None:
         await users.add_role("reader", own())
