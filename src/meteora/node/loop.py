@@ -66,6 +66,9 @@ may wait at any time. Beyond, the node takes in no more."""
 APPLIED_AT_ONCE_BYTES: Final = 1 << 20
 """Bytes of entries that one pass applies, and the entry that exceeds them. Many may have waited for a long one."""
 
+MIN_ENTRY_BYTES: Final = 1 << 10
+"""Bytes that a shorter entry counts for in a pass. A pass handles all that it takes, even if its time is over first."""
+
 APPLYING_SECONDS = 0.01
 """Time after which further entries wait for the next pass. A short entry may delete a thousand keys."""
 
@@ -112,6 +115,9 @@ class MainLoop:
         """Set while no write is under way that `RaftLog.begin_append` began."""
         self._has_no_append.set()
         self._to_apply: deque[Entry] = deque()
+        self._to_apply_bytes = 0
+        self._proposed_at_once = PROPOSED_AT_ONCE
+        """Falls to the number of entries that a pass had time for, and then grows by one with each quick pass."""
         self._left_to_apply_bytes = 0
         """Bytes of entries that this pass may still apply."""
         self._long_apply: asyncio.Task[None] | None = None
@@ -205,9 +211,7 @@ class MainLoop:
             return False
         # Without a hold-up they only wait for the next pass.
         is_held_up = self._long_apply is not None or self.state_machine.database.is_write_stalled()
-        return (is_held_up and count > MAX_UNAPPLIED_ENTRIES) or (
-            sum(len(entry.data) for entry in self._to_apply) > MAX_UNAPPLIED_BYTES
-        )
+        return (is_held_up and count > MAX_UNAPPLIED_ENTRIES) or self._to_apply_bytes > MAX_UNAPPLIED_BYTES
 
     def _propose(self) -> None:
         """Propose the writes that wait: the leader appends them, a follower forwards them.
@@ -219,7 +223,7 @@ class MainLoop:
         payloads = forwarded if self.raw.leads else []
         if self.writes.has_queued and self.raw.leader_id and not self.raw.transferee and not self.rights.holds_writes:
             # While applying lags, writes stay in the queue, where clients take turns.
-            batches = self.writes.take_batches(self._loop.time(), 1 if self._to_apply else PROPOSED_AT_ONCE)
+            batches = self.writes.take_batches(self._loop.time(), 1 if self._to_apply else self._proposed_at_once)
             payloads += [self.state_machine.batches.encode(commands) for commands in batches]
         if not payloads and self.state_machine.has_work and self._is_idle_leader():
             payloads = [b""]
@@ -240,7 +244,9 @@ class MainLoop:
             self._notices.send(ready.messages, self._transport.send)
         if ready.persist is not None:
             self._begin_persist(ready.persist)
-        self._to_apply += ready.committed
+        for entry in ready.committed:
+            self._to_apply.append(entry)
+            self._to_apply_bytes += len(entry.data)
         self._apply()
         for state in ready.read_states:
             self.reads.confirm(state.context, state.index)
@@ -256,6 +262,7 @@ class MainLoop:
         if persist.snapshot is not None:
             # The snapshot holds all of these entries, and nothing may be applied to a state that is being replaced.
             self._to_apply.clear()
+            self._to_apply_bytes = 0
             self.state_machine.abandon_long()
         if not persist.writes:
             self._persisted(persist)
@@ -326,11 +333,16 @@ class MainLoop:
                 self.lifecycle.wake()
                 return
             if self._to_apply[0].kind is EntryKind.CONF_CHANGE:
-                last = self._to_apply.popleft()
+                last = self._take_entry()
                 self._apply_change(last)
                 self._release(last)
             else:
                 self._apply_commands()
+
+    def _take_entry(self) -> Entry:
+        entry = self._to_apply.popleft()
+        self._to_apply_bytes -= len(entry.data)
+        return entry
 
     def _release(self, last: Entry) -> None:
         """Let go of the entries up to this one: they are applied."""
@@ -340,22 +352,24 @@ class MainLoop:
     def _apply_commands(self) -> None:
         """Apply all commands up to the next membership change, or up to one that takes long, and answer them."""
         entries: list[Entry] = []
-        while self._to_apply and self._to_apply[0].kind is EntryKind.COMMAND and self._left_to_apply_bytes > 0:
-            entries.append(self._to_apply.popleft())
-            self._left_to_apply_bytes -= len(entries[-1].data)
+        for entry in self._to_apply:
+            if entry.kind is not EntryKind.COMMAND or self._left_to_apply_bytes <= 0:
+                break
+            entries.append(entry)
+            self._left_to_apply_bytes -= max(len(entry.data), MIN_ENTRY_BYTES)
         began_at = perf_counter()
         results = self.state_machine.apply(entries, leaves_long=True, max_seconds=APPLYING_SECONDS)
         count = self.state_machine.applied_index + 1 - entries[0].index
         if count:
             self.counts.note_apply(perf_counter() - began_at, len(results))
-            self._applied(entries[:count], results)
+            self._applied([self._take_entry() for _ in range(count)], results)
         if count == len(entries):
+            self._proposed_at_once = min(self._proposed_at_once + 1, PROPOSED_AT_ONCE)
             return
+        self._proposed_at_once = min(max(count, 1), PROPOSED_AT_ONCE)
         if self.state_machine.is_applying_long:
-            self._to_apply.extendleft(reversed(entries[count + 1 :]))
-            self._long_apply = self.lifecycle.own(self._apply_long(entries[count]))
+            self._long_apply = self.lifecycle.own(self._apply_long(self._take_entry()))
         else:
-            self._to_apply.extendleft(reversed(entries[count:]))
             self._left_to_apply_bytes = 0
 
     def _applied(self, entries: Sequence[Entry], results: Sequence[Applied]) -> None:

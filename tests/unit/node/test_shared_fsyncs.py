@@ -63,6 +63,13 @@ def write_all(node, kinds):
     return [node.write(each, soon(), "flood") for each in commands]
 
 
+async def revoke_many(node):
+    """Return the fsyncs of as many revokes as may share one."""
+    before = fsyncs(node)
+    await asyncio.gather(*(node.keyspace.revoke_lease(7, soon()) for _ in range(loop.PROPOSED_AT_ONCE)))
+    return fsyncs(node) - before
+
+
 @pytest.mark.parametrize("asked", [0, 1], ids=["leader", "follower"])
 @pytest.mark.parametrize("kinds", [*([kind] for kind in KINDS), KINDS], ids=[*(kind.name for kind in KINDS), "mixed"])
 def test_waiting_writes_share_fsyncs(tmp_path, kinds, asked):
@@ -112,6 +119,40 @@ def test_quiet_put_waits_for_few_slow_entries(tmp_path, monkeypatch):
             quiet = await node.put(b"quiet", b"", soon(), "quiet")
             assert quiet.index - applied.index <= 3 * loop.PROPOSED_AT_ONCE
             await asyncio.gather(*flood)
+
+    asyncio.run(story())
+
+
+def test_few_slow_entries_share_an_fsync(tmp_path, monkeypatch):
+    monkeypatch.setattr(loop, "APPLYING_SECONDS", 0.0)
+
+    async def story():
+        async with test_floods.alone(tmp_path) as node:
+            await revoke_many(node)
+            assert await revoke_many(node) >= loop.PROPOSED_AT_ONCE // 8
+
+    asyncio.run(story())
+
+
+def test_quick_entries_share_fsyncs_again_after_slow_ones(tmp_path, monkeypatch):
+    async def story():
+        async with test_floods.alone(tmp_path) as node:
+            monkeypatch.setattr(loop, "APPLYING_SECONDS", 0.0)
+            await revoke_many(node)
+            monkeypatch.setattr(loop, "APPLYING_SECONDS", math.inf)
+            assert min([await revoke_many(node) for _ in range(loop.PROPOSED_AT_ONCE)]) == 1
+
+    asyncio.run(story())
+
+
+def test_pass_takes_a_part_of_many_short_entries(tmp_path):
+    async def story():
+        async with test_floods.alone(tmp_path) as node:
+            before = sum(node.counts.apply_seconds.counts)
+            node._raw.propose([b""] * 5_000)
+            await node.put(b"last", b"", soon())
+            assert sum(node.counts.apply_seconds.counts) - before >= 5
+            assert node._main_loop._to_apply_bytes == 0
 
     asyncio.run(story())
 
