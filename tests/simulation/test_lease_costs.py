@@ -5,7 +5,9 @@ from contextlib import aclosing
 
 import pytest
 
+from meteora.observability.tally import Grouping
 from meteora.pb.etcd import rpc_pb2
+from meteora.server.activity.sample import Sample
 from meteora.server.leases import GATHER_SECONDS, MAX_GATHERED
 from meteora.server.services.etcd import keepalives
 from meteora.state.keyspace.leases import MAX_PREFIX_BYTES
@@ -141,3 +143,15 @@ def test_question_names_the_keys_after_each_change():
 
     found, wanted = served(use)
     assert found == wanted
+
+
+def test_top_counts_the_bytes_of_a_grant_once():
+    path, request = SERVICE + "LeaseGrant", rpc_pb2.LeaseGrantRequest(TTL=60).SerializeToString()
+    sample = Sample(Grouping(), by_bytes=True)
+
+    async def use(api, _):
+        api._fast[path].__self__._policy.journal.samplers.append(sample.take)
+        return await api.call(path, request, Context((), None))
+
+    response = served(use)
+    assert sample.size_bytes == len(request) + len(response)

@@ -31,7 +31,7 @@ class Sample:
         if record.is_of_peer:
             return
         reads, writes, size_bytes = (0, 1, record.size_bytes) if record.is_audited else (1, 0, record.size_bytes)
-        if isinstance(record.message, Message) and isinstance(record.response, Message):
+        if not size_bytes and isinstance(record.message, Message) and isinstance(record.response, Message):
             size_bytes += record.message.ByteSize() + record.response.ByteSize()
         self.reads += reads
         self.writes += writes
