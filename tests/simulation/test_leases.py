@@ -19,6 +19,11 @@ def test_leases_live_as_promised_under_faults(seed: int) -> None:
     assert report.summary == ""
 
 
+def test_leases_live_as_promised_while_passes_run_out_of_time() -> None:
+    with patch("meteora.node.loop.APPLYING_SECONDS", 0.0):
+        assert Simulation(SEEDS, story=lease_story(VIRTUAL_SECONDS)).run().summary == ""
+
+
 def test_lease_story_finds_a_deposed_leader_that_renews() -> None:
     with MUTANTS["renews leases as a leader that is deposed"]():
         runs = (Simulation(seed, story=lease_story(VIRTUAL_SECONDS)).run() for seed in range(1, 10))
