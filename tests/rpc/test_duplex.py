@@ -8,6 +8,7 @@ import grpc
 import pytest
 
 from meteora.rpc.host import Duplex, RpcServer, responses_of
+from meteora.rpc.host.duplex_call import FLUSH_BYTES
 from meteora.rpc.host.request_stream import REQUESTS_IN_TURN
 from meteora.rpc.wire.status import CallFailed, StatusCode
 from tests.rpc.http2_client import framed, http2_client
@@ -130,3 +131,25 @@ def test_stop_ends_an_idle_stream(serving):
             assert await call.details() == "the server is stopping"
 
     run(story())
+
+
+def test_long_response_leaves_within_its_turn():
+    class Counting(Echo):
+        def take(self, message):
+            super().take(message)
+            # This callback runs before the flush that the response plans.
+            asyncio.get_running_loop().call_soon(lambda: unsent.append(len(calls[0].stream.connection._out)))
+
+    async def story():
+        server = RpcServer("127.0.0.1", 0, max_message_bytes=MAX_MESSAGE_BYTES)
+        register(server, grpc.stream_stream_rpc_method_handler(responses_of))
+        server.add_duplex_methods(SERVICE, {NAME: lambda call: calls.append(call) or Counting(FLUSH_BYTES)})
+        async with running(server) as address, http2_client(address) as client:
+            stream = client.send(is_whole=False)
+            await until(lambda: calls)
+            client.send_more(stream, framed(b"x"))
+            await until(lambda: unsent)
+
+    calls, unsent = [], []
+    run(story())
+    assert unsent == [0]

@@ -20,6 +20,9 @@ from meteora.rpc.wire.deadline import expiry, parse_timeout_seconds
 from meteora.rpc.wire.framing import MessageReader
 from meteora.rpc.wire.status import OK, CallFailed, StatusCode, status_headers
 
+FLUSH_BYTES: Final = 32 << 10
+"""Bytes of one turn that go to the socket at once. Else the responses to a crowd would all be in memory together."""
+
 _CANCELLED: Final = StatusCode.CANCELLED.value
 
 
@@ -76,6 +79,8 @@ class DuplexCall(DrivenCall):
     def _take_turn(self, duplex: Duplex) -> asyncio.Future[None] | None:
         """Do the work that is due. Return the future of the next turn; None at the end of the call."""
         loop, taken = self._running.loop, 0
+        counts = self._method.counts
+        flush_from = counts.sent_bytes + FLUSH_BYTES
         while True:
             before = taken
             while taken < REQUESTS_IN_TURN and self._pass_request(duplex):
@@ -86,7 +91,10 @@ class DuplexCall(DrivenCall):
             if taken == before and not has_sent:
                 if taken == REQUESTS_IN_TURN:
                     loop.call_soon(duplex.wake)
-                return duplex.woken(loop)
+                woken = duplex.woken(loop)
+                if counts.sent_bytes >= flush_from:
+                    self.stream.connection.flush()
+                return woken
 
     def _pass_request(self, duplex: Duplex) -> bool:
         if self._has_last_request or self.stream.ending is not None or duplex.is_full():
