@@ -78,6 +78,7 @@ class Node:
         self.settings = settings
         self.users = state_machine.users
         """Users, roles and tokens as of the applied index. Always the same object; callers must not change it."""
+        self.limit_sharing = state_machine.reader.limit_sharing
         self.leases_in = state_machine.leases_in
         self.counts = NodeCounts()
         """Counters of the node's work, for metrics."""

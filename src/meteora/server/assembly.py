@@ -188,6 +188,7 @@ class Server:
     def _register(self) -> None:
         member, ports, parts = self.member, self.ports, self._parts
         config, node, gate = member.config, member.node, member.gate
+        node.limit_sharing(lambda: config.max_buffered_bytes // 4 - ports.kv.pressure.held_bytes)
         passwords = Passwords(config.bcrypt_cost)
         parts.push_async_callback(passwords.close)
         administration = Administration(

@@ -6,13 +6,16 @@ three ways, so a query must have no effects.
 1. On the event loop, from the caches. `CachedView` ends the attempt when the query needs any other record.
 2. On the thread that all reads share, for `BRIEF_STEPS` at most. The ranges that it reads go into the cache, and
    the queries that have waited behind it try the caches again.
-3. On the thread for long reads, throttled. Brief reads never wait for it.
+3. On the thread for long reads, throttled. Brief reads never wait for it. Equal ranges that waited when it began
+   share its answer.
 
 A key takes the first two ways. The thread looks up many keys in one call of RocksDB. Clients take turns on both
 threads.
 """
 
+import sys
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from functools import partial
 from typing import Any, Final, Protocol, TypeVar
 
 from meteora.errors import NotApplied, RequestError
@@ -21,6 +24,7 @@ from meteora.state.database import StateDatabase
 from meteora.state.keyspace.cache.ranges import RangeCache, Run
 from meteora.state.keyspace.counts import Counts
 from meteora.state.keyspace.lookup import values_of
+from meteora.state.keyspace.ranges import Answer
 from meteora.state.keyspace.records import Change
 from meteora.state.keyspace.store import KeyspaceStore, Revisions
 from meteora.state.keyspace.views import CachedView, DiskView, NotCached, QueryView
@@ -36,6 +40,9 @@ ANSWERING_SECONDS = 0.005
 
 BRIEF_STEPS: Final = 2_000
 """Steps of `DiskView` that queries may take in one go on the shared thread: some milliseconds, and 1.5 MB at most."""
+
+SHARING_READS: Final = 256
+"""Long reads at the head of their line that may share one answer."""
 
 ABANDONED: Final = "the node stops, or its state is being replaced: try again, or ask another one"
 
@@ -108,6 +115,7 @@ class Reader:
         self._queries = _Line(self._run_queries)
         self._long_queries = _Line(self._run_long)
         self._has_progressed = False
+        self._spare_bytes: Callable[[], int] = lambda: sys.maxsize
         self._has_cached = False
         """Whether the last queries on the shared thread have found ranges to cache."""
         self._store: KeyspaceStore | None = None
@@ -209,7 +217,7 @@ class Reader:
         if outcomes:
             return self._finish(reads, outcomes)
         reads[0].is_long = True
-        self._long_queries.add(reads[:1], 1, spawn)
+        self._long_queries.add(reads[:1], SHARING_READS, spawn)
         return 1
 
     def _retry_caches(self, reads: list[PendingRead]) -> int:
@@ -238,7 +246,7 @@ class Reader:
     # 3. The thread for long reads
 
     async def _run_long(self, reads: list[PendingRead], _: Spawn) -> int:
-        (read,) = reads
+        read = reads[0]
         assert read.query is not None
         if read.result.done():
             return self._finish(reads, [None])
@@ -251,12 +259,29 @@ class Reader:
 
             rocks = self._database.rocks
             outcomes = await self._long_thread.run(_run, rocks, [read.query], self._counts, take_steps, None)
+        if isinstance(answer := outcomes[0], Answer):
+            equal = [each for each in reads[1:] if not each.result.done() and _are_equal(each.query, read.query)]
+            for each in equal[: max(self._spare_bytes(), 0) // (answer.size_bytes() + 1)]:
+                each.result.set_result(answer)
         return self._finish(reads, outcomes)
+
+    def limit_sharing(self, spare_bytes: Callable[[], int]) -> None:
+        """Share answers only up to so many bytes. Else they could come faster than their clients read."""
+        self._spare_bytes = spare_bytes
 
     def has_progressed(self) -> bool:
         """Return whether a long read has taken a step since the last call."""
         has_progressed, self._has_progressed = self._has_progressed, False
         return has_progressed
+
+
+def _are_equal(one: object, other: object) -> bool:
+    """Return whether two queries are the same function with equal arguments."""
+    return (
+        isinstance(one, partial)
+        and isinstance(other, partial)
+        and (one.func, one.args, one.keywords) == (other.func, other.args, other.keywords)
+    )
 
 
 class _TooLong(Exception):

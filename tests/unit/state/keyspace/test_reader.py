@@ -16,7 +16,7 @@ from meteora.state.keyspace.budget import DEFAULT_BUFFERED_BYTES, Budget
 from meteora.state.keyspace.copying import CopiedKeys, CopiedPair
 from meteora.state.keyspace.counts import Counts
 from meteora.state.keyspace.query import Order, Query
-from meteora.state.keyspace.ranges import LONG_KEYS, range_answer
+from meteora.state.keyspace.ranges import LONG_KEYS, Answer, range_answer
 from meteora.state.keyspace.reader import BRIEF_STEPS, PendingRead
 from meteora.state.keyspace.records import encode_revision
 from meteora.state.keyspace.transaction import FROM_KEY
@@ -24,6 +24,7 @@ from meteora.state.keyspace.views import MAX_CACHED_RANGES, SORTED_KEYS, DiskVie
 from meteora.state.legacy import conversion
 from meteora.state.records import viewed
 from meteora.testing.keyspace import Model
+from tests.unit.node.nodes import until
 from tests.unit.state.keyspace.test_keyspace import KEYS
 from tests.unit.state.keyspace.test_store import LEVEL, Replica, command, some_entries
 from tests.unit.state.state_machines import delete, entry_of, put
@@ -272,6 +273,35 @@ def steps_of_second_read(replica, query):
 def test_brief_read_of_a_known_long_range_ends_at_once(filled, query):
     add_jobs(filled, LONG_KEYS + 1)
     assert steps_of_second_read(filled, query)[0] > BRIEF_STEPS
+
+
+@pytest.mark.parametrize(("spare_bytes", "readings"), [(1 << 20, 3), (-1, 10)])
+def test_equal_long_reads_share_a_later_reading(filled, spare_bytes, readings):
+    reader, begun, may_end = filled.machine.reader, [], threading.Event()
+    reader.limit_sharing(lambda: spare_bytes)
+
+    def long(name, view, _):
+        view.get(b"not in the caches")
+        view.take_steps(BRIEF_STEPS + 1)
+        begun.append(name)
+        may_end.wait(60)
+        return Answer([], name, len(begun))
+
+    async def story():
+        first, *later = reads = [pending(partial(long, name)) for name in [b"a", b"b"] * 5]
+        async with asyncio.TaskGroup() as tasks:
+            reader.answer([first], 100, tasks.create_task)
+            await until(lambda: begun)
+            left = later
+            while left:
+                left = reader.answer(left, 100, tasks.create_task)
+            await until(lambda: all(each.is_long for each in later))
+            may_end.set()
+        assert [each.result.result().rest for each in reads] == [b"a", b"b"] * 5
+        assert all(each.result.result().revision > 1 for each in later)
+        assert (len(begun), reader.running) == (readings, {})
+
+    asyncio.run(story())
 
 
 def test_head_of_a_known_long_range_costs_one_step(filled):
