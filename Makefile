@@ -27,6 +27,7 @@ compiled_tests += tests/unit/state/keyspace/test_counts.py::test_count_of_a_few_
 compiled_tests += tests/unit/state/keyspace/test_counts.py::test_lists_at_one_revision_keep_their_own_counts
 compiled_tests += tests/unit/node/watch/test_watches.py::test_watch_waits_for_a_revision_that_no_float_holds
 compiled_tests += tests/unit/server/services/test_fields.py tests/unit/rpc/host/test_driver.py tests/etcd/test_watch.py
+compiled_tests += tests/etcd/test_lease.py tests/etcd/test_long_events.py
 
 # The tests of an installed wheel: the quick ones of the compiled modules, and of whole nodes with both clients.
 wheel_tests := -m "not long and not faults" $(compiled_tests) tests/server tests/client tests/embedded

@@ -575,19 +575,25 @@ class Rocks:
 
         Also None if much was deleted there: so the call is quick.
         """
+        # A `Scan` would take longer to set up than a few pairs take to read.
+        pairs: list[tuple[bytes, bytes]] = []
+        began_at = thread_time()
         try:
-            # No variable may hold the cursor: an error's traceback would keep the database open beyond its descriptor.
-            pairs = Scan(
-                self,
-                _cursor(self._database, upper, fills_cache=True, max_skipped=MAX_SKIPPED),
-                lower,
-                upper,
-                backwards=False,
-            ).page(limit + 1)
-        except StorageError as error:
-            if str(error.__cause__).startswith("Result incomplete"):
+            iterator = _cursor(self._database, upper, fills_cache=True, max_skipped=MAX_SKIPPED).iterator
+            try:
+                iterator.seek(lower)
+                while len(pairs) <= limit and (key := iterator.key()) is not None:
+                    pairs.append((key, iterator.value()))
+                    iterator.next()
+                iterator.status()
+            finally:
+                del iterator  # An error's traceback would keep the database open beyond its descriptor.
+        except Exception as error:
+            if str(error).startswith("Result incomplete"):
                 return None
-            raise
+            raise _classified(error, self.path) from error
+        finally:
+            self.lost_seconds += max(thread_time() - began_at - SCAN_SECONDS - PAIR_SECONDS * len(pairs), 0)
         return pairs if len(pairs) <= limit else None
 
     def view(self, *, fills_cache: bool = True) -> View:

@@ -928,3 +928,16 @@ def test_what_is_stored_counts_what_is_in_memory(rocks: Rocks) -> None:
     before = rocks.stored_bytes()
     fill(rocks, 100, bytes(10_000))
     assert rocks.stored_bytes() >= before + 100 * 10_000
+
+
+def test_few_returns_a_whole_range_or_nothing(rocks: Rocks) -> None:
+    batch, pairs = WriteBatch(), [(b"%03d" % number, b"v") for number in range(300)]
+    for pair in pairs:
+        batch.put(*pair)
+    for key, _ in pairs[10:290]:
+        batch.delete(key)
+    rocks.write(batch)
+    assert rocks.few(b"001", b"004", 3) == pairs[1:4]
+    assert rocks.few(b"004", b"001", 3) == []
+    assert rocks.few(b"001", b"005", 3) is None
+    assert rocks.few(b"001", b"299", 300) is None

@@ -176,7 +176,8 @@ class KeyspaceStore:
                 reach = Reach(transaction_in(command))
                 if len(reach.keys) > LONG_KEYS or not self._read_ranges(reach.ranges):
                     return True
-                found = self._records.get_many([latest_key(key) for key in reach.read_values])
+                keys = [latest_key(key) for key in reach.read_values]
+                found = self._records.get_many(keys) if keys else []
                 return sum(decode_version(record).apart_bytes for record in found if record) > LONG_VALUES_BYTES
             case CommandKind.REVOKE_LEASE:
                 return self.keyspace.leases.count_keys([decode_revocation(command.value)]) > LONG_KEYS
