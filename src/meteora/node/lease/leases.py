@@ -43,8 +43,8 @@ GONE: Final = -1
 LEASES_IN_PART: Final = 2_000
 """Leases that are looked at, or taken over, in one turn of the event loop: some milliseconds."""
 
-ENDED_AT_ONCE: Final = 200
-"""Leases that one command ends: applying it holds up the loop."""
+ENDED_AT_ONCE: Final = 50
+"""Leases that one command ends: applying it holds up the loop for a few milliseconds."""
 
 RECORDED_AT_ONCE: Final = 500
 """Remaining times that one command records."""

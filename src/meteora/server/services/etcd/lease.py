@@ -8,7 +8,7 @@ import asyncio
 import secrets
 from functools import partial
 from heapq import merge
-from itertools import islice
+from itertools import count, islice
 from typing import Final
 
 from meteora.features import LEVEL_OF_REVISIONS
@@ -147,11 +147,13 @@ class LeaseService:
         parts, ids = [], iter(leases)
         while part := list(islice(ids, MAX_IN_MESSAGE)):
             remaining = await self._leases.remaining(part, request.next_deadline(), request.client)
-            parts.append(sorted(zip(remaining, [leases[lease].granted_at for lease in part], part, strict=True)))
+            # The leases are mostly in order. Their places keep it among equals, so the sort has little to do.
+            granted, places = [leases[lease].granted_at for lease in part], count(len(parts) * MAX_IN_MESSAGE)
+            parts.append(sorted(zip(remaining, granted, places, part, strict=False)))
         response, ends = rpc_pb2.LeaseLeasesResponse(), merge(*parts)
         add = response.leases.add
         for _ in parts:
             for end in islice(ends, MAX_IN_MESSAGE):
-                add().ID = end[2]
+                add().ID = end[-1]
             await asyncio.sleep(0)
         return response
