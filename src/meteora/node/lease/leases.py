@@ -140,7 +140,7 @@ class Leases:
             taken_over += 1
             self._find(lease)
         over, to_record, has_more = self._times.come_up(leases, self._time, LEASES_IN_PART)
-        self._to_record.update(each for each in to_record if each[0] not in self._taken_back)
+        self._to_record.update([each for each in to_record if each[0] not in self._taken_back])
         for lease in over:
             self._over[lease] = None
             self._to_record.pop(lease, None)

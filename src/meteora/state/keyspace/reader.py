@@ -261,7 +261,8 @@ class Reader:
             outcomes = await self._long_thread.run(_run, rocks, [read.query], self._counts, take_steps, None)
         if isinstance(answer := outcomes[0], Answer):
             equal = [each for each in reads[1:] if not each.result.done() and _are_equal(each.query, read.query)]
-            for each in equal[: max(self._spare_bytes(), 0) // (answer.size_bytes() + 1)]:
+            count = max(self._spare_bytes(), 0) // (answer.size_bytes() + 1)
+            for each in equal[:count]:
                 each.result.set_result(answer)
         return self._finish(reads, outcomes)
 
