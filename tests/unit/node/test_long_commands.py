@@ -305,8 +305,8 @@ def test_many_deleted_keys_are_soon_out_of_the_way(tmp_path, is_one_command):
             deletes = [Delete(*MANY)] if is_one_command else [Delete(b"many%d" % each) for each in range(10_000)]
             await one.node.keyspace.transact(Transaction((), tuple(deletes), ()), soon(60))
             await count(one, serializable=False)
-            # This count is 1 as long as it would have to pass many.
-            await until(lambda: one.state_machine.database.rocks.count(*latest_range(*MANY), 1) == 0)
+            # This read gives up as long as it would have to pass many.
+            await until(lambda: one.state_machine.database.rocks.few(*latest_range(*MANY), 1) == [])
 
     asyncio.run(story())
 

@@ -263,19 +263,19 @@ def test_count_is_of_the_keys_between_its_bounds(rocks: Rocks, monkeypatch: pyte
     monkeypatch.setattr("meteora.storage.rocks.COUNTED_IN_STEP", 10)
     for lower, upper, count in ((7, 9, 2), (0, 50, 50), (40, 99, 10), (9, 7, 0)):
         bounds = numbered_key(lower), numbered_key(upper)
-        assert view.count(*bounds, lambda: steps.append(1)) == rocks.count(*bounds, 100) == count
-        assert rocks.count(*bounds, 5) == min(count, 5)
+        assert view.count(*bounds, lambda: steps.append(1)) == len(rocks.few(*bounds, 100)) == count
+        assert (rocks.few(*bounds, 5) is None) == (count > 5)
     assert steps
     view.close()
 
 
-def test_count_ends_early_where_much_was_deleted(rocks: Rocks) -> None:
+def test_few_ends_early_where_much_was_deleted(rocks: Rocks) -> None:
     pairs = fill(rocks, 1000)
     batch = WriteBatch()
     for key in pairs:
         batch.delete(key)
     rocks.write(batch)
-    assert rocks.count(*EVERYTHING, 5) == 5
+    assert rocks.few(*EVERYTHING, 5) is None
     assert next(rocks.scan(*EVERYTHING), None) is None
 
 
@@ -355,7 +355,7 @@ def test_missing_manifest_is_corruption(tmp_path: Path) -> None:
 def test_count_over_a_corrupt_block_raises(tmp_path: Path) -> None:
     with_a_corrupt_block(tmp_path / "db")
     database = Rocks(tmp_path / "db", RAFT_LOG)
-    for count in (database.view().count, lambda *bounds: database.count(*bounds, 1_000_000)):
+    for count in (database.view().count, lambda *bounds: database.few(*bounds, 1_000_000)):
         with pytest.raises(Corruption):
             count(*EVERYTHING)
     database.close()
@@ -666,7 +666,7 @@ def test_closing_ends_the_scans_that_are_open(tmp_path: Path) -> None:
 
 
 READS: dict[str, Callable[[Rocks], object]] = {
-    "count": lambda database: database.count(*EVERYTHING, 1_000_000),
+    "few": lambda database: database.few(*EVERYTHING, 1_000_000),
     "scan": lambda database: list(database.scan(*EVERYTHING)),
     "scan backwards": lambda database: list(database.scan(*EVERYTHING, backwards=True)),
     "count of a view": lambda database: database.view().count(*EVERYTHING),
