@@ -206,7 +206,11 @@ def test_client_meets_an_expired_token(new_store, language, stack):
         assert do("get ann/a 0") == "2"
     if language == "node":
         return  # After a refused watch, this library never sends another.
-    assert do("watch 0") == "ok"
+    if isinstance(store, Etcd):
+        # etcd sometimes refuses a watch whose token another member has just issued.
+        wait_until(lambda: do("watch 0") == "ok", "etcd takes the watch")
+    else:
+        assert do("watch 0") == "ok"
     assert do("put ann/w/a 1") == "ok"
     assert do("events") == "PUT ann/w/a=1"
 
