@@ -208,7 +208,7 @@ def test_client_meets_an_expired_token(new_store, language, stack):
         return  # After a refused watch, this library never sends another.
     if isinstance(store, Etcd):
         # etcd sometimes refuses a watch whose token another member has just issued.
-        wait_until(lambda: do("watch 0") == "ok", "etcd takes the watch")
+        wait_until(lambda: do("watch 0") == "ok", "etcd takes the watch", PATIENCE_SECONDS)
     else:
         assert do("watch 0") == "ok"
     assert do("put ann/w/a 1") == "ok"
