@@ -144,7 +144,8 @@ class LeaseService:
 
     async def _by_end(self, leases: dict[int, Lease], request: Request) -> rpc_pb2.LeaseLeasesResponse:
         """List leases in their order. Other calls get turns in between."""
-        parts, ids = [], iter(leases)
+        parts: list[list[tuple[int, int, int, int]]] = []
+        ids = iter(leases)
         while part := list(islice(ids, MAX_IN_MESSAGE)):
             remaining = await self._leases.remaining(part, request.next_deadline(), request.client)
             # The leases are mostly in order. Their places keep it among equals, so the sort has little to do.
