@@ -83,6 +83,8 @@ async def handshakes(trial: Trial, size: int) -> None:
     async def read() -> None:
         await (await trial.connect()).call(RANGE, key=b"a")
 
+    # The first connections fill memory that the start has freed, and would make a small crowd look cheap.
+    await for_each(range(trial.fixed(100)), lambda _: read(), 10)
     before = trial.counter("status", "RssAnon")
     with trial.cost("a client", size, timed=True):
         attempts = await for_each(range(size), lambda _: _attempts(read, trial.random.uniform(0.8, 1.2)), size)
