@@ -256,7 +256,7 @@ class Served:
         kv_service = KvService(node, replies)
         port.serve(add_KvServiceServicer_to_server, kv_service)
         port.serve(add_AuthServiceServicer_to_server, AuthService(node, administration, replies))
-        port.serve(add_RaftServiceServicer_to_server, RaftService(node, cluster, replies))
+        port.serve(add_RaftServiceServicer_to_server, RaftService(node, cluster, replies, tuple))
         port.serve(add_MaintenanceServiceServicer_to_server, MaintenanceService(node, CLUSTER))
         self.peer_service = PeerService(identity, node, cluster)
         port.serve(add_PeerServiceServicer_to_server, self.peer_service)

@@ -24,7 +24,7 @@ _COLUMNS = ("ID", "ROLE", "KV ADDRESS", "RAFT ADDRESS", "TERM", "APPLIED", "COMM
     "-o",
     "--output",
     "output_format",
-    type=click.Choice(["table", "json"]),
+    type=click.Choice(["table", "text", "json"]),
     default="table",
     show_default=True,
     help="For people, or for programs.",
@@ -33,11 +33,12 @@ _COLUMNS = ("ID", "ROLE", "KV ADDRESS", "RAFT ADDRESS", "TERM", "APPLIED", "COMM
 def status(client: "Client", output_format: str) -> int:
     """Show the members, and the progress of each.
 
-    Each member's line has the answer of that node; a node without an answer is shown as unreachable. The exit status is
-    3 if no node answers, no leader is known, or the endpoints belong to different clusters.
+    Each member's line has the answer of that node. If a node does not answer, the others say whether it is down, or
+    only not reachable from here. The exit status is 3 if no node answers, no leader is known, or the endpoints belong
+    to different clusters.
     """
     cluster = client.status()
-    write_lines(as_table(cluster) if output_format == "table" else json.dumps(as_json(cluster), indent=2))
+    write_lines(json.dumps(as_json(cluster), indent=2) if output_format == "json" else as_table(cluster))
     return SUCCESS if cluster.leader_id is not None and not cluster.foreign_endpoints else UNAVAILABLE
 
 
@@ -93,14 +94,16 @@ def transfer(client: "Client", node_id: int) -> int:
 
 def as_table(cluster: "ClusterStatus") -> str:
     """Return the status as a table for people."""
-    rows = [_COLUMNS, *map(_row, cluster.members)]
+    rows = [_COLUMNS, *(_row(member, cluster.leader_id) for member in cluster.members)]
     if any(member.name for member in cluster.members):
         names = ("NAME", *(member.name or "-" for member in cluster.members))
         rows = [(row[0], name, *row[1:]) for row, name in zip(rows, names, strict=True)]
-    lines = []
+    lines = [_why_silent(member) for member in cluster.members if member.progress is None and member.is_up is not None]
     if cluster.leader_id is None:
         lines.append(f"No leader is known: nothing can be read or written. {RECOVERY_ADVICE}.")
-    elif any(member.node_id == cluster.leader_id and member.progress is None for member in cluster.members):
+    elif any(
+        member.node_id == cluster.leader_id and not (member.progress or member.is_up) for member in cluster.members
+    ):
         lines.append(f"Node {cluster.leader_id} leads, according to the others.")
     lines.extend(f"{each}: stop that node, or correct the endpoints." for each in cluster.foreign_endpoints)
     if cluster.older_members:
@@ -115,9 +118,19 @@ def as_table(cluster: "ClusterStatus") -> str:
     return "\n".join([table(rows), *map(printable, lines)])
 
 
-def _row(member: "MemberStatus") -> tuple[str, ...]:
-    progress = member.progress
-    known = (str(member.node_id), member.role, member.kv_address, member.raft_address)
+def _why_silent(member: "MemberStatus") -> str:
+    if member.is_up:
+        return (
+            f"Node {member.node_id} is up, but not reachable from here at {member.kv_address}: add its address to -a."
+        )
+    return f"Node {member.node_id} is down, or cut off from the nodes that answered."
+
+
+def _row(member: "MemberStatus", leader_id: int | None) -> tuple[str, ...]:
+    progress, role = member.progress, member.role
+    if progress is None and member.is_up:
+        role = "leader" if member.node_id == leader_id else "follower" if member.is_voter else "learner"
+    known = (str(member.node_id), role, member.kv_address, member.raft_address)
     if progress is None:
         return (*known, "-", "-", "-", "-")
     numbers = (progress.term, progress.applied_index, progress.commit_index)
@@ -147,6 +160,7 @@ def _member_as_json(member: "MemberStatus") -> dict[str, Any]:
         "kv_address": member.kv_address,
         "raft_address": member.raft_address,
         "reachable": progress is not None,
+        "up": member.is_up,
         "term": progress and progress.term,
         "commit_index": progress and progress.commit_index,
         "applied_index": progress and progress.applied_index,

@@ -63,6 +63,8 @@ class MemberStatus:
     """Disk space; None if the node did not answer, or runs a release that does not report it."""
     name: str = ""
     """The node's `--name`; empty without one."""
+    is_up: bool | None = None
+    """Whether the node has answered, or one that has is connected to it; None if those nodes don't say."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -111,7 +113,7 @@ def cluster_status(first: raft_pb2.NodeStatusReply, asked: Survey) -> ClusterSta
     return ClusterStatus(
         cluster_id=f"{newest.cluster_id:016x}",
         leader_id=newest.leader_id or None,
-        members=tuple(_member(member, by_id.get(member.id)) for member in members),
+        members=tuple(_member(member, by_id) for member in members),
         level=newest.level,
         older_members=latest.older_members if newest.level < latest.supported_level else "",
         alarms=_alarms(by_id.values()),
@@ -140,7 +142,8 @@ def _room(answer: raft_pb2.NodeStatusReply) -> NodeRoom | None:
     )
 
 
-def _member(member: raft_pb2.Member, answer: raft_pb2.NodeStatusReply | None) -> MemberStatus:
+def _member(member: raft_pb2.Member, answers: Mapping[int, raft_pb2.NodeStatusReply]) -> MemberStatus:
+    answer = answers.get(member.id)
     return MemberStatus(
         node_id=member.id,
         role=_role(member, answer),
@@ -150,7 +153,13 @@ def _member(member: raft_pb2.Member, answer: raft_pb2.NodeStatusReply | None) ->
         progress=None if answer is None else _progress(answer),
         room=None if answer is None else _room(answer),
         name=member.name,
+        is_up=answer is not None or _is_connected(member.id, answers.values()),
     )
+
+
+def _is_connected(node_id: int, answers: Iterable[raft_pb2.NodeStatusReply]) -> bool | None:
+    views = (each for answer in answers for each in answer.members if each.id == node_id)
+    return max((each.is_connected for each in views if each.HasField("is_connected")), default=None)
 
 
 def _role(member: raft_pb2.Member, answer: raft_pb2.NodeStatusReply | None) -> MemberRole:

@@ -100,18 +100,20 @@ class ChangeReply(_message.Message):
     def __init__(self, state: _Optional[_Union[_common_pb2.State, str]] = ..., address_map: _Optional[_Mapping[int, _common_pb2.NodeAddress]] = ..., leader_id: _Optional[int] = ...) -> None: ...
 
 class Member(_message.Message):
-    __slots__ = ("id", "address", "learner", "instance_id", "name")
+    __slots__ = ("id", "address", "learner", "instance_id", "name", "is_connected")
     ID_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     LEARNER_FIELD_NUMBER: _ClassVar[int]
     INSTANCE_ID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
+    IS_CONNECTED_FIELD_NUMBER: _ClassVar[int]
     id: int
     address: _common_pb2.NodeAddress
     learner: bool
     instance_id: int
     name: str
-    def __init__(self, id: _Optional[int] = ..., address: _Optional[_Union[_common_pb2.NodeAddress, _Mapping]] = ..., learner: _Optional[bool] = ..., instance_id: _Optional[int] = ..., name: _Optional[str] = ...) -> None: ...
+    is_connected: bool
+    def __init__(self, id: _Optional[int] = ..., address: _Optional[_Union[_common_pb2.NodeAddress, _Mapping]] = ..., learner: _Optional[bool] = ..., instance_id: _Optional[int] = ..., name: _Optional[str] = ..., is_connected: _Optional[bool] = ...) -> None: ...
 
 class NodeStatusReply(_message.Message):
     __slots__ = ("cluster_id", "node_id", "role", "leader_id", "term", "commit_index", "applied_index", "last_index", "members", "version", "differing", "level", "supported_level", "older_members", "alarms", "stored_bytes", "quota_bytes", "free_bytes", "min_free_bytes", "is_lone_founder", "is_closed", "min_lease_seconds")

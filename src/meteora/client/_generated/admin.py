@@ -39,6 +39,7 @@ from meteora.client.core.methods import (
     ROLE_GRANT_PERMISSION,
     ROLE_LIST,
     ROLE_REVOKE_PERMISSION,
+    STATUS_WITH_CONNECTIONS,
     TOP,
     TRANSFER_LEADERSHIP,
     USAGE,
@@ -106,7 +107,8 @@ class Administration:
         calls, request = self._calls, common_pb2.Null()
         each_seconds = min(STATUS_SECONDS, calls.timeout_seconds / 2)
         first = calls.ask(NODE_STATUS, request, calls.timeout_seconds - each_seconds)
-        return cluster_status(first, calls.survey(NODE_STATUS, calls.routes.endpoints, each_seconds))
+        asked = calls.survey(STATUS_WITH_CONNECTIONS, calls.routes.endpoints, each_seconds)
+        return cluster_status(first, asked)
 
     def usage(
         self, prefix: bytes | str = b"", *, depth: int = 1, separator: bytes | str = b"/", limit: int = 20
@@ -264,8 +266,8 @@ class Administration:
         A copy of a key has no lease, so a copy of a lock's key holds the lock forever. An export of the past, or with
         `without_leased`, leaves out the keys with a lease, and passes their number to `on_leased`. Any other export
         includes them, and passes their number to `on_leased_included`, which logs a warning by default. The call comes
-        at the end, and only if there are such keys. A node of release 0.5.0 or earlier can't count them: the number is
-        None then, and `without_leased` raises `NotSupported`.
+        at the end, and only if there are such keys. If the node's release can't count them, the number is None,
+        and `without_leased` raises `NotSupported`.
         """
         revision = past_revision(self._calls, revision, at)
         request = maintenance_pb2.ExportReq(

@@ -102,9 +102,10 @@ class Sender(ABC, Generic[_ConnectionT]):
         authority = self._target.authority_of(endpoint)
         cluster_id = self._cluster_id() if method.names_cluster else 0
         token = "" if etcd_id else self._login.token  # An etcd gets it in other metadata.
-        return request_headers(
+        headers = request_headers(
             self._target.scheme, authority, method.path, timeout_seconds, token, cluster_id=cluster_id
         )
+        return headers + encode_headers(method.metadata) if method.metadata else headers
 
     @abstractmethod
     def _connection(self, endpoint: str, end_seconds: float) -> _ConnectionT | Failure:

@@ -57,6 +57,8 @@ class Method(Generic[RequestT, ReplyT]):
     """Returns whether a write can be sent twice without a request id; None if it never can."""
     names_cluster: bool = True
     """Whether only the client's cluster may serve it. False for requests that come before the choice of one."""
+    metadata: tuple[tuple[bytes, bytes], ...] = ()
+    """Metadata of each call."""
 
 
 def path_of(file: FileDescriptor, service: str, method: str) -> str:
@@ -104,6 +106,8 @@ NODE_STATUS: Final = Method(
 )
 PROBE: Final = replace(NODE_STATUS, names_cluster=False)
 """Finds out which cluster an endpoint belongs to."""
+STATUS_WITH_CONNECTIONS: Final = replace(NODE_STATUS, metadata=((b"meteora-connections", b"true"),))
+"""Also asks which members the node is connected to."""
 MEMBERS_TO_CHANGE: Final = replace(NODE_STATUS, name=CHANGE_CONFIG.name, needs_majority=True)
 """The first request of a membership change. Its errors name the change, of which it is a part."""
 

@@ -132,7 +132,7 @@ class Services:
         ports.serve(add_MaintenanceServiceServicer_to_server, MaintenanceService(node, cluster.cluster_id))
         ports.serve(add_HistoryServiceServicer_to_server, HistoryService(node))
         ports.serve(add_CopyServiceServicer_to_server, CopyService(node, cluster.cluster_id))
-        ports.serve(add_RaftServiceServicer_to_server, RaftService(node, cluster, replies))
+        ports.serve(add_RaftServiceServicer_to_server, RaftService(node, cluster, replies, self._backend.disconnected))
         ports.serve(add_HealthServicer_to_server, self.health.servicer)
 
     def _register_etcd(self, ports: Ports) -> None:

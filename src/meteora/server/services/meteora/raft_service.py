@@ -1,5 +1,6 @@
 """`meteora.raft.RaftService`: the cluster, as this node sees it, and changes of its members and its leader."""
 
+from collections.abc import Callable, Collection
 from contextlib import suppress
 
 from google.protobuf.message import DecodeError
@@ -34,7 +35,11 @@ _ALARMS = {
 class RaftService:
     """Status, membership, leadership."""
 
-    def __init__(self, node: Node, cluster: Cluster, replies: Replies) -> None:
+    def __init__(
+        self, node: Node, cluster: Cluster, replies: Replies, disconnected: Callable[[], Collection[int]]
+    ) -> None:
+        """`disconnected` returns the peers without a stream."""
+        self._disconnected = disconnected
         self._node = node
         self._cluster = cluster
         self._replies = replies
@@ -60,6 +65,7 @@ class RaftService:
         status, usage = self._node.status(), self._node.disk_space.usage
         addresses = self._replies.status().address_map
         members = self._node.members.by_id if self._node.opening.is_open else {}
+        disconnected = self._disconnected() if b"meteora-connections" in request.metadata else None
         return raft_pb2.NodeStatusReply(
             cluster_id=self._cluster.cluster_id,
             node_id=status.node_id,
@@ -76,6 +82,7 @@ class RaftService:
                     learner=each in status.configuration.learners,
                     instance_id=member.instance_id,
                     name=member.name,
+                    is_connected=None if disconnected is None else each not in disconnected,
                 )
                 for each, member in sorted(members.items())
             ],

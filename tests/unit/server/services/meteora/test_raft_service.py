@@ -23,7 +23,7 @@ def test_nobody_changes_members_by_what_was_known_before_users_were_enabled(tmp_
             await until(lambda: node.feature_level.current == SUPPORTED_LEVEL)
             request = raft_pb2.ConfChange(change_type=raft_pb2.RemoveNode, node_id=2)
             context: Any = Stranger()
-            members = RaftService(node, Cluster(node, 1, Dialler()), Replies(node))
+            members = RaftService(node, Cluster(node, 1, Dialler()), Replies(node), tuple)
             service = Served(node, add_RaftServiceServicer_to_server, members)
             # It is acknowledged elsewhere, and this node has yet to apply it.
             is_write_stalled, one.state_machine.database.is_write_stalled = (
