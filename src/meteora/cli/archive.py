@@ -14,13 +14,14 @@ import click
 from meteora.cli.connection import with_client, with_options_of_client
 from meteora.cli.exit_status import SUCCESS
 from meteora.cli.help_text import examples
-from meteora.cli.output import warn, write_line
+from meteora.cli.output import warn, with_output_format, write_line, write_result
 from meteora.cli.parameters import TEXT
 from meteora.durations import parse_duration
 
 if TYPE_CHECKING:
     from meteora.archive.archiver import Archiver
     from meteora.archive.choice import Target
+    from meteora.archive.coverage import Coverage
     from meteora.archive.moment import Pairs
     from meteora.client import Client
 
@@ -126,12 +127,13 @@ def _duration(text: str) -> float:
 @click.option("--metrics-address", metavar="HOST:PORT", type=TEXT, help="Export the lag there, for Prometheus.")
 @click.option("--list", "is_list", is_flag=True, help="Write nothing: print the moments that the archive covers.")
 @click.option("--verify", "is_check", is_flag=True, help="Do as --list, and read all files to find damage.")
+@with_output_format
 @with_options_of_client
 def archive(location: str, is_list: bool, is_check: bool, **options: Any) -> int:
     """Keep every revision of a cluster in LOCATION, until Ctrl-C: a directory, or a URL such as s3://bucket/path.
 
     The archive has a backup, and then each change within two seconds. `restore`, `history`, `get`, `export` and `undo`
-    read any moment of it by --from-archive. Several copies may run: one writes, and the others stand by. With auth
+    read any moment of it by --from-archive. Several archivers may run: one writes, and the others stand by. With auth
     enabled, the user needs the role root.
     """
     if is_list or is_check:
@@ -163,7 +165,7 @@ async def _until_signal(archiver: "Archiver") -> None:
 
 def _show(location: str, *, reads_files: bool) -> int:
     from meteora.archive.coverage import Coverage  # noqa: PLC0415  likewise
-    from meteora.archive.layout import existing_lines, moment_text  # noqa: PLC0415  likewise
+    from meteora.archive.layout import existing_lines  # noqa: PLC0415  likewise
     from meteora.archive.location import location_of  # noqa: PLC0415  likewise
 
     problems: list[str] = []
@@ -171,19 +173,38 @@ def _show(location: str, *, reads_files: bool) -> int:
     for number, listed in enumerate(lines, start=1):
         has_ended = any(each.follows(listed) for each in lines[number:])
         coverage = Coverage(listed, reads_files=reads_files, has_ended=has_ended)
-        line = coverage.line
-        write_line(f"cluster {line.cluster_id:016x}: {len(line.sizes):,} files, {sum(line.sizes.values()):,} bytes")
-        if len(lines) > 1:
-            write_line(f"  timeline {line.folder}{', after a break' if line.breaks else ''}")
-        for base, *end in coverage.spans:
-            write_line(f"  from {moment_text(base.revision, base.unix_ms)} to {moment_text(*end)}")
-            if line.is_gap(end[0]):
-                write_line(f"  gap: the cluster compacted revision {end[0] + 1} before it was archived")
+        _write_timeline(coverage, is_alone=len(lines) == 1)
         problems += coverage.problems
     for problem in problems:
-        write_line(f"problem: {problem}")
+        write_result(f"problem: {problem}", problem=problem)
     if problems:
-        raise click.ClickException("the archive is not whole: only the moments above can be read or restored")
+        raise click.ClickException("the archive is not intact: only the moments above can be read or restored")
     if reads_files:
-        write_line("All files are whole.")
+        write_line("All files are intact.")
     return SUCCESS
+
+
+def _write_timeline(coverage: "Coverage", *, is_alone: bool) -> None:
+    from meteora.archive.layout import moment_text  # noqa: PLC0415  likewise
+
+    line = coverage.line
+    cluster, files, size_bytes = f"{line.cluster_id:016x}", len(line.sizes), sum(line.sizes.values())
+    write_result(
+        f"cluster {cluster}: {files:,} files, {size_bytes:,} bytes",
+        timeline=line.folder,
+        cluster_id=cluster,
+        files=files,
+        size_bytes=size_bytes,
+    )
+    if not is_alone:
+        write_line(f"  timeline {line.folder}{', after a break' if line.breaks else ''}")
+    for base, revision, unix_ms in coverage.spans:
+        write_result(
+            f"  from {moment_text(base.revision, base.unix_ms)} to {moment_text(revision, unix_ms)}",
+            timeline=line.folder,
+            first={"revision": base.revision, "unix_ms": base.unix_ms},
+            last={"revision": revision, "unix_ms": unix_ms},
+            ends_at_gap=line.is_gap(revision),
+        )
+        if line.is_gap(revision):
+            write_line(f"  gap: the cluster compacted revision {revision + 1} before it was archived")

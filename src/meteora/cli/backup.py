@@ -4,9 +4,10 @@ import os
 import shlex
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import asdict
 from io import BufferedReader
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 import click
 
@@ -19,7 +20,7 @@ from meteora.cli.help_text import examples
 from meteora.cli.history import with_moment
 from meteora.cli.node_options import with_options_of
 from meteora.cli.node_settings import checked
-from meteora.cli.output import progress, warn, write_line, write_output
+from meteora.cli.output import progress, warn, with_output_format, write_line, write_output, write_result
 from meteora.cli.standard_input import standard_input
 from meteora.config import SETTINGS, NodeConfig
 from meteora.errors import BackupDamaged
@@ -40,6 +41,13 @@ _PACKED: Final = {b"\x1f\x8b": "gzip", b"PK": "zip", b"\x28\xb5\x2f\xfd": "zstd"
 _quiet = click.option("--quiet", "is_quiet", is_flag=True, help="No progress bar.")
 
 
+class _Summary(NamedTuple):
+    """The contents of a backup, for people and for programs."""
+
+    text: str
+    fields: dict[str, Any]
+
+
 @with_client
 def _take(client: "Client", file: Path, serializable: bool, is_quiet: bool) -> int:
     if str(file) == "-":
@@ -50,7 +58,7 @@ def _take(client: "Client", file: Path, serializable: bool, is_quiet: bool) -> i
         for part in client.backup(serializable=serializable):
             target.write(part.data)
             show(part.records, part.estimated_records)
-    write_line("OK")
+    write_result("OK")
     return SUCCESS
 
 
@@ -72,6 +80,7 @@ def _take(client: "Client", file: Path, serializable: bool, is_quiet: bool) -> i
     help="Read from one node alone, even if it can't reach the others: the newest writes may be missing.",
 )
 @_quiet
+@with_output_format
 @with_options_of_client
 def backup(file: Path, is_check: bool, is_quiet: bool, **options: Any) -> int:
     """Write all data of a running cluster into FILE, as it is at one instant.
@@ -81,7 +90,8 @@ def backup(file: Path, is_check: bool, is_quiet: bool, **options: Any) -> int:
     backup goes to stdout.
     """
     if is_check:
-        write_line(f"complete: {_verified(file, is_quiet)}")
+        summary = _verified(file, is_quiet)
+        write_result(f"complete: {summary.text}", **summary.fields)
         return SUCCESS
     return _take(file=file, is_quiet=is_quiet, **options)
 
@@ -105,6 +115,7 @@ def backup(file: Path, is_check: bool, is_quiet: bool, **options: Any) -> int:
     help="Accept a database of etcd without the hash of a snapshot, such as member/snap/db.",
 )
 @_quiet
+@with_output_format
 def restore(
     *,
     file: Path | None,
@@ -153,7 +164,7 @@ def restore(
         else:
             read = restore_backup(source, config.data_directory, **options)
             summary, revision = _summary(read), read.first_revision
-    write_line(f"restored: {summary}")
+    write_result(f"restored: {summary.text}", **summary.fields)
     write_first_revision(revision)
     if contents is None or contents.header is not None:
         _write_how_to_start(config)
@@ -182,7 +193,7 @@ def _restore_archive(archive: str, target: "Target", config: NodeConfig, bump_re
         raft_address=config.raft_address,
         bump_revision=bump_revision,
     )
-    write_line(f"restored: {moment_text(revision, unix_ms)}")
+    write_result(f"restored: {moment_text(revision, unix_ms)}", revision=revision, unix_ms=unix_ms)
     write_first_revision(first_revision)
     _write_how_to_start(config)
     return SUCCESS
@@ -204,14 +215,17 @@ def _refuse_if_in_use(source: BufferedReader) -> None:
         return  # The file system has no locks, so no etcd runs on it.
 
 
-def _summary_of_etcd(found: "Contents | Checked", **first_count: int) -> str:
+def _summary_of_etcd(found: "Contents | Checked", **first_count: int) -> _Summary:
     counts = {**first_count, "lease": found.leases, "user": found.users, "role": found.roles}
     first, leases, users, roles = (f"{count} {noun}{'' if count == 1 else 's'}" for noun, count in counts.items())
     counted = f"{first}, {leases}, {users} and {roles}"
     auth = f"auth is {'enabled' if found.is_auth_enabled else 'disabled'}"
+    fields = {"format": "etcd", "revision": found.revision, "auth_enabled": found.is_auth_enabled}
+    fields.update((f"{noun}s", count) for noun, count in counts.items())
     if found.header is None:
-        return f"{counted} of etcd's revision {found.revision}; {auth}"
-    return f"{counted} of revision {found.revision}, in etcd's format; {auth}; {found.header}"
+        return _Summary(f"{counted} of etcd's revision {found.revision}; {auth}", fields)
+    text = f"{counted} of revision {found.revision}, in etcd's format; {auth}; {found.header}"
+    return _Summary(text, fields | asdict(found.header))
 
 
 def warn_of_passwords(names: Sequence[str]) -> None:
@@ -248,7 +262,7 @@ def _start_command(config: NodeConfig) -> str:
     return shlex.join(words)
 
 
-def _verified(file: Path, is_quiet: bool) -> str:
+def _verified(file: Path, is_quiet: bool) -> _Summary:
     """Check a backup of either format, and return its summary."""
     from meteora.offline.etcd.reading import seekable, verify_snapshot  # noqa: PLC0415  takes long to load
     from meteora.offline.restore import verify_backup  # noqa: PLC0415  likewise
@@ -264,13 +278,15 @@ def _verified(file: Path, is_quiet: bool) -> str:
     return _summary_of_etcd(found, change=found.changes)
 
 
-def _summary(read: "Read") -> str:
+def _summary(read: "Read") -> _Summary:
     header, summary, members, _ = read
     known = ", ".join(f"{each} at {member.raft_address}" for each, member in members.by_id.items())
-    return (
+    text = (
         f"{summary.records} records as of entry {summary.index} of term {summary.term}; {header}, with "
         f"the members {known}"
     )
+    listed = [{"id": each, "raft_address": member.raft_address} for each, member in members.by_id.items()]
+    return _Summary(text, {"format": "meteora", **asdict(summary), **asdict(header), "members": listed})
 
 
 @contextmanager

@@ -14,7 +14,7 @@ from meteora.cli.etcd.command import configured
 from meteora.cli.etcd.sources import parse_arguments
 from meteora.cli.exit_status import FAILED, SUCCESS
 from meteora.cli.help_text import examples
-from meteora.cli.output import write_line
+from meteora.cli.output import wants_json, with_output_format, write_json, write_line
 from meteora.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     ),
 )
 @click.argument("command", nargs=-1, type=click.UNPROCESSED)
+@with_output_format
 @with_async_client
 async def check_etcd(client: "AsyncClient", command: tuple[str, ...]) -> int:
     """Check whether a running etcd can be swapped for Meteora.
@@ -53,9 +54,15 @@ async def check_etcd(client: "AsyncClient", command: tuple[str, ...]) -> int:
         if fetched.snapshots:
             await check_cluster(forecast, fetched.members, fetched.snapshots)
     await asyncio.to_thread(_check_flags, forecast, command)
-    for label, lines in (("", forecast.facts), ("not seen: ", forecast.unseen), ("obstacle: ", forecast.obstacles)):
-        for line in dict.fromkeys(lines):
-            write_line(label + line)
+    facts, unseen, obstacles = (
+        [*dict.fromkeys(each)] for each in (forecast.facts, forecast.unseen, forecast.obstacles)
+    )
+    if wants_json():
+        write_json(facts=facts, unseen=unseen, obstacles=obstacles)
+    else:
+        for label, lines in (("", facts), ("not seen: ", unseen), ("obstacle: ", obstacles)):
+            for line in lines:
+                write_line(label + line)
     write_line("Remove the obstacles before the swap." if forecast.obstacles else "No obstacle found.")
     return FAILED if forecast.obstacles else SUCCESS
 

@@ -139,7 +139,7 @@ def _toml_types(kind: Kind) -> tuple[type, ...]:
         case WholeNumber() | Count():
             return (int,)
         case Seconds():
-            return (int, float)
+            return (int, float, str)
         case Names():
             return (list,)
 
@@ -153,7 +153,7 @@ def _expected(kind: Kind) -> str:
         case Count():
             return "a number from 0, without quotes"
         case Seconds():
-            return "a number of seconds above 0, without quotes"
+            return 'a number of seconds above 0, or a duration such as "10m"'
         case Choice(words):
             return "one of " + ", ".join(f'"{word}"' for word in words)
         case Names():

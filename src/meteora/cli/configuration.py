@@ -55,9 +55,11 @@ def check(context: click.Context) -> int:
 
 
 @config.command(
-    epilog=examples("meteora config show --config /etc/meteora.toml -r 7001", "meteora config show --format toml")
+    epilog=examples("meteora config show --config /etc/meteora.toml -r 7001", "meteora config show -o toml")
 )
 @click.option(
+    "-o",
+    "--output",
     "--format",
     "form",
     type=click.Choice(["text", "json", "toml"]),

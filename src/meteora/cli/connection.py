@@ -169,7 +169,7 @@ def with_options_of_client(command: Callable[..., int]) -> Callable[..., int]:
     timeout = click.option(
         "--timeout",
         "timeout_seconds",
-        metavar="SECONDS",
+        metavar="DURATION",
         type=seconds,
         default=5.0,
         show_default=True,

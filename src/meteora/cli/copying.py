@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import click
 
 from meteora.cli.exit_status import SUCCESS
-from meteora.cli.output import warn, write_line
+from meteora.cli.output import warn, write_result
 from meteora.cli.parameters import TEXT, Location
 from meteora.cli.passwords import password_of
 from meteora.errors import RequestError, Unauthenticated
@@ -116,7 +116,7 @@ async def _copy(source: "EtcdStore", target_store: "EtcdStore", target: Any) -> 
         await source.close()
         await target_store.close()
     click.echo(f"compared {copier.compared_keys} keys: the copy equals the source", err=True)
-    write_line(f"the last revision copied is {revision}")
+    write_result(f"the last revision copied is {revision}", last_revision=revision)
     return SUCCESS
 
 
@@ -129,5 +129,10 @@ def _stop(stopped: asyncio.Event) -> None:
 
 
 def _show_begin(copied: "Copied") -> None:
-    write_line(f"copied {copied.keys} keys and {copied.leases} leases at revision {copied.revision}")
+    write_result(
+        f"copied {copied.keys} keys and {copied.leases} leases at revision {copied.revision}",
+        keys=copied.keys,
+        leases=copied.leases,
+        revision=copied.revision,
+    )
     click.echo("copying further changes; stop the clients of the source, then press Ctrl-C", err=True)

@@ -9,7 +9,7 @@ import click
 
 from meteora.cli.exit_status import FAILED, SUCCESS
 from meteora.cli.help_text import examples
-from meteora.cli.output import warn, write_line
+from meteora.cli.output import wants_json, warn, with_output_format, write_json, write_line, write_result
 from meteora.cli.parameters import DataLocation, EnvironmentOption
 
 if TYPE_CHECKING:
@@ -40,7 +40,7 @@ def write_first_revision(revision: int) -> None:
     """Print where a new history begins, and warn if Lua rounds it, or the clock can't put the next one above it."""
     from meteora.offline.recover import is_long, seconds_ahead  # noqa: PLC0415  takes long to load
 
-    write_line(f"Revisions continue from {revision}.")
+    write_result(f"Revisions continue from {revision}.", first_revision=revision)
     if is_long(revision):
         warn(
             "these revisions have more than 14 digits, so clients in Lua, such as APISIX, round them: for those, "
@@ -56,6 +56,7 @@ def write_first_revision(revision: int) -> None:
 
 @click.command(epilog=examples("meteora verify -d /tmp/meteora/1/data"))
 @_of_data_directory
+@with_output_format
 def verify(data_directory: Path) -> int:
     """Read all data that a stopped node has on disk, and report damage.
 
@@ -66,9 +67,9 @@ def verify(data_directory: Path) -> int:
     from meteora.server.process.file_handles import raise_limit  # noqa: PLC0415  takes long to load
 
     raise_limit()
-    read = read_all(data_directory, write_line)
+    read = read_all(data_directory, lambda damage: write_result(damage, damage=damage))
     what = f"{read.entries} entries, {read.keys} keys and {read.sessions} sessions are readable"
-    write_line(f"{what}: {'no damage' if not read.damages else f'{read.damages} damages'}")
+    write_result(f"{what}: {'no damage' if not read.damages else f'{read.damages} damages'}", **read._asdict())
     return FAILED if read.damages else SUCCESS
 
 
@@ -82,6 +83,7 @@ def verify(data_directory: Path) -> int:
 @_of_data_directory
 @with_bump_revision
 @click.option("--yes", "is_agreed", is_flag=True, help="Do not ask.")
+@with_output_format
 def recover(force_new_cluster: bool, data_directory: Path, bump_revision: int | None, is_agreed: bool) -> int:  # noqa: ARG001  required only as a confirmation
     """Make a new cluster of one stopped node, when a majority of its cluster is lost for good.
 
@@ -98,16 +100,18 @@ def recover(force_new_cluster: bool, data_directory: Path, bump_revision: int | 
 
     raise_limit()
     with opened(data_directory, bump_revision) as new_cluster:
-        for line in _warnings(new_cluster.prospect, data_directory):
+        prospect = new_cluster.prospect
+        for line in _warnings(prospect, data_directory):
             write_line(line)
+        if wants_json():
+            write_json(id=prospect.node_id, last_term=prospect.last_term, last_index=prospect.last_index)
         if not (is_agreed or _agrees()):
             raise click.ClickException("nothing was changed")
         cluster_id = new_cluster.make()
-        node_id = new_cluster.prospect.node_id
     write_first_revision(new_cluster.revision)
     write_line(
-        f"Node {node_id} is cluster {cluster_id:016x} by itself: start it as before, with the same id. Others join "
-        "with an empty directory, and -p or their --initial-cluster."
+        f"Node {prospect.node_id} is cluster {cluster_id:016x} by itself: start it as before, with the same id. "
+        "Others join with an empty directory, and -p or their --initial-cluster."
     )
     return SUCCESS
 
@@ -131,7 +135,7 @@ def downgrade(data_directory: Path) -> int:
 
 def _agrees() -> bool:
     try:
-        return click.confirm("Make a new cluster of this node?")
+        return click.confirm("Make a new cluster of this node?", err=wants_json())
     except click.Abort:
         raise click.ClickException("no answer, so nothing was changed: without a terminal, agree by --yes") from None
 

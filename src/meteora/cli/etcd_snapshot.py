@@ -4,7 +4,7 @@ import os
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
@@ -13,7 +13,7 @@ from meteora.cli.etcd.translation import ETCD_QUOTA_BYTES
 from meteora.cli.exit_status import SUCCESS
 from meteora.cli.files import replaced
 from meteora.cli.help_text import examples
-from meteora.cli.output import progress, warn, write_line, write_output
+from meteora.cli.output import progress, warn, with_output_format, write_line, write_output, write_result
 from meteora.errors import printable
 from meteora.observability.sizes import size_text
 
@@ -53,6 +53,7 @@ _RULE: Final = (
     help="Read a backup; - is stdin.",
 )
 @click.option("--quiet", "is_quiet", is_flag=True, help="No progress bar.")
+@with_output_format
 def etcd_snapshot(file: Path | None, directories: tuple[Path, ...], backup: Path | None, is_quiet: bool) -> int:
     """Write a snapshot for `etcdutl snapshot restore` into FILE, from a stopped member or from a backup.
 
@@ -73,7 +74,9 @@ def etcd_snapshot(file: Path | None, directories: tuple[Path, ...], backup: Path
 
 
 def _report(written: "Written", steps: Iterable[str], file: Path) -> None:
-    for line in (f"written: revision {written.revision}, {size_text(written.size_bytes)}", *steps):
+    revision, size_bytes = written.revision, written.size_bytes
+    _say(f"written: revision {revision}, {size_text(size_bytes)}", file, revision=revision, size_bytes=size_bytes)
+    for line in steps:
         _say(line, file)
     warn_of_passwords(written.unknown_to_etcd)
     if written.size_bytes > ETCD_QUOTA_BYTES:
@@ -109,7 +112,13 @@ def _from_members(directories: Sequence[Path], file: Path | None, is_quiet: bool
         best = max(members, key=lambda member: member.rank)
         for member in members:
             term, index = member.rank
-            _say(f"term {term}, entry {index}: {_name(member)}", file)
+            _say(
+                f"term {term}, entry {index}: {_name(member)}",
+                file,
+                id=member.identity.node_id,
+                last_term=term,
+                last_index=index,
+            )
         is_majority = best.is_majority([member.identity for member in members])
         _say(f"Take {_name(best)}: it has every acknowledged write." if is_majority else _RULE, file)
         if file is None:
@@ -139,9 +148,11 @@ def _target(file: Path, is_quiet: bool) -> Iterator["Target"]:
         warn(f"{file} was overwritten: replace its copies, too, because all members must restore the same file")
 
 
-def _say(line: str, file: Path | None) -> None:
-    """Write a line to stdout, or to stderr if the snapshot goes to stdout."""
+def _say(line: str, file: Path | None, **fields: Any) -> None:
+    """Write a line or a result to stdout, but to stderr if the snapshot goes to stdout."""
     if str(file) == "-":
         click.echo(printable(line), err=True)
+    elif fields:
+        write_result(line, **fields)
     else:
         write_line(line)

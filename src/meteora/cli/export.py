@@ -20,7 +20,7 @@ from meteora.cli.help_text import examples
 from meteora.cli.history import with_moment
 from meteora.cli.json_lines import MAX_LINE_BYTES, decode_pair, encode_pair
 from meteora.cli.line_stream import LineStream
-from meteora.cli.output import progress, warn, write_line, write_output
+from meteora.cli.output import progress, warn, with_output_format, write_output, write_result
 from meteora.cli.standard_input import NAME, standard_input
 from meteora.errors import RequestError
 from meteora.escapes import readable
@@ -64,6 +64,7 @@ _file = click.argument("file", default="-", type=click.Path(path_type=Path, dir_
 )
 @with_archive
 @with_etcd("--to-etcd", "Copy the cluster, with its leases, to an etcd without keys, and follow it until Ctrl-C.")
+@with_output_format
 @with_options_of_client
 def export(
     *, file: Path, prefix: str, revision: int | None, backup: Path | None, archive: str | None, **options: Any
@@ -177,6 +178,7 @@ def _write_pairs(file: Path, pairs: Iterable[tuple[bytes, bytes]], prefix: str) 
 @_file
 @click.option("--quiet", "is_quiet", is_flag=True, help="No progress bar.")
 @with_etcd("--from-etcd", "Copy an etcd, with its leases and revisions, to a new cluster, and follow it until Ctrl-C.")
+@with_output_format
 @with_async_client
 async def import_(client: "AsyncClient", file: Path, is_quiet: bool, etcd: Etcd | None) -> int:
     """Put the keys and values in FILE, or stdin: lines as `meteora export` writes them.
@@ -199,7 +201,7 @@ async def import_(client: "AsyncClient", file: Path, is_quiet: bool, etcd: Etcd 
                 show(lines.read_bytes, size_bytes)
         finally:
             await puts.finish()
-    write_line(f"{puts.done_lines} lines were put")
+    write_result(f"{puts.done_lines} lines were put", lines=puts.done_lines)
     return SUCCESS
 
 

@@ -12,11 +12,10 @@ from meteora.cli.archive import or_from_archive, selecting, target_of, with_arch
 from meteora.cli.connection import with_client
 from meteora.cli.exit_status import SUCCESS
 from meteora.cli.help_text import examples
-from meteora.cli.json_lines import json_line
-from meteora.cli.output import warn, write_line, write_lines
+from meteora.cli.output import warn, with_output_format, write_line, write_result
 from meteora.cli.parameters import TEXT
 from meteora.cli.standard_input import is_terminal, standard_input
-from meteora.cli.watch import as_fields, as_text, with_output_format
+from meteora.cli.watch import as_fields, as_text
 from meteora.errors import HISTORY_ADVICE, RequestError
 from meteora.escapes import readable_key
 
@@ -41,15 +40,13 @@ def with_moment(command: Callable[..., Any]) -> Callable[..., Any]:
     return revision(at(command))
 
 
-def _archived_history(
-    archive: str, *, key: str, is_prefix: bool, limit: int | None, output_format: str, **_: Any
-) -> int:
+def _archived_history(archive: str, *, key: str, is_prefix: bool, limit: int | None, **_: Any) -> int:
     from meteora.archive.history import history_of  # noqa: PLC0415  takes long to load
     from meteora.archive.location import location_of  # noqa: PLC0415  likewise
 
     name = os.fsencode(key)
     changes = history_of(location_of(archive), selecting(name, is_prefix=is_prefix), warn)
-    if not _write_changes(islice(changes, limit), output_format):
+    if not _write_changes(islice(changes, limit)):
         raise click.ClickException(f"the archive has {_no_change(name, is_prefix=is_prefix)}")
     return SUCCESS
 
@@ -60,7 +57,7 @@ def _archived_history(
 @click.option("--limit", metavar="NUMBER", type=click.IntRange(min=1), help="Only the latest NUMBER changes.")
 @with_output_format
 @or_from_archive(_archived_history)
-def history(client: "Client", key: str, is_prefix: bool, limit: int | None, output_format: str) -> int:
+def history(client: "Client", key: str, is_prefix: bool, limit: int | None) -> int:
     """Print the changes of KEY that the cluster or an archive keeps, newest first.
 
     A line has the approximate time, the revision, put or delete, the key and its value. The exit status is 1 if the
@@ -68,22 +65,19 @@ def history(client: "Client", key: str, is_prefix: bool, limit: int | None, outp
     """
     name = os.fsencode(key)
     changes = client.history(None if is_prefix else name, prefix=name if is_prefix else None, limit=limit)
-    if not _write_changes(changes, output_format):
+    if not _write_changes(changes):
         raise click.ClickException(f"the history has {_no_change(name, is_prefix=is_prefix)}. {HISTORY_ADVICE}")
     return SUCCESS
 
 
-def _write_changes(changes: Iterable["PastChange"], output_format: str) -> bool:
+def _write_changes(changes: Iterable["PastChange"]) -> bool:
     """Print changes, and return whether there were any."""
     from meteora.client.core.moments import time_text  # noqa: PLC0415  loaded for the changes already
 
     is_found = False
     for change in changes:
         time, is_found = change.time and time_text(change.time), True
-        if output_format == "json":
-            write_line(json_line({"time": time, **as_fields(change)}))
-        else:
-            write_line(f"{time or '-'} {as_text(change)}")
+        write_result(f"{time or '-'} {as_text(change)}", time=time, **as_fields(change))
     return is_found
 
 
@@ -111,6 +105,7 @@ def _no_change(name: bytes, *, is_prefix: bool) -> str:
 @click.option("--dry-run", "is_dry", is_flag=True, help="Print the changes, and make none.")
 @click.option("-y", "--yes", "is_agreed", is_flag=True, help="Don't ask.")
 @with_archive
+@with_output_format
 @with_client
 def undo(
     client: "Client",
@@ -141,7 +136,9 @@ def undo(
     else:
         plan, archived = _plan_by_archive(client, archive, name, revision or moment)
     counts = Counter(step.action for step in plan.steps)
-    write_lines("\n".join([*map(_line, plan.steps), _summary(plan, counts)]))
+    for step in plan.steps:
+        write_result(_line(step), action=step.action, key=step.key, value_bytes=step.value_bytes)
+    write_result(_summary(plan, counts), to_revision=plan.to_revision)
     if counts["changed"] and not skip_changed:
         raise click.ClickException(_why_refused(plan))
     if not key_by_key:
@@ -154,7 +151,7 @@ def undo(
         _undo_by_key(client, plan, archived)
     else:
         made = archived.apply() if archived else client.undo(plan, skip_changed=skip_changed)
-        write_line(f"Done, as revision {made}. `meteora undo {made}` takes it back.")
+        write_result(f"Done, as revision {made}. `meteora undo {made}` takes it back.", revision=made)
     return SUCCESS
 
 
@@ -176,7 +173,7 @@ def _undo_by_key(client: "Client", plan: "UndoPlan", archived: "ArchiveUndo | No
         warn(f"some keys may be back already: for the others, run the command again{state}")
         raise
     for key, reason in kept.items():
-        write_line(f"skip   {readable_key(key)} ({reason})")
+        write_result(f"skip   {readable_key(key)} ({reason})", action="skipped", key=key, reason=reason)
     if kept:
         raise click.ClickException(f"only {len(values) - len(kept)} of {len(values)} keys are back")
     write_line("Done, key by key.")

@@ -1,6 +1,5 @@
 """The commands that show what fills the store, and who uses it."""
 
-import json
 import os
 import sys
 from collections.abc import Callable, Sequence
@@ -14,8 +13,18 @@ import click
 from meteora.cli.connection import with_client
 from meteora.cli.exit_status import SUCCESS
 from meteora.cli.help_text import examples
-from meteora.cli.json_lines import field_of
-from meteora.cli.output import table, warn, write_line, write_lines
+from meteora.cli.output import (
+    json_fields,
+    table,
+    wants_json,
+    warn,
+    with_json_flag,
+    with_output_format,
+    write_json,
+    write_line,
+    write_lines,
+)
+from meteora.cli.parameters import SecondsRange
 from meteora.escapes import readable_key
 from meteora.observability.sizes import size_text
 
@@ -44,23 +53,22 @@ def _with_rows(*, depth: int, limit: int) -> Callable[[Callable[..., int]], Call
     separator = click.option(
         "--separator", metavar="TEXT", default="/", show_default=True, callback=_separator, help="Ends a part of a key."
     )
-    as_json = click.option("--json", "is_json", is_flag=True, help="Print a line of JSON, for programs.")
-    return lambda command: depths(separator(limits(as_json(command))))
+    return lambda command: depths(separator(limits(with_output_format(with_json_flag(command)))))
 
 
 @click.command(epilog=examples("meteora du", "meteora du /registry/", "meteora du --separator : --depth 2"))
 @click.argument("prefix", default="")
 @_with_rows(depth=1, limit=20)
 @with_client
-def du(client: "Client", /, prefix: str, is_json: bool, **rows: Any) -> int:
+def du(client: "Client", /, prefix: str, **rows: Any) -> int:
     """Show keys and bytes by prefix, the largest first.
 
     SIZE is that of keys and values, HISTORY that of their changes since the last compaction, both before compression.
     """
     usage = client.usage(os.fsencode(prefix), **rows)
-    if is_json:
-        total, *shown = (_as_json(each._asdict()) for each in (usage.total, *usage.rows))
-        write_line(json.dumps({"total": total, "rows": shown, "approximate": usage.is_approximate}))
+    if wants_json():
+        total, *shown = (json_fields(each._asdict()) for each in (usage.total, *usage.rows))
+        write_json(total=total, rows=shown, approximate=usage.is_approximate)
         return SUCCESS
     whole = usage.total
     all_bytes = whole.size_bytes + whole.history_bytes
@@ -85,11 +93,11 @@ def _others(total: "PrefixUsage", rows: Sequence["PrefixUsage"]) -> list[int]:
     return [whole - sum(shown) for whole, *shown in zip(total[1:], *(row[1:] for row in rows), strict=True)]
 
 
-@click.command(epilog=examples("meteora top", "meteora top --by bytes --depth 3", "meteora top --json --seconds 10"))
+@click.command(epilog=examples("meteora top", "meteora top --by bytes --depth 3", "meteora top -o json --seconds 10"))
 @click.option(
     "--seconds",
-    metavar="SECONDS",
-    type=click.FloatRange(0.1, 60),
+    metavar="DURATION",
+    type=SecondsRange(0.1, 60),
     default=2.0,
     show_default=True,
     help="Length of a sample.",
@@ -105,18 +113,21 @@ def _others(total: "PrefixUsage", rows: Sequence["PrefixUsage"]) -> list[int]:
 )
 @_with_rows(depth=2, limit=10)
 @with_client
-def top(client: "Client", /, samples: int | None, by: str, is_json: bool, **sampling: Any) -> int:
+def top(client: "Client", /, samples: int | None, by: str, **sampling: Any) -> int:
     """Show the busiest clients, hosts and prefixes of the cluster, and watches that lag.
 
     Nodes count only while this command runs. With auth enabled, it needs the role root.
     """
-    is_live = sys.stdout.isatty() and not is_json and samples is None
+    is_live = sys.stdout.isatty() and not wants_json() and samples is None
     with suppress(*(KeyboardInterrupt,) if is_live else ()):
         for _ in count() if is_live else range(samples or 1):
             activity = client.activity(by_bytes=by == "bytes", **sampling)
             if is_live:
                 click.clear()
-            write_lines(json.dumps(_activity_as_json(activity)) if is_json else _activity_as_text(activity))
+            if wants_json():
+                write_json(**_activity_as_json(activity))
+            else:
+                write_lines(_activity_as_text(activity))
             for member, reason in activity.missing.items():
                 warn(f"node {member} is not counted: {reason}")
     return SUCCESS
@@ -159,7 +170,7 @@ def _activity_as_json(activity: "Activity") -> dict[str, Any]:
     counts, caller = ("reads", "writes", "size_bytes"), ("user", "address", "certificate")
 
     def load(row: "Load", *names: str) -> dict[str, Any]:
-        return _as_json({name: getattr(row, name) for name in (*names, *counts)})
+        return json_fields({name: getattr(row, name) for name in (*names, *counts)})
 
     return {
         "seconds": activity.seconds,
@@ -167,11 +178,6 @@ def _activity_as_json(activity: "Activity") -> dict[str, Any]:
         "clients": [load(each, *caller) for each in activity.clients],
         "hosts": [load(each, *caller) for each in activity.hosts],
         "prefixes": [load(each, "prefix") for each in activity.prefixes],
-        "watches": [_as_json(asdict(each)) for each in activity.watches],
+        "watches": [json_fields(asdict(each)) for each in activity.watches],
         "missing": [{"node_id": member, "reason": reason} for member, reason in activity.missing.items()],
     }
-
-
-def _as_json(fields: dict[str, Any]) -> dict[str, Any]:
-    """Return fields with their bytes as text, or in base64."""
-    return dict(field_of(name, value) if isinstance(value, bytes) else (name, value) for name, value in fields.items())

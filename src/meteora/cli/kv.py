@@ -12,24 +12,22 @@ from meteora.cli.connection import with_client
 from meteora.cli.exit_status import SUCCESS
 from meteora.cli.help_text import examples
 from meteora.cli.history import with_moment
-from meteora.cli.json_lines import field_of, json_line
-from meteora.cli.output import write_line, write_lines, write_output
+from meteora.cli.output import (
+    wants_json,
+    with_output_format,
+    write_json,
+    write_line,
+    write_output,
+    write_result,
+)
+from meteora.cli.parameters import seconds
 from meteora.cli.standard_input import is_terminal, read_bytes
-from meteora.cli.watch import with_output_format
 from meteora.config import HIGHEST_MAX_REQUEST_BYTES
-from meteora.durations import parse_duration
 from meteora.errors import RequestError
 from meteora.escapes import readable, readable_key
 
 if TYPE_CHECKING:
     from meteora.client import Client, SerializableRead
-
-
-def _time_to_live(text: str) -> float:
-    with suppress(ValueError):
-        if (seconds := parse_duration(text if text[-1:].isalpha() else f"{text}s")) > 0:
-            return seconds
-    raise click.BadParameter(f"{text!r} is not a time above 0: expected seconds, or a unit as in 90s, 10m or 7d.")
 
 
 @click.command(
@@ -46,8 +44,8 @@ def _time_to_live(text: str) -> float:
 @click.option(
     "--ttl",
     "ttl_seconds",
-    metavar="TIME",
-    type=_time_to_live,
+    metavar="DURATION",
+    type=seconds,
     help="Delete the key after this time, and never earlier: seconds, or as in 90s, 10m, 7d.",
 )
 @with_client
@@ -78,17 +76,20 @@ def _get_archived(
 
 
 def _write_entry(revision: int, key: bytes | str, value: bytes) -> None:
-    write_line(f"{revision} {readable_key(key)} {readable(value)}")
+    write_result(f"{revision} {readable_key(key)} {readable(value)}", revision=revision, key=key, value=value)
 
 
 def _write_past(key: bytes, value: bytes | None) -> int:
     if value is None:
         raise click.ClickException(f"there was no key '{readable(key)}' then")
-    return _write_value(value)
+    return _write_value(key, value)
 
 
-def _write_value(value: bytes) -> int:
-    write_output(value + b"\n" if sys.stdout.isatty() else value)
+def _write_value(key: bytes, value: bytes) -> int:
+    if wants_json():
+        write_json(key=key, value=value)
+    else:
+        write_output(value + b"\n" if sys.stdout.isatty() else value)
     return SUCCESS
 
 
@@ -109,6 +110,7 @@ def _write_value(value: bytes) -> int:
 )
 @click.option("--prefix", "is_prefix", is_flag=True, help="Print all keys that begin with KEY, one a line.")
 @with_moment
+@with_output_format
 @or_from_archive(_get_archived)
 def get(
     client: "Client", *, key: str, serializable: bool, is_prefix: bool, revision: int | None, at: str | None
@@ -119,7 +121,7 @@ def get(
     key.
 
     With --prefix, a line has the revision, the key and its value, with escapes for backslashes, control characters and
-    spaces in the key. `meteora export` writes the exact bytes.
+    spaces in the key. With -o json, keys and values are exact.
     """
     is_past = revision is not None or at is not None
     if serializable and is_past:
@@ -141,7 +143,7 @@ def get(
     if value is None:
         hint = "" if serializable else _hint(client, os.fsencode(key))
         raise click.ClickException(f"there is no key '{readable(os.fsencode(key))}'{hint}")
-    return _write_value(value)
+    return _write_value(os.fsencode(key), value)
 
 
 @click.command(
@@ -152,26 +154,21 @@ def get(
 @with_moment
 @with_output_format
 @with_client
-def ls(client: "Client", /, *, prefix: str, output_format: str, **selection: Any) -> int:
+def ls(client: "Client", /, *, prefix: str, **selection: Any) -> int:
     """List the keys that begin with PREFIX, or all keys.
 
     A line has one key, with escapes for backslashes, control characters and spaces. With -o json, a line is an object
     with the exact key. `meteora get --prefix` prints the values too.
     """
-    keys = client.keys(os.fsencode(prefix), **selection)
-    lines = (
-        map(readable_key, keys)
-        if output_format == "text"
-        else (json_line(dict([field_of("key", key)])) for key in keys)
-    )
-    if text := "\n".join(lines):
-        write_lines(text)
+    for key in client.keys(os.fsencode(prefix), **selection):
+        write_result(readable_key(key), key=key)
     return SUCCESS
 
 
 @click.command(epilog=examples("meteora delete greeting", "meteora delete --prefix settings/"))
 @click.argument("key")
 @click.option("--prefix", "is_prefix", is_flag=True, help="Remove all keys that begin with KEY, and print how many.")
+@with_output_format
 @with_client
 def delete(client: "Client", key: str, is_prefix: bool) -> int:
     """Remove KEY.
@@ -179,10 +176,11 @@ def delete(client: "Client", key: str, is_prefix: bool) -> int:
     Prints OK when the change is on the disks of a majority, whether or not there was such a key.
     """
     if is_prefix:
-        write_line(str(client.delete_prefix(os.fsencode(key))))
+        deleted = client.delete_prefix(os.fsencode(key))
+        write_result(str(deleted), deleted=deleted)
         return SUCCESS
     client.delete(os.fsencode(key))
-    write_line("OK")
+    write_result("OK")
     return SUCCESS
 
 

@@ -7,7 +7,7 @@ import click
 from meteora.cli.connection import with_client
 from meteora.cli.exit_status import SUCCESS
 from meteora.cli.help_text import examples
-from meteora.cli.output import write_line
+from meteora.cli.output import json_fields, with_output_format, write_line, write_result
 from meteora.cli.parameters import TEXT
 from meteora.escapes import readable_key
 
@@ -21,12 +21,19 @@ def lease() -> None:
 
 
 @lease.command("list", epilog=examples("meteora lease list"))
+@with_output_format
 @with_client
 def list_(client: "Client") -> int:
     """Print all leases: the id, the seconds left, and the keys."""
     for each in client.leases():
         keys = " ".join(map(readable_key, each.keys))
-        write_line(f"{each.lease_id:x} {each.seconds_left} {keys}".rstrip())
+        write_result(
+            f"{each.lease_id:x} {each.seconds_left} {keys}".rstrip(),
+            id=f"{each.lease_id:x}",
+            ttl_seconds=each.ttl_seconds,
+            seconds_left=each.seconds_left,
+            keys=[json_fields({"key": key}) for key in each.keys],
+        )
     return SUCCESS
 
 

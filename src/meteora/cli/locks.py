@@ -10,8 +10,8 @@ import click
 from meteora.cli.connection import with_async_client
 from meteora.cli.exit_status import SUCCESS
 from meteora.cli.help_text import examples
-from meteora.cli.output import write_line
-from meteora.cli.parameters import TEXT, seconds
+from meteora.cli.output import with_output_format, write_result
+from meteora.cli.parameters import TEXT, SecondsRange, seconds
 from meteora.escapes import readable
 
 if TYPE_CHECKING:
@@ -28,7 +28,7 @@ _command = click.argument(
 _ttl = click.option(
     "--ttl",
     "ttl_seconds",
-    metavar="SECONDS",
+    metavar="DURATION",
     type=seconds,
     default=10.0,
     show_default=True,
@@ -53,8 +53,8 @@ _settings: Final = {"allow_interspersed_args": False}
 @click.option(
     "--wait",
     "wait_seconds",
-    metavar="SECONDS",
-    type=click.FloatRange(min=0),
+    metavar="DURATION",
+    type=SecondsRange(min=0),
     help="Longest time to wait for the lock.",
 )
 @click.argument("name", type=TEXT)
@@ -104,6 +104,7 @@ async def lock(
 )
 @_ttl
 @_value
+@with_output_format
 @click.argument("name", type=TEXT)
 @_command
 @with_async_client
@@ -121,7 +122,7 @@ async def elect(client: "AsyncClient", name: str, command: Sequence[str], ttl_se
     leader = await client.leader(name)
     if leader is None:
         raise click.ClickException(f"there is no leader under {name}")
-    write_line(readable(leader.value))
+    write_result(readable(leader.value), value=leader.value)
     return SUCCESS
 
 

@@ -131,7 +131,7 @@ def metavar(kind: Kind) -> str | None:
         case Count():
             return "COUNT"
         case Seconds():
-            return "SECONDS"
+            return "DURATION"
         case File():
             return "FILE"
         case Directory():

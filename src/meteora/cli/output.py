@@ -1,20 +1,51 @@
 """Output of commands: bytes, lines and tables on stdout, and a progress bar.
 
 Rule: only `write_output` passes controls to a terminal. Keys and values go through `meteora.escapes` first.
+With -o json, stdout has only the objects of `write_result`, and sentences go to stderr.
 """
 
 import os
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from typing import Any, Final
 
 import click
 
 from meteora.cli.exit_status import BROKEN_PIPE
+from meteora.cli.json_lines import field_of, json_line
 from meteora.errors import printable
 
 Show = Callable[[int, int], object]
 """show(done, all). `all` may be an estimate that changes, or 0 if it isn't known."""
+
+_IS_JSON: Final = "meteora.is_json"
+
+
+def _note_format(context: click.Context, _option: click.Parameter, value: str | bool) -> None:
+    if value in ("json", True):
+        context.meta[_IS_JSON] = True
+
+
+with_output_format: Final = click.option(
+    "-o",
+    "--output",
+    type=click.Choice(["text", "json"]),
+    default="text",
+    show_default=True,
+    expose_value=False,
+    callback=_note_format,
+    help="Text for people, or JSON for programs: one object a line.",
+)
+with_json_flag: Final = click.option(
+    "--json", is_flag=True, expose_value=False, callback=_note_format, help="The same as -o json."
+)
+
+
+def wants_json() -> bool:
+    """Return whether the running command has -o json."""
+    context = click.get_current_context(silent=True)
+    return context is not None and _IS_JSON in context.meta
 
 
 @contextmanager
@@ -59,10 +90,35 @@ def warn(message: str) -> None:
 
 
 def write_line(line: str) -> None:
-    """Write one line of text to stdout, with all unprintable characters escaped."""
-    write_output(f"{printable(line)}\n".encode())
+    """Write one line of text, with all unprintable characters escaped."""
+    write_lines(printable(line))
 
 
 def write_lines(text: str) -> None:
     """Write each line of a text as `write_line` does, all at once."""
-    write_output("".join(f"{printable(line)}\n" for line in text.split("\n")).encode())
+    lines = "".join(f"{printable(line)}\n" for line in text.split("\n"))
+    if wants_json():
+        click.echo(lines, err=True, nl=False)
+    else:
+        write_output(lines.encode())
+
+
+def write_result(line: str, /, **fields: Any) -> None:
+    """Write a line for people, or with -o json the same facts as an object."""
+    if wants_json():
+        write_json(**fields)
+    else:
+        write_line(line)
+
+
+def write_json(**fields: Any) -> None:
+    """Write one object as a line of JSON."""
+    write_output(f"{json_line(json_fields(fields))}\n".encode())
+
+
+def json_fields(fields: dict[str, Any]) -> dict[str, Any]:
+    """Return fields with their bytes, and the field `key`, as text or in base64."""
+    return dict(
+        field_of(name, value) if isinstance(value, bytes) or name == "key" else (name, value)
+        for name, value in fields.items()
+    )

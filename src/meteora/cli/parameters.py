@@ -6,12 +6,14 @@ Each takes the text of an option, or its default, and raises `click.BadParameter
 import math
 import os
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, assert_never
 
 import click
 
 from meteora.config import NODE_ID
+from meteora.durations import parse_duration
 from meteora.settings import Choice, Count, Directory, File, Flag, Kind, Names, Seconds, Text, WholeNumber
 from meteora.text_files import without_traces_of_files
 
@@ -108,15 +110,30 @@ def names(value: str | tuple[str, ...]) -> tuple[str, ...]:
     return found
 
 
+def _seconds_of(value: str | float) -> float:
+    """Return the seconds of a number, or of a duration with its unit; NaN for anything else."""
+    with suppress(ValueError, OverflowError):
+        return float(value)
+    with suppress(ValueError):
+        return parse_duration(str(value))
+    return math.nan
+
+
 def seconds(value: str | float) -> float:
-    """Return a time span in seconds."""
-    try:
-        number = float(value)
-    except (ValueError, OverflowError):
-        number = math.nan
-    if not (math.isfinite(number) and number > 0):
-        raise click.BadParameter(f"{value!r} is not a number of seconds above 0.")
+    """Return a time span above 0 in seconds."""
+    if not 0 < (number := _seconds_of(value)) < math.inf:
+        raise click.BadParameter(f"{value!r} is not a number of seconds above 0, nor a duration as in 90s, 10m or 7d.")
     return number
+
+
+class SecondsRange(click.FloatRange):
+    """A time span with limits in seconds."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        """Return the seconds."""
+        if math.isnan(number := _seconds_of(value)):
+            self.fail(f"{value!r} is not a number of seconds, nor a duration as in 90s, 10m or 7d.", param, ctx)
+        return super().convert(number, param, ctx)
 
 
 def whole_number(kind: WholeNumber) -> Callable[[str | int], int]:

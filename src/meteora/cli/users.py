@@ -9,7 +9,7 @@ import click
 from meteora.cli.connection import with_anonymous_client, with_client
 from meteora.cli.exit_status import SUCCESS
 from meteora.cli.help_text import examples
-from meteora.cli.output import write_line
+from meteora.cli.output import with_output_format, write_line, write_result
 from meteora.cli.parameters import TEXT, Location
 from meteora.cli.passwords import new_password
 
@@ -56,11 +56,13 @@ def disable(client: "Client") -> int:
 
 
 @auth.command("status", epilog=examples("meteora auth status"))
+@with_output_format
 @with_anonymous_client
 def auth_status(client: "Client") -> int:
     """Show whether auth is enabled."""
     status = client.users_status()
-    write_line(f"{'enabled' if status.enabled else 'disabled'}, revision {status.revision}")
+    state = "enabled" if status.enabled else "disabled"
+    write_result(f"{state}, revision {status.revision}", enabled=status.enabled, revision=status.revision)
     return SUCCESS
 
 
@@ -92,21 +94,23 @@ def user_delete(client: "Client", name: str) -> int:
 
 
 @user.command("list", epilog=examples("meteora user list"))
+@with_output_format
 @with_client
 def user_list(client: "Client") -> int:
     """Print the names of all users."""
     for name in client.users():
-        write_line(name)
+        write_result(name, user=name)
     return SUCCESS
 
 
 @user.command("get", epilog=examples("meteora user get alice"))
 @click.argument("name", type=TEXT)
+@with_output_format
 @with_client
 def user_get(client: "Client", name: str) -> int:
     """Print the roles of user NAME."""
     for role_name in client.roles_of(name):
-        write_line(role_name)
+        write_result(role_name, role=role_name)
     return SUCCESS
 
 
@@ -169,21 +173,25 @@ def role_delete(client: "Client", name: str) -> int:
 
 
 @role.command("list", epilog=examples("meteora role list"))
+@with_output_format
 @with_client
 def role_list(client: "Client") -> int:
     """Print the names of all roles."""
     for name in client.roles():
-        write_line(name)
+        write_result(name, role=name)
     return SUCCESS
 
 
 @role.command("get", epilog=examples("meteora role get reader"))
 @click.argument("name", type=TEXT)
+@with_output_format
 @with_client
 def role_get(client: "Client", name: str) -> int:
     """Print the permissions of role NAME."""
     for permission in client.permissions_of(name):
-        write_line(_words_of(permission))
+        write_result(
+            _words_of(permission), access=permission.access, key=permission.key, range_end=permission.range_end
+        )
     return SUCCESS
 
 

@@ -8,22 +8,11 @@ import click
 from meteora.cli.connection import with_client
 from meteora.cli.exit_status import SUCCESS
 from meteora.cli.help_text import examples
-from meteora.cli.json_lines import field_of, json_line
-from meteora.cli.output import write_line
+from meteora.cli.output import with_output_format, write_result
 from meteora.escapes import readable, readable_key
 
 if TYPE_CHECKING:
     from meteora.client import Change, Client
-
-with_output_format = click.option(
-    "-o",
-    "--output",
-    "output_format",
-    type=click.Choice(["text", "json"]),
-    default="text",
-    show_default=True,
-    help="For people, or for programs.",
-)
 
 
 @click.command(
@@ -40,17 +29,16 @@ with_output_format = click.option(
 )
 @with_output_format
 @with_client
-def watch(client: "Client", key: str, is_prefix: bool, after: int | None, output_format: str) -> int:
+def watch(client: "Client", key: str, is_prefix: bool, after: int | None) -> int:
     """Print each change of KEY, until Ctrl-C.
 
     A line has the revision, put or delete, the key and its value. Changes made while no node can be reached are printed
     afterwards. The exit status is 1 if some of them are no longer in the history.
     """
     name = os.fsencode(key)
-    show = as_text if output_format == "text" else as_json
     with client.watch(None if is_prefix else name, prefix=name if is_prefix else None, after=after) as changes:
         for change in changes:
-            write_line(show(change))
+            write_result(as_text(change), **as_fields(change))
     return SUCCESS
 
 
@@ -62,15 +50,7 @@ def as_text(change: "Change") -> str:
     return f"{change.revision} put {key} {readable(change.entry.value)}"
 
 
-def as_json(change: "Change") -> str:
-    """Return a change as a line of JSON."""
-    return json_line(as_fields(change))
-
-
 def as_fields(change: "Change") -> dict[str, Any]:
     """Return the revision of a change, and the fields of `meteora export`. A deleted key has no value."""
-    fields: dict[str, Any] = {"revision": change.revision}
-    fields.update([field_of("key", change.key)])
-    if change.entry is not None:
-        fields.update([field_of("value", change.entry.value)])
-    return fields
+    value = {} if change.entry is None else {"value": change.entry.value}
+    return {"revision": change.revision, "key": change.key, **value}
