@@ -9,6 +9,14 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} does not answer"
+      - alert: MeteoraNodesAbsent
+        # With service discovery, a pod that is deleted or pending is no target, and so is never down.
+        expr: absent(up{job="meteora"})
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Prometheus finds no node: all pods are gone, or their job is not named meteora"
       - alert: MeteoraMajorityAtRisk
         # Read replicas don't count.
         expr: avg(up{job="meteora"} unless on (instance) last_over_time(meteora_server_is_learner[7d]) == 1) <= 0.5
@@ -41,15 +49,16 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "member {{ $labels.member }} is short of room ({{ $labels.kind }}): puts are refused until there is some"
+          summary: "member {{ $labels.member }} is short of disk space ({{ $labels.kind }}): puts are refused until there is some"
       - alert: MeteoraBackupMissing
-        # A node forgets its last backup when it restarts; the range remembers it.
-        expr: time() - max(max_over_time(meteora_backup_sent_timestamp_seconds[26h])) > 26 * 3600
+        # A node forgets its last backup when it restarts; the range remembers it. A new cluster has a day for its first
+        # backup, and a current archive counts as one.
+        expr: time() - max(max_over_time(meteora_backup_sent_timestamp_seconds[26h])) > 26 * 3600 and count(last_over_time(meteora_build_info[1d] offset 26h)) unless min(meteora_archive_lag_seconds) <= 60
         for: 1h
         labels:
           severity: warning
         annotations:
-          summary: "no node has sent a whole backup for more than a day"
+          summary: "no node has sent a complete backup for more than a day"
       - alert: MeteoraArchiveLags
         # Kubernetes compacts after five minutes, and the archive then has a gap.
         expr: max(meteora_archive_lag_seconds) > 60
@@ -59,7 +68,8 @@ groups:
         annotations:
           summary: "the archive lacks more than a minute of writes, or a base: see the archiver's log"
       - alert: MeteoraArchiverDown
-        expr: max(up{job="meteora-archive"}) == 0
+        # The range remembers archivers that service discovery has dropped.
+        expr: count(last_over_time(up{job="meteora-archive"}[7d])) unless max(up{job="meteora-archive"}) == 1
         for: 1m
         labels:
           severity: critical
