@@ -224,6 +224,23 @@ build/programs/python/.ready: $(programs)/requirements.txt $(develop_ready)
 	$(python) -m uv pip install --quiet --exact --compile-bytecode --require-hashes --target $(@D) --requirements $<
 	@touch $@
 
+.PHONY: test-deploy
+platforms := tests/deploy/platforms
+test-deploy: $(develop_ready) build/deploy/.ready ## the image, Compose, systemd and Kubernetes with their runbooks; takes QEMU and root; ARGS="-k systemd"
+	$(python) -m pytest --verbose --tb=short --timeout 3600 $(wildcard $(platforms)/with_*.py) $(ARGS)
+
+build/deploy/.system: $(platforms)/build.sh
+	$< system $(@D)
+	@touch $@
+
+build/deploy/image.tar: $(platforms)/build.sh Dockerfile pyproject.toml $(wildcard deploy/container/*) $(shell find src -name '*.py')
+	$< image $(@D)
+
+build/deploy/.ready: build/deploy/.system build/deploy/image.tar | $(develop_ready)
+	$(platforms)/build.sh disk $(@D)
+	$(python) -m tests.deploy.platforms.machine
+	@touch $@
+
 check: $(develop_ready) ## lint, format, types, layers, generated code, documentation; changes nothing
 	$(python) -m ruff check .
 	$(python) -m ruff format --check .

@@ -47,6 +47,11 @@ PARTS: Final = {
     "judges": Part("make test-judges", ("go", "ip"), needs_root=True),
     "clients": Part("make test-clients", ("go", "node", "npm", "java", "mvn", "cargo")),
     "programs": Part("make test-programs", ("go", "micromamba")),
+    "deploy": Part(
+        "make test-deploy",
+        ("qemu-system-x86_64", "mmdebstrap", "buildah", "ssh", "micromamba", "promtool"),
+        needs_root=True,
+    ),
     "scale": Part("make scale", ("cc",)),
     "instructions": Part("make instructions", ("cc", "valgrind")),
     "round-trip": Part("make round-trip", ("cc", "go")),
