@@ -40,6 +40,9 @@ nav:
       - HTTP and JSON: http.md
   - Operations:
       - Deployment: deployment.md
+      - systemd: systemd.md
+      - Docker and Compose: compose.md
+      - Kubernetes: kubernetes.md
       - Sizing: sizing.md
       - Configuration: configuration.md
       - Move from etcd: move-from-etcd.md

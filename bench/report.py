@@ -55,7 +55,7 @@ def origins(series: Iterable[Series]) -> str:
         if each.origin:
             turns.setdefault(each.origin, set()).add(len(each.values))
     runs = [
-        f"{' or '.join(map(str, sorted(counts)))} turn{'s' * (counts != {1})} of {origin}"
+        f"{' or '.join(map(str, sorted(counts)))} run{'s' * (counts != {1})} of {origin}"
         for origin, counts in turns.items()
     ]
     return f"From {'; '.join(runs)}." if runs else ""

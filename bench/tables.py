@@ -163,7 +163,7 @@ def _loads() -> str:
 def _source(paths: Sequence[Path], results: Results) -> str:
     names = ", ".join(f"`{path.resolve().relative_to(ROOT)}`" for path in paths)
     return (
-        f"Meteora and etcd take turns on one machine ({results.machine['processor']}), "
+        f"Meteora and etcd run alternately on one machine ({results.machine['processor']}), "
         f"in most loads as three nodes with mutual TLS. Figures are medians, from {names}."
     )
 

@@ -137,7 +137,7 @@ class NodeConfig:
         False,
         "--auto-replace",
         kind=Flag(),
-        meaning="If the data directory is empty, damaged or an old copy, take the place of this node's former self in "
+        meaning="If the data directory is empty, damaged or an old copy, take the place of this node's old instance in "
         "the cluster. Needs -p or --initial-cluster.",
     )
     advertise_address: str | None = setting(

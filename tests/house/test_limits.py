@@ -117,7 +117,7 @@ ROWS: Final[dict[str, list[str]]] = {
     "values in the reply to a `Batch`": [size(batch.MAX_REPLY_VALUE_BYTES)],
     "headers": [size(headers.MAX_HEADERS_BYTES)],
     "time": [f"{DEFAULTS.request_timeout_seconds:g} s"],
-    "frames that are read from a connection in one turn": [number(turns.TURN_FRAMES), size(turns.TURN_BYTES)],
+    "frames that are read from a connection in one time slice": [number(turns.TURN_FRAMES), size(turns.TURN_BYTES)],
     "writes of one node on their way through the log": [size(writes.MAX_HANDED_ON_BYTES)],
     "calls on one connection": [number(server.MAX_STREAMS)],
     "calls that are cancelled without an answer, and empty frames": [number(server.MAX_RESETS), "ten seconds"],

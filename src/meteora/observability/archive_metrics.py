@@ -15,7 +15,9 @@ LAG: Final = Metric(
     Kind.GAUGE,
     "Seconds of the latest writes that the archive may lack, or can't restore for lack of a base.",
 )
-WRITER: Final = Metric("meteora_archive_writer", Kind.GAUGE, "1 if this copy writes the archive, 0 if it stands by.")
+WRITER: Final = Metric(
+    "meteora_archive_writer", Kind.GAUGE, "1 if this archiver writes the archive, 0 if it stands by."
+)
 FAILURES: Final = Metric(
     "meteora_archive_failures_total", Kind.COUNTER, "Errors of the cluster or the location after which it tried again."
 )

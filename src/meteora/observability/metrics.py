@@ -126,7 +126,7 @@ BACKGROUND_ERRORS: Final = _counter(
 KEYS_ESTIMATE: Final = _gauge("kv_keys_estimate", "RocksDB's estimate of the number of keys.")
 LIVE_BYTES_ESTIMATE: Final = _gauge("kv_live_bytes_estimate", "RocksDB's estimate of the size of the data.")
 STORED_BYTES: Final = _gauge(
-    "kv_stored_bytes", "Space that the data takes on this node's disk. Deleted data counts until it is merged."
+    "kv_stored_bytes", "Space that the data takes on this node's disk. Deleted data counts until RocksDB compacts it."
 )
 HISTORY_BYTES: Final = _gauge("kv_history_bytes", "Size of the history of keys, before compression.")
 HISTORY_SECONDS: Final = _gauge(
@@ -177,7 +177,7 @@ SNAPSHOTS_SENT: Final = _counter("snapshots_sent_total", "Snapshots that this no
 SNAPSHOTS_FAILED: Final = _counter("snapshots_send_failures_total", "Snapshots that this node could not send.")
 SNAPSHOTS_INSTALLED: Final = _counter("snapshots_installed_total", "Snapshots that this node has installed.")
 BACKUP_SENT_AT: Final = _gauge(
-    "backup_sent_timestamp_seconds", "Time at which this node last sent a whole backup; 0: none since its start."
+    "backup_sent_timestamp_seconds", "Time at which this node last sent a complete backup; 0: none since its start."
 )
 
 # HTTP

@@ -122,7 +122,9 @@ class Agreement:
         if join := self._cluster_in(replies):
             return join
         if self._pledge.ballot and not self._is_released(standings):
-            return Wait(f"this node has pledged itself to {self._name(self._pledge.member_id)}, which has yet to serve")
+            return Wait(
+                f"this node has chosen the data of {self._name(self._pledge.member_id)}, which has yet to serve"
+            )
         if refusal := obstacle or self._foreign_cluster(replies) or self._conflict(others) or self._loss(standings):
             self._refuse(refusal)
         return self._compare(standings, is_patient=is_patient)

@@ -70,7 +70,7 @@ async def check_cluster(
         f"pause: about {START_SECONDS + SECONDS_PER_GIGABYTE * used_bytes / 1e9:.0f} s on idle hosts, plus your steps",
     ]
     forecast.unseen += [
-        "etcd's logs: whether they are whole, show a missed restore, and will end by a clean stop",
+        "etcd's logs: whether they are intact, show a missed restore, and will end by a clean stop",
         "whether the members reach each other, and accept each other's certificates",
         "writes and compactions after this check",
     ]

@@ -116,7 +116,7 @@ class Move:
 
     def _lift_bar(self) -> None:
         if self._directory.cluster_id or self._note.pledge or self._note.is_joining:
-            _log.warning("etcd stays barred: the others count on this node", remedy="start this node again")
+            _log.warning("etcd stays blocked: the others count on this node", remedy="start this node again")
             return
         (self._root / SWAP).unlink(missing_ok=True)
         self._directory.discard_identity()
@@ -269,7 +269,7 @@ class Move:
                     self._store(replaces_replica=(await ask(trial)).replaces_replica)
                 except JoinRefused as cause:
                     raise JoinRefused(f"{refusal}. --auto-replace has changed nothing, because {cause}") from None
-        _log.warning("this node replaces its former self", cause="its data of etcd is an old copy")
+        _log.warning("this node replaces its old instance", cause="its data of etcd is an old copy")
         request.replaces, request.needs_announcement, request.learner = True, False, self._note.replaces_replica
         return await ask(request)
 
