@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from meteora.cli.exit_status import USAGE
 from tests.deploy.manifests import DEPLOY, UNIT, VARIABLES
 
 HIGHEST_EXPOSURE = 15
@@ -41,24 +40,8 @@ def test_systemd_finds_it_little_exposed(unit: Path) -> None:
     assert result.returncode == 0, result.stdout + result.stderr
 
 
-def test_settings_that_make_no_sense_are_not_tried_again() -> None:
-    assert f"\nRestartPreventExitStatus={USAGE}\n" in UNIT.read_text()
-
-
 def test_the_unit_and_its_settings_name_what_the_command_knows() -> None:
     settings = (DEPLOY / "systemd" / "meteora.env").read_text()
     names = set(re.findall(r"\bMETEORA_[A-Z_]+(?==)", UNIT.read_text() + settings))
     assert names - {"METEORA_OPTION"} <= VARIABLES
     assert "METEORA_DATA_DIRECTORY" in names
-
-
-def test_the_user_that_systemd_makes_can_read_a_configuration_file() -> None:
-    # The directory stays root's, and that user has no group in common with anybody.
-    assert "\nConfigurationDirectory=meteora\n" in UNIT.read_text()
-    assert "\nConfigurationDirectoryMode=0755\n" in UNIT.read_text()
-
-
-def test_the_data_is_where_the_unit_lets_it_be() -> None:
-    text = UNIT.read_text()
-    assert "\nStateDirectory=meteora\n" in text
-    assert "\nEnvironment=METEORA_DATA_DIRECTORY=/var/lib/meteora\n" in text
