@@ -20,10 +20,13 @@ cd "$layers/root"
 echo "$name" > etc/hostname
 systemd-id128 new > etc/machine-id
 for each in {1..5}; do echo "192.0.2.$each host$each.example"; done >> etc/hosts
-for unit in console-getty ldconfig systemd-logind; do ln -s /dev/null "etc/systemd/system/$unit.service"; done
+# Each process of a boot or a reload costs an emulator about a second.
+find usr/lib/systemd/system-generators -type f ! -name systemd-fstab-generator -delete
+find usr/lib/systemd/system/{sysinit,multi-user,sockets}.target.wants etc/systemd/system/*.wants -type l \
+    ! -name 'systemd-journald*' ! -name 'dbus.*' -delete
 
 # The data is on ext4, where systemd maps the owners of a dynamic user's files as on a real host.
 systemd-run --quiet --unit "$name" --service-type notify --property Delegate=yes \
-    systemd-nspawn --quiet --boot --keep-unit --notify-ready yes --machine "$name" --directory "$PWD" \
-    --network-namespace-path "/run/netns/$name" --bind "/srv/$name:/var/lib"
-machinectl show --value --property Leader "$name" > "$layers/pid"
+    systemd-nspawn --quiet --boot --keep-unit --register no --notify-ready yes --machine "$name" --directory "$PWD" \
+    --network-namespace-path "/run/netns/$name" --bind "/srv/$name:/var/lib" systemd.show_status=no
+pgrep --parent "$(systemctl show --value --property MainPID "$name")" > "$layers/pid"

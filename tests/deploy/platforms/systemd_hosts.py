@@ -86,8 +86,10 @@ class Hosts:
         _at_once(lambda number: self[number].run(commands), numbers)
 
     def wait_until_ready(self, numbers: Iterable[int]) -> None:
+        """Wait for a linearizable read on each host. /readyz allows it only a second."""
+        read = """--json '{"key": "AA=="}' https://127.0.0.1:5000/etcdserverpb.KV/Range"""
         for number in numbers:
-            self[number].wait_for(f"{_CURL} https://127.0.0.1:5000/readyz")
+            self[number].wait_for(f"{_CURL} --retry 30 --retry-delay 2 --retry-all-errors {read}")
 
     def call(self, number: int, method: str, **request: object) -> Any:
         """Call etcd's API by curl, which starts much faster than Python."""
