@@ -64,7 +64,7 @@ jobs:
       - run: docker build --build-arg "VERSION=${GITHUB_REF_NAME#v}" --build-arg "REVISION=$GITHUB_SHA" --tag meteorakvs/meteora .
       - name: The image's node becomes healthy, and serves
         run: |
-          docker run --detach --name meteora --read-only --cap-drop ALL meteorakvs/meteora
+          docker run --pull never --detach --name meteora --read-only --cap-drop ALL meteorakvs/meteora
           timeout 120 sh -c 'until [ "$(docker inspect --format "{{.State.Health.Status}}" meteora)" = healthy ]; do sleep 1; done'
           docker exec meteora meteora put greeting hello
           [ "$(docker exec meteora meteora get greeting)" = hello ]

@@ -151,7 +151,7 @@ ROWS: Final[dict[str, list[str]]] = {
     "hello of a TLS client": [size(layer.MAX_HELLO_BYTES)],
     "logins that wait for a password check": [number(passwords.MAX_WAITING)],
     "operations in a transaction": [number(etcd_requests.MAX_OPERATIONS)],
-    "history": ["ten minutes"],
+    "history": ["`--history`"],
     "watches on a node": [
         size(watches.MAX_WATCHES_BYTES),
         size(watches.WATCH_BYTES),
@@ -224,3 +224,7 @@ def test_disk_space_has_the_numbers_of_its_constants() -> None:
     assert f"`--quota-bytes` ({size(DEFAULTS.quota_bytes)})" in PAGE
     assert f"ends at {disk_space.QUOTA_CLEARED_AT * 100:g} %" in PAGE
     assert f"by default {size(disk_space.LEAST_FREE_BYTES)} to {size(disk_space.MOST_FREE_BYTES)}" in PAGE
+
+
+def test_history_names_its_default() -> None:
+    assert f"`{DEFAULTS.history}` (the default)" in PAGE

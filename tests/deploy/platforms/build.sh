@@ -87,7 +87,7 @@ disk() {
     inside METEORA_COMPILE=0 /opt/meteora/bin/pip install --quiet --no-cache-dir /usr/src/meteora
     echo "127.0.0.1 localhost machine" > "$tree/etc/hosts"
     : > "$tree/etc/resolv.conf"
-    ln -f "$folder/image.tar" "$tree/root/image.tar"
+    ln -f "$folder/image.tar" "$tree/srv/image.tar"
     mkfs.ext4 -q -E lazy_itable_init=0 -d "$tree" "$folder/disk.ext4" 40G
 }
 

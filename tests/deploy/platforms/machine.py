@@ -101,6 +101,7 @@ def load_image() -> None:
     """Unpack the image on the machine's disk once, because that takes minutes."""
     with virtual_machine(keeps_changes=True) as shell:
         shell.run("""
+            cd /srv
             systemctl start docker
             docker load --quiet --input image.tar &
             ctr --namespace k8s.io images import image.tar
