@@ -20,7 +20,7 @@ PATIENCE_SECONDS = 900
 
 POLL_SECONDS = 3
 
-_KERNEL_OPTIONS = "root=/dev/vda rw console=ttyS0 quiet mitigations=off norandmaps"
+_KERNEL_OPTIONS = "root=/dev/vda rw console=ttyS0 quiet panic=-1 mitigations=off norandmaps"
 """With fixed addresses, an emulator translates Python once, and not for each process."""
 
 
@@ -90,7 +90,8 @@ def _qemu(console: Path, keeps_changes: bool) -> list[str]:
     disk = f"file={BUILT / 'disk.ext4'},format=raw,if=virtio,cache=unsafe,snapshot={'off' if keeps_changes else 'on'}"
     return [
         *("qemu-system-x86_64", "-nodefaults", "-nic", "none", "-display", "none", "-no-reboot"),
-        *("-accel", "kvm" if has_kvm else "tcg", "-cpu", "Nehalem", "-smp", "2", "-m", "5G"),
+        # With two emulated processors, the kernel can crash while it patches its own code.
+        *("-accel", "kvm" if has_kvm else "tcg", "-smp", "2" if has_kvm else "1", "-cpu", "Nehalem", "-m", "5G"),
         *("-kernel", str(BUILT / "system/vmlinuz"), "-initrd", str(BUILT / "system/initrd.img")),
         *("-append", _KERNEL_OPTIONS, "-drive", disk, "-device", "virtio-rng", "-serial", f"file:{console}"),
         *("-device", "virtio-serial", "-chardev", "stdio,id=ssh", "-device", "virtserialport,chardev=ssh,name=ssh"),
