@@ -18,7 +18,7 @@ PAGE = "docs/systemd.md"
 _PIP = "export PIP_NO_INDEX=1 PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_COMPILE=0"
 _CURL = 'curl -sS --fail-with-body -m 90 --cacert "$METEORA_CACERT" --cert "$METEORA_CERT" --key "$METEORA_KEY"'
 _NEW_KEY = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc"
-_SIGNED_KEY = f"{_NEW_KEY} -CA /root/ca.crt -CAkey /root/ca.key -addext basicConstraints=CA:FALSE"
+_SIGNED_KEY = f"{_NEW_KEY} -CA ~root/ca.crt -CAkey ~root/ca.key -addext basicConstraints=CA:FALSE"
 
 _SETTINGS = "METEORA_HEARTBEAT_SECONDS=0.5 METEORA_REQUEST_TIMEOUT_SECONDS=60 METEORA_CERT_USERS=true"
 """An emulated processor needs longer timers, and hashes a password too slowly for a login."""
@@ -69,7 +69,7 @@ class Hosts:
         host.run(filled(steps(PAGE, "Install")[1], id=number, address=name))
         host.run(f"""
             cd /etc/meteora
-            cp /root/ca.crt .
+            cp ~root/ca.crt .
             {_SIGNED_KEY} -subj /CN=node -addext subjectAltName=DNS:{name},IP:127.0.0.1 -keyout node.key -out node.crt
             {_SIGNED_KEY} -subj /CN=root -keyout client.key -out client.crt
             printf '%s\\n' {_SETTINGS} >> meteora.env
