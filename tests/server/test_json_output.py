@@ -92,6 +92,21 @@ def test_elect_prints_the_leaders_value(objects, client):
         assert objects("elect {} boss") == [{"value": "ada"}]
 
 
+@pytest.mark.parametrize("line", ["history shop/name {}", "get --prefix shop/name {}"])
+def test_values_are_not_also_escaped_for_people(objects, monkeypatch, line):
+    """For a binary value, that takes twenty times as long as its JSON."""
+    monkeypatch.delattr("meteora.escapes._escape")
+    assert objects(line)[0]["value"] == "two\nlines"
+
+
+@pytest.mark.parametrize("form", ["text", "json"])
+def test_ls_writes_all_keys_at_once(client, monkeypatch, form):
+    writes = []
+    monkeypatch.setattr("meteora.cli.output.write_output", writes.append)
+    assert cli.run(["ls", "shop/", "-o", form]) == 0
+    assert [each.count(b"\n") for each in writes] == [2]
+
+
 def test_restore_reports_the_backup_that_was_verified(objects):
     objects("backup saved {}")
     (verified,) = objects("backup --verify saved {}")

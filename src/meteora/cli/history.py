@@ -12,7 +12,7 @@ from meteora.cli.archive import or_from_archive, selecting, target_of, with_arch
 from meteora.cli.connection import with_client
 from meteora.cli.exit_status import SUCCESS
 from meteora.cli.help_text import examples
-from meteora.cli.output import warn, with_output_format, write_line, write_result
+from meteora.cli.output import wants_json, warn, with_output_format, write_json, write_line, write_result
 from meteora.cli.parameters import TEXT
 from meteora.cli.standard_input import is_terminal, standard_input
 from meteora.cli.watch import as_fields, as_text
@@ -77,7 +77,10 @@ def _write_changes(changes: Iterable["PastChange"]) -> bool:
     is_found = False
     for change in changes:
         time, is_found = change.time and time_text(change.time), True
-        write_result(f"{time or '-'} {as_text(change)}", time=time, **as_fields(change))
+        if wants_json():
+            write_json(time=time, **as_fields(change))
+        else:
+            write_line(f"{time or '-'} {as_text(change)}")
     return is_found
 
 

@@ -17,6 +17,8 @@ from meteora.cli.output import (
     with_output_format,
     write_json,
     write_line,
+    write_lines,
+    write_objects,
     write_output,
     write_result,
 )
@@ -76,7 +78,10 @@ def _get_archived(
 
 
 def _write_entry(revision: int, key: bytes | str, value: bytes) -> None:
-    write_result(f"{revision} {readable_key(key)} {readable(value)}", revision=revision, key=key, value=value)
+    if wants_json():
+        write_json(revision=revision, key=key, value=value)
+    else:
+        write_line(f"{revision} {readable_key(key)} {readable(value)}")
 
 
 def _write_past(key: bytes, value: bytes | None) -> int:
@@ -160,8 +165,11 @@ def ls(client: "Client", /, *, prefix: str, **selection: Any) -> int:
     A line has one key, with escapes for backslashes, control characters and spaces. With -o json, a line is an object
     with the exact key. `meteora get --prefix` prints the values too.
     """
-    for key in client.keys(os.fsencode(prefix), **selection):
-        write_result(readable_key(key), key=key)
+    keys = client.keys(os.fsencode(prefix), **selection)
+    if wants_json():
+        write_objects({"key": key} for key in keys)
+    elif text := "\n".join(map(readable_key, keys)):
+        write_lines(text)
     return SUCCESS
 
 

@@ -6,7 +6,7 @@ With -o json, stdout has only the objects of `write_result`, and sentences go to
 
 import os
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, Final
 
@@ -113,7 +113,12 @@ def write_result(line: str, /, **fields: Any) -> None:
 
 def write_json(**fields: Any) -> None:
     """Write one object as a line of JSON."""
-    write_output(f"{json_line(json_fields(fields))}\n".encode())
+    write_objects([fields])
+
+
+def write_objects(objects: Iterable[dict[str, Any]]) -> None:
+    """Write each object as a line of JSON, all at once."""
+    write_output("".join(f"{json_line(json_fields(fields))}\n" for fields in objects).encode())
 
 
 def json_fields(fields: dict[str, Any]) -> dict[str, Any]:

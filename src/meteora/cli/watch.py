@@ -8,7 +8,7 @@ import click
 from meteora.cli.connection import with_client
 from meteora.cli.exit_status import SUCCESS
 from meteora.cli.help_text import examples
-from meteora.cli.output import with_output_format, write_result
+from meteora.cli.output import wants_json, with_output_format, write_json, write_line
 from meteora.escapes import readable, readable_key
 
 if TYPE_CHECKING:
@@ -38,7 +38,10 @@ def watch(client: "Client", key: str, is_prefix: bool, after: int | None) -> int
     name = os.fsencode(key)
     with client.watch(None if is_prefix else name, prefix=name if is_prefix else None, after=after) as changes:
         for change in changes:
-            write_result(as_text(change), **as_fields(change))
+            if wants_json():
+                write_json(**as_fields(change))
+            else:
+                write_line(as_text(change))
     return SUCCESS
 
 
