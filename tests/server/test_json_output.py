@@ -107,6 +107,10 @@ def test_ls_writes_all_keys_at_once(client, monkeypatch, form):
     assert [each.count(b"\n") for each in writes] == [2]
 
 
+def test_elect_does_not_campaign_with_the_option_as_its_command(objects):
+    assert objects("elect vacant {}", status=2) == []
+
+
 def test_restore_reports_the_backup_that_was_verified(objects):
     objects("backup saved {}")
     (verified,) = objects("backup --verify saved {}")

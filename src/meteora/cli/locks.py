@@ -114,6 +114,8 @@ async def elect(client: "AsyncClient", name: str, command: Sequence[str], ttl_se
     If that process ends, or loses contact, another one is elected. Without COMMAND, print the value of the process that
     leads; the exit status is 1 if there is none. Options of this command come before NAME.
     """
+    if command and command[0].startswith(("-o", "--output")):
+        raise click.UsageError("-o must come before NAME: the words after NAME are the command to run.")
     if command:
         locked = _locked(command)
         return await locked.until_signalled(
