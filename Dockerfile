@@ -1,21 +1,22 @@
-# A node in a container (docs/deployment.md):
+# A node in a container (docs/compose.md):
 #   docker build -t meteorakvs/meteora .
-#   docker run --rm --name meteora -p 5000:5000 -p 7000:7000 -v meteora:/var/lib/meteora meteorakvs/meteora
+#   docker run --rm --pull never -p 127.0.0.1:5000:5000 -v meteora:/var/lib/meteora meteorakvs/meteora
+# The tag is local: on the public registry, that name belongs to another project.
 # Every option of `meteora start` can be set as METEORA_ and its long name: -e METEORA_ID=2.
 # With --entrypoint etcd, the node takes etcd's flags and variables.
-# Nothing but the volume is written to: --read-only works.
+# The node writes only to its volume, so --read-only works.
 
 ARG PYTHON_TAG=3.13.11-slim-trixie
 
 FROM python:${PYTHON_TAG} AS build
 WORKDIR /build
 COPY deploy/container/requirements.txt deploy/container/build-requirements.txt ./
-# Compiles the hot modules. The base image fixes the release of Debian, and so gcc's.
+# gcc compiles the hot modules. Its version follows the base image's release of Debian.
 # hadolint ignore=DL3008
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends gcc libc6-dev \
     && rm -rf /var/lib/apt/lists/*
-# Of fixed versions, by hash, and as wheels only.
+# All dependencies are wheels, pinned by version and hash.
 RUN python -m venv --without-pip /opt/meteora \
     && pip --python /opt/meteora/bin/python install --no-cache-dir --only-binary :all: --require-hashes -r requirements.txt \
     && pip install --no-cache-dir --only-binary :all: --require-hashes -r build-requirements.txt
@@ -48,9 +49,9 @@ ENV PATH=/opt/meteora/bin:$PATH \
 USER 10001:10001
 VOLUME /var/lib/meteora
 EXPOSE 5000 7000
-# On it a node hands leadership over, answers what it has begun to, and stops.
+# At SIGTERM a node transfers leadership, finishes its open requests, and stops.
 STOPSIGNAL SIGTERM
-# Healthy is a node that is ready. Asked where no certificate is needed; the KV port is for those who took that away.
+# The check asks /readyz at the metrics address, which needs no certificate. Without that address, it uses the KV port.
 # The retries outlast a file system that is frozen for a minute: Swarm replaces an unhealthy container.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=60s --retries=9 \
     CMD ["python", "-c", "import http.client, os; \

@@ -1,4 +1,4 @@
-"""The Dockerfile, which no test can build: what can be known of it without."""
+"""Checks of the Dockerfile that need no build. platforms/with_docker.py runs the image."""
 
 import re
 import subprocess
@@ -9,8 +9,7 @@ from pathlib import Path
 import pytest
 from packaging.requirements import Requirement
 
-from meteora.config import DEFAULT_KV_PORT, DEFAULT_RAFT_PORT
-from tests.deploy.manifests import DEPLOY, VARIABLES, dockerfile, health_check, image_environment, of_image
+from tests.deploy.manifests import DEPLOY, VARIABLES, dockerfile, image_environment
 from tests.house.source import ROOT
 
 
@@ -20,26 +19,8 @@ def test_a_linter_finds_nothing() -> None:
     assert (result.returncode, result.stdout + result.stderr) == (0, "")
 
 
-def test_both_stages_have_the_same_base_of_a_fixed_version() -> None:
-    assert {rest.partition(" ")[0] for name, rest in dockerfile() if name == "FROM"} == {"python:${PYTHON_TAG}"}
-    assert [rest for name, rest in dockerfile() if re.fullmatch(r"PYTHON_TAG=3\.13\.\d+-slim-\w+", rest)]
-
-
 def test_the_image_sets_what_the_command_knows() -> None:
     assert image_environment().keys() <= VARIABLES
-    ports = f"{DEFAULT_KV_PORT} {DEFAULT_RAFT_PORT}"
-    assert of_image("EXPOSE") == [ports]
-    assert " ".join(image_environment()[f"METEORA_{name}_PORT"] for name in ("KV", "RAFT")) == ports
-    assert of_image("VOLUME") == [image_environment()["METEORA_DATA_DIRECTORY"]]
-
-
-def test_health_is_asked_within_the_container_only() -> None:
-    assert image_environment()["METEORA_METRICS_ADDRESS"].startswith("127.0.0.1:")
-    assert health_check()[0] == "python"
-
-
-def test_the_image_runs_as_a_user_without_rights() -> None:
-    assert of_image("USER") == ["10001:10001"]
 
 
 def test_what_is_copied_is_there_and_sent_to_the_builder() -> None:

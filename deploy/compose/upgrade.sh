@@ -1,0 +1,21 @@
+#!/usr/bin/env bash
+# Applies a new image or setting to one node at a time, and stops at the first node that does not get healthy.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")"
+
+nodes=$(docker compose config --services | grep '^meteora-' | sort)
+states=$(docker compose ps --format '{{.Service}} {{.Health}}')
+healthy=() others=()
+for node in $nodes; do
+    if grep -qx "$node healthy" <<< "$states"; then healthy+=("$node"); else others+=("$node"); fi
+done
+
+# No healthy node stops while another one is missing. The missing ones start together: they may need a majority.
+if ((${#others[@]})); then
+    docker compose up --wait "${others[@]}"
+fi
+for node in ${healthy[@]+"${healthy[@]}"}; do
+    docker compose up --wait "$node"
+done
+# The archiver, if there is one.
+docker compose up --wait
