@@ -16,15 +16,25 @@ from tests.deploy.platforms.machine import PATIENCE_SECONDS, POLL_SECONDS
 from tests.deploy.platforms.runbook import steps
 from tests.house.source import ROOT
 
+_IS_READY = (
+    r"exec <> /dev/tcp/127.0.0.1/5080 && printf 'GET /readyz HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n' >&0"
+    " && read -r _ status _ && ((status == 200))"
+)
 _SLOW_NODE = {
     "environment": {"METEORA_HEARTBEAT_SECONDS": "0.5", "METEORA_REQUEST_TIMEOUT_SECONDS": "25"},
-    "healthcheck": {"interval": "5m", "timeout": "1m", "start_period": "10m", "start_interval": "8s"},
+    "healthcheck": {
+        "test": ["CMD", "bash", "-c", _IS_READY],
+        "interval": "5m",
+        "timeout": "1m",
+        "start_period": "10m",
+        "start_interval": "8s",
+    },
 }
-SLOW_TIMERS = {
+OVERRIDE = {
     **{f"meteora-{node}": _SLOW_NODE for node in range(1, 6)},
     "cli": {"entrypoint": ["sh", "-c", 'exec meteora "$$@" --timeout 1m', "sh"]},
 }
-"""The override for an emulated processor, on which one health check takes seconds."""
+"""The override for an emulated processor. There the image's check in Python starves the nodes, so Bash asks."""
 
 NEXT_RELEASE = "99.0.0"
 NEXT_IMAGE = f"""
@@ -93,7 +103,7 @@ def runbook(heading: str, part: slice = slice(None), **choices: str) -> str:
 def cluster(free_port: Callable[[], int]) -> Iterator[Cluster]:
     with docker_engine(free_port) as engine:
         if engine.is_virtual:
-            engine.write("deploy/compose/compose.override.yaml", json.dumps({"services": SLOW_TIMERS}))
+            engine.write("deploy/compose/compose.override.yaml", json.dumps({"services": OVERRIDE}))
         yield Cluster(engine)
 
 
