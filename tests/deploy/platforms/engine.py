@@ -39,7 +39,7 @@ class Engine:
         """Return commands or a compose file with the tests' own names and ports; unchanged in the virtual machine."""
         if self.is_virtual:
             return text
-        text = re.sub(r"(--name |exec |-v |\nname: )meteora(?=[\s:])", rf"\1{self.name}", text)
+        text = re.sub(r"(--name |docker exec |-v |\nname: )meteora(?=[\s:])", rf"\1{self.name}", text)
         text = re.sub(
             r"(?:127\.0\.0\.1:|(?<=-p ))(500\d|7000)\b", lambda port: f"127.0.0.1:{self.ports[int(port[1])]}", text
         )
