@@ -94,6 +94,8 @@ services:
     <<: *client
     profiles: [archive]
     command: [archive, "${METEORA_ARCHIVE:-archive}", --keep, "${METEORA_KEEP:-14d}", --metrics-address, "0.0.0.0:5090"]
+    # `up --wait` rejects a service whose check is disabled. This one shows only that the archiver has started.
+    healthcheck: {test: [CMD, bash, -c, ": < /dev/tcp/127.0.0.1/5090"], interval: 30s, timeout: 30s}
     restart: unless-stopped
 
   # Any command: docker compose run --rm cli status
