@@ -111,8 +111,10 @@ class Shipped:
 
 @pytest.fixture
 def composed(tmp_path: Path, free_port: Callable[[], int]) -> Iterator[Shipped]:
-    """The services of the compose file."""
-    cluster = Shipped(tmp_path, free_port, [each["environment"] for each in compose()["services"].values()])
+    """The three nodes that the compose file starts while no variable is set."""
+    shipped = [each["environment"] for each in compose()["services"].values() if "profiles" not in each]
+    environments = [{name: value.partition("${")[0] for name, value in each.items()} for each in shipped]
+    cluster = Shipped(tmp_path, free_port, environments)
     for _ in cluster.environments:
         cluster.add()
     yield cluster
