@@ -11,6 +11,8 @@ from collections.abc import Iterable, Sequence
 from itertools import chain, zip_longest
 from typing import Any, Final
 
+from meteora.lookups import addresses_of
+
 ATTEMPT_DELAY_SECONDS: Final = 0.25
 """Seconds between the starts of two attempts, as section 5 recommends."""
 
@@ -20,8 +22,7 @@ Address = tuple[int, Any]
 
 async def open_socket(host: str, port: int) -> socket.socket:
     """Return a socket that is connected to `host`. Raises `OSError` if no address of the name can be connected to."""
-    found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
-    return await first_to_connect(in_turns([(family, address) for family, _, _, _, address in found]))
+    return await first_to_connect(in_turns(await addresses_of(host, port)))
 
 
 async def connect_protocol(protocol: asyncio.Protocol, sock: socket.socket, **options: Any) -> None:

@@ -3,10 +3,11 @@
 import asyncio
 import ipaddress
 import re
-import socket
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
+
+from meteora.lookups import addresses_of, name_of
 
 _LABEL: Final = r"[a-z0-9_][a-z0-9_-]*"
 _HOST_NAME: Final = re.compile(rf"{_LABEL}(\.{_LABEL})*")
@@ -50,14 +51,12 @@ class Hosts(NamedTuple):
             await asyncio.gather(*lookups, return_exceptions=True)
 
     async def _have_name_of(self, address: str) -> bool:
-        name, _ = await asyncio.get_running_loop().getnameinfo((address, 0), socket.NI_NAMEREQD)
-        name = name.removesuffix(".")
+        name = (await name_of(address)).removesuffix(".")
         return any(name.endswith(each[1:]) if each.startswith("*.") else name == each for each in self.dns_names)
 
 
 async def _resolves_to(name: str, address: str) -> bool:
-    found = await asyncio.get_running_loop().getaddrinfo(name, None, type=socket.SOCK_STREAM)
-    return address in (_address(str(each[4][0])) for each in found)
+    return address in [_address(str(each[0])) for _, each in await addresses_of(name, 0)]
 
 
 def _lower(name: str) -> str:

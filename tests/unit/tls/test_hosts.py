@@ -2,6 +2,8 @@
 
 import asyncio
 import socket
+import threading
+from collections.abc import Iterator
 
 import pytest
 
@@ -72,21 +74,32 @@ def test_listed_server_must_also_be_for_its_host(authority: Authority) -> None:
 
 
 @pytest.fixture
-def dns(monkeypatch: pytest.MonkeyPatch) -> None:
+def dns(no_leaks: None, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """Stand in for the system's DNS: here.test is this host, whose own name is a.b.reverse.test."""
+    is_over = threading.Event()
 
-    async def forward(_loop: object, name: str, port: int | None, **_: object) -> list[tuple[object, ...]]:
+    def forward(name: str, port: int | None, **_: object) -> list[tuple[object, ...]]:
         if name == "slow.test":
-            await asyncio.Event().wait()
+            is_over.wait()
         if name == "unknown.test":
             raise socket.gaierror
-        return [(socket.AF_INET, 0, 0, "", ("127.0.0.2" if name == "there.test" else "127.0.0.1", port or 0))]
+        return [
+            (
+                socket.AF_INET,
+                socket.SOCK_STREAM,
+                0,
+                "",
+                ("127.0.0.2" if name == "there.test" else "127.0.0.1", port or 0),
+            )
+        ]
 
-    async def reverse(*_: object) -> tuple[str, str]:
+    def reverse(*_: object) -> tuple[str, str]:
         return "a.b.reverse.test", "0"
 
-    monkeypatch.setattr(asyncio.BaseEventLoop, "getaddrinfo", forward)
-    monkeypatch.setattr(asyncio.BaseEventLoop, "getnameinfo", reverse)
+    monkeypatch.setattr(socket, "getaddrinfo", forward)
+    monkeypatch.setattr(socket, "getnameinfo", reverse)
+    yield
+    is_over.set()
 
 
 @pytest.mark.usefixtures("dns")
