@@ -45,27 +45,33 @@ spec:
               image: meteorakvs/meteora
               workingDir: /backups
               command: ["/bin/sh", "-ec"]
-              # Old backups go only after a good one. The pattern also matches the partial files of killed runs.
+              # Expired backups go first, so that a full volume recovers. The newest one that verifies stays; if none
+              # does, all stay.
               args:
                 - |
                   tls=/etc/meteora/tls
                   if [ -f $tls/ca.crt ]; then
                     export METEORA_CACERT=$tls/ca.crt METEORA_CERT=$tls/tls.crt METEORA_KEY=$tls/tls.key
                   fi
-                  file=meteora-$(date -u +%Y%m%dT%H%M%SZ).backup
-                  meteora backup --quiet "$file"
-                  meteora backup --quiet --verify "$file"
-                  find . -maxdepth 1 -name "meteora-*.backup*" -mtime "+$KEEP_DAYS" -delete
+                  rm -f meteora-*.unverified*
+                  for kept in $(find . -maxdepth 1 -name "meteora-*Z.backup" | sort -r); do
+                    meteora backup --quiet --verify "$kept" || continue
+                    find . -maxdepth 1 -name "meteora-*.backup*" -mtime "+${KEEP_DAYS:-14}" ! -path "$kept" -delete
+                    break
+                  done
+                  name=meteora-$(date -u +%Y%m%dT%H%M%SZ)
+                  meteora backup --quiet "$name.unverified"
+                  meteora backup --quiet --verify "$name.unverified"
+                  mv "$name.unverified" "$name.backup"
+                  sync .
               env:
-                - name: KEEP_DAYS
-                  value: "14"
                 - name: POD_NAMESPACE
                   valueFrom:
                     fieldRef:
                       fieldPath: metadata.namespace
                 - name: METEORA_ENDPOINTS
                   value: meteora.$(POD_NAMESPACE).svc:5000
-              # With auth enabled: METEORA_USER and METEORA_PASSWORD.
+              # KEEP_DAYS; with auth enabled, METEORA_USER and METEORA_PASSWORD.
               envFrom:
                 - secretRef:
                     name: meteora-backup

@@ -4,7 +4,9 @@ import os
 import re
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Iterator
+from datetime import timedelta
 from pathlib import Path
 
 import kubernetes_validate
@@ -17,6 +19,7 @@ from tests.server.served import ServedNode, served_cluster
 
 OBJECTS = manifests(DEPLOY / "kubernetes-backup" / "cronjob.yaml")
 POD = OBJECTS[-1]["spec"]["jobTemplate"]["spec"]["template"]
+PROGRAMS = Path(sys.executable).parent
 SERVICE = DEPLOY / "systemd" / "meteora-backup.service"
 
 
@@ -34,28 +37,50 @@ def node(tmp_path_factory: pytest.TempPathFactory, free_port: Callable[[], int])
         yield cluster.nodes[0]
 
 
+@pytest.fixture(scope="module")
+def backup(node: ServedNode) -> bytes:
+    return subprocess.check_output([PROGRAMS / "meteora", "backup", "-a", node.config.kv_address, "-"])
+
+
+def stored(folder: Path, content: bytes, *, days: int) -> Path:
+    """Write the file of a run that was `days` ago."""
+    then = time.time() - timedelta(days=days).total_seconds()
+    file = folder / time.strftime("meteora-%Y%m%dT%H%M%SZ.backup", time.gmtime(then))
+    file.write_bytes(content)
+    os.utime(file, (then, then))
+    return file
+
+
 def run(script: str, folder: Path, endpoints: str) -> int:
-    """Run a script in a folder that has one backup of 1970, and one of today."""
-    (folder / "meteora-new.backup").touch()
-    (folder / "meteora-old.backup").touch()
-    os.utime(folder / "meteora-old.backup", (0, 0))
-    path = f"{Path(sys.executable).parent}:/usr/bin:/bin"
-    environment = {**os.environ, "PATH": path, "KEEP_DAYS": "14", "METEORA_ENDPOINTS": endpoints}
+    environment = {**os.environ, "PATH": f"{PROGRAMS}:/usr/bin:/bin", "KEEP_DAYS": "7", "METEORA_ENDPOINTS": endpoints}
     return subprocess.run(["/bin/sh", "-ec", script], cwd=folder, env=environment, check=False).returncode
 
 
 @pytest.mark.parametrize("kind", SCRIPTS)
-def test_a_run_adds_a_backup_and_deletes_old_ones(kind: str, node: ServedNode, tmp_path: Path) -> None:
+def test_a_run_adds_a_backup_and_deletes_old_ones(kind: str, node: ServedNode, backup: bytes, tmp_path: Path) -> None:
+    _, *recent = (stored(tmp_path, backup, days=days) for days in (9, 6, 1))
+    (tmp_path / "meteora-killed.unverified.partial").touch()
     assert run(SCRIPTS[kind], tmp_path, node.config.kv_address) == 0
-    made, kept = sorted(tmp_path.iterdir())
+    *kept, made = sorted(tmp_path.iterdir())
     assert re.fullmatch(r"meteora-\d{8}T\d{6}Z\.backup", made.name)
-    assert kept.name == "meteora-new.backup"
+    assert kept == recent
 
 
 @pytest.mark.parametrize("kind", SCRIPTS)
-def test_a_failed_run_deletes_nothing(kind: str, tmp_path: Path) -> None:
+def test_a_failed_run_keeps_the_newest_good_backup(kind: str, backup: bytes, tmp_path: Path) -> None:
+    stored(tmp_path, backup, days=32)
+    good = stored(tmp_path, backup, days=31)
+    stored(tmp_path, backup[:-1], days=30)
     assert run(SCRIPTS[kind], tmp_path, "no address") != 0
-    assert sorted(path.name for path in tmp_path.iterdir()) == ["meteora-new.backup", "meteora-old.backup"]
+    assert list(tmp_path.iterdir()) == [good]
+
+
+@pytest.mark.parametrize("kind", SCRIPTS)
+def test_failing_checks_delete_and_add_no_backup(kind: str, node: ServedNode, backup: bytes, tmp_path: Path) -> None:
+    expired = [stored(tmp_path, backup, days=days) for days in (31, 30)]
+    failing = 'meteora() { [ "$3" != --verify ] && command meteora "$@"; }; '
+    assert run(failing + SCRIPTS[kind], tmp_path, node.config.kv_address) != 0
+    assert sorted(tmp_path.glob("*.backup")) == expired
 
 
 @needs_systemd
