@@ -6,7 +6,7 @@ metadata:
   labels:
     app.kubernetes.io/name: meteora-archive
 spec:
-  # One copy writes, and the other stands by.
+  # One archiver writes, and the other stands by.
   replicas: 2
   selector:
     matchLabels:
@@ -34,7 +34,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: archive
-          image: meteorakvs/meteora
+          image: registry.invalid/meteora
           command: ["/bin/sh", "-ec"]
           args:
             - |
@@ -42,10 +42,8 @@ spec:
               if [ -f $tls/ca.crt ]; then
                 export METEORA_CACERT=$tls/ca.crt METEORA_CERT=$tls/tls.crt METEORA_KEY=$tls/tls.key
               fi
-              exec meteora archive "$LOCATION" --keep "$KEEP" --metrics-address "$METRICS_ADDRESS"
+              exec meteora archive "$LOCATION" --keep "${KEEP:-14d}" --metrics-address "$METRICS_ADDRESS"
           env:
-            - name: KEEP
-              value: 14d
             - name: METRICS_ADDRESS
               value: 0.0.0.0:5090
             - name: POD_NAMESPACE
@@ -54,7 +52,7 @@ spec:
                   fieldPath: metadata.namespace
             - name: METEORA_ENDPOINTS
               value: meteora.$(POD_NAMESPACE).svc:5000
-          # LOCATION and the bucket's variables; with auth enabled, METEORA_USER and METEORA_PASSWORD.
+          # LOCATION, KEEP and the bucket's variables; with auth enabled, METEORA_USER and METEORA_PASSWORD.
           envFrom:
             - secretRef:
                 name: meteora-archive
@@ -77,7 +75,12 @@ spec:
             - name: tls
               mountPath: /etc/meteora/tls
               readOnly: true
+            - name: tmp
+              mountPath: /tmp
       volumes:
+        # Scratch space for commands in `kubectl exec`, such as `meteora get --from-archive`.
+        - name: tmp
+          emptyDir: {}
         - name: tls
           secret:
             secretName: meteora-tls

@@ -42,7 +42,7 @@ spec:
               type: RuntimeDefault
           containers:
             - name: backup
-              image: meteorakvs/meteora
+              image: registry.invalid/meteora
               workingDir: /backups
               command: ["/bin/sh", "-ec"]
               # Expired backups go first, so that a full volume recovers. The newest one that verifies stays; if none
@@ -93,7 +93,11 @@ spec:
                 - name: tls
                   mountPath: /etc/meteora/tls
                   readOnly: true
+                - name: tmp
+                  mountPath: /tmp
           volumes:
+            - name: tmp
+              emptyDir: {}
             - name: backups
               persistentVolumeClaim:
                 claimName: meteora-backups

@@ -1,11 +1,10 @@
-# kubectl apply -k deploy/kubernetes-backup (docs/backup.md), in the namespace of deploy/kubernetes or kubernetes-tls.
+# kubectl apply -k deploy/kubernetes-backup (docs/kubernetes.md), in the namespace of the nodes.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 labels:
   - pairs:
       app.kubernetes.io/part-of: meteora
-images:
-  - name: meteorakvs/meteora
-    newTag: latest
+components:
+  - ../kubernetes-image
 resources:
   - cronjob.yaml

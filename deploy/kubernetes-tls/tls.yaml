@@ -1,5 +1,5 @@
-# The secret `meteora-tls` has what a node shows to clients and to peers (tls.crt, tls.key), and the CA of all (ca.crt).
-# Behind what is there, because a variable may speak only of those before it.
+# The secret `meteora-tls` has the nodes' certificate for both ports (tls.crt, tls.key), and the CA (ca.crt).
+# The patch appends its variables, because a variable can refer only to earlier ones.
 - op: add
   path: /spec/template/spec/containers/0/env/-
   value:
@@ -35,7 +35,7 @@
   value:
     name: METEORA_PEER_TRUSTED_CA_FILE
     value: /etc/meteora/tls/ca.crt
-# Whoever is let in as a peer must bear the name of the pods; clients of the same CA do not.
+# A peer's certificate must have the pods' name, so a client of the same CA can't act as a peer.
 - op: add
   path: /spec/template/spec/containers/0/env/-
   value:
@@ -64,10 +64,10 @@
     mountPath: /etc/meteora/tls
     readOnly: true
 - op: add
-  path: /spec/template/spec/volumes
+  path: /spec/template/spec/volumes/-
   value:
-    - name: tls
-      secret:
-        secretName: meteora-tls
-        # The group of the pod, and nobody else.
-        defaultMode: 0440
+    name: tls
+    secret:
+      secretName: meteora-tls
+      # Only the pod's group can read the key.
+      defaultMode: 0440

@@ -1,5 +1,5 @@
-# The Raft port is for the nodes alone, and metrics are for what runs in the namespace `monitoring`; probes are always let
-# in. It takes a network plugin that knows policies; others ignore this.
+# Only nodes reach the Raft port. Only the namespace `monitoring` and the kubelet's probes reach the metrics port.
+# A network plugin without support for policies ignores this file.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

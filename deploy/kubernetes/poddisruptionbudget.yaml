@@ -1,5 +1,5 @@
-# Of three nodes, one may be away: two are a majority. Only evictions ask this budget, as those of `kubectl drain` and
-# upgrade.sh. `kubectl delete pod` doesn't, nor does the controller of the StatefulSet.
+# One node may be down at a time. The budget limits only evictions, such as those of `kubectl drain` and upgrade.sh.
+# `kubectl delete pod` and the StatefulSet's controller ignore it.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -14,7 +14,7 @@ spec:
       targetPort: kv
       appProtocol: grpc
 ---
-# A name for each node. Those that aren't ready are found, too: they become ready by finding each other.
+# A DNS name for each pod, ready or not: pods must find each other to become ready.
 apiVersion: v1
 kind: Service
 metadata:

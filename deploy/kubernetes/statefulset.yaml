@@ -6,14 +6,13 @@ metadata:
     app.kubernetes.io/name: meteora
 spec:
   serviceName: meteora-peers
-  replicas: 3
-  # All at once: the first one founds the cluster only once it has heard from all others that they are in none.
+  # All pods start together, because the first one founds the cluster only after all others have answered.
   podManagementPolicy: Parallel
   # Pods get a new template by upgrade.sh, which evicts them one after another. Before Kubernetes 1.37 the controller
   # itself would restart a pod while one of a lower number is down, and so could take away the majority.
   updateStrategy:
     type: OnDelete
-    # Removes what a StatefulSet with `RollingUpdate` has here, which `kubectl apply` would keep and then reject.
+    # Clears the defaults of `RollingUpdate` in an existing set. Kubernetes rejects them beside `OnDelete`.
     rollingUpdate: null
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: Retain
@@ -26,10 +25,10 @@ spec:
       labels:
         app.kubernetes.io/name: meteora
     spec:
-      # Or the service `meteora` would set METEORA_PORT and the like.
+      # Service links would set METEORA_PORT and similar variables.
       enableServiceLinks: false
       automountServiceAccountToken: false
-      # To hand leadership over, and to answer what was begun.
+      # Time to transfer leadership and finish open requests.
       terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
@@ -48,7 +47,7 @@ spec:
               labelSelector:
                 matchLabels:
                   app.kubernetes.io/name: meteora
-      # Zones are spread over as far as there are any.
+      # Pods spread over zones where possible.
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
@@ -58,10 +57,16 @@ spec:
               app.kubernetes.io/name: meteora
       containers:
         - name: meteora
-          image: meteorakvs/meteora
-          # meteora-0 is node 1: ids begin at 1.
+          image: registry.invalid/meteora
+          # meteora-0 is node 1. The loop adds all further pods to the list: otherwise the first three would found an
+          # empty cluster after the loss of their volumes, although another pod has the data.
           command: ["/bin/sh", "-c"]
-          args: ['METEORA_ID=$((${POD_NAME##*-} + 1)) exec meteora start']
+          args:
+            - |
+              for pod in $(seq 3 $((POD_COUNT - 1))); do
+                METEORA_INITIAL_CLUSTER=$METEORA_INITIAL_CLUSTER,meteora-$pod.${METEORA_ADVERTISE_ADDRESS#*.}:7000
+              done
+              METEORA_ID=$((${POD_NAME##*-} + 1)) exec meteora start
           env:
             - name: POD_NAME
               valueFrom:
@@ -71,16 +76,21 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.namespace
+            # kustomization.yaml sets this to its count.
+            - name: POD_COUNT
+              value: "3"
             - name: METEORA_ADVERTISE_ADDRESS
               value: $(POD_NAME).meteora-peers.$(POD_NAMESPACE).svc
-            # Those that begin the cluster; who comes later (replicas: 5) joins by them, so this stays as it is.
             - name: METEORA_INITIAL_CLUSTER
               value: >-
                 meteora-0.meteora-peers.$(POD_NAMESPACE).svc:7000,meteora-1.meteora-peers.$(POD_NAMESPACE).svc:7000,meteora-2.meteora-peers.$(POD_NAMESPACE).svc:7000
-            # A pod whose volume is lost or damaged replaces its former self.
+            # A pod whose volume is lost or damaged replaces its old member.
             - name: METEORA_AUTO_REPLACE
               value: "true"
-            # For probes and scrapers, which show no certificate on the KV port.
+            # A wrong write can be undone for this long.
+            - name: METEORA_HISTORY
+              value: 24h
+            # Probes and scrapers need no certificate on this port.
             - name: METEORA_METRICS_ADDRESS
               value: 0.0.0.0:5080
             - name: METEORA_LOG_FORMAT
@@ -92,7 +102,7 @@ spec:
               containerPort: 7000
             - name: metrics
               containerPort: 5080
-          # A node that waits for the others, or takes a large state in, is given ten minutes.
+          # A node has ten minutes to find its peers, or to load a large state.
           startupProbe:
             httpGet:
               path: /livez
@@ -107,7 +117,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 9
-          # Ready is who has applied all that was acknowledged when it was asked.
+          # A pod is ready once it has caught up with the leader.
           readinessProbe:
             httpGet:
               path: /readyz
@@ -117,16 +127,16 @@ spec:
             failureThreshold: 3
           lifecycle:
             preStop:
-              # For the service to send nobody here any more.
+              # The service needs a moment to stop sending new clients here.
               exec:
                 command: ["/bin/sh", "-c", "sleep 5"]
           resources:
             requests:
-              cpu: 500m
+              cpu: "1"
               memory: 512Mi
             limits:
-              # A node takes 4 GiB if its clients reach all limits at once (docs/limits.md).
-              memory: 5Gi
+              # Above the worst case, in which clients reach all limits at once (docs/limits.md).
+              memory: 6Gi
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -135,6 +145,12 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /var/lib/meteora
+            - name: tmp
+              mountPath: /tmp
+      volumes:
+        # Scratch space for commands in `kubectl exec`.
+        - name: tmp
+          emptyDir: {}
   volumeClaimTemplates:
     - metadata:
         name: data
@@ -142,4 +158,6 @@ spec:
         accessModes: [ReadWriteOnce]
         resources:
           requests:
-            storage: 10Gi
+            # Enough for the default quota (docs/sizing.md). For an existing set, see "Change the size of the volumes"
+            # in docs/kubernetes.md.
+            storage: 25Gi

@@ -9,7 +9,13 @@ set -eu
 set_fields='{.metadata.generation} {.status.observedGeneration} {.spec.replicas} {.status.updateRevision}'
 pod_fields='{.metadata.namespace}/pods/{.metadata.name},{.metadata.labels.controller-revision-hash},'\
 '{.metadata.deletionTimestamp},{.status.conditions[?(@.type=="Ready")].status}'
+# The metrics need neither a login nor a certificate.
+print_metrics='import http.client
+connection = http.client.HTTPConnection("127.0.0.1:5080", timeout=30)
+connection.request("GET", "/metrics")
+print(connection.getresponse().read().decode())'
 progress=
+checked_replicas=
 
 while true; do
     state=$(kubectl "$@" get statefulset/meteora -o "jsonpath=$set_fields")
@@ -18,6 +24,21 @@ $state
 STATE
     pods=$(kubectl "$@" get pods -l app.kubernetes.io/name=meteora \
         -o "jsonpath={range .items[*]}$pod_fields{\"\\n\"}{end}")
+    # The budget counts pods, so it protects the majority only if each voter has one.
+    ready_pod=$(echo "$pods" | awk -F, '!$3 && $4 == "True" { print $1; exit }')
+    if [ -n "$ready_pod" ] && [ "$checked_replicas" != "$replicas" ]; then
+        voters=$(kubectl "$@" exec "${ready_pod##*/}" -c meteora -- python -c "$print_metrics" |
+            awk '$1 == "meteora_cluster_members{role=\"voter\"}" { print int($2) }')
+        if [ -z "$voters" ]; then
+            echo "${ready_pod##*/} did not report the number of voters: check the pod, and run this again" >&2
+            exit 1
+        elif [ "$voters" -gt "$replicas" ]; then
+            echo "the cluster has $voters voters but $replicas pods, so a restart could cost the majority:" \
+                "set the count in kustomization.yaml to $voters and apply it, or finish shrinking by meteora leave" >&2
+            exit 1
+        fi
+        checked_replicas=$replicas
+    fi
     # The controller names the revision of a new template a moment after the template has changed.
     if [ "$generation" = "$observed" ]; then
         ready=$(echo "$pods" | awk -F, -v revision="$revision" '$2 == revision && !$3 && $4 == "True"' | wc -l)

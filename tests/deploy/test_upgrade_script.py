@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 import yaml
 
-from tests.deploy.manifests import KUBERNETES, stateful_set
+from tests.deploy.manifests import KUBERNETES
 
 SCRIPT = KUBERNETES / "upgrade.sh"
-REPLICAS = stateful_set()["spec"]["replicas"]
+REPLICAS = yaml.safe_load((KUBERNETES / "kustomization.yaml").read_text())["replicas"][0]["count"]
 MAX_UNAVAILABLE = yaml.safe_load((KUBERNETES / "poddisruptionbudget.yaml").read_text())["spec"]["maxUnavailable"]
 
 KUBECTL = """#!{python} -SE
@@ -30,6 +30,11 @@ elif arguments[2:4] == ["get", "pods"]:
     for name, pod in pods.items():
         deletion = "2026-01-01T00:00:00Z" if pod["terminating"] else ""
         print(f"shop/pods/{{name}},{{pod['revision']}},{{deletion}},{{pod['ready']}}")
+elif arguments[2] == "exec":
+    assert pods[arguments[3]]["ready"], arguments
+    if not cluster["voters"]:
+        sys.exit("error: unable to upgrade connection")
+    print('meteora_cluster_members{{role="voter"}}', cluster["voters"])
 elif arguments[2:4] == ["create", "--raw"]:
     name = json.loads(sys.stdin.read())["metadata"]["name"]
     assert arguments[4] == f"/api/v1/namespaces/shop/pods/{{name}}/eviction", arguments
@@ -81,7 +86,9 @@ Run = Callable[..., Upgrade]
 def upgrade(tmp_path: Path) -> Run:
     """Runs the script on a cluster whose pods all run the old template; `broken`: pods that aren't ready."""
 
-    def run(broken: dict[str, str] | None = None, *, patience: int = 30, denies: bool = False) -> Upgrade:
+    def run(
+        broken: dict[str, str] | None = None, *, patience: int = 30, denies: bool = False, voters: int = REPLICAS
+    ) -> Upgrade:
         names = [f"meteora-{ordinal}" for ordinal in range(REPLICAS)]
         heals = {name: (broken or {}).get(name, "") for name in names}
         pods = {
@@ -90,7 +97,7 @@ def upgrade(tmp_path: Path) -> Run:
         }
         cluster = {"pods": pods, "observed": 1, "evicted": [], "denies": denies, "patience": patience}
         state = tmp_path / "state.json"
-        state.write_text(json.dumps(cluster | {"fewest_ready": REPLICAS}))
+        state.write_text(json.dumps(cluster | {"fewest_ready": REPLICAS, "voters": voters}))
         for name, program in (("kubectl", KUBECTL), ("sleep", SLEEP)):
             file = tmp_path / name
             file.write_text(program.format(python=sys.executable, max_unavailable=MAX_UNAVAILABLE))
@@ -131,3 +138,10 @@ def test_an_error_of_the_cluster_ends_the_upgrade(upgrade: Run) -> None:
     done = upgrade(denies=True)
     assert done.status == 1
     assert "Forbidden" in done.output
+
+
+@pytest.mark.parametrize(("voters", "reason"), [(5, "5 voters but 3 pods"), (0, "did not report")])
+def test_no_pod_restarts_unless_each_voter_has_one(upgrade: Run, voters: int, reason: str) -> None:
+    done = upgrade(voters=voters)
+    assert (done.status, done.cluster["evicted"]) == (1, [])
+    assert reason in done.output

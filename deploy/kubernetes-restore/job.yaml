@@ -1,0 +1,113 @@
+# One task on the volume of a stopped node. volumes.sh sets the claim, and the task with its options as `args`.
+# The pod must not have the name label of the nodes: the services and the disruption budget select by it.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: meteora-restore
+  labels:
+    app.kubernetes.io/name: meteora-restore
+spec:
+  backoffLimit: 0
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: meteora-restore
+    spec:
+      restartPolicy: Never
+      enableServiceLinks: false
+      automountServiceAccountToken: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile:
+          type: RuntimeDefault
+      containers:
+        - name: restore
+          image: registry.invalid/meteora
+          workingDir: /var/lib/meteora
+          command:
+            - /bin/sh
+            - -ec
+            - |
+              # Copies or moves the node's files into a hidden folder, which a node ignores.
+              keep() {
+                aside=.before-$(date -u +%Y%m%dT%H%M%SZ)
+                mkdir -m 0700 "$aside"
+                find . -maxdepth 1 ! -name ".*" ! -name lost+found -exec "$@" -t "$aside" {} +
+                sync -f .
+                echo "The old data is in $aside."
+              }
+              # The old data stays in place until the restore has succeeded.
+              restore() {
+                rm -rf .restoring
+                meteora restore --quiet -i 1 -d .restoring \
+                  --advertise-address "meteora-0.meteora-peers.$POD_NAMESPACE.svc" "$@" > /tmp/result
+                grep -v "Start it with" /tmp/result
+                keep mv
+                mv .restoring/* .
+                rmdir .restoring
+                sync -f .
+              }
+              case $0 in
+                inspect)
+                  echo no | meteora recover --force-new-cluster 2>&1 |
+                    sed -E '/becomes a new cluster|^- (Node|The|Only) |nothing was changed/d; s/ Entries that only.*//'
+                  ;;
+                recover)
+                  keep cp -a
+                  # A node that is the only member was recovered by an interrupted run.
+                  meteora recover --force-new-cluster --yes "$@" 2> /tmp/errors ||
+                    grep -q "is the only member" /tmp/errors || failed=1
+                  cat /tmp/errors
+                  exit "${failed:-0}"
+                  ;;
+                restore) restore --from-archive "${LOCATION:?the secret meteora-archive must set it}" "$@" ;;
+                restore-file)
+                  [ -f "/backups/$1" ] || { echo "Name one of these backups:"; ls /backups | grep '\.backup$'; exit 1; }
+                  file=/backups/$1
+                  shift
+                  restore "$file" "$@"
+                  ;;
+                set-aside) keep mv ;;
+              esac
+          args: [inspect]
+          env:
+            - name: POD_NAMESPACE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.namespace
+          envFrom:
+            - secretRef:
+                name: meteora-archive
+                optional: true
+          resources:
+            requests:
+              cpu: 100m
+              memory: 512Mi
+            limits:
+              memory: 6Gi
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+          volumeMounts:
+            - name: data
+              mountPath: /var/lib/meteora
+            - name: backups
+              mountPath: /backups
+              readOnly: true
+            - name: tmp
+              mountPath: /tmp
+      volumes:
+        - name: data
+          persistentVolumeClaim:
+            claimName: data-meteora-0
+        # Only restore-file gets the claim meteora-backups here, because a cluster may have none.
+        - name: backups
+          emptyDir: {}
+        - name: tmp
+          emptyDir: {}
