@@ -34,8 +34,7 @@ spec:
             - |
               # Copies or moves the node's files into a hidden folder, which a node ignores.
               keep() {
-                aside=.before-$(date -u +%Y%m%dT%H%M%SZ)
-                mkdir -m 0700 "$aside"
+                aside=$(mktemp -d ".before-$(date -u +%Y%m%dT%H%M%SZ)-XXX")
                 find . -maxdepth 1 ! -name ".*" ! -name lost+found -exec "$@" -t "$aside" {} +
                 sync -f .
                 echo "The old data is in $aside."
@@ -57,10 +56,13 @@ spec:
                     sed -E '/becomes a new cluster|^- (Node|The|Only) |nothing was changed/d; s/ Entries that only.*//'
                   ;;
                 recover)
+                  # A partial copy would fill the volume.
+                  trap 'rm -rf "$aside"' EXIT
                   keep cp -a
+                  trap - EXIT
+                  meteora recover --force-new-cluster --yes "$@" 2> /tmp/errors || failed=1
                   # A node that is the only member was recovered by an interrupted run.
-                  meteora recover --force-new-cluster --yes "$@" 2> /tmp/errors ||
-                    grep -q "is the only member" /tmp/errors || failed=1
+                  grep -q "is the only member" /tmp/errors && exit
                   cat /tmp/errors
                   exit "${failed:-0}"
                   ;;

@@ -47,6 +47,8 @@ clusterDNS: [$address]
 clusterDomain: cluster.local
 runtimeRequestTimeout: 10m
 makeIPTablesUtilChains: false
+cgroupsPerQOS: false
+enforceNodeAllocatable: []
 localStorageCapacityIsolation: false
 evictionHard: {memory.available: 10Mi}
 YAML

@@ -5,9 +5,9 @@ import re
 import shlex
 import shutil
 import time
+from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -61,17 +61,23 @@ class Operator:
         assert status == 1
         return output
 
-    def meteora(self, arguments: str, pod: str = "meteora-0") -> str:
-        return self.shell.wait_for(f"kubectl -n meteora exec {pod} -- meteora {arguments} --timeout 60")
+    def curl(self, pod: str, arguments: str) -> str:
+        """Call a pod until it answers. Under emulation, the command meteora takes much longer."""
+        address = self.kubectl(f"get pod/{pod} -o jsonpath={{.status.podIP}}")
+        tls = "--cacert ca.crt --cert pods.crt --key pods.key"
+        return self.machine.wait_for(f"curl -fsS {tls} --connect-to ::{address}: {arguments}")
+
+    def put(self, key: str, pod: str = "meteora-0") -> None:
+        request = json.dumps({"key": b64encode(key.encode()).decode()})
+        self.curl(pod, f"https://localhost:5000/v3/kv/put --json '{request}'")
 
     def keys(self, pod: str = "meteora-0") -> set[str]:
-        return {json.loads(line)["key"] for line in self.meteora("export -", pod).splitlines()}
+        everything = json.dumps({"key": "AA==", "range_end": "AA=="})
+        reply = json.loads(self.curl(pod, f"https://localhost:5000/v3/kv/range --json '{everything}'"))
+        return {b64decode(each["key"]).decode() for each in reply["kvs"]}
 
     def assert_voters(self, count: int) -> None:
-        members: list[Any] = []
-        while not (members and all(each["voter"] for each in members)):
-            members = json.loads(self.meteora("status -o json"))["members"]
-        assert sorted(each["id"] for each in members) == list(range(1, count + 1))
+        self.curl("meteora-0", f"localhost:5080/metrics | grep -F 'meteora_cluster_members{{role=\"voter\"}} {count}'")
         assert len(self.fields(f"pods {NODES}", ".metadata.name")) == count
 
     def wait_for_archive(self, key: str) -> None:
@@ -117,8 +123,9 @@ def test_install(operator: Operator) -> None:
     operator.follow("Install", last=2, tag="1.0")
     operator.kubectl("label namespace meteora pod-security.kubernetes.io/enforce=restricted")
     operator.follow("With mutual TLS")
+    operator.machine.receive(operator.folder, "ca.crt", "pods.crt", "pods.key")
     operator.follow("Install", first=3, tag="1.0")
-    operator.meteora("put installed yes")
+    operator.put("installed")
     operator.assert_voters(3)
 
 
@@ -140,7 +147,7 @@ def test_a_disk_is_lost(operator: Operator) -> None:
 
 def test_grow_to_five_nodes(operator: Operator) -> None:
     operator.follow("Grow to five nodes")
-    operator.meteora("put grown yes", "meteora-4")
+    operator.put("grown", "meteora-4")
     operator.assert_voters(5)
 
 
@@ -187,17 +194,17 @@ def test_restore_refuses_running_nodes(operator: Operator) -> None:
 
 
 def test_restore_to_a_time(operator: Operator) -> None:
-    operator.meteora("put early yes")
+    operator.put("early")
     operator.wait_for_archive("early")
     time.sleep(ARCHIVE_PRECISION_SECONDS)
     at = operator.machine.run("date -u '+%F %T'")
     time.sleep(ARCHIVE_PRECISION_SECONDS)
-    operator.meteora("put late yes")
+    operator.put("late")
     operator.wait_for_archive("late")
     assert "restored:" in operator.follow("Restore to a time", at=at)
     operator.assert_voters(3)
     assert operator.keys("meteora-2") == {"installed", "grown", "early"}
-    operator.meteora("put restored yes")
+    operator.put("restored")
     operator.wait_for_archive("restored")
 
 
