@@ -119,6 +119,17 @@ def operator(tmp_path_factory: pytest.TempPathFactory, free_port: Callable[[], i
         yield operator
 
 
+@pytest.fixture(scope="module")
+def failures_elsewhere(request: pytest.FixtureRequest) -> int:
+    return request.session.testsfailed
+
+
+@pytest.fixture(autouse=True)
+def cluster_is_usable(request: pytest.FixtureRequest, failures_elsewhere: int) -> None:
+    """Fail at once after a failed test, because each later one would wait for its timeout."""
+    assert request.session.testsfailed == failures_elsewhere, "an earlier runbook has failed"
+
+
 def test_install(operator: Operator) -> None:
     operator.follow("Install", last=2, tag="1.0")
     operator.kubectl("label namespace meteora pod-security.kubernetes.io/enforce=restricted")
