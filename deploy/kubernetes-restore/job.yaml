@@ -53,7 +53,8 @@ spec:
               case $0 in
                 inspect)
                   echo no | meteora recover --force-new-cluster 2>&1 |
-                    sed -E '/becomes a new cluster|^- (Node|The|Only) |nothing was changed/d; s/ Entries that only.*//'
+                    grep -Ev 'becomes a new cluster|^- (Node|The|Only) |nothing was changed|stays open' |
+                    sed 's/ Entries that only.*//'
                   ;;
                 recover)
                   # A partial copy would fill the volume.
