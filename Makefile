@@ -215,7 +215,9 @@ test-programs: $(develop_ready) $(needed_etcd) $(programs_ready) ## kube-apiserv
 	$(python) -m pytest --verbose --tb=short $(wildcard $(programs)/with_*.py) $(ARGS)
 
 build/programs/conda/.ready: $(programs)/conda.txt
-	@command -v micromamba >/dev/null || { echo "kube-apiserver and PostgreSQL come from conda-forge: install micromamba" >&2; exit 1; }
+build/kubernetes/.ready: tests/deploy/platforms/conda.txt
+build/programs/conda/.ready build/kubernetes/.ready:
+	@command -v micromamba >/dev/null || { echo "The programs in $< come from conda-forge: install micromamba" >&2; exit 1; }
 	rm -rf $(@D)
 	micromamba create --yes --quiet --prefix "$(abspath $(@D))" --override-channels --channel conda-forge --file $<
 	@touch $@
@@ -226,7 +228,7 @@ build/programs/python/.ready: $(programs)/requirements.txt $(develop_ready)
 
 .PHONY: test-deploy
 platforms := tests/deploy/platforms
-test-deploy: $(develop_ready) build/deploy/.ready ## the image, Compose, systemd and Kubernetes with their runbooks; takes QEMU and root; ARGS="-k systemd"
+test-deploy: $(develop_ready) build/deploy/.ready build/kubernetes/.ready ## the image, Compose, systemd and Kubernetes with their runbooks; takes QEMU and root; ARGS="-k systemd"
 	$(python) -m pytest --verbose --tb=short --timeout 3600 $(wildcard $(platforms)/with_*.py) $(ARGS)
 
 build/deploy/.system: $(platforms)/build.sh
