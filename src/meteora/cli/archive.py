@@ -180,7 +180,7 @@ def _show(location: str, *, reads_files: bool) -> int:
     if problems:
         raise click.ClickException("the archive is not intact: only the moments above can be read or restored")
     if reads_files:
-        write_line("All files are intact.")
+        write_line("All files are whole.")
     return SUCCESS
 
 
