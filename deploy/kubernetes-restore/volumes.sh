@@ -64,7 +64,9 @@ run_job() {
         volumes=$volumes', {"name": "backups", "emptyDir": null, "persistentVolumeClaim": {"claimName": "meteora-backups"}}'
     fi
     arguments=$(printf '%s\n' "$@" | sed 's/["\\]/\\&/g; s/.*/"&"/' | paste -s -d , -)
-    spec='{"containers": [{"name": "restore", "args": ['$arguments']}], "volumes": ['$volumes']}'
+    # The nodes' own image: this clone may name another release, or none.
+    image=$(of_set '.spec.template.spec.containers[?(@.name=="meteora")].image')
+    spec='{"containers": [{"name": "restore", "image": "'$image'", "args": ['$arguments']}], "volumes": ['$volumes']}'
     delete_job
     kubectl kustomize "$(dirname "$0")" |
         kubectl patch --local -f - -o json -p '{"spec": {"template": {"spec": '"$spec"'}}}' |
