@@ -1,7 +1,7 @@
 """Bursts of small calls at the leader, encoded as by Go's client: grpcio would take more CPU than the nodes."""
 
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Any, Final
 
 from bench.calls import Call, Caller, timeout_header
@@ -26,8 +26,8 @@ async def run(turn: Turn) -> AsyncIterator[None]:
         yield
 
 
-def small_calls(turn: Turn, calls_a_second: int) -> None:
-    """Measure each kind after a warm-up of a tenth. The calls have the token of the turn's store, if any."""
+def calls_of_each_kind(turn: Turn, count: int) -> Iterator[tuple[str, list[Call]]]:
+    """Yield the name and so many calls of each kind. The calls have the token of the turn's store, if any."""
     access, random = turn.store.access, turn.random
     requests: dict[str, Callable[[bytes], Any]] = {
         "Put": lambda key: etcd.PutRequest(key=key, value=random.randbytes(64)),
@@ -37,7 +37,6 @@ def small_calls(turn: Turn, calls_a_second: int) -> None:
         ),
     }
     metadata = [(name.encode(), value.encode()) for name, value in access.metadata]
-    total = round(calls_a_second * turn.plan.seconds)
     for name, (method, request) in zip(SMALL, requests.items(), strict=True):
         calls = [
             Call(
@@ -45,8 +44,15 @@ def small_calls(turn: Turn, calls_a_second: int) -> None:
                 request(b"key/%d" % random.randrange(turn.plan.keys)).SerializeToString(),
                 (timeout_header(5_000_000 - random.randrange(5_000)), *metadata),
             )
-            for _ in range(total + total // 10)
+            for _ in range(count)
         ]
+        yield name, calls
+
+
+def small_calls(turn: Turn, calls_a_second: int) -> None:
+    """Measure each kind after a warm-up of a tenth."""
+    access, total = turn.store.access, round(calls_a_second * turn.plan.seconds)
+    for name, calls in calls_of_each_kind(turn, total + total // 10):
         settle([turn.cluster], quiet_samples=1)
         with Caller(access.addresses[0], PEAK, calls, access.certificates.context("h2")) as caller:
             caller.make(len(calls) - total)

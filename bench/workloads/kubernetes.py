@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator
 from functools import partial
 from itertools import count
 from random import Random
@@ -11,7 +11,7 @@ from typing import Final
 from bench.results import DURATION, LONGEST, P50, P99
 from bench.workloads.observers import observing, prober, stamp, watcher
 from bench.workloads.store import delete_op, expect, for_each, prefixed, put_op, unchanged, watch_request
-from bench.workloads.turn import Turn, meanwhile, milliseconds_at
+from bench.workloads.turn import Slice, Turn, Work, meanwhile, milliseconds_at
 from meteora.pb.etcd import rpc_pb2 as etcd
 
 PODS, NODES, EVENTS = b"/registry/pods/", b"/registry/nodes/", b"/registry/events/"
@@ -78,6 +78,11 @@ async def run(turn: Turn) -> AsyncIterator[None]:
     await asyncio.sleep(freed_at - time.monotonic())
     turn.note_size(EMPTIED)
     yield
+
+
+def slices(turn: Turn) -> AsyncGenerator[Slice, None]:
+    """Fill the store, and yield a slice of each of the main loads."""
+    return _Objects(turn).slices()
 
 
 def half_compressible(random: Random, pieces: int) -> bytes:
@@ -156,14 +161,36 @@ class _Objects:
             await turn.load(COUNTS, partial(self._count_of, PODS, self._count, count_only=True), 1)
             await turn.load(FIRST_COUNTS, self._first_count, 1)
         await turn.load(COLD_GETS, self._get, 64)
-        lease = await store.grant(3_600)
+        await turn.load(LEASED, partial(self._event, await store.grant(3_600)), 64)
 
-        async def event() -> None:
-            key = EVENTS + b"%08x" % (next(self._events) * 2654435761 % 2**32)
-            put = put_op(key, self._value(EVENT_BYTES), lease)
-            expect((await store.txn(compare=[unchanged(key, 0)], success=[put])).succeeded, True, "an event is new")
+    async def _event(self, lease: int) -> None:
+        key = EVENTS + b"%08x" % (next(self._events) * 2654435761 % 2**32)
+        put = put_op(key, self._value(EVENT_BYTES), lease)
+        expect((await self._store.txn(compare=[unchanged(key, 0)], success=[put])).succeeded, True, "an event is new")
 
-        await turn.load(LEASED, event, 64)
+    async def slices(self) -> AsyncGenerator[Slice, None]:
+        def slice_of(load: str, work: Work, requests: int, tasks: int) -> Slice:
+            return Slice(load, requests, partial(for_each, range(requests), lambda _: work(), tasks))
+
+        async def beside_an_update(work: Work) -> None:
+            await asyncio.gather(work(), self._update())
+
+        async def past_page() -> None:
+            page = await store.range(**rest, limit=PAGE_KEYS, revision=past)
+            rest["key"] = page.kvs[-1].key + b"\0" if page.more else PODS
+
+        store, rest = self._store, prefixed(PODS)
+        await self.fill()
+        async with observing(partial(watcher, PODS, 1), store.access):
+            for writers, load in UPDATES.items():
+                yield slice_of(load, self._update, 300, writers)
+            await store.put(key=PODS)
+        past = (await store.delete(key=PODS)).header.revision
+        await for_each(range(PAST_UPDATES), lambda _: self._update(), 64)
+        yield slice_of(PAST_LISTS, partial(beside_an_update, past_page), 3, 1)
+        count_all = partial(self._count_of, PODS, self._count, count_only=True)
+        yield slice_of(COUNTS, partial(beside_an_update, count_all), 20, 1)
+        yield slice_of(LEASED, partial(self._event, await store.grant(3_600)), 300, 64)
 
     async def _list(self, load: str, revision: int) -> None:
         """Read every page. Early pages alone would be unfair to etcd, which counts the remaining keys for each."""

@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from itertools import count
 from random import Random
+from typing import NamedTuple
 
 from bench.plan import Bench
 from bench.race import Racer
@@ -15,6 +16,14 @@ from bench.workloads.observers import Latencies
 from bench.workloads.store import Access, Store
 
 Work = Callable[[], Awaitable[object]]
+
+
+class Slice(NamedTuple):
+    """A short piece of a load, with a fixed number of requests."""
+
+    load: str
+    requests: int
+    work: Work
 
 
 class Turn:
