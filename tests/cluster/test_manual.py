@@ -176,10 +176,10 @@ def test_first_commands_are_targets_of_the_makefile() -> None:
 
 
 def test_container_commands_fit_the_dockerfile() -> None:
-    """They need an engine, so a test can't run them."""
+    """Only `make test-deploy` has an engine."""
     build, run = apart("docker build").splitlines()
     built = re.fullmatch(r"docker build -t (\S+) \.", build)
-    used = re.fullmatch(r"docker run --rm -p 127\.0\.0\.1:5000:(\d+) -v \w+:(\S+) (\S+)", run)
+    used = re.fullmatch(r"docker run --rm --pull never -p 127\.0\.0\.1:5000:(\d+) -v \w+:(\S+) (\S+)", run)
     assert built
     assert used
     port, volume, image = used.groups()
