@@ -31,7 +31,7 @@ SLICES_A_ROUND: Final = 8
 
 
 def run(bench: Bench) -> None:
-    """Measure Kubernetes' requests, bursts, lone puts and floods."""
+    """Measure Kubernetes' requests, bursts, lone puts and a flood of small puts."""
     if bench.plan.baseline is None:
         bench.say(f"{PART}: skipped, because it needs --baseline")
         return

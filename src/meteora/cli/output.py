@@ -1,7 +1,7 @@
 """Output of commands: bytes, lines and tables on stdout, and a progress bar.
 
 Rule: only `write_output` passes controls to a terminal. Keys and values go through `meteora.escapes` first.
-With -o json, stdout has only the objects of `write_result`, and sentences go to stderr.
+With -o json, stdout has only objects of JSON, and sentences go to stderr.
 """
 
 import os
