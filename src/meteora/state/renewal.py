@@ -4,7 +4,8 @@ Earlier histories went on from the same data, and clients remember their revisio
 again. The data say nothing about these histories, so the wall clock orders them: each begins at the revision of its
 time. Clients also send revisions back, so revisions stay as short as their data allow.
 
-Assumptions: a cluster averages less than half of its clock's rate, and no earlier history is ahead of the clock.
+Assumptions: a cluster averages less than half of its clock's rate, and the clocks are right. Then no history gets ahead
+of the clock, in whatever order backups are restored.
 """
 
 import secrets
@@ -16,7 +17,7 @@ MIN_DISTANCE: Final = 1_000_000_000
 """Revisions that a new history skips if the clock is not set."""
 
 MIN_SECONDS: Final = 1_000
-"""Seconds of its clock that a new history skips at least. It can be ahead of the clock for twice as long."""
+"""Seconds of its clock that a new history skips at least, if its data are ahead of that clock."""
 
 FIRST_LONG_REVISION: Final = 10**14
 """The first revision with 15 digits. Lua's JSON prints only 14."""
@@ -71,12 +72,15 @@ class Bump(NamedTuple):
 
     def _by_clock(self, clock: _Clock, latest: int) -> int:
         now = clock.revision_at(self.now_seconds)
-        if now <= 0:
+        if now <= MIN_DISTANCE:
             return latest + MIN_DISTANCE
         # A backup from a host with a wrong clock may seem older than revision 0.
         age = min(int(max(self.age_seconds, 0) * clock.revisions_per_second), now)
-        # The minimum rises with time, too, or two restores of one backup could both begin there. It rises at half the
-        # clock's rate, so that the clock overtakes it.
+        # The date of a backup is rounded down to a second.
+        if latest < min(now, now - age + clock.revisions_per_second):
+            return now
+        # The data were ahead of the clock when they were saved. The minimum rises with time, or two restores of one
+        # backup would both begin there. It rises at half the clock's rate, so that the clock overtakes it.
         return max(now, latest + MIN_SECONDS * clock.revisions_per_second + max(now - latest, age) // 2)
 
 

@@ -26,8 +26,8 @@ from meteora.testing.replay import Replay
 CALLED_SECONDS: Final = 5.0
 """Seconds in which a running member calls each of its peers: the timeout of one attempt, and the longest pause."""
 
-OPERATOR_SECONDS: Final = 3_600.0
-"""Seconds of the wall clock before each restore or recovery: both assume that no history is ahead of the clock."""
+OPERATOR_SECONDS: Final = 1.0
+"""Seconds of the wall clock before each restore or recovery, which take no simulated time."""
 
 
 class _Backup(NamedTuple):

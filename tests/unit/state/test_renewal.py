@@ -16,18 +16,18 @@ LONG_LATEST = [10**14 - 1, 10**14, *(LONG + each for each in AROUND), 2**52]
 @pytest.mark.parametrize("latest", SHORT_LATEST)
 @pytest.mark.parametrize("now", [NOW, NOW + 30 * YEAR])
 def test_short_revision_rises_and_stays_short(latest: int, now: int) -> None:
-    assert latest + 10**8 <= Bump(now).above(latest) < 10**14
+    assert latest < Bump(now).above(latest) < 10**14
 
 
-@pytest.mark.parametrize("now", [0, NOW - 2 * YEAR])
+@pytest.mark.parametrize("now", [0, NOW - 2 * YEAR, 1_767_225_600 + 60])
 def test_revision_rises_by_a_billion_if_the_clock_is_not_set(now: int) -> None:
     assert Bump(now).above(5) == 5 + 10**9
 
 
 @pytest.mark.parametrize("latest", LONG_LATEST)
 @pytest.mark.parametrize("now", [0, NOW])
-def test_long_revision_rises_by_a_billion_and_to_the_microsecond(latest: int, now: int) -> None:
-    assert max(latest + 10**9, now * 10**6) <= Bump(now).above(latest) < 2**53
+def test_long_revision_rises_to_the_microsecond(latest: int, now: int) -> None:
+    assert max(latest + 1, now * 10**6) <= Bump(now).above(latest) < 2**53
 
 
 @pytest.mark.parametrize(
@@ -43,9 +43,21 @@ def test_second_recovery_of_a_young_history_passes_the_first(latest: int, rate: 
     assert Bump(NOW + 61).above(latest) > Bump(NOW + 60).above(latest) + rate
 
 
-def test_older_backup_passes_the_history_of_a_newer_one() -> None:
-    newer = Bump(NOW + 2_040, age_seconds=2_040).above(SHORT)
-    assert Bump(NOW + 2_041, age_seconds=10**6).above(5) > newer + 49_900
+@pytest.mark.parametrize("seconds", [1, 60, 999, 2_040])
+@pytest.mark.parametrize("is_recovery", [False, True])
+def test_older_backup_passes_the_history_of_a_newer_one(seconds: int, is_recovery: bool) -> None:
+    newer = Bump(NOW + seconds, age_seconds=0 if is_recovery else seconds).above(SHORT + 7)
+    assert Bump(NOW + seconds + 1, age_seconds=10**6).above(5) > newer + 49_900
+
+
+@pytest.mark.parametrize("age_seconds", [-60, 0, 60])
+def test_data_ahead_of_the_clock_rise_by_the_minimum(age_seconds: int) -> None:
+    assert Bump(NOW, age_seconds=age_seconds).above(SHORT + 1) > SHORT + 10**8
+
+
+def test_restores_of_one_backup_rise_while_the_clock_overtakes_it() -> None:
+    revisions = [Bump(NOW + age, age_seconds=age).above(SHORT + 10**8) for age in range(0, 9_000, 10)]
+    assert revisions == sorted(set(revisions))
 
 
 def test_backup_dated_1970_begins_at_the_clock() -> None:
