@@ -177,6 +177,18 @@ def test_nodes_with_other_lists_wait_until_they_have_the_same(three: Beginners) 
     three.become_one_cluster()
 
 
+def test_no_cluster_is_founded_while_another_node_has_old_data(three: Beginners) -> None:
+    (three[THIRD].config.data_directory / ".before-2026").mkdir(parents=True)
+    three.start(FIRST, SECOND, THIRD)
+    three.wait_in_vain("finish the restore or recovery")
+
+
+def test_first_node_founds_no_cluster_beside_its_old_data(three: Beginners) -> None:
+    (three[FIRST].config.data_directory / ".before-2026").mkdir(parents=True)
+    three.start(FIRST, SECOND, THIRD)
+    assert "finish the restore or recovery" in str(three[FIRST].outcome())
+
+
 def test_all_of_them_find_each_other_again_whatever_the_list_is_by_then(three: Beginners) -> None:
     three.start(FIRST, SECOND, THIRD)
     three.become_one_cluster()

@@ -567,6 +567,11 @@ def contents(path: Path) -> list[Path]:
     return [each for each in path.iterdir() if not _FROM_OTHERS.fullmatch(each.name)] if path.exists() else []
 
 
+def old_data_in(path: Path) -> str:
+    """Return the name of the last directory in which a runbook has set data aside; empty if there is none."""
+    return max((each.name for each in path.glob(".before-[0-9]*")), default="")
+
+
 def _databases(path: Path) -> list[Path]:
     """Return the directories of the log and of the states."""
     return [*path.glob("raft"), *sorted(each for each in path.glob("kv*") if _DATABASES.fullmatch(each.name))]

@@ -13,6 +13,7 @@ the first start. The rules, so that there are never two clusters:
   others by now than those on the list, so they are asked as well where they were last known. Nor does the first node
   found one as long as another one has such a state.
 - No node founds one while a node of the list has etcd's data: that cluster is being moved, and one member is restored.
+- Nor does one while a node of the list has data that a runbook has set aside: a restore or recovery is not finished.
 - A node asks at its own address, too: two that both take themselves for the first would found one each. No answer from
   there is none that speaks against it, for not every network leads back.
 """
@@ -57,9 +58,11 @@ class Newcomer(PeerServiceServicer):
         former: Former | None = None,
         *,
         etcd_trace: str = "",
+        old_data: str = "",
     ) -> None:
-        """`former`: as of `meet`. `etcd_trace`: the directory in which this node has data of etcd."""
+        """`former`: as of `meet`. `etcd_trace` and `old_data`: as of `Findings`."""
         self._etcd_trace = etcd_trace
+        self._old_data = old_data
         self._instance_id = instance_id
         self._initial_cluster = list(initial_cluster)
         self._former = former
@@ -85,6 +88,12 @@ class Newcomer(PeerServiceServicer):
                 f"it has the data of etcd in {self._etcd_trace}, and joins only a restored member: start that one; if "
                 "there is none, give each node etcd's directories, or stop one node, leave only .member in its "
                 "directory, and run meteora restore there",
+            )
+        if self._old_data:
+            await context.abort(
+                grpc.StatusCode.FAILED_PRECONDITION,
+                f"it has old data in {self._old_data}, and joins only a member: finish the restore or recovery; for an "
+                "empty cluster, move .before-* away on each node, and restart it",
             )
         return peer_pb2.MeetReply(instance_id=self._instance_id)
 

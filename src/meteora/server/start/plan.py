@@ -28,6 +28,8 @@ class Findings(NamedTuple):
     """Whether the directory has etcd's data, and no member's."""
     etcd_trace: str = ""
     """A directory with data of etcd that no swap would find, such as `.member`."""
+    old_data: str = ""
+    """A directory in which a runbook has set data aside."""
     damage: MeteoraError | None = None
     """The damage that has ended the last run of a node with `--auto-replace`."""
     damaged_states: Sequence[str] = ()
@@ -112,6 +114,11 @@ def ensure_may_found(config: NodeConfig, found: Findings) -> None:
     """Raise `DataDirectoryError` or `ConfigurationError` if this node must found no cluster."""
     if found.etcd_trace:
         raise beside_etcd_error(config, found.etcd_trace)
+    if found.old_data:
+        raise DataDirectoryError(
+            f"data directory {config.data_directory} has old data in {found.old_data}, so this node founds no empty "
+            "cluster: finish the restore or recovery. For an empty cluster, move .before-* away"
+        )
     if config.learner:
         raise ConfigurationError("a node with --learner can't found a cluster: give -p the Raft address of a member")
 

@@ -31,7 +31,7 @@ from meteora.server.start.plan import (
     plan_start,
 )
 from meteora.server.swap.start import Swap
-from meteora.storage.data_directory import Identity
+from meteora.storage.data_directory import Identity, old_data_in
 
 JOIN_SECONDS: Final = 2 * ATTEMPT_SECONDS
 """For each member that `--initial-cluster` has led to: a trial and a request. Then the node asks the list again."""
@@ -94,6 +94,7 @@ class Start:
             has_log=self.disk.has_log(),
             has_only_etcd=self.swap.is_due,
             etcd_trace="" if directory.cluster_id else self._etcd_trace(directory.path),
+            old_data=old_data_in(directory.path),
             damage=self._damage,
             damaged_states=[each.name for each in directory.damaged_states],
         )
@@ -193,7 +194,9 @@ async def _meet(config: NodeConfig, host: Host, identity: Identity, found: Findi
     """Return the Raft addresses of members; none if this node is to found a cluster."""
     left = None if found.former is None else Former(found.former.cluster_id, found.former.peers)
     # The other nodes of the list ask this one the same question at the same time.
-    newcomer = Newcomer(identity.instance_id, config.initial_cluster, left, etcd_trace=found.etcd_trace)
+    newcomer = Newcomer(
+        identity.instance_id, config.initial_cluster, left, etcd_trace=found.etcd_trace, old_data=found.old_data
+    )
     async with host.reception(newcomer):
         return await meet(host.dialler, config.initial_cluster, config.raft_address, identity.instance_id, left)
 
