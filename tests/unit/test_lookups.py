@@ -8,6 +8,7 @@ import pytest
 
 from meteora.http2.dialling import open_socket
 from meteora.lookups import MAX_LOOKUPS, addresses_of
+from meteora.tls.hosts import Hosts
 
 PATIENCE_SECONDS = 20
 
@@ -67,6 +68,19 @@ def test_finished_lookup_is_not_cached(dns):
             if thread.name == "meteora looks up":
                 thread.join()
     assert dns.asked == ["slow.test"] * 2
+
+
+def test_certificate_with_many_silent_names_holds_up_no_peer(dns, monkeypatch):
+    async def story():
+        hosts = Hosts([f"slow-{number}.test" for number in range(MAX_LOOKUPS + 1)])
+        check = asyncio.ensure_future(hosts.lead_to("127.0.0.1"))
+        await give_up_on("slow.test")
+        assert await addresses_of("peer.test", 1)
+        dns.answers.set()
+        assert await check
+
+    monkeypatch.setattr(socket, "getnameinfo", lambda *_: ("other.test", "0"))
+    asyncio.run(story())
 
 
 def test_limit_refuses_a_name_but_no_address(dns):

@@ -9,6 +9,9 @@ from typing import Final, NamedTuple
 
 from meteora.lookups import addresses_of, name_of
 
+NAMES_AT_ONCE: Final = 32
+"""Lookups at a time for one certificate. Its names must leave room for those of the peers."""
+
 _LABEL: Final = r"[a-z0-9_][a-z0-9_-]*"
 _HOST_NAME: Final = re.compile(rf"{_LABEL}(\.{_LABEL})*")
 
@@ -34,10 +37,11 @@ class Hosts(NamedTuple):
         )
 
     async def lead_to(self, address: str) -> bool:
-        """Return whether a name resolves to an address, or the address to one of the names. Ask DNS for all at once."""
+        """Return whether a name resolves to an address, or the address to one of the names."""
         address = _address(address)
         names = [name for name in self.dns_names if not name.startswith("*.")]
-        lookups = [asyncio.ensure_future(_resolves_to(name, address)) for name in names]
+        places = asyncio.Semaphore(NAMES_AT_ONCE)
+        lookups = [asyncio.ensure_future(_resolves_to(name, address, places)) for name in names]
         lookups.append(asyncio.ensure_future(self._have_name_of(address)))
         try:
             for lookup in asyncio.as_completed(lookups):
@@ -55,8 +59,9 @@ class Hosts(NamedTuple):
         return any(name.endswith(each[1:]) if each.startswith("*.") else name == each for each in self.dns_names)
 
 
-async def _resolves_to(name: str, address: str) -> bool:
-    return address in [_address(str(each[0])) for _, each in await addresses_of(name, 0)]
+async def _resolves_to(name: str, address: str, places: asyncio.Semaphore) -> bool:
+    async with places:
+        return address in [_address(str(each[0])) for _, each in await addresses_of(name, 0)]
 
 
 def _lower(name: str) -> str:
