@@ -109,9 +109,10 @@ def recover(force_new_cluster: bool, data_directory: Path, bump_revision: int | 
             raise click.ClickException("nothing was changed")
         cluster_id = new_cluster.make()
     write_first_revision(new_cluster.revision)
-    write_line(
+    write_result(
         f"Node {prospect.node_id} is cluster {cluster_id:016x} by itself: start it as before, with the same id. "
-        "Others join with an empty directory, and -p or their --initial-cluster."
+        "Others join with an empty directory, and -p or their --initial-cluster.",
+        cluster_id=f"{cluster_id:016x}",
     )
     return SUCCESS
 
