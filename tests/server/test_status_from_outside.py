@@ -32,6 +32,19 @@ def test_member_that_only_peers_reach_keeps_its_role(hidden):
     assert note.startswith("Node 2 is up, but not reachable from here")
 
 
+def test_status_names_the_cause(hidden):
+    _, client = hidden
+    status = client.status()
+    assert [bool(each.failure) for each in status.members] == [False, True]
+    assert status.members[1].failure in as_table(status)
+
+
+def test_announced_member_is_not_down(hidden, free_port):
+    _, client = hidden
+    client.add_member(3, f"127.0.0.1:{free_port()}")
+    assert "Node 3 was added, and has not joined yet" in as_table(client.status())
+
+
 def test_stopped_member_is_down(hidden):
     node, client = hidden
     node.end()

@@ -119,10 +119,11 @@ def as_table(cluster: "ClusterStatus") -> str:
 
 
 def _why_silent(member: "MemberStatus") -> str:
+    if not member.kv_address:
+        return f"Node {member.node_id} was added, and has not joined yet."
     if member.is_up:
-        return (
-            f"Node {member.node_id} is up, but not reachable from here at {member.kv_address}: add its address to -a."
-        )
+        cause = f"{member.kv_address} {member.failure or 'gave no answer'}".removesuffix(".")
+        return f"Node {member.node_id} is up, but not reachable from here: {cause}. Give -a an address that reaches it."
     return f"Node {member.node_id} is down, or cut off from the nodes that answered."
 
 
@@ -130,7 +131,7 @@ def _row(member: "MemberStatus", leader_id: int | None) -> tuple[str, ...]:
     progress, role = member.progress, member.role
     if progress is None and member.is_up:
         role = "leader" if member.node_id == leader_id else "follower" if member.is_voter else "learner"
-    known = (str(member.node_id), role, member.kv_address, member.raft_address)
+    known = (str(member.node_id), role, member.kv_address or "-", member.raft_address)
     if progress is None:
         return (*known, "-", "-", "-", "-")
     numbers = (progress.term, progress.applied_index, progress.commit_index)

@@ -65,6 +65,8 @@ class MemberStatus:
     """The node's `--name`; empty without one."""
     is_up: bool | None = None
     """Whether the node has answered, or one that has is connected to it; None if those nodes don't say."""
+    failure: str = ""
+    """Why the node gave no answer at `kv_address`; empty if it has answered."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -113,7 +115,7 @@ def cluster_status(first: raft_pb2.NodeStatusReply, asked: Survey) -> ClusterSta
     return ClusterStatus(
         cluster_id=f"{newest.cluster_id:016x}",
         leader_id=newest.leader_id or None,
-        members=tuple(_member(member, by_id) for member in members),
+        members=tuple(_member(member, by_id, asked) for member in members),
         level=newest.level,
         older_members=latest.older_members if newest.level < latest.supported_level else "",
         alarms=_alarms(by_id.values()),
@@ -142,8 +144,8 @@ def _room(answer: raft_pb2.NodeStatusReply) -> NodeRoom | None:
     )
 
 
-def _member(member: raft_pb2.Member, answers: Mapping[int, raft_pb2.NodeStatusReply]) -> MemberStatus:
-    answer = answers.get(member.id)
+def _member(member: raft_pb2.Member, answers: Mapping[int, raft_pb2.NodeStatusReply], asked: Survey) -> MemberStatus:
+    answer, attempt = answers.get(member.id), asked.get(member.address.kv_address)
     return MemberStatus(
         node_id=member.id,
         role=_role(member, answer),
@@ -154,6 +156,7 @@ def _member(member: raft_pb2.Member, answers: Mapping[int, raft_pb2.NodeStatusRe
         room=None if answer is None else _room(answer),
         name=member.name,
         is_up=answer is not None or _is_connected(member.id, answers.values()),
+        failure=attempt.reason if answer is None and isinstance(attempt, Failure) else "",
     )
 
 
