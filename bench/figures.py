@@ -46,6 +46,13 @@ def ratio(ours: Sequence[float], theirs: Sequence[float]) -> Summary:
     return Summary(of_medians, min(of_rounds), max(of_rounds))
 
 
+def paired_ratio(ours: Sequence[float], theirs: Sequence[float]) -> Summary:
+    """Return the median ratio of many pairs, with an interval of about 95 % that assumes no distribution."""
+    ratios = sorted(our / their for our, their in zip(ours, theirs, strict=True))
+    rank = max(round(len(ratios) / 2 - math.sqrt(len(ratios))) - 1, 0)
+    return Summary(median(ratios), ratios[rank], ratios[-1 - rank])
+
+
 def advantage(what: Measure, ours: Sequence[float], theirs: Sequence[float]) -> float:
     """Return how many times as good our figure is as theirs. Above 1 is better for every measure."""
     more, less = map(what.figure, (ours, theirs) if what.higher_is_better else (theirs, ours))

@@ -7,9 +7,10 @@ those of the rounds in brackets. Nothing is left out, whoever is ahead.
 import math
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-from bench import request_shapes, shapes, wide
-from bench.figures import Summary, advantage, is_tie, ratio, summary
-from bench.results import BASELINE, CPU, OF_BASELINE, OF_PLAIN, OURS, PEER, Measure, Results, Series
+from bench import request_shapes, shapes, slices, wide
+from bench.figures import Summary, advantage, is_tie, paired_ratio, ratio, summary
+from bench.results import BASELINE, CPU, OF_BASELINE, OF_PLAIN, OURS, PEER, THROUGHPUT, Measure, Results, Series
+from bench.targets import OF_BASELINE as LEAST_OF_BASELINE
 from bench.targets import TARGETS
 from bench.wide import costs
 
@@ -41,6 +42,8 @@ def _section(results: Results, part: str) -> str:
     if part == shapes.PART:
         return _shapes_section(results)
     ours = [each for each in results.series if each.part == part]
+    if part == slices.PART:
+        return _slices_section(ours)
     systems = list(dict.fromkeys(each.system for each in ours))
     rows = [_row(load, what, by_system, systems) for (load, what), by_system in _side_by_side(ours).items()]
     titles = ("", "", *systems, *[f"{OURS} / {BASELINE}"] * (BASELINE in systems), f"{OURS} / {PEER}", "ahead")
@@ -79,6 +82,17 @@ def _shapes_section(results: Results) -> str:
     titles = ("", OURS, PEER, *(f"{OURS} / {other}" for other in (PEER, *others_names)), "targets")
     targets = f"at most {shapes.MOST_OF_ETCD:g} x {PEER} and {shapes.MOST_OF_PLAIN:g} x the plain form"
     return f"### Shapes\n\n{CPU.name}, {CPU.unit}. Targets for small requests: {targets}.\n\n{table(titles, rows)}"
+
+
+def _slices_section(series: Sequence[Series]) -> str:
+    rows = []
+    for (load, what), found in _side_by_side(series).items():
+        paired = paired_ratio(found[OURS], found[BASELINE])
+        verdict = "" if what != THROUGHPUT else "met" if paired.median >= LEAST_OF_BASELINE else "**missed**"
+        cells = (_cell(each) for each in (summary(found[OURS]), summary(found[BASELINE]), paired))
+        rows.append((load, f"{what.name}, {what.unit}", *cells, verdict))
+    titles = ("", "", OURS, BASELINE, "median ratio (95 % interval)", f"at least {LEAST_OF_BASELINE:g} x")
+    return f"### {slices.PART.capitalize()}\n\n{table(titles, rows)}\n\n{origins(series)}"
 
 
 def _verdict(name: str, of_etcd: float, of_plain: float) -> str:

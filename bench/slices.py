@@ -6,14 +6,12 @@ background work can slow the other's slice; the server CPU of a slice is its bui
 """
 
 import asyncio
-import math
 import time
 from collections.abc import AsyncGenerator, Mapping
 from contextlib import AsyncExitStack, aclosing
 from dataclasses import replace
 from functools import partial
 from random import Random
-from statistics import median
 from typing import Final
 
 from bench import flood, latency
@@ -21,7 +19,7 @@ from bench.calls import Call, Caller
 from bench.plan import LONE, PEAK, Bench
 from bench.race import Racer, racers, settle
 from bench.recipes import PUT
-from bench.results import BASELINE, CPU, OURS, THROUGHPUT, Sample
+from bench.results import CPU, OURS, THROUGHPUT, Sample
 from bench.workloads import bursts, kubernetes
 from bench.workloads.turn import Slice, Turn
 from meteora.pb.etcd.rpc_pb2 import PutRequest
@@ -47,16 +45,20 @@ async def _race(bench: Bench, systems: Mapping[str, Racer]) -> None:
             turn = Turn(bench, system, racer)
             stack.push_async_callback(turn.store.aclose)
             loads[system] = await stack.enter_async_context(aclosing(_loads(turn, count)))
-        while slices := {system: found for system, each in loads.items() if (found := await anext(each, None))}:
+
+        async def next_load() -> dict[str, Slice]:
+            """Check the replies of the last load, and return each system's slice of the next."""
+            return {system: found for system, each in loads.items() if (found := await anext(each, None))}
+
+        slices = await next_load()
+        while slices:
             settle((each.cluster for each in systems.values()), quiet_samples=1)
             samples: dict[str, list[Sample]] = {system: [] for system in systems}
             for _ in range(count):
                 for system in random.sample([*systems], len(systems)):
                     samples[system].append(await _measured(slices[system], systems[system]))
+            slices = await next_load()
             bench.record(PART, samples)
-            key = slices[OURS].load, THROUGHPUT
-            ratios = [ours[key] / theirs[key] for ours, theirs in zip(samples[OURS], samples[BASELINE], strict=True)]
-            bench.say(f"{key[0]}: {median_with_interval(ratios)} of the baseline's rate")
 
 
 async def _measured(each: Slice, racer: Racer) -> Sample:
@@ -66,6 +68,10 @@ async def _measured(each: Slice, racer: Racer) -> Sample:
         (each.load, THROUGHPUT): each.requests / (time.monotonic() - began_at),
         (each.load, CPU): (racer.cpu_seconds() - cpu_before) / each.requests * 1e6,
     }
+
+
+async def _make(caller: Caller, count: int) -> None:
+    caller.make(count)  # This blocks, but nothing else runs beside a slice.
 
 
 async def _loads(turn: Turn, count: int) -> AsyncGenerator[Slice, None]:
@@ -79,22 +85,15 @@ async def _loads(turn: Turn, count: int) -> AsyncGenerator[Slice, None]:
             Call(PUT, PutRequest(key=b"one", value=turn.random.randbytes(value_bytes)).SerializeToString())
         ] * number
 
-    leader, *_, follower = turn.racer.addresses()
+    leader, *followers = turn.racer.addresses()
     loads = [(name, leader, PEAK, calls) for name, calls in bursts.calls_of_each_kind(turn, 2_048 * count)]
-    loads += [
-        (latency.LEADER_PUT, leader, LONE, puts(50 * count)),
-        (latency.FOLLOWER_PUT, follower, LONE, puts(50 * count)),
-    ]
+    loads.append((latency.LEADER_PUT, leader, LONE, puts(50 * count)))
+    if followers:
+        loads.append((latency.FOLLOWER_PUT, followers[-1], LONE, puts(50 * count)))
     # The flood of long values would fill the quota.
     name, (shape, value_bytes) = next(iter(flood.FLOODS.items()))
     loads.append((name, leader, shape, puts(shape.connections * shape.streams * count, value_bytes)))
     for name, address, shape, calls in loads:
         with Caller(address, shape, calls, turn.racer.certificates.context("h2")) as caller:
-            yield Slice(name, len(calls) // count, partial(asyncio.to_thread, caller.make, len(calls) // count))
+            yield Slice(name, len(calls) // count, partial(_make, caller, len(calls) // count))
             caller.replies()
-
-
-def median_with_interval(values: list[float]) -> str:
-    """Return the median with its confidence interval of about 95 %, which assumes no distribution."""
-    ordered, rank = sorted(values), max(round(len(values) / 2 - math.sqrt(len(values))) - 1, 0)
-    return f"{median(ordered):.2f} ({ordered[rank]:.2f} to {ordered[-1 - rank]:.2f})"

@@ -1,5 +1,5 @@
-from bench.slices import median_with_interval
+from bench.figures import paired_ratio
 
 
-def test_interval_of_forty_values_is_that_of_the_sign_test() -> None:
-    assert median_with_interval([*range(40, 0, -1)]) == "20.50 (14.00 to 27.00)"
+def test_interval_of_forty_pairs_is_that_of_the_sign_test() -> None:
+    assert paired_ratio(range(80, 0, -2), [2] * 40) == (20.5, 14, 27)
