@@ -104,11 +104,11 @@ services:
     profiles: [tools]
     command: [status]
 
-  # `meteora restore` into the volume of node 1.
+  # `meteora restore` beside the data of node 1, for volumes.sh.
   restore:
     <<: *client
     profiles: [tools]
-    entrypoint: [meteora, restore, --id, "1", --advertise-address, meteora-1]
+    entrypoint: [meteora, restore, --id, "1", --advertise-address, meteora-1, -d, /var/lib/meteora/.restoring]
     volumes: ["data-1:/var/lib/meteora", "backups:/backups:ro"]
     working_dir: /backups
 

@@ -2,8 +2,9 @@
 # Applies a new image or setting to one node at a time, and stops at the first node that does not get healthy.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
+# shellcheck source-path=SCRIPTDIR
+source ./nodes.sh
 
-nodes=$(docker compose config --services | grep '^meteora-' | sort)
 states=$(docker compose ps --format '{{.Service}} {{.Health}}')
 healthy=() others=()
 for node in $nodes; do

@@ -32,7 +32,7 @@ spec:
             - /bin/sh
             - -ec
             - |
-              # Copies or moves the node's files into a hidden folder, which a node ignores.
+              # Copies or moves the node's files into a hidden folder. Beside that, a node founds no empty cluster.
               keep() {
                 aside=$(mktemp -d ".before-$(date -u +%Y%m%dT%H%M%SZ)-XXX")
                 find . -maxdepth 1 ! -name ".*" ! -name lost+found -exec "$@" -t "$aside" {} +
@@ -42,9 +42,11 @@ spec:
               # The old data stays in place until the restore has succeeded.
               restore() {
                 rm -rf .restoring
+                [ -e identity ] || keep mv > /dev/null
                 meteora restore --quiet -i 1 -d .restoring \
                   --advertise-address "meteora-0.meteora-peers.$POD_NAMESPACE.svc" "$@" > /tmp/result
                 grep -v "Start it with" /tmp/result
+                test -e .restoring/identity
                 keep mv
                 mv .restoring/* .
                 rmdir .restoring

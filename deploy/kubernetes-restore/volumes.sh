@@ -10,6 +10,9 @@ usage='usage: volumes.sh -n NAMESPACE TASK
   restore-file FILE [OPTION...]  start a new cluster from a file on the claim meteora-backups
 The options are those of meteora recover and meteora restore.'
 
+# The time that inspect gives a volume to be mounted.
+mount_seconds=${MOUNT_SECONDS:-180}
+
 fail() {
     echo "$*" >&2
     exit 1
@@ -54,6 +57,10 @@ delete_job() {
     kubectl delete job/meteora-restore --ignore-not-found --cascade=foreground > /dev/null
 }
 
+is_pending() {
+    [ "$(kubectl get pods -l job-name=meteora-restore -o 'jsonpath={.items[*].status.phase}')" = Pending ]
+}
+
 # run_job POD TASK [OPTION...]: runs a task of job.yaml on the volume of a pod, and prints its output.
 run_job() {
     claim=data-$1
@@ -66,19 +73,30 @@ run_job() {
     arguments=$(printf '%s\n' "$@" | sed 's/["\\]/\\&/g; s/.*/"&"/' | paste -s -d , -)
     # The nodes' own image: this clone may name another release, or none.
     image=$(of_set '.spec.template.spec.containers[?(@.name=="meteora")].image')
-    spec='{"containers": [{"name": "restore", "image": "'$image'", "args": ['$arguments']}], "volumes": ['$volumes']}'
+    spec='"containers": [{"name": "restore", "image": "'$image'", "args": ['$arguments']}], "volumes": ['$volumes']'
+    for field in imagePullSecrets nodeSelector tolerations; do
+        value=$(of_set ".spec.template.spec.$field")
+        spec="$spec, \"$field\": ${value:-null}"
+    done
     delete_job
     kubectl kustomize "$(dirname "$0")" |
-        kubectl patch --local -f - -o json -p '{"spec": {"template": {"spec": '"$spec"'}}}' |
+        kubectl patch --local -f - -o json -p '{"spec": {"template": {"spec": {'"$spec"'}}}}' |
         kubectl create -f - > /dev/null
-    outcome=/
+    outcome=/ deadline=$(($(date +%s) + mount_seconds))
     while [ "$outcome" = / ]; do
         sleep 2
+        if [ "$1" = inspect ] && [ "$(date +%s)" -gt "$deadline" ] && is_pending; then
+            echo "- Its Job has not started in $mount_seconds seconds:"
+            kubectl describe pod -l job-name=meteora-restore | sed -n '/^Events:/,$p'
+            delete_job
+            return
+        fi
         outcome=$(kubectl get job/meteora-restore -o 'jsonpath={.status.succeeded}/{.status.failed}')
     done
     kubectl logs job/meteora-restore -c restore || true
     delete_job
-    [ "$outcome" = 1/ ] || fail "$1 failed on $claim, and the nodes stay stopped: correct the cause, and run this again"
+    [ "$outcome" = 1/ ] || [ "$1" = inspect ] ||
+        fail "$1 failed on $claim, and the nodes stay stopped: correct the cause, and run this again"
 }
 
 # new_cluster POD TASK [OPTION...]: the other volumes change only after the task has succeeded.

@@ -4,7 +4,7 @@ kind: Kustomization
 labels:
   - pairs:
       app.kubernetes.io/part-of: meteora
-# The number of nodes. Change it only here: the next apply undoes a `kubectl scale`.
+# The number of nodes. The runbooks keep it current, because an apply undoes a `kubectl scale`.
 replicas:
   - name: meteora
     count: 3

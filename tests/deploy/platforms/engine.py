@@ -69,7 +69,9 @@ def docker_engine(free_port: Callable[[], int]) -> Iterator[Engine]:
             engine = Engine(stack.enter_context(virtual_machine(*tunnels)), ports)
             engine.run("systemctl start docker")
         engine.run(f"docker image inspect {IMAGE} > /dev/null")
-        engine.shell.receive(ROOT, ".dockerignore", "deploy/compose/upgrade.sh", "deploy/compose/set-aside.sh")
+        engine.shell.receive(
+            ROOT, ".dockerignore", *(f"deploy/compose/{each}.sh" for each in ("nodes", "upgrade", "volumes"))
+        )
         engine.write("deploy/compose/compose.yaml", (ROOT / "deploy/compose/compose.yaml").read_text())
         engine.write("Dockerfile", f"FROM {IMAGE}\nLABEL test={engine.name}\n")
         yield engine

@@ -49,7 +49,9 @@ def kubernetes(folder: Path, free_port: Callable[[], int], s3_port: int) -> Iter
         _add_volumes(api, machine)
         stack.enter_context(repeating(_Names(api, machine).publish, pause_seconds=1))
         variables = (f"PATH={PROGRAMS}:{os.environ['PATH']}", f"HOME={folder}", f"KUBECONFIG={folder}/kubeconfig")
-        operator = Shell(["env", "--ignore-environment", f"--chdir={folder}", *variables, "sh", "-c"])
+        operator = Shell(
+            ["env", "--ignore-environment", f"--chdir={folder}", *variables, "MOUNT_SECONDS=40", "sh", "-c"]
+        )
         operator.wait_for("kubectl wait node/localhost --for=condition=Ready")
         yield Kubernetes(folder, operator, machine)
 

@@ -27,14 +27,14 @@ _SLOW_NODE = {
         "interval": "5m",
         "timeout": "1m",
         "start_period": "10m",
-        "start_interval": "8s",
+        "start_interval": "3s",
     },
 }
 OVERRIDE = {
     **{f"meteora-{node}": _SLOW_NODE for node in range(1, 6)},
     "cli": {"entrypoint": ["sh", "-c", 'exec meteora "$$@" --timeout 1m', "sh"]},
 }
-"""The override for an emulated processor. There the image's check in Python starves the nodes, so Bash asks."""
+"""The override for the virtual machine. There the image's check in Python starves the nodes, so Bash asks."""
 
 NEXT_RELEASE = "99.0.0"
 NEXT_IMAGE = f"""
@@ -85,7 +85,7 @@ class Cluster:
         self.run("docker volume rm " + " ".join(f"{self.engine.name}_data-{node}" for node in nodes))
 
     def old_copies(self, node: int) -> int:
-        files = self.run(f"docker compose exec -T meteora-{node} find /var/lib/meteora -path '*/.old-*/identity'")
+        files = self.run(f"docker compose exec -T meteora-{node} find /var/lib/meteora -path '*/.before-*/identity'")
         return len(files.split())
 
 
@@ -137,7 +137,7 @@ def test_backups_hold_the_data(cluster: Cluster) -> None:
 
 def test_status_outside_tells_down_from_unreachable(cluster: Cluster) -> None:
     cluster.run("docker compose stop meteora-1")
-    # The command gives each node one second, which an emulated node can miss.
+    # The command gives each node one second, which a slow node can miss.
     output = cluster.wait_for(
         f"docker run --rm --pull never --network host {TAG} status -a 127.0.0.1:5002 --timeout 1m | grep '^Node . is'"
     )
@@ -171,6 +171,14 @@ def test_cluster_grows_to_five_voters(cluster: Cluster) -> None:
     assert cluster.has(b"first", node=5)
 
 
+def test_scripts_refuse_a_clone_that_lacks_nodes(cluster: Cluster) -> None:
+    running = cluster.run("docker compose ps --quiet | sort")
+    cluster.run("mkdir ../clone; cp *.sh *.yaml ../clone")
+    for script in ("upgrade.sh", "volumes.sh restore --from-archive archive"):
+        assert "meteora-4 has data, but .env lacks" in cluster.fails(f"../clone/{script}")
+    assert cluster.run("docker compose ps --quiet | sort") == running
+
+
 def test_upgrade_keeps_five_nodes_and_stops_one_at_a_time(cluster: Cluster) -> None:
     before = cluster.identity(5)
     cluster.engine.shell.run("cat >> Dockerfile", NEXT_IMAGE.encode())
@@ -193,7 +201,7 @@ def test_node_5_recovers_a_lost_majority(cluster: Cluster) -> None:
     for mistake, error in (("", "not one of the nodes"), ("meteora-1", "meteora: ")):
         assert error in cluster.fails(runbook("A majority is lost", slice(1, None), survivor=mistake))
     output = cluster.run(runbook("A majority is lost", survivor="meteora-5"))
-    assert re.findall(r"Node (\d) in .*\n- Its log ends", output) == ["4", "5", "5"]
+    assert re.findall(r"meteora-(\d):\n- Its log ends", output) == ["4", "5"]
     assert cluster.identity(5) != before
     assert cluster.has(b"first")
     assert [cluster.old_copies(node) for node in (4, 5)] == [1, 1]
@@ -214,6 +222,7 @@ def test_failed_restore_leaves_the_old_cluster(cluster: Cluster) -> None:
     assert cluster.run("docker compose ps --quiet") == ""
     cluster.run("docker compose up --wait")
     assert cluster.identity(3) == before
+    assert cluster.old_copies(1) == 0
 
 
 def test_restore_drops_the_writes_after_its_time(cluster: Cluster) -> None:
@@ -229,11 +238,16 @@ def test_restore_drops_the_writes_after_its_time(cluster: Cluster) -> None:
     assert cluster.old_copies(2) == 1
 
 
-def test_backup_file_restores_after_all_volumes_are_lost(cluster: Cluster) -> None:
+def test_no_empty_cluster_forms_after_a_failed_restore(cluster: Cluster) -> None:
     cluster.run("docker compose down --volumes")
-    (line,) = re.findall(r"`(docker [^`]* < Monday.backup &&)`", (ROOT / PAGE).read_text())
-    line = line.replace("Monday.backup", cluster.run("ls *.backup"))
-    cluster.run(re.sub(".*--from-archive.*", line, runbook("Restore to a time", slice(2, None))))
+    cluster.fails("./volumes.sh restore missing.backup")
+    cluster.run("docker compose up --detach")
+    cluster.wait_for("docker compose logs meteora-1 | grep 'founds no empty cluster'")
+
+
+def test_backup_file_restores_after_all_volumes_are_lost(cluster: Cluster) -> None:
+    (line,) = re.findall(r"`([^`]* < Monday.backup)`", (ROOT / PAGE).read_text())
+    cluster.run(line.replace("Monday.backup", cluster.run("ls *.backup")))
     cluster.identity(3)
     assert [cluster.has(key, node=2) for key in (b"first", b"early")] == [True, False]
     cluster.wait_for("docker compose run --rm cli get --from-archive archive first")

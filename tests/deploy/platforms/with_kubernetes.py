@@ -37,7 +37,7 @@ class Operator:
         """Replace the copy of deploy/, and so forget all edits."""
         shutil.copytree(DEPLOY, self.folder / "deploy", dirs_exist_ok=True)
         with (self.folder / "deploy/kubernetes-image/kustomization.yaml").open("a") as file:
-            file.write(Path(__file__).with_name("emulation.yaml").read_text())
+            file.write(Path(__file__).with_name("one_machine.yaml").read_text())
 
     def follow(self, heading: str, first: int = 1, last: int | None = None, **choices: str) -> str:
         """Type steps of a runbook, and return their output. Only the final check is repeated until it succeeds."""
@@ -62,7 +62,7 @@ class Operator:
         return output
 
     def curl(self, pod: str, arguments: str) -> str:
-        """Call a pod until it answers. Under emulation, the command meteora takes much longer."""
+        """Call a pod until it answers. In this machine, the command meteora takes much longer."""
         address = self.kubectl(f"get pod/{pod} -o jsonpath={{.status.podIP}}")
         tls = "--cacert ca.crt --cert pods.crt --key pods.key"
         return self.machine.wait_for(f"curl -fsS {tls} --connect-to ::{address}: {arguments}")
@@ -157,7 +157,10 @@ def test_a_disk_is_lost(operator: Operator) -> None:
 
 
 def test_grow_to_five_nodes(operator: Operator) -> None:
+    """The operator has a new clone, which names no usable image."""
+    operator.unpack_release()
     operator.follow("Grow to five nodes")
+    assert operator.fields(f"pods {NODES}", '..env[?(@.name=="POD_COUNT")].value') == ["5"] * 5
     operator.put("grown", "meteora-4")
     operator.assert_voters(5)
 
@@ -181,7 +184,11 @@ def test_a_majority_is_lost(operator: Operator) -> None:
     """The first three pods lose their data, and must not found an empty cluster."""
     lost = ("meteora-0", "meteora-1", "meteora-2")
     operator.break_disks(*lost)
-    output = operator.follow("A majority is lost", lost=" ".join(lost), survivor="meteora-4")
+    operator.follow("A majority is lost", last=1)
+    operator.machine.run(f"rm -r /volumes/{operator.volume('meteora-1')}")
+    operator.unpack_release()
+    output = operator.follow("A majority is lost", first=2, lost=" ".join(lost), survivor="meteora-4")
+    assert re.search(r"meteora-1: inspect\n- Its Job has not started.*FailedMount", output, re.DOTALL)
     assert re.findall(r"(\S+): inspect\n- Its log ends at entry", output) == ["meteora-3", "meteora-4"]
     operator.assert_voters(5)
     assert operator.keys() == {"installed", "grown"}

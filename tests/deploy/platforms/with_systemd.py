@@ -156,7 +156,10 @@ def test_restore_to_a_time(hosts: Hosts) -> None:
     assert hosts[2].attempt(filled(restore, at="2001-01-01 00:00"))[0]
     hosts[2].run("! systemctl is-enabled meteora && ! systemctl is-active meteora")
 
-    hosts.follow([restore, join], BACKUP_PLACES, at=at)
+    hosts.run(THREE, "systemctl start --no-block meteora")
+    hosts[1].wait_for("journalctl --unit meteora --grep 'host2.*finish the restore'")
+
+    hosts.follow([stop, restore, join], BACKUP_PLACES, at=at)
     checked(hosts, check, THREE)
     assert all(hosts.keys(each) == keys for each in THREE)
     assert hosts.call(1, "Auth/AuthStatus")["enabled"]
@@ -168,9 +171,11 @@ def test_second_restore_from_the_timers_backup(hosts: Hosts) -> None:
     _, stop, restore, join, check = steps(PAGE, "Restore to a time")
     file = hosts[2].run("ls /var/lib/meteora-backups/*.backup").split()[1]
     restore = Step(restore.text, restore.commands.replace('--from-archive "$archive" --at "$at"', file))
+    revision = hosts.put(1, "before the second restore")
     hosts.follow([stop, restore, join], BACKUP_PLACES)
     checked(hosts, check, THREE)
     assert hosts.keys(3) == {"first", "backed up"}
+    assert hosts.put(1, "after the second restore") > revision
 
 
 def test_upgrade(hosts: Hosts, tmp_path: Path) -> None:
