@@ -228,8 +228,8 @@ build/programs/python/.ready: $(programs)/requirements.txt $(develop_ready)
 
 .PHONY: test-deploy
 platforms := tests/deploy/platforms
-test-deploy: $(develop_ready) build/deploy/.ready build/kubernetes/.ready ## the image, Compose, systemd and Kubernetes with their runbooks; takes QEMU and root; ARGS="-k systemd"
-	$(python) -m pytest --verbose --tb=short --timeout 3600 $(wildcard $(platforms)/with_*.py) $(ARGS)
+test-deploy: $(develop_ready) build/deploy/.ready build/kubernetes/.ready ## the image, Compose, systemd and Kubernetes with their runbooks; takes root; ARGS="-k systemd"
+	$(python) -m pytest --verbose --tb=short --timeout 1800 --numprocesses 2 --dist loadfile $(wildcard $(platforms)/with_*.py) $(ARGS)
 
 build/deploy/.system: $(platforms)/build.sh
 	$< system $(@D)

@@ -49,7 +49,7 @@ PARTS: Final = {
     "programs": Part("make test-programs", ("go", "micromamba")),
     "deploy": Part(
         "make test-deploy",
-        ("qemu-system-x86_64", "mmdebstrap", "buildah", "ssh", "micromamba"),
+        ("mmdebstrap", "buildah", "ssh", "micromamba"),
         needs_root=True,
     ),
     "scale": Part("make scale", ("cc",)),

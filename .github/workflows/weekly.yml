@@ -25,7 +25,7 @@ jobs:
           go-version: "1.26"
           cache: false
       - uses: mamba-org/setup-micromamba@v2
-      - run: sudo apt-get update && sudo apt-get install --yes btrfs-progs buildah debian-archive-keyring faketime mmdebstrap python3-dev python3-venv qemu-system-x86 valgrind xfsprogs
+      - run: sudo apt-get update && sudo apt-get install --yes btrfs-progs buildah debian-archive-keyring faketime mmdebstrap python3-dev python3-venv valgrind xfsprogs
       - name: Free disk space for the run with 10 GB
         run: sudo rm -rf /usr/local/lib/android /usr/local/.ghcup /usr/share/dotnet /usr/share/swift
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" make release-check

@@ -23,29 +23,30 @@ debian() {
 
 system() {
     rm -rf --one-file-system "$tree"
-    debian "$tree" "linux-image-cloud-amd64 systemd-sysv systemd-container udev dbus openssh-server procps iproute2 \
+    debian "$tree" "user-mode-linux kmod socat systemd-sysv systemd-container dbus openssh-server procps iproute2 \
         iptables curl jq docker.io docker-cli docker-buildx docker-compose \
         containernetworking-plugins conntrack dnsmasq-base busybox-static"
-    # The machine has no network card. Its one SSH connection comes through QEMU's stdin, so root needs no password.
+    ln -s uml/modules "$tree/usr/lib/modules"
+    printf '%s\n' overlay bridge veth ipv6 > "$tree/etc/modules-load.d/containers.conf"
+    inside update-alternatives --quiet --set iptables /usr/sbin/iptables-legacy
+    # The machine's only link ends in the network namespace of boot.sh, so root needs no password.
     cat > "$tree/etc/systemd/system/test-port.service" <<'UNIT'
 [Unit]
 ConditionVirtualization=!container
 After=systemd-user-sessions.service
-StartLimitIntervalSec=0
 
 [Service]
-ExecStart=/usr/sbin/sshd -i -o PermitRootLogin=yes -o PermitEmptyPasswords=yes -o UsePAM=no -o MaxSessions=100
-StandardInput=file:/dev/virtio-ports/ssh
-StandardOutput=file:/dev/virtio-ports/ssh
-StandardError=journal
+ExecStartPre=ip address add 198.51.100.2/30 dev vec0
+ExecStartPre=ip link set vec0 up
+ExecStart=/usr/sbin/sshd -D -o PermitRootLogin=yes -o PermitEmptyPasswords=yes -o UsePAM=no -o MaxSessions=100
 RuntimeDirectory=sshd
-Restart=on-failure
 
 [Install]
 WantedBy=multi-user.target
 UNIT
     inside passwd --quiet --delete root
     inside systemctl --quiet enable test-port
+    inside systemctl --quiet mask getty.target systemd-logind e2scrub_reap ldconfig
     # Each test starts the services that it needs.
     inside systemctl --quiet disable ssh docker.service docker.socket containerd apt-daily.timer apt-daily-upgrade.timer
     inside systemd-machine-id-setup

@@ -52,6 +52,9 @@ enforceNodeAllocatable: []
 localStorageCapacityIsolation: false
 evictionHard: {memory.available: 10Mi}
 YAML
+# The kubelet needs fields that User-mode Linux leaves out.
+printf '%s\t: %s\n' processor 0 'cpu MHz' 2400.000 'physical id' 0 'core id' 0 > cpuinfo
+mount --bind cpuinfo /proc/cpuinfo
 # By the name localhost, the API server finds the tunnel to this kubelet.
 systemd-run --unit kubelet --same-dir --setenv GOGC=400 ./kubelet --config kubelet.yaml --kubeconfig kubeconfig \
     --hostname-override localhost --node-ip "$address" --housekeeping-interval 1m

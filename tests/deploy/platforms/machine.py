@@ -1,5 +1,9 @@
-"""A virtual machine with systemd, Docker Engine and containerd. It has no network card, and forgets all at its end."""
+"""A virtual machine with systemd, Docker Engine and containerd. It reaches no network, and forgets all at its end.
 
+It is User-mode Linux, which needs no KVM, and is about ten times as fast as an emulator.
+"""
+
+import os
 import shlex
 import subprocess
 import time
@@ -15,13 +19,10 @@ BUILT = ROOT / "build" / "deploy"
 IMAGE = "meteora-under-test"
 """The image of the Dockerfile, in Docker Engine and in containerd."""
 
-PATIENCE_SECONDS = 900
-"""An emulated processor is more than ten times slower than a real one."""
+PATIENCE_SECONDS = 600
+"""The machine has one processor, and its system calls are slow."""
 
 POLL_SECONDS = 3
-
-_KERNEL_OPTIONS = "root=/dev/vda rw console=ttyS0 quiet panic=-1 mitigations=off norandmaps"
-"""With fixed addresses, an emulator translates Python once, and not for each process."""
 
 
 class Shell:
@@ -65,8 +66,8 @@ def virtual_machine(*tunnels: str, keeps_changes: bool = False) -> Iterator[Shel
         folder = Path(stack.enter_context(TemporaryDirectory()))
         ssh = ["ssh", "-F", "none", "-S", str(folder / "ssh"), "-l", "root"]
         options = {
-            # QEMU ends with this connection.
-            "ProxyCommand": shlex.join(_qemu(folder / "console", keeps_changes)),
+            # The machine ends with this connection.
+            "ProxyCommand": shlex.join(_boot(folder, keeps_changes)),
             "BatchMode": "yes",
             "ExitOnForwardFailure": "yes",
             "LogLevel": "error",
@@ -85,16 +86,14 @@ def virtual_machine(*tunnels: str, keeps_changes: bool = False) -> Iterator[Shel
         yield Shell([*ssh, "-oProxyCommand=false", "machine"])
 
 
-def _qemu(console: Path, keeps_changes: bool) -> list[str]:
-    has_kvm = Path("/dev/kvm").exists() and {"vmx", "svm"} & set(Path("/proc/cpuinfo").read_text().split())
-    disk = f"file={BUILT / 'disk.ext4'},format=raw,if=virtio,cache=unsafe,snapshot={'off' if keeps_changes else 'on'}"
+def _boot(scratch: Path, keeps_changes: bool) -> list[str]:
+    # Each system call switches between two processes of the host, which takes half the time on one processor.
+    processors = sorted(os.sched_getaffinity(0))
+    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
     return [
-        *("qemu-system-x86_64", "-nodefaults", "-nic", "none", "-display", "none", "-no-reboot"),
-        # With two emulated processors, the kernel can crash while it patches its own code.
-        *("-accel", "kvm" if has_kvm else "tcg", "-smp", "2" if has_kvm else "1", "-cpu", "Nehalem", "-m", "5G"),
-        *("-kernel", str(BUILT / "system/vmlinuz"), "-initrd", str(BUILT / "system/initrd.img")),
-        *("-append", _KERNEL_OPTIONS, "-drive", disk, "-device", "virtio-rng", "-serial", f"file:{console}"),
-        *("-device", "virtio-serial", "-chardev", "stdio,id=ssh", "-device", "virtserialport,chardev=ssh,name=ssh"),
+        *("taskset", "--cpu-list", str(processors[worker % len(processors)])),
+        *("unshare", "--mount", "--net", "--pid", "--fork", "--kill-child"),
+        *(str(Path(__file__).with_name("boot.sh")), str(BUILT), str(scratch), "keep" if keeps_changes else "forget"),
     ]
 
 

@@ -9,7 +9,7 @@ from tests.deploy.platforms.machine import BUILT
 NEXT_VERSION = "99.0.0"
 
 _UNCHECKED = (1).to_bytes(4, "little")
-"""Flags of bytecode that is valid whatever the time of its source (PEP 552). An emulator would compile for minutes."""
+"""Flags of bytecode that is valid whatever the time of its source (PEP 552). The machine compiles slowly."""
 
 
 def build_next_wheel(folder: Path) -> Path:

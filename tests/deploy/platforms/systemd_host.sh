@@ -20,7 +20,7 @@ cd "$layers/root"
 echo "$name" > etc/hostname
 systemd-id128 new > etc/machine-id
 for each in {1..5}; do echo "192.0.2.$each host$each.example"; done >> etc/hosts
-# Each process of a boot or a reload costs an emulator about a second.
+# Processes start slowly here, so a boot or a reload runs only those that it needs.
 find usr/lib/systemd/system-generators -type f ! -name systemd-fstab-generator -delete
 find usr/lib/systemd/system/{sysinit,multi-user,sockets}.target.wants etc/systemd/system/*.wants -type l \
     ! -name 'systemd-journald*' ! -name 'dbus.*' -delete
