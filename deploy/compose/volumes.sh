@@ -44,18 +44,22 @@ inspect() {
 }
 
 recover() {
-    local survivor=$1 output
+    local survivor=$1 plan
     shift
-    if ! keep "$survivor" "cp -a"; then
-        in_volume "$survivor" "rm -rf $aside"
-        fail "the data of $survivor could not be copied, and is unchanged"
-    fi
-    if output=$(docker compose run --rm -T "$survivor" recover --force-new-cluster --yes "$@" 2>&1 < /dev/null); then
-        echo "$output"
-    else
-        # A node that is the only member was recovered by an interrupted run.
-        grep -q 'is the only member' <<< "$output" || fail "$output"
-    fi
+    local command=(docker compose run --rm -T "$survivor" recover --force-new-cluster "$@")
+    plan=$(in_volume "$survivor" 'echo no | meteora recover --force-new-cluster 2>&1 || true')
+    case $plan in
+        *'is the only member'*) ;; # An interrupted run has recovered it.
+        *'An earlier run was interrupted'*) "${command[@]}" --yes < /dev/null ;;
+        *'Its log ends'*)
+            if ! keep "$survivor" "cp -a"; then
+                in_volume "$survivor" "rm -rf $aside"
+                fail "the data of $survivor could not be copied, and is unchanged"
+            fi
+            "${command[@]}" --yes < /dev/null
+            ;;
+        *) fail "$plan" ;;
+    esac
     for node in $nodes; do
         [[ $node == "$survivor" ]] || keep "$node" mv
     done
@@ -63,7 +67,7 @@ recover() {
 
 # The old data stays in place until the restore has succeeded.
 restore() {
-    in_volume meteora-1 "rm -rf .restoring; [ -e identity ] || mkdir -p $aside"
+    in_volume meteora-1 "rm -rf .restoring; mkdir -p $aside"
     docker compose run --rm -T restore "$@" | grep -v 'Start it with'
     in_volume meteora-1 'test -e .restoring/identity'
     for node in $nodes; do
@@ -72,6 +76,8 @@ restore() {
     in_volume meteora-1 'mv .restoring/* .; rmdir .restoring; sync --file-system .'
 }
 
+# With these options, meteora succeeds and does nothing.
+case " $* " in *" --help "* | *" -h "*) fail "$usage" ;; esac
 task=${1-}
 shift || true
 case $task in

@@ -32,9 +32,10 @@ spec:
             - /bin/sh
             - -ec
             - |
-              # Copies or moves the node's files into a hidden folder. Beside that, a node founds no empty cluster.
+              # Beside this folder, a node founds no empty cluster: also if the task fails.
+              [ "$0" = inspect ] || aside=$(mktemp -d ".before-$(date -u +%Y%m%dT%H%M%SZ)-XXX")
+              # Copies or moves the node's files there.
               keep() {
-                aside=$(mktemp -d ".before-$(date -u +%Y%m%dT%H%M%SZ)-XXX")
                 find . -maxdepth 1 ! -name ".*" ! -name lost+found -exec "$@" -t "$aside" {} +
                 sync -f .
                 echo "The old data is in $aside."
@@ -42,7 +43,6 @@ spec:
               # The old data stays in place until the restore has succeeded.
               restore() {
                 rm -rf .restoring
-                [ -e identity ] || keep mv > /dev/null
                 meteora restore --quiet -i 1 -d .restoring \
                   --advertise-address "meteora-0.meteora-peers.$POD_NAMESPACE.svc" "$@" > /tmp/result
                 grep -v "Start it with" /tmp/result
@@ -59,15 +59,19 @@ spec:
                     sed 's/ Entries that only.*//'
                   ;;
                 recover)
-                  # A partial copy would fill the volume.
-                  trap 'rm -rf "$aside"' EXIT
-                  keep cp -a
-                  trap - EXIT
-                  meteora recover --force-new-cluster --yes "$@" 2> /tmp/errors || failed=1
-                  # A node that is the only member was recovered by an interrupted run.
-                  grep -q "is the only member" /tmp/errors && exit
-                  cat /tmp/errors
-                  exit "${failed:-0}"
+                  plan=$(echo no | meteora recover --force-new-cluster 2>&1) || true
+                  case $plan in
+                    *"is the only member"*) exit 0 ;; # An interrupted run has recovered it.
+                    *"An earlier run was interrupted"*) ;;
+                    *"Its log ends"*)
+                      # A partial copy would fill the volume.
+                      trap 'rm -rf "$aside"' EXIT
+                      keep cp -a
+                      trap - EXIT
+                      ;;
+                    *) echo "$plan"; exit 1 ;;
+                  esac
+                  meteora recover --force-new-cluster --yes "$@"
                   ;;
                 restore) restore --from-archive "${LOCATION:?the secret meteora-archive must set it}" "$@" ;;
                 restore-file)

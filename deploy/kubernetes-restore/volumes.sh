@@ -124,6 +124,8 @@ CLAIM
 if [ $# -lt 3 ] || [ "$1" != -n ]; then
     fail "$usage"
 fi
+# With these options, meteora succeeds and does nothing.
+case " $* " in *" --help "* | *" -h "*) fail "$usage" ;; esac
 namespace=$2 task=$3
 shift 3
 case $task in

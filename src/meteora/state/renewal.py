@@ -19,6 +19,9 @@ MIN_DISTANCE: Final = 1_000_000_000
 MIN_SECONDS: Final = 1_000
 """Seconds of its clock that a new history skips at least, if its data are ahead of that clock."""
 
+SKEW_SECONDS: Final = 60
+"""Seconds by which the date of a backup may be too early: it comes from another host's clock."""
+
 FIRST_LONG_REVISION: Final = 10**14
 """The first revision with 15 digits. Lua's JSON prints only 14."""
 
@@ -76,8 +79,7 @@ class Bump(NamedTuple):
             return latest + MIN_DISTANCE
         # A backup from a host with a wrong clock may seem older than revision 0.
         age = min(int(max(self.age_seconds, 0) * clock.revisions_per_second), now)
-        # The date of a backup is rounded down to a second.
-        if latest < min(now, now - age + clock.revisions_per_second):
+        if latest < min(now, now - age + SKEW_SECONDS * clock.revisions_per_second):
             return now
         # The data were ahead of the clock when they were saved. The minimum rises with time, or two restores of one
         # backup would both begin there. It rises at half the clock's rate, so that the clock overtakes it.

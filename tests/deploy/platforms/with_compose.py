@@ -195,6 +195,11 @@ def test_upgrade_keeps_five_nodes_and_stops_one_at_a_time(cluster: Cluster) -> N
     assert cluster.has(b"first")
 
 
+def test_help_is_no_recovery(cluster: Cluster) -> None:
+    assert "usage:" in cluster.fails("./volumes.sh recover meteora-1 --help")
+    assert cluster.has(b"first")
+
+
 def test_node_5_recovers_a_lost_majority(cluster: Cluster) -> None:
     before = cluster.identity(5)
     cluster.lose_disks(1, 2, 3)

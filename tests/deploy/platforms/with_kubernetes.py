@@ -211,6 +211,10 @@ def test_restore_refuses_running_nodes(operator: Operator) -> None:
     assert "not stopped" in operator.refusal(f"{VOLUMES} restore")
 
 
+def test_help_is_no_recovery(operator: Operator) -> None:
+    assert "usage:" in operator.refusal(f"{VOLUMES} recover meteora-0 --help")
+
+
 def test_restore_to_a_time(operator: Operator) -> None:
     operator.put("early")
     operator.wait_for_archive("early")
@@ -228,7 +232,7 @@ def test_restore_to_a_time(operator: Operator) -> None:
 
 def test_a_failed_restore_changes_nothing(operator: Operator) -> None:
     operator.follow("Restore to a time", last=2, at="")
-    listing = "ls -A /volumes/*"
+    listing = "ls /volumes/*"
     before = operator.machine.run(listing)
     assert "restore failed" in operator.refusal(f"{VOLUMES} restore --at ''")
     assert operator.machine.run(listing) == before

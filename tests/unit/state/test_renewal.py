@@ -60,6 +60,10 @@ def test_restores_of_one_backup_rise_while_the_clock_overtakes_it() -> None:
     assert revisions == sorted(set(revisions))
 
 
+def test_backup_by_a_slow_clock_just_after_a_restore_begins_at_the_clock() -> None:
+    assert Bump(NOW + 300, age_seconds=330).above(SHORT) == Bump(NOW + 300).above(5)
+
+
 def test_backup_dated_1970_begins_at_the_clock() -> None:
     assert Bump(NOW, age_seconds=NOW).above(5) == SHORT
 
