@@ -2,6 +2,7 @@
 
 import argparse
 import resource
+import signal
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
@@ -278,4 +279,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
+    # As Ctrl-C does, SIGTERM then stops the nodes.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     sys.exit(main())
