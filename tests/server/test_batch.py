@@ -92,6 +92,26 @@ def test_a_write_is_applied_once_however_often_its_request_id_comes(alone: Serve
     assert alone.get(key).value == b"second"
 
 
+@pytest.mark.parametrize("kind", ["put", "delete"])
+def test_retry_at_another_node_gets_the_first_revision(three: ServedCluster, key: bytes, kind: str) -> None:
+    name = kv_pb2.RequestId(client_id=next(_client_ids), sequence=1)
+    operation = kv_pb2.Operation(**{kind: {"key": key, "request_id": name, "tell_revision": True}})
+    (first,) = ask(three.leader, operation).results
+    three.leader.put(key, b"later")
+    request, follower = getattr(operation, kind), three.followers[0]
+    request.request_id.retry = True
+    (in_batch,) = ask(follower, operation).results
+    single = getattr(follower.kv, kind.title())(request, timeout=CALL_SECONDS)
+    assert first.revision == in_batch.revision == single.revision > 0
+
+
+def test_retry_without_a_kept_revision_still_succeeds(alone: ServedNode, key: bytes) -> None:
+    operation = put(key, b"value", client_id=next(_client_ids), sequence=1)
+    ask(alone, operation)
+    operation.put.tell_revision = operation.put.request_id.retry = True
+    assert list(ask(alone, operation).results) == [OK]
+
+
 @pytest.mark.parametrize(
     "wrong",
     [

@@ -102,11 +102,16 @@ _new = tuple.__new__
 
 
 def named(
-    kind: CommandKind, request_id: tuple[int, int, int, bool], key: bytes, value: bytes, transaction: Transaction | None
+    kind: CommandKind,
+    request_id: tuple[int, int, int, bool],
+    key: bytes,
+    value: bytes,
+    transaction: Transaction | None,
+    *,
+    keeps_result: bool = True,
 ) -> Command:
-    """Return a command under a client's request id. The state keeps the results of all but puts and deletes."""
+    """Return a command under a client's request id."""
     client_id, sequence, first_outstanding, retry = request_id
-    keeps_result = kind is not CommandKind.PUT and kind is not CommandKind.DELETE
     return _new(Command, (kind, client_id, sequence, first_outstanding, retry, key, value, keeps_result, transaction))
 
 

@@ -137,6 +137,12 @@ def read_result(view: View, _: Revisions, command: Command) -> WriteResult:
     return WriteResult(0, kept.revision, kept.effect)
 
 
+def read_revision(view: View, _: Revisions, client_id: int, sequence: int) -> int:
+    """Return the revision of the first application of a put or delete; 0 if it is not kept."""
+    record = view.get(result_key(client_id, sequence))
+    return 0 if record is None else decode_result(record).revision
+
+
 class KeptResults:
     """Which results are kept, by client id and sequence."""
 

@@ -22,6 +22,7 @@ from meteora.server.requests.request import Request
 from meteora.server.services.meteora.operations import (
     Write,
     ensure_may_read,
+    kept_revision,
     may_get,
     may_write,
     note_write,
@@ -29,7 +30,6 @@ from meteora.server.services.meteora.operations import (
     queue_write,
     write_of,
 )
-from meteora.server.services.meteora.replies import revision_of
 from meteora.state.keyspace.transaction import Delete, Put, Transaction
 from meteora.state.result import WriteResult
 
@@ -89,6 +89,8 @@ class _Queued(NamedTuple):
     future: asyncio.Future[Any]
     result: Callable[[Any], kv_pb2.Result]
     """Makes the result of what the future has come to."""
+    write: Write | None = None
+    """The write, if its result is to have the revision."""
 
 
 class _Batch:
@@ -130,7 +132,8 @@ class _Batch:
         note_write(self._request, write)
         if not may_write(self._request, write):
             return _ELSEWHERE
-        return _Queued(queue_write(self._node, self._request, write), _written_at if write.tells_revision else _written)
+        written = queue_write(self._node, self._request, write)
+        return _Queued(written, _written_at, write) if write.tells_revision else _Queued(written, _written)
 
     def _queue_delete(self, write: Write) -> _Queued | kv_pb2.Result:
         queued = self._queue_write(write)
@@ -158,7 +161,10 @@ class _Batch:
                 continue
             if not each.future.done():
                 await asyncio.wait((each.future,))
-            results.append(self._result(each))
+            if each.write is not None and each.future.exception() is None and each.future.result() is None:
+                results.append(await self._repeated(each.write))
+            else:
+                results.append(self._result(each))
             if self._parts is not None:
                 _note(self._parts[position], each.future)
             self._begun[position] = results[-1]
@@ -168,6 +174,12 @@ class _Batch:
         try:
             error = each.future.exception()
             return each.result(each.future.result()) if error is None else _failed(error)
+        except RequestError as error:
+            return _failed(error)
+
+    async def _repeated(self, write: Write) -> kv_pb2.Result:
+        try:
+            return kv_pb2.Result(state=common_pb2.OK, revision=await kept_revision(self._node, self._request, write))
         except RequestError as error:
             return _failed(error)
 
@@ -235,8 +247,8 @@ def _written(_: WriteResult | None) -> kv_pb2.Result:
     return _DONE
 
 
-def _written_at(result: WriteResult | None) -> kv_pb2.Result:
-    return kv_pb2.Result(state=common_pb2.OK, revision=revision_of(result))
+def _written_at(result: WriteResult) -> kv_pb2.Result:
+    return kv_pb2.Result(state=common_pb2.OK, revision=result.revision)
 
 
 def _failed(error: BaseException) -> kv_pb2.Result:

@@ -8,6 +8,7 @@ from meteora.server.services.meteora.operations import (
     Write,
     delete_of,
     ensure_may_read,
+    kept_revision,
     may_get,
     may_write,
     note_write,
@@ -53,7 +54,10 @@ class KvService:
             return self._replies.elsewhere(kv_pb2.PutReply())
         result = await queue_write(self._node, request, write)
         request.note_result(result)
-        return self._replies.written_at(result) if write.tells_revision else self._replies.written()
+        if not write.tells_revision:
+            return self._replies.written()
+        revision = await kept_revision(self._node, request, write) if result is None else result.revision
+        return self._replies.written_at(revision)
 
     async def Batch(self, message: kv_pb2.BatchReq, request: Request) -> kv_pb2.BatchReply:  # noqa: N802
         """Serve many operations, each of which stands for itself."""

@@ -4,6 +4,7 @@ Rule: a `may_` function returns False if the client has to ask the leader itself
 """
 
 import asyncio
+from functools import partial
 from typing import Any, Final
 
 from meteora.errors import InvalidRequest, NotApplied
@@ -13,6 +14,7 @@ from meteora.pb import kv_pb2
 from meteora.server.requests.request import Request
 from meteora.server.services.fields import Fields, Unusual, parsed
 from meteora.state.command import CommandKind, named
+from meteora.state.kept_results import read_revision
 from meteora.state.users import Access
 
 # The numbers of the fields of a `PutReq` and a `DeleteReq`.
@@ -136,5 +138,14 @@ def queue_write(node: Node, request: Request, write: Write) -> Written:
     key, value, deadline, client = write.key, write.value, request.deadline, request.client
     if write.request_id is not None:
         kind = CommandKind.PUT if write.is_put else CommandKind.DELETE
-        return node.write(named(kind, write.request_id, key, value, None), deadline, client)
+        keeps_result = write.tells_revision and node.revision > 0
+        return node.write(named(kind, write.request_id, key, value, None, keeps_result=keeps_result), deadline, client)
     return node.put(key, value, deadline, client) if write.is_put else node.delete(key, deadline, client)
+
+
+async def kept_revision(node: Node, request: Request, write: Write) -> int:
+    """Return the revision of an applied write that came without a result; 0 if unknown. Raises as `Node.report`."""
+    if write.request_id is None or not node.revision:
+        return 0
+    read = partial(read_revision, client_id=write.request_id[0], sequence=write.request_id[1])
+    return await node.report(read, request.deadline)

@@ -8,7 +8,6 @@ from meteora.node.node import Node
 from meteora.node.requests.staleness import AppliedState
 from meteora.pb import common_pb2, kv_pb2, raft_pb2
 from meteora.state.keyspace.pairs import varint
-from meteora.state.result import WriteResult
 
 # The tags of fields of a `PutReply` and a `GetReply`.
 _REVISION: Final = b"\x20"
@@ -43,10 +42,10 @@ class Replies:
         self._refresh()
         return self._written
 
-    def written_at(self, result: WriteResult | None) -> bytes:
+    def written_at(self, revision: int) -> bytes:
         """Encode the same with the revision."""
         # Encoded fields can follow one another in any order, and copying the members' addresses takes long.
-        return self.written() + _REVISION + varint(revision_of(result))
+        return self.written() + _REVISION + varint(revision)
 
     def get(self, value: bytes | None, state: AppliedState | None) -> bytes:
         """Encode OK with the value, or NOT_FOUND; and for a stale read, which has a `state`, how old that may be."""
@@ -81,11 +80,6 @@ class Replies:
         reply = raft_pb2.ChangeReply(state=state, leader_id=self._node.leader_id)
         reply.address_map.MergeFrom(self.status().address_map)
         return reply
-
-
-def revision_of(result: WriteResult | None) -> int:
-    """Return the revision that has a write; 0 if this node does not know it."""
-    return 0 if result is None else result.revision
 
 
 def address_map(members: Members) -> dict[int, common_pb2.NodeAddress]:
