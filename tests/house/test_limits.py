@@ -20,6 +20,7 @@ from meteora.http2 import (
     turns,
     unfinished,
 )
+from meteora.lookups import MAX_LOOKUPS
 from meteora.migrate import targets
 from meteora.node import loop
 from meteora.node.disk import disk_space
@@ -40,7 +41,7 @@ from meteora.state.keyspace.lease_commands import MAX_TTL_SECONDS
 from meteora.state.keyspace.reads import KEY_BYTES, MAX_SORTED_BYTES
 from meteora.storage import raft_log
 from meteora.storage.rocks import KEY_VALUE
-from meteora.tls import handshakes, layer
+from meteora.tls import handshakes, hosts, layer
 from meteora.transport import queue
 from meteora.web import application
 from tests.house.source import ROOT
@@ -147,6 +148,7 @@ ROWS: Final[dict[str, list[str]]] = {
     "values that are read from the disk together": [size(local_member.READ_BYTES)],
     f"watch events above {size(watch.LONG_BYTES)} that are being sent": [size(long_events.MAX_BYTES)],
     "TLS handshakes in progress": [number(handshakes.MAX_HANDSHAKES), f"{handshakes.STALLED_SECONDS:g} s"],
+    "DNS lookups in progress": [number(MAX_LOOKUPS), number(hosts.NAMES_AT_ONCE)],
     "time for a TLS handshake, with its wait": [f"{layer.ACCEPTED_SECONDS:g} s"],
     "hello of a TLS client": [size(layer.MAX_HELLO_BYTES)],
     "logins that wait for a password check": [number(passwords.MAX_WAITING)],
