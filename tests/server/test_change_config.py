@@ -192,6 +192,15 @@ def test_a_leader_is_removed_by_way_of_another_node_with_one_call(trio: ServedCl
     assert removed.config.node_id not in roles(others[which])
 
 
+def test_voter_that_has_just_stopped_is_no_part_of_the_remaining_majority(trio: ServedCluster) -> None:
+    leader, (there, lost) = trio.leader, trio.followers
+    lost.end()
+    leader.put(b"k", b"v")  # By now the leader has read the stopped node's last answers.
+    code, _, _ = refusal_of(lambda: leader.change(raft_pb2.RemoveNode, there.config.node_id))
+    assert code is grpc.StatusCode.FAILED_PRECONDITION
+    assert len(roles(leader)) == 3
+
+
 def test_a_leader_whose_removal_is_refused_leads_on(trio: ServedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cluster, "HEARD_SECONDS", 0.1)
     leader, (there, lost) = trio.leader, trio.followers

@@ -108,6 +108,7 @@ class Leader:
         return frozenset({peer for peer, progress in self.progress.items() if progress.responsive_ticks})
 
     def _note_answer(self, progress: Progress) -> None:
+        progress.answers += 1
         progress.recent_active = True
         progress.responsive_ticks = self._raft.settings.heartbeat_ticks + ANSWER_TICKS
 

@@ -68,6 +68,7 @@ class Progress:
 
     __slots__ = (
         "_answers_to_wait",
+        "answers",
         "fetching",
         "inflights",
         "match",
@@ -89,6 +90,8 @@ class Progress:
         self.inflights = inflights
         self.recent_active = recent_active
         """Whether the peer has answered since the last check of the quorum."""
+        self.answers = 0
+        """Answers of the peer in this term."""
         self.was_active = False
         """Whether the peer answered between that check and the one before."""
         self.responsive_ticks = 0

@@ -364,6 +364,12 @@ class RawNode:
         return self._raft.role.heard if isinstance(self._raft.role, Leader) else frozenset()
 
     @property
+    def answers(self) -> dict[int, int]:
+        """Return how often each member has answered this leader; nothing on a follower."""
+        role = self._raft.role
+        return {peer: each.answers for peer, each in role.progress.items()} if isinstance(role, Leader) else {}
+
+    @property
     def responsive(self) -> frozenset[int]:
         """Return the members that answer the present heartbeats; none on a follower."""
         return self._raft.role.responsive if isinstance(self._raft.role, Leader) else frozenset()

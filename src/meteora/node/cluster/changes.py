@@ -5,6 +5,7 @@ disk that it is committed. Before, the others might count on a removed member if
 """
 
 import asyncio
+from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final
 
@@ -125,12 +126,18 @@ class MembershipChanges:
         if not self._raw.leads:
             raise NotApplied("the change was not made: only the leader changes the membership")
 
-    def silent_voters_after(self, change: ConfChange) -> frozenset[int]:
-        """Return the voters after `change` that this leader has not heard lately, if the others are no majority.
+    def answers(self) -> dict[int, int]:
+        """Return a mark of the present for `silent_voters_after`."""
+        return self._raw.answers
 
+    def silent_voters_after(self, change: ConfChange, since: Mapping[int, int]) -> frozenset[int]:
+        """Return the voters after `change` that have not answered since a mark, if the others are no majority.
+
+        An earlier answer does not count: an operator often removes one node just after stopping another.
         Returns none if the change leaves the voters as they are. Raises `ChangeRefused` if it can't be made at all.
         """
-        after, heard = self._after(change), self._raw.heard
+        answered = {peer for peer, count in self._raw.answers.items() if count not in (0, since.get(peer))}
+        after, heard = self._after(change), self._raw.heard & (answered | {self._raw.leader_id})
         is_same = after.voters == self._raw.configuration.voters
         return frozenset() if is_same or after.has_majority(heard) else after.voters - heard
 

@@ -373,17 +373,18 @@ class Cluster:
         Raises `ChangeRefused` if too few of the voters that the change would leave are there, unless it is forced;
         `NotApplied` if this node doesn't lead, or can't tell whether it does; as `Asked.ensure_allowed`.
         """
+        deadline, changes, settings = asked.deadline, self._node.membership_changes, self._node.settings
+        since = {} if is_forced else changes.answers()
         # A leader that was deposed and doesn't know it knows of no member that joined or left since.
-        deadline = asked.deadline
         await self._node.catch_up(deadline)
         asked.ensure_allowed()
         loop = asyncio.get_running_loop()
-        patience_ends_at = min(loop.time() + HEARD_SECONDS, deadline)
+        patience_ends_at = min(loop.time() + settings.heartbeat_ticks * settings.tick_seconds + HEARD_SECONDS, deadline)
         while True:
-            await self._node.membership_changes.wait_for_others(deadline)
+            await changes.wait_for_others(deadline)
             # No `await` from here to the proposal: what was decided would be about members that are no more.
             change = decide()
-            silent = self._node.membership_changes.silent_voters_after(change) if change is not None else frozenset()
+            silent = changes.silent_voters_after(change, since) if change is not None else frozenset()
             if change is None or not silent:
                 return change
             if is_forced:
