@@ -5,6 +5,7 @@ import itertools
 import grpc
 import pytest
 
+from meteora.client.aio.batching import MAX_IN_PROGRESS, MAX_WRITES
 from meteora.config import DEFAULT_MAX_REQUEST_BYTES, MAX_KEY_BYTES
 from meteora.pb import common_pb2, kv_pb2
 from meteora.server.requests.limits import MAX_BATCH_OPERATIONS
@@ -103,6 +104,15 @@ def test_retry_at_another_node_gets_the_first_revision(three: ServedCluster, key
     (in_batch,) = ask(follower, operation).results
     single = getattr(follower.kv, kind.title())(request, timeout=CALL_SECONDS)
     assert first.revision == in_batch.revision == single.revision > 0
+
+
+def test_later_puts_push_out_no_revision_of_a_clients_full_batches(alone: ServedNode, key: bytes) -> None:
+    name = {"client_id": next(_client_ids), "first_outstanding": 1}
+    puts = [put(key, b"value", sequence=number + 1, **name) for number in range(MAX_BATCH_OPERATIONS)]
+    for each in puts:
+        each.put.tell_revision = True
+    first, again = (ask(alone, *puts).results[: MAX_IN_PROGRESS * MAX_WRITES] for _ in range(2))
+    assert first == again
 
 
 def test_retry_without_a_kept_revision_still_succeeds(alone: ServedNode, key: bytes) -> None:

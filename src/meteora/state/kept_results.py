@@ -137,10 +137,10 @@ def read_result(view: View, _: Revisions, command: Command) -> WriteResult:
     return WriteResult(0, kept.revision, kept.effect)
 
 
-def read_revision(view: View, _: Revisions, client_id: int, sequence: int) -> int:
-    """Return the revision of the first application of a put or delete; 0 if it is not kept."""
-    record = view.get(result_key(client_id, sequence))
-    return 0 if record is None else decode_result(record).revision
+def read_revisions(view: View, _: Revisions, names: Iterable[tuple[int, int]]) -> list[int]:
+    """Return the first revisions of writes, by client id and sequence; 0 for one that is not kept."""
+    records = [view.get(result_key(*name)) for name in names]
+    return [0 if record is None else decode_result(record).revision for record in records]
 
 
 class KeptResults:

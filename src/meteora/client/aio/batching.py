@@ -42,6 +42,9 @@ from meteora.rpc.wire.status import CallFailed, StatusCode
 MAX_OPERATIONS: Final = 1024
 """Operations that a node accepts in one batch."""
 
+MAX_WRITES: Final = 250
+"""Writes in one batch. For a retry, the cluster keeps the revisions of `MAX_IN_PROGRESS` such batches."""
+
 OVERHEAD_BYTES: Final = 64
 """Bytes of a message per request, beside its key and value: at most its tags, lengths and request id."""
 
@@ -187,6 +190,7 @@ class _Queue:
     ) -> None:
         """`is_fast`: the queue is the fast path. Other queues return a lone request, so that none waits behind it."""
         self._min_requests = 1 if is_fast else 2
+        self._max_requests = MAX_WRITES if method.is_write else MAX_OPERATIONS
         self._calls = calls
         self._endpoint = endpoint
         self._method = method
@@ -238,7 +242,7 @@ class _Queue:
         """Return whether another message may leave now."""
         if not self._in_progress:
             return bool(self._waiting)
-        is_full = self._waiting_bytes >= MAX_BATCH_BYTES or len(self._waiting) >= MAX_OPERATIONS
+        is_full = self._waiting_bytes >= MAX_BATCH_BYTES or len(self._waiting) >= self._max_requests
         return is_full and len(self._in_progress) < MAX_IN_PROGRESS
 
     def _send_waiting(self) -> None:
@@ -252,7 +256,7 @@ class _Queue:
         taken_bytes = count = 0
         last_deadline = _deadline_of(self._waiting[0]) + LIKE_TIMEOUTS_SECONDS
         for _, _, _, _, deadline, size_bytes in self._waiting:
-            is_full = taken_bytes + size_bytes > MAX_BATCH_BYTES or count == MAX_OPERATIONS
+            is_full = taken_bytes + size_bytes > MAX_BATCH_BYTES or count == self._max_requests
             if count and (is_full or deadline > last_deadline):
                 break
             taken_bytes += size_bytes

@@ -154,7 +154,7 @@ def test_a_full_batch_goes_out_although_others_are_under_way_but_not_more_than_s
     node: BatchRemote, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # So few that they are asked for at once, and alike however long that takes.
-    monkeypatch.setattr(batching, "MAX_OPERATIONS", 2)
+    monkeypatch.setattr(batching, "MAX_WRITES", 2)
     monkeypatch.setattr(batching, "LIKE_TIMEOUTS_SECONDS", PATIENT_SECONDS)
 
     async def scenario(client: AsyncClient) -> None:

@@ -22,7 +22,7 @@ from meteora.server.requests.request import Request
 from meteora.server.services.meteora.operations import (
     Write,
     ensure_may_read,
-    kept_revision,
+    kept_revisions,
     may_get,
     may_write,
     note_write,
@@ -155,6 +155,7 @@ class _Batch:
         # call, and raises no error. A value that does not fit into the reply is freed at once, because all values
         # together may be large.
         results: list[kv_pb2.Result] = []
+        repeated: dict[int, Write] = {}
         for position, each in enumerate(self._begun):
             if isinstance(each, kv_pb2.Result):
                 results.append(each)
@@ -162,12 +163,16 @@ class _Batch:
             if not each.future.done():
                 await asyncio.wait((each.future,))
             if each.write is not None and each.future.exception() is None and each.future.result() is None:
-                results.append(await self._repeated(each.write))
+                repeated[position] = each.write
+                results.append(_DONE)
             else:
                 results.append(self._result(each))
             if self._parts is not None:
                 _note(self._parts[position], each.future)
             self._begun[position] = results[-1]
+        if repeated:
+            for position, result in zip(repeated, await self._repeated([*repeated.values()]), strict=True):
+                results[position] = result
         return results
 
     def _result(self, each: _Queued) -> kv_pb2.Result:
@@ -177,11 +182,12 @@ class _Batch:
         except RequestError as error:
             return _failed(error)
 
-    async def _repeated(self, write: Write) -> kv_pb2.Result:
+    async def _repeated(self, writes: list[Write]) -> list[kv_pb2.Result]:
         try:
-            return kv_pb2.Result(state=common_pb2.OK, revision=await kept_revision(self._node, self._request, write))
+            revisions = await kept_revisions(self._node, self._request, writes)
         except RequestError as error:
-            return _failed(error)
+            return [_failed(error)] * len(writes)
+        return [kv_pb2.Result(state=common_pb2.OK, revision=each) for each in revisions]
 
     def abandon(self) -> None:
         """Take back the operations that no client waits for."""

@@ -8,7 +8,7 @@ from meteora.server.services.meteora.operations import (
     Write,
     delete_of,
     ensure_may_read,
-    kept_revision,
+    kept_revisions,
     may_get,
     may_write,
     note_write,
@@ -56,7 +56,7 @@ class KvService:
         request.note_result(result)
         if not write.tells_revision:
             return self._replies.written()
-        revision = await kept_revision(self._node, request, write) if result is None else result.revision
+        (revision,) = await kept_revisions(self._node, request, [write]) if result is None else [result.revision]
         return self._replies.written_at(revision)
 
     async def Batch(self, message: kv_pb2.BatchReq, request: Request) -> kv_pb2.BatchReply:  # noqa: N802

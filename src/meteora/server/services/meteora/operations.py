@@ -4,6 +4,7 @@ Rule: a `may_` function returns False if the client has to ask the leader itself
 """
 
 import asyncio
+from collections.abc import Iterable
 from functools import partial
 from typing import Any, Final
 
@@ -14,8 +15,12 @@ from meteora.pb import kv_pb2
 from meteora.server.requests.request import Request
 from meteora.server.services.fields import Fields, Unusual, parsed
 from meteora.state.command import CommandKind, named
-from meteora.state.kept_results import read_revision
+from meteora.state.kept_results import MAX_RESULTS_OF_CLIENT, read_revisions
 from meteora.state.users import Access
+
+KEPT_REVISIONS: Final = MAX_RESULTS_OF_CLIENT // 2
+"""Puts and deletes whose revisions are kept for a retry, from a client's oldest unfinished write on. More could push
+out the result of that write."""
 
 # The numbers of the fields of a `PutReq` and a `DeleteReq`.
 _KEY: Final = 1
@@ -138,14 +143,15 @@ def queue_write(node: Node, request: Request, write: Write) -> Written:
     key, value, deadline, client = write.key, write.value, request.deadline, request.client
     if write.request_id is not None:
         kind = CommandKind.PUT if write.is_put else CommandKind.DELETE
-        keeps_result = write.tells_revision and node.revision > 0
+        _, sequence, first_outstanding, _ = write.request_id
+        keeps_result = write.tells_revision and sequence - first_outstanding < KEPT_REVISIONS and node.revision > 0
         return node.write(named(kind, write.request_id, key, value, None, keeps_result=keeps_result), deadline, client)
     return node.put(key, value, deadline, client) if write.is_put else node.delete(key, deadline, client)
 
 
-async def kept_revision(node: Node, request: Request, write: Write) -> int:
-    """Return the revision of an applied write that came without a result; 0 if unknown. Raises as `Node.report`."""
-    if write.request_id is None or not node.revision:
-        return 0
-    read = partial(read_revision, client_id=write.request_id[0], sequence=write.request_id[1])
-    return await node.report(read, request.deadline)
+async def kept_revisions(node: Node, request: Request, writes: Iterable[Write]) -> list[int]:
+    """Return the revisions of applied writes that came without a result; 0 if unknown. Raises as `Node.report`."""
+    names = [(0, 0) if each.request_id is None else (each.request_id[0], each.request_id[1]) for each in writes]
+    if not node.revision:
+        return [0] * len(names)
+    return await node.report(partial(read_revisions, names=names), request.deadline, request.client)
