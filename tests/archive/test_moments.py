@@ -6,9 +6,12 @@ import time
 from datetime import UTC, datetime
 from pathlib import Path
 
+import pytest
+
 from meteora.archive.choice import Target, place_of
 from meteora.archive.layout import Backup
 from meteora.client import Client
+from meteora.errors import ArchiveRefused
 from tests.archive.site import Site, archived_keys, keys_of
 from tests.archives import extract
 from tests.house.source import ROOT
@@ -52,16 +55,15 @@ def test_moment_outside_the_archive_is_refused(site: Site) -> None:
         assert "lacks this moment: it reaches from revision 1 " in site.read("get", "key", *moment).errors
 
 
-def test_time_before_the_first_base_of_a_line_warns(site: Site) -> None:
+def test_time_before_the_first_base_of_a_line_is_refused(site: Site) -> None:
     with site.archiving():
         site.put("key", "old")
     with site.restored() as client:
         client.put("key", "new")
         with site.archiving(client=client):
             (base,) = site.line.bases
-    warnings: list[str] = []
-    place_of(site.location, Target(unix_ms=base.unix_ms - 1), warnings.append)
-    assert [site.line.folder in each for each in warnings] == [True]
+    with pytest.raises(ArchiveRefused, match=site.line.folder):
+        place_of(site.location, Target(unix_ms=base.unix_ms - 1), pytest.fail)
 
 
 def test_empty_location_is_refused_and_not_made(site: Site) -> None:

@@ -4,16 +4,17 @@ from collections.abc import Iterator
 
 import pytest
 
-from meteora.archive import continuity
+from meteora.archive import archiver, continuity
 from meteora.archive.bases import take
 from meteora.archive.choice import Target
 from meteora.archive.claim import Claim, now_ms
 from meteora.archive.layout import Backup, lines_of
+from meteora.archive.location import Directory
 from meteora.archive.recording import TermWitness
 from meteora.archive.undo import ArchiveUndo
 from meteora.archive.upkeep import Upkeep
 from meteora.client import Client
-from meteora.errors import ArchiveRefused, ChangeRefused
+from meteora.errors import ArchiveRefused, ArchiveUnavailable, ChangeRefused
 from tests.archive.site import WEEK_SECONDS, Site, archived_keys, keys_of
 from tests.cluster.processes import meteora
 from tests.server.served import wait_until
@@ -49,6 +50,21 @@ def test_running_archiver_checks_each_connection(site: Site) -> None:
         wait_until(lambda: site.line.breaks and site.line.bases, "a new timeline has a base")
         site.put("later")
     assert archived_keys(site.location, float("inf")) == keys_of(site.client)
+
+
+def test_base_of_a_new_timeline_waits_for_no_pause_after_a_failure(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    failures = [ArchiveUnavailable("the disk is away")]
+
+    class Faltering(Directory):
+        def write(self, name, parts):
+            if "/backups/" in name and failures:
+                raise failures.pop()
+            super().write(name, parts)
+
+    monkeypatch.setattr(archiver, "RETRY_SECONDS", 3_600)
+    with site.archiving(location=Faltering(site.root)):
+        assert site.line.bases
+    assert not failures
 
 
 def test_lost_user_is_a_break(site: Site) -> None:

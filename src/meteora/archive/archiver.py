@@ -76,21 +76,25 @@ class Archiver:
         """The last term."""
         self._has_seen_files = False
         self._term_began = asyncio.Event()
+        self._line_began = asyncio.Event()
         self._users_version = 0
 
     async def run(self) -> None:
         """Archive until cancelled. Raises `ArchiveRefused`, or the `RequestError` of a cluster that refuses."""
         try:
             async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(self._repeat(self._term, "archiving has failed", RETRY_SECONDS))
-                await self._repeat(self._keep_up, "the archive's upkeep has failed", ROUND_SECONDS)
+                tasks.create_task(self._repeat(self._term, "archiving has failed", RETRY_SECONDS, asyncio.Event()))
+                # No moment of a new line can be restored until its first base.
+                await self._repeat(self._keep_up, "the archive's upkeep has failed", ROUND_SECONDS, self._line_began)
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None
         finally:
             self._is_stopped = True
 
-    async def _repeat(self, work: Callable[[], Awaitable[None]], failure: str, longest_pause_seconds: float) -> None:
-        """Do `work` for ever. The pause after a failure doubles, until `work` succeeds."""
+    async def _repeat(
+        self, work: Callable[[], Awaitable[None]], failure: str, longest_pause_seconds: float, hurry: asyncio.Event
+    ) -> None:
+        """Do `work` for ever. The pause after a failure doubles, until `work` succeeds or `hurry` is set."""
         pause_seconds = RETRY_SECONDS
         while True:
             try:
@@ -102,8 +106,11 @@ class Archiver:
                 raise
             except MeteoraError as error:
                 self._report(failure, error)
-                await asyncio.sleep(pause_seconds)
-                pause_seconds = min(2 * pause_seconds, longest_pause_seconds)
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(pause_seconds):
+                        await hurry.wait()
+                pause_seconds = RETRY_SECONDS if hurry.is_set() else min(2 * pause_seconds, longest_pause_seconds)
+                hurry.clear()
 
     def _report(self, failure: str, error: MeteoraError) -> None:
         self.progress.failures += 1
@@ -129,6 +136,8 @@ class Archiver:
 
     def _begin_upkeep(self, recording: Recording) -> None:
         """The upkeep begins before the claim, for which a full disk has no space."""
+        if self._recording is None or self._recording.line.id != recording.line.id:
+            self._line_began.set()
         self._recording, self.progress.role = recording, "writer"
         self._term_began.set()
 
