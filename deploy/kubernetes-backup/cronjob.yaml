@@ -55,7 +55,7 @@ spec:
                   fi
                   rm -f meteora-*.unverified*
                   for kept in $(find . -maxdepth 1 -name "meteora-*Z.backup" | sort -r); do
-                    meteora backup --quiet --verify "$kept" || continue
+                    meteora backup --quiet --verify "$kept" > /dev/null || continue
                     find . -maxdepth 1 -name "meteora-*.backup*" -mtime "+${KEEP_DAYS:-14}" ! -path "$kept" -delete
                     break
                   done

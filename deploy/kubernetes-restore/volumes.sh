@@ -28,9 +28,14 @@ of_set() {
 
 release() {
     for pod in "$@"; do
+        echo "$pod" | grep -qx 'meteora-[0-9][0-9]*' || fail "$pod is not the name of a node's pod, such as meteora-0"
+    done
+    for pod in "$@"; do
         volume=$(kubectl get "pvc/data-$pod" --ignore-not-found -o 'jsonpath={.spec.volumeName}')
         if [ -n "$volume" ]; then
             volume=$(kubectl get "pv/$volume" --ignore-not-found -o name)
+        else
+            echo "$pod has no volume" >&2
         fi
         if [ -n "$volume" ]; then
             kubectl patch "$volume" -p '{"spec": {"persistentVolumeReclaimPolicy": "Retain"}}'
