@@ -48,7 +48,13 @@ async def _race(bench: Bench, systems: Mapping[str, Racer]) -> None:
 
         async def next_load() -> dict[str, Slice]:
             """Check the replies of the last load, and return each system's slice of the next."""
-            return {system: found for system, each in loads.items() if (found := await anext(each, None))}
+            # At once, so that both have data of the same age: a host may drop the older files from its cache.
+            try:
+                async with asyncio.TaskGroup() as tasks:
+                    coming = {system: tasks.create_task(_next(each)) for system, each in loads.items()}
+            except ExceptionGroup as errors:
+                raise errors.exceptions[0] from None
+            return {system: found for system, task in coming.items() if (found := task.result())}
 
         slices = await next_load()
         while slices:
@@ -59,6 +65,10 @@ async def _race(bench: Bench, systems: Mapping[str, Racer]) -> None:
                     samples[system].append(await _measured(slices[system], systems[system]))
             slices = await next_load()
             bench.record(PART, samples)
+
+
+async def _next(slices: AsyncGenerator[Slice, None]) -> Slice | None:
+    return await anext(slices, None)
 
 
 async def _measured(each: Slice, racer: Racer) -> Sample:
