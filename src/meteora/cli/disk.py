@@ -36,11 +36,11 @@ with_bump_revision: Final[Callable[[Callable[..., Any]], Callable[..., Any]]] = 
 )
 
 
-def write_first_revision(revision: int) -> None:
+def write_first_revision(revision: int, **more_json: str) -> None:
     """Print where a new history begins, and warn if Lua rounds it, or the clock can't put the next one above it."""
     from meteora.offline.recover import is_long, seconds_ahead  # noqa: PLC0415  takes long to load
 
-    write_result(f"Revisions continue from {revision}.", first_revision=revision)
+    write_result(f"Revisions continue from {revision}.", first_revision=revision, **more_json)
     if is_long(revision):
         warn(
             "these revisions have more than 14 digits, so clients in Lua, such as APISIX, round them: for those, "
@@ -108,11 +108,10 @@ def recover(force_new_cluster: bool, data_directory: Path, bump_revision: int | 
         if not (is_agreed or _agrees()):
             raise click.ClickException("nothing was changed")
         cluster_id = new_cluster.make()
-    write_first_revision(new_cluster.revision)
-    write_result(
+    write_first_revision(new_cluster.revision, cluster_id=f"{cluster_id:016x}")
+    write_line(
         f"Node {prospect.node_id} is cluster {cluster_id:016x} by itself: start it as before, with the same id. "
-        "Others join with an empty directory, and -p or their --initial-cluster.",
-        cluster_id=f"{cluster_id:016x}",
+        "Others join with an empty directory, and -p or their --initial-cluster."
     )
     return SUCCESS
 
