@@ -78,7 +78,7 @@ async def _attempts(work: Callable[[], Awaitable[object]], pause_seconds: float)
 
 
 async def handshakes(trial: Trial, size: int) -> None:
-    """Clients connect by TLS, all at once, and read a key. One that fails tries again after a second."""
+    """After 100 others, clients connect by TLS at once, and read a key. One that fails retries after a second."""
 
     async def read() -> None:
         await (await trial.connect()).call(RANGE, key=b"a")

@@ -67,6 +67,16 @@ def test_base_of_a_new_timeline_waits_for_no_pause_after_a_failure(site: Site, m
     assert not failures
 
 
+def test_each_new_timeline_ends_the_pause(site: Site) -> None:
+    with site.archiving() as running:
+        with site.put_back_later():
+            site.put("key", "lost")
+            signals = []
+            running._line_began.set = lambda: signals.append("set")
+        site.client.put("key", "other")
+        wait_until(lambda: signals, "the upkeep is told")
+
+
 def test_lost_user_is_a_break(site: Site) -> None:
     with site.put_back_later(), site.archiving():
         site.client.add_role("lost")

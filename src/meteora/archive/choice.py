@@ -40,7 +40,7 @@ def place_of(location: Location, target: Target, warn: Warn) -> Place:
     place = _only(_places(lines, target), lines)
     for other in lines[lines.index(place.line) + 1 :]:
         if target.revision == inf and other.first_ms <= target.unix_ms:
-            if other.first_ms and target.unix_ms < inf:
+            if other.follows(place.line) and target.unix_ms < inf:
                 raise ArchiveRefused(
                     f"the newer timeline {other.folder} has this time, but no base for it: choose a time that "
                     f"`meteora archive --list` shows, or add /{place.line.folder} to the location for the state before"
