@@ -42,6 +42,15 @@ def test_silent_member_is_still_heard_but_not_responsive() -> None:
     assert network[3].raw.responsive == set()
 
 
+def test_only_the_answers_of_a_running_member_go_on() -> None:
+    network = led_by_1()
+    network.isolate(2)
+    before = network[1].raw.answers
+    network.tick()
+    assert [network[1].raw.answers[peer] > before[peer] for peer in (2, 3)] == [False, True]
+    assert network[3].raw.answers == {}
+
+
 def test_lost_message_ends_responsiveness_until_an_answer() -> None:
     network = led_by_1()
     network[1].raw.unreachable(2)
