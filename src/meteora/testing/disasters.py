@@ -27,7 +27,7 @@ CALLED_SECONDS: Final = 5.0
 """Seconds in which a running member calls each of its peers: the timeout of one attempt, and the longest pause."""
 
 OPERATOR_SECONDS: Final = 1.0
-"""Seconds of the wall clock before each restore or recovery, which take no simulated time."""
+"""Seconds of the wall clock before each attempt at a restore or recovery, which takes no simulated time."""
 
 
 class _Backup(NamedTuple):
@@ -61,7 +61,6 @@ class Disasters:
         # It falls behind, or takes entries that are never committed.
         await outages.cut_off(survivor, outages.some_seconds())
         survivor.kill()
-        old.loop.epoch_seconds += OPERATOR_SECONDS
         new = old.another_history()
         first = new.machines[survivor.node_id]
         is_recovered = disaster is not Disaster.RESTORE and _recover(old, new, first)
@@ -127,6 +126,7 @@ def _check_kept_revisions(old: Model | None, new: Model | None) -> None:
 
 def _is_finished(cluster: Cluster, machine: Machine, tool: Callable[[], None]) -> bool:
     """Run a tool, and return whether it came to its end. The machine crashes within it, or right after it."""
+    cluster.loop.epoch_seconds += OPERATOR_SECONDS
     machine.disk.mend()
     machine.disk.lose_power_after(cluster.random.choice([0, cluster.random.randint(1, 50)]), of_snapshots_only=False)
     try:
