@@ -55,6 +55,10 @@ def test_data_ahead_of_the_clock_rise_by_the_minimum(age_seconds: int) -> None:
     assert Bump(NOW, age_seconds=age_seconds).above(SHORT + 1) > SHORT + 10**8
 
 
+def test_long_data_ahead_of_the_clock_rise_by_a_billion() -> None:
+    assert Bump(NOW).above(LONG + 1) > LONG + 10**9
+
+
 def test_restores_of_one_backup_rise_while_the_clock_overtakes_it() -> None:
     revisions = [Bump(NOW + age, age_seconds=age).above(SHORT + 10**8) for age in range(0, 9_000, 10)]
     assert revisions == sorted(set(revisions))
