@@ -21,7 +21,7 @@ _NEW_KEY = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc
 _SIGNED_KEY = f"{_NEW_KEY} -CA ~root/ca.crt -CAkey ~root/ca.key -addext basicConstraints=CA:FALSE"
 
 _SETTINGS = "METEORA_HEARTBEAT_SECONDS=0.5 METEORA_REQUEST_TIMEOUT_SECONDS=60 METEORA_CERT_USERS=true"
-"""The virtual machine needs longer timers, and hashes a password too slowly for a login."""
+"""The virtual machine needs longer timers, and a certificate logs in faster than a password."""
 
 
 def filled(step: Step, **choices: object) -> str:
