@@ -1,5 +1,6 @@
 """A closed connection leaves no cycle of references: clients that come and go cost no memory until a collection."""
 
+import asyncio
 import gc
 import http.client
 import ssl
@@ -10,9 +11,11 @@ from pathlib import Path
 import grpc
 import pytest
 
-from meteora.http2.server import ServerConnection
+from meteora.http2.connection import Connection
 from meteora.pb import kv_pb2
 from meteora.pb.kv_pb2_grpc import KvServiceStub
+from meteora.tls import Certificates, OutgoingTls
+from meteora.transport.dialler import Dialler
 from tests.certificates import SOON, Authority
 from tests.server.served import CHANNEL_OPTIONS, PATIENCE_SECONDS, ServedNode, served_cluster, wait_until
 
@@ -58,7 +61,17 @@ def ask_by_grpc(node: ServedNode, authority: Authority) -> None:
         KvServiceStub(channel).Get(kv_pb2.GetReq(key=b"k"), timeout=PATIENCE_SECONDS)
 
 
-@pytest.mark.parametrize("ask", [ask_by_grpc, ask_by_http1])
+def ask_as_a_peer(node: ServedNode, authority: Authority) -> None:
+    tls = OutgoingTls(Certificates(authority.files("peer"))) if node.config.cert_file else None
+
+    async def ask() -> None:
+        async with Dialler(tls).open_channel(node.config.kv_address) as channel:
+            await KvServiceStub(channel).Get(kv_pb2.GetReq(key=b"k"), timeout=PATIENCE_SECONDS)
+
+    asyncio.run(ask())
+
+
+@pytest.mark.parametrize("ask", [ask_by_grpc, ask_by_http1, ask_as_a_peer])
 def test_closed_connection_is_freed_without_the_collector(
     node: ServedNode, authority: Authority, ask: Callable[[ServedNode, Authority], None]
 ) -> None:
@@ -73,4 +86,4 @@ def test_closed_connection_is_freed_without_the_collector(
 
 
 def connections() -> int:
-    return sum(isinstance(each, ServerConnection) for each in gc.get_objects())
+    return sum(isinstance(each, Connection) for each in gc.get_objects())

@@ -107,6 +107,7 @@ class Connection(Sender):
         self._is_closing = True
         if self._keepalive is not None:
             self._keepalive.timer.cancel()
+            self._keepalive = None  # It refers to this connection, and the collector rarely looks at old cycles.
         self._out.clear()
         self._waiting.clear()
         reason = str(exc) if isinstance(exc, TlsFailure) else "the connection was lost"

@@ -79,8 +79,9 @@ class _Dialling:
         if not self.done.done():
             self.done.set_exception(failure)
 
-    def gone(self, layer: TlsLayer) -> None:
-        """Do nothing."""
+    def gone(self, layer: TlsLayer) -> None:  # noqa: ARG002  likewise
+        """Let go of the protocol inside, which refers to the layer."""
+        self._inside = asyncio.Protocol
 
     def farewell(self, said: bytes, reason: str) -> bytes:  # noqa: ARG002  likewise
         return b""
