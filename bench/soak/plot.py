@@ -1,21 +1,20 @@
 """A soak as a picture: memory, handles and disk of each node over time, throughput, and when a node was killed."""
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import matplotlib as mpl
 
 mpl.use("Agg")
 from matplotlib import pyplot as plt
 
-if TYPE_CHECKING:
-    from bench.soak import Record
+from bench.soak.record import Record
 
 COLOURS: Final = ("#0b7285", "#e8590c", "#9775fa")
 PANELS: Final = (("memory_mib", "memory, MiB"), ("handles", "open files and sockets"), ("disk_mib", "disk, MiB"))
 
 
-def save(record: "Record", path: Path) -> None:
+def save(record: Record, path: Path) -> None:
     """Writes a PNG: a panel for each measure, and one for the requests."""
     figure, axes = plt.subplots(len(PANELS) + 1, figsize=(9, 9), sharex=True, layout="constrained")
     for panel, (measure, label) in zip(axes, PANELS, strict=False):

@@ -1,0 +1,1 @@
+"""The soak: hours of load, in which a node must not grow."""
