@@ -111,6 +111,20 @@ def test_key_keeps_a_lease_that_ended_unseen(site: Site) -> None:
         assert client.get("held") is None
 
 
+@pytest.mark.parametrize("auth", ["enabled", "disabled"])
+def test_restore_says_whether_auth_is_enabled(site: Site, auth: str) -> None:
+    site.client.add_user("root", "a password")
+    site.client.grant_role("root", "root")
+    if auth == "enabled":
+        site.client.enable_users()
+        site.client.close()
+        site.client = Client(site.node.config.kv_address, username="root", password="a password", timeout_seconds=30)
+    with site.archiving():
+        backup = site.root / site.line.name(Backup(site.line.bases[0].backup))
+    assert f"; auth is {auth}" in site.read("restore", "-d", site.folder / "of archive").output
+    assert f"; auth is {auth}" in site.command("restore", backup, "-d", site.folder / "of backup").output
+
+
 def test_users_are_those_of_the_moment(site: Site) -> None:
     site.client.add_user("root", "first password")
     site.client.grant_role("root", "root")

@@ -12,8 +12,10 @@ from meteora.migrate.etcd_store import Warn
 from meteora.offline.restore import Saved, restore_records
 
 
-def restore_archive(location: Location, target: Target, root: Path, warn: Warn, **node: Any) -> tuple[int, int, int]:
-    """Return the revision and the time of the moment, and the first revision of the new cluster.
+def restore_archive(
+    location: Location, target: Target, root: Path, warn: Warn, **node: Any
+) -> tuple[int, int, int, bool]:
+    """Return the revision and the time of the moment, the new cluster's first revision, and whether it has auth.
 
     `node` has the options of `restore_records`. Raises as that does, or an `ArchiveError`.
     """
@@ -26,5 +28,5 @@ def restore_archive(location: Location, target: Target, root: Path, warn: Warn, 
             reached.extend((moment.revision, moment.unix_ms))
             yield Saved(moment.state(warn), place.line.cluster_id, moment.unix_ms / 1000)
 
-    first_revision = restore_records(load, root, **node)
-    return reached[0], reached[1], first_revision
+    first_revision, is_auth_enabled = restore_records(load, root, **node)
+    return reached[0], reached[1], first_revision, is_auth_enabled

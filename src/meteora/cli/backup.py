@@ -183,7 +183,7 @@ def _restore_archive(archive: str, target: "Target", config: NodeConfig, bump_re
     from meteora.archive.location import location_of  # noqa: PLC0415  likewise
     from meteora.archive.restore import restore_archive  # noqa: PLC0415  likewise
 
-    revision, unix_ms, first_revision = restore_archive(
+    revision, unix_ms, first_revision, is_auth_enabled = restore_archive(
         location_of(archive),
         target,
         config.data_directory,
@@ -193,10 +193,15 @@ def _restore_archive(archive: str, target: "Target", config: NodeConfig, bump_re
         raft_address=config.raft_address,
         bump_revision=bump_revision,
     )
-    write_result(f"restored: {moment_text(revision, unix_ms)}", revision=revision, unix_ms=unix_ms)
+    text = f"restored: {moment_text(revision, unix_ms)}; {_auth_text(is_enabled=is_auth_enabled)}"
+    write_result(text, revision=revision, unix_ms=unix_ms, auth_enabled=is_auth_enabled)
     write_first_revision(first_revision)
     _write_how_to_start(config)
     return SUCCESS
+
+
+def _auth_text(*, is_enabled: bool) -> str:
+    return f"auth is {'enabled' if is_enabled else 'disabled'}"
 
 
 def _write_how_to_start(config: NodeConfig) -> None:
@@ -219,7 +224,7 @@ def _summary_of_etcd(found: "Contents | Checked", **first_count: int) -> _Summar
     counts = {**first_count, "lease": found.leases, "user": found.users, "role": found.roles}
     first, leases, users, roles = (f"{count} {noun}{'' if count == 1 else 's'}" for noun, count in counts.items())
     counted = f"{first}, {leases}, {users} and {roles}"
-    auth = f"auth is {'enabled' if found.is_auth_enabled else 'disabled'}"
+    auth = _auth_text(is_enabled=found.is_auth_enabled)
     fields = {"format": "etcd", "revision": found.revision, "auth_enabled": found.is_auth_enabled}
     fields.update((f"{noun}s", count) for noun, count in counts.items())
     if found.header is None:
@@ -279,14 +284,15 @@ def _verified(file: Path, is_quiet: bool) -> _Summary:
 
 
 def _summary(read: "Read") -> _Summary:
-    header, summary, members, _ = read
+    header, summary, members, is_auth_enabled, _ = read
     known = ", ".join(f"{each} at {member.raft_address}" for each, member in members.by_id.items())
     text = (
         f"{summary.records} records as of entry {summary.index} of term {summary.term}; {header}, with "
-        f"the members {known}"
+        f"the members {known}; {_auth_text(is_enabled=is_auth_enabled)}"
     )
     listed = [{"id": each, "raft_address": member.raft_address} for each, member in members.by_id.items()]
-    return _Summary(text, {"format": "meteora", **asdict(summary), **asdict(header), "members": listed})
+    fields = {**asdict(summary), **asdict(header), "members": listed, "auth_enabled": is_auth_enabled}
+    return _Summary(text, {"format": "meteora", **fields})
 
 
 @contextmanager

@@ -42,7 +42,7 @@ from meteora.state.records import (
 )
 from meteora.state.renewal import Bump, successor_id
 from meteora.state.snapshots import build_state
-from meteora.state.users import META_KEY, SECRET_BYTES, with_secret
+from meteora.state.users import META_KEY, SECRET_BYTES, enables_users, with_secret
 from meteora.storage.data_directory import (
     PROMISES,
     UNFINISHED_RESTORE,
@@ -67,7 +67,7 @@ Tell = Callable[[int], object]
 """Told now and then how many bytes of the backup were read."""
 
 
-_NOTICED: Final = (APPLIED_KEY, MEMBERSHIP_KEY, LEVEL_KEY)
+_NOTICED: Final = (APPLIED_KEY, MEMBERSHIP_KEY, LEVEL_KEY, META_KEY)
 """Keys of records that describe the backup. They are checked after all was read, and before any use."""
 
 _TABLES: Final = "tables"
@@ -80,6 +80,7 @@ class Read(NamedTuple):
     summary: Summary
     members: Members
     """Of the cluster, when it was made."""
+    is_auth_enabled: bool
     first_revision: int = 0
     """The revision at which the restored cluster begins; 0 if the backup was only verified."""
 
@@ -178,8 +179,11 @@ def restore_records(
     kv_address: str,
     raft_address: str,
     bump_revision: int | None = None,
-) -> int:
-    """Do as `restore_backup`, with the state that `load` makes in a scratch directory. Return the first revision."""
+) -> tuple[int, bool]:
+    """Do as `restore_backup`, with the state that `load` makes in a scratch directory.
+
+    Return the first revision, and whether auth is enabled.
+    """
     with _workshop(root) as work:
         make_empty(scratch := work / "scratch")
         with load(scratch) as saved:
@@ -188,7 +192,9 @@ def restore_records(
         position = decode_position(root, tables.noticed.get(APPLIED_KEY))
         _make_state(work, tables, *position)
         bump = Bump(time.time(), bump_revision, time.time() - saved.unix_seconds)
-        return _make_member(work, position, node_id, Member(kv_address, raft_address), bump, origin=saved.cluster_id)
+        member = Member(kv_address, raft_address)
+        revision = _make_member(work, position, node_id, member, bump, origin=saved.cluster_id)
+    return revision, enables_users(tables.noticed.get(META_KEY))
 
 
 @contextmanager
@@ -338,14 +344,15 @@ def _read(reader: BackupReader, noticed: dict[bytes, bytes]) -> Read:
         position = decode_position(Path("it"), noticed.get(APPLIED_KEY))
         members = Members.decode(noticed.get(MEMBERSHIP_KEY, b""))
         decode_level(Path("it"), noticed.get(LEVEL_KEY))
+        is_auth_enabled = enables_users(noticed.get(META_KEY))
     except ReleaseTooOld as error:
         what = str(error).partition(": ")[0]
         raise BackupDamaged(f"{what}: use release {reader.header.release}, which made it, or a later one") from error
     except (Corruption, RecursionError) as error:
-        raise BackupDamaged(f"its membership or position can't be read: {without_advice(error)}") from error
+        raise BackupDamaged(f"its users, membership or position can't be read: {without_advice(error)}") from error
     if position != (summary.index, summary.term):
         raise BackupDamaged(f"it says that it is of entry {summary.index}, and holds the state at {position[0]}")
-    return Read(reader.header, summary, members)
+    return Read(reader.header, summary, members, is_auth_enabled)
 
 
 def _state_name(index: int) -> str:

@@ -260,6 +260,14 @@ def with_secret(record: bytes, secret: bytes) -> bytes:
     return _meta_record(users, secret) if users.is_enabled else record
 
 
+def enables_users(record: bytes | None) -> bool:
+    """Return whether a state with this record at `META_KEY`, if any, needs a login. Raises `Corruption`."""
+    users = Users()
+    if record is not None:
+        take_record(users, META_KEY, record)
+    return users.is_enabled
+
+
 def _meta_record(users: Users, secret: bytes) -> bytes:
     return _record({"enabled": users.is_enabled, "revision": users.revision, "secret": secret.hex()})
 

@@ -436,8 +436,8 @@ def test_a_backup_of_a_feature_level_that_is_not_known_is_refused_and_said_to_be
 @pytest.mark.parametrize(
     ("key", "record", "what"),
     [
-        (MEMBERSHIP_KEY, b"nonsense", "its membership or position can't be read: "),
-        (LEVEL_KEY, b"99", "its membership or position can't be read: it: 3939 is not a feature level"),
+        (MEMBERSHIP_KEY, b"nonsense", "its users, membership or position can't be read: "),
+        (LEVEL_KEY, b"99", "its users, membership or position can't be read: it: 3939 is not a feature level"),
         (session_key(1), b"nonsense", "no state can be made of it: "),
     ],
 )
@@ -453,7 +453,7 @@ def test_of_a_backup_with_records_that_make_no_sense_is_not_said_what_a_node_sho
 
 def test_what_a_backup_is_can_be_read_without_restoring_it(content: bytes) -> None:
     told: list[int] = []
-    header, summary, members, _ = verify_backup(file_of(content), told.append)
+    header, summary, members, *_ = verify_backup(file_of(content), told.append)
     assert (header.cluster_id, header.node_id) == (f"{CLUSTER_ID:016x}", 2)
     assert (summary.index, summary.term) == (4, TERM)
     assert {node_id: member.raft_address for node_id, member in members.by_id.items()} == {
