@@ -15,6 +15,7 @@ The cluster gets a new id. Members of the one that was backed up can't be mixed 
 import asyncio
 import re
 import secrets
+import textwrap
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
@@ -230,9 +231,11 @@ def _workshop(name: Path) -> Iterator[Path]:
 
 def _ensure_empty(root: Path) -> None:
     refuse_etcd(root)
-    if contents(root):
+    if names := sorted(each.name for each in contents(root)):
+        listed = textwrap.shorten(", ".join(names), 100)
         raise DataDirectoryError(
-            f"{root} is not empty: a backup is restored into an empty directory; choose another one with -d"
+            f"{root} is not empty: it has {listed}. Stop its node and move that away, or choose another "
+            "directory with -d"
         )
 
 

@@ -108,6 +108,12 @@ def test_a_directory_that_is_not_empty_is_refused(run: Run, file: Path, tmp_path
     assert f"{tmp_path} is not empty" in err
 
 
+def test_refusal_names_only_the_files_that_are_in_the_way(run: Run, file: Path, tmp_path: Path) -> None:
+    (tmp_path / "new" / ".before-1").mkdir(parents=True)
+    (tmp_path / "new" / "LOCK").touch()
+    assert "it has LOCK. " in run("restore", str(file), "-d", str(tmp_path / "new")).err
+
+
 def test_a_node_that_takes_no_backups_is_named(run: Run, tmp_path: Path) -> None:
     status, _, err = run("backup", str(tmp_path / "new"), "-a", "127.0.0.1:1", "--timeout", "0.5")
     assert status == 3
