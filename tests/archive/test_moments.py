@@ -66,6 +66,25 @@ def test_time_before_the_first_base_of_a_line_is_refused(site: Site) -> None:
         place_of(site.location, Target(unix_ms=base.unix_ms - 1), pytest.fail)
 
 
+def test_time_between_two_lines_gets_a_warning(site: Site) -> None:
+    with site.archiving():
+        site.put("key", "old")
+    with site.restored() as client, site.archiving(client=client):
+        pass
+    warnings: list[str] = []
+    place_of(site.location, Target(unix_ms=site.line.first_ms - 1), warnings.append)
+    assert ["between two timelines" in each for each in warnings] == [True]
+
+
+def test_history_warns_only_of_changes_from_an_earlier_line(site: Site) -> None:
+    with site.archiving():
+        revision = site.put("key", "good")
+        site.put("key", "taken back")
+    with site.restored("--from-archive", site.url, "--revision", revision) as client, site.archiving(client=client):
+        site.archived(client.put("later", ""))
+    assert ["earlier timeline" in site.read("history", key).errors for key in ("key", "later")] == [True, False]
+
+
 def test_empty_location_is_refused_and_not_made(site: Site) -> None:
     assert "there is no archive" in site.read("history", "key").errors
     assert not site.root.exists()

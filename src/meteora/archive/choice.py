@@ -38,7 +38,13 @@ def place_of(location: Location, target: Target, warn: Warn) -> Place:
     """Return the place of a moment."""
     lines = existing_lines(location)
     place = _only(_places(lines, target), lines)
-    for other in lines[lines.index(place.line) + 1 :]:
+    newer = lines[lines.index(place.line) + 1 :]
+    if newer and max(place.line.unix_ms, place.line.claim.unix_ms) < target.unix_ms < newer[0].first_ms:
+        warn(
+            f"this time is between two timelines: using the end of {place.line.folder}, although the cluster may "
+            "have been restored by then"
+        )
+    for other in newer:
         if target.revision == inf and other.first_ms <= target.unix_ms:
             if other.follows(place.line) and target.unix_ms < inf:
                 raise ArchiveRefused(

@@ -17,8 +17,15 @@ from meteora.pb.etcd import kv_pb2
 
 def history_of(location: Location, wants: Wants, warn: Warn) -> Iterator[PastChange]:
     """Yield the changes of the wanted keys in all lines. Warn of each place where changes are lacking."""
-    for line in reversed(successive_lines(location)):
-        yield from map(past_change, _of_line(line, wants, warn))
+    lines = successive_lines(location)
+    for line in reversed(lines):
+        for number, change in enumerate(_of_line(line, wants, warn)):
+            if number == 0 and line is not lines[-1]:
+                warn(
+                    f"the changes up to revision {change.revision} are of the earlier timeline {line.folder}: a "
+                    "restore may have taken them back"
+                )
+            yield past_change(change)
 
 
 def _of_line(line: Line, wants: Wants, warn: Warn) -> Iterator[history_pb2.Change]:
