@@ -163,3 +163,12 @@ def test_first_entries_can_be_read_alone(run):
             await client.entries("first/", limit=0)
 
     run(scenario)
+
+
+def test_conditions_can_come_from_a_generator(run):
+    async def scenario(client):
+        await client.put("generated/a", "1")
+        with pytest.raises(Conflict, match="generated/a is at revision"):
+            await client.transaction(Put("generated/a", "2"), when=map(absent, ["generated/a"]))
+
+    run(scenario)

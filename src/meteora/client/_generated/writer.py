@@ -61,6 +61,7 @@ class Writer:
 
         Raises `Conflict` with what is there if one of the conditions `when` does not hold.
         """
+        when = tuple(when)  # A generator would be empty in a second attempt.
         if any(map(_ttl_of, writes)):
             return self._commit_expiring(writes, when)
         return self._commit(writes, when)

@@ -54,6 +54,7 @@ class AsyncWriter:
 
         Raises `Conflict` with what is there if one of the conditions `when` does not hold.
         """
+        when = tuple(when)  # A generator would be empty in a second attempt.
         if any(map(_ttl_of, writes)):
             return await self._commit_expiring(writes, when)
         return await self._commit(writes, when)
