@@ -145,6 +145,13 @@ def test_leader_that_lost_its_term_is_elected_again(client, guards_at_once):
     assert fences == sorted(set(fences))
 
 
+def test_leader_refuses_a_coroutine_that_would_run_after_its_term(client):
+    async def act(_): ...
+
+    with pytest.raises(TypeError, match="AsyncClient"):
+        client.lead("threads/coroutine", act)
+
+
 def test_closed_client_gives_its_locks_back(endpoints, client):
     other = Client(endpoints)
     holding = other.lock("threads/closed")

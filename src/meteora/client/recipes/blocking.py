@@ -4,6 +4,7 @@ The client's background thread runs the asyncio client's watches, leases and loc
 counterparts.
 """
 
+import inspect
 from collections.abc import Callable, Generator, Iterator
 from contextlib import AbstractAsyncContextManager
 from functools import cached_property, partial
@@ -323,10 +324,18 @@ class Coordination:
         while True:
             try:
                 with self._lock(name, value, ttl_seconds, None, is_known=term is not None, stop=stop) as term:
-                    return act(term)
+                    return _acted(act(term))
             except Stopped:
                 return None
             except LockLost as lost:
                 if term is None or lost.lease_id != term.lease_id:
                     # It is another lock, within `act`.
                     raise
+
+
+def _acted(result: T) -> T:
+    """Return the result of a leader's function. Raise for a coroutine, which would run in all candidates at once."""
+    if inspect.iscoroutine(result):
+        result.close()
+        raise TypeError("the function has returned a coroutine, which would run after its term: use `AsyncClient`")
+    return result
