@@ -256,6 +256,32 @@ def test_leader_whose_write_was_refused_is_elected_again(run):
     run(scenario)
 
 
+def test_leader_whose_write_was_refused_in_a_task_group_is_elected_again(run):
+    async def scenario(client):
+        fences = []
+
+        async def act(term):
+            fences.append(term.fence)
+            if len(fences) == 1:
+                await client.delete(term.key)
+            async with asyncio.TaskGroup() as group:
+                group.create_task(term.put("grouped", ""))
+
+        await client.lead("grouped-leader", act)
+        assert len(fences) == 2
+
+    run(scenario)
+
+
+def test_loss_hides_no_other_error_of_its_group(run):
+    async def scenario(client):
+        with pytest.raises(ExceptionGroup):
+            async with client.lock("mixed-group") as lock:
+                raise ExceptionGroup("", [LockLost("", lock.lease_id), ZeroDivisionError()])
+
+    run(scenario)
+
+
 def test_loss_of_a_lock_within_a_term_does_not_end_the_term_in_silence(run):
     async def scenario(client):
         async def act(term):

@@ -185,6 +185,8 @@ class HeldLease(AsyncLease):
                 yield
         except Exception as error:
             if not scope.expired():
+                if isinstance(error, ExceptionGroup) and (loss := self._sole_loss(error)):
+                    raise self._with_unknown(loss, None) from error
                 if self.unknown and isinstance(error, LeaseLost) and not isinstance(error, OutcomeUnknown):
                     raise with_unknown(error, self.unknown) from error
                 raise
@@ -212,6 +214,13 @@ class HeldLease(AsyncLease):
             ending += [release] if waits else []
         if ending:
             await asyncio.wait(ending, timeout=RELEASE_SECONDS)
+
+    def _sole_loss(self, error: Exception) -> LeaseLost | None:
+        """Return the loss of this lease if an error is nothing else, as that of a `TaskGroup` whose writes failed."""
+        if isinstance(error, ExceptionGroup):
+            losses = [self._sole_loss(each) for each in error.exceptions]
+            return losses[0] if all(losses) else None
+        return error if isinstance(error, LeaseLost) and error.lease_id == self.lease_id else None
 
     def _with_unknown(self, lost: LeaseLost, failure: BaseException | None) -> LeaseLost:
         unknown = failure if isinstance(failure, OutcomeUnknown) else self.unknown
