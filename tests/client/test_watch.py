@@ -1,7 +1,7 @@
 """Watches: what they tell, in which order, and through which troubles."""
 
 import asyncio
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 
 import pytest
 
@@ -112,6 +112,27 @@ def test_watch_survives_its_connection(run):
             lose_connections(client)
             await client.put("moved/b", "")
             assert (await anext(changes)).key == "moved/b"
+
+    run(scenario)
+
+
+async def poll(changes, limit_seconds):
+    """Return the next change, as a program does that has other work between its waits."""
+    while True:
+        with suppress(StopAsyncIteration, TimeoutError):
+            async with asyncio.timeout(limit_seconds):
+                return await anext(changes)
+        await asyncio.sleep(0.01)
+
+
+@pytest.mark.parametrize(("wait_seconds", "limit_seconds"), [(0, None), (0.01, None), (None, 0.01)])
+def test_watch_with_short_waits_survives_its_connections(run, wait_seconds, limit_seconds):
+    async def scenario(client):
+        async with client.watch("polled", wait_seconds=wait_seconds) as changes:
+            for _ in range(3):
+                revision = await client.put("polled", "")
+                assert (await poll(changes, limit_seconds)).revision == revision
+                lose_connections(client)
 
     run(scenario)
 

@@ -506,3 +506,39 @@ def test_update_gives_up_only_after_many_conflicts(world, monkeypatch, timeout_s
         assert (await client.get("contended") == b"mine") == ends_well
 
     world.tell(world.run(update, timeout_seconds=timeout_seconds))
+
+
+async def polled(changes, times):
+    """Return the keys that a program sees if it looks for changes once a second."""
+    keys = []
+    for _ in range(times):
+        keys += [change.key async for change in changes]
+        await asyncio.sleep(1)
+    return keys
+
+
+@pytest.mark.parametrize("wait_seconds", [0, 0.01, 0.1, 1])
+def test_polled_watch_goes_on_after_an_outage(world, wait_seconds):
+    process = world.process()
+
+    async def watch(client):
+        async with client.watch(prefix="", wait_seconds=wait_seconds) as changes:
+            await polled(changes, 2)
+            world.cut_off(process)
+            await polled(changes, 20)
+            world.cluster.network.heal()
+            await client.put("polled", "")
+            assert "polled" in await polled(changes, 10)
+
+    world.tell(world.run(watch, process))
+
+
+def test_polled_watch_of_a_quiet_key_follows_the_revision(world):
+    async def watch(client):
+        async with client.watch("quiet-poll", wait_seconds=0) as changes:
+            await polled(changes, 3)
+            revision = await client.put("busy-poll", "")
+            await polled(changes, int(2 * PROGRESS_SECONDS))
+            assert changes.revision >= revision
+
+    world.tell(world.run(watch))

@@ -128,6 +128,8 @@ class ChangeStream(AsyncChanges):
                     async with asyncio.timeout(self._wait_seconds):
                         self._buffer.extend(await self.next_batch())
                 except TimeoutError:
+                    if self._calls.clock() >= self._next_question:
+                        self._ask_progress()
                     return False
         return True
 
@@ -306,6 +308,29 @@ class ChangeStream(AsyncChanges):
             self._stream = None
 
 
+class _PolledStream(ChangeStream):
+    """A watch that connects in a task of its own. Otherwise short waits could cancel each attempt, for ever."""
+
+    _opening: "asyncio.Task[_Watch] | None" = None
+
+    async def _open(self) -> _Watch:
+        while self._stream is None:
+            self._opening = opening = self._opening or asyncio.create_task(super()._open())
+            if not opening.done():
+                await asyncio.wait([opening])
+            self._opening = None
+            if not opening.cancelled():
+                opening.result()
+        return self._stream
+
+    def end(self) -> None:
+        """End the watch, and its attempts to connect."""
+        opening, self._opening = self._opening, None
+        if opening is not None and not opening.get_loop().is_closed():
+            opening.cancel()  # This also keeps asyncio from logging an error that nobody has asked for.
+        self.close()
+
+
 @async_block("client.watch(...) as changes")
 async def watching(
     calls: AsyncCalls,
@@ -321,13 +346,13 @@ async def watching(
     end = end_of_prefix(begin) if key is None else b""
     begin = begin or b"\x00"
     revision = await read_revision(calls, begin) if after is None else checked_int("after", after)
-    changes = ChangeStream(calls, begin, end, revision, wait_seconds)
+    changes = _PolledStream(calls, begin, end, revision, wait_seconds)
     if after is None:
         changes.pin_cluster()
     try:
         yield changes
     finally:
-        changes.close()
+        changes.end()
 
 
 async def read_revision(calls: AsyncCalls, key: bytes, timeout_seconds: float | None = None) -> int:
