@@ -141,8 +141,9 @@ bench: $(bench_ready) $(needed_etcd) client-go ## all of it, beside etcd and PyS
 bench-quick: $(bench_ready) $(needed_etcd) client-go ## whether every part of the benchmark works; its numbers mean nothing
 	$(python) -m bench --quick --output .bench/quick $(or $(ARGS),all)
 
-soak: $(bench_ready) ## 30 minutes under load and random kills: whether memory, handles and disk stay flat; ARGS="--minutes 120"
-	$(python) -m bench.soak $(ARGS)
+soak: $(bench_ready) ## two hours under load and random kills: whether memory, handles and disk stay flat; ARGS="--minutes 480"
+	@$(MAKE) --no-print-directory $(compiled_ready)
+	PYTHONPATH=$(compiled) $(python) -m bench.soak $(ARGS)
 
 endure: $(develop_ready) ## programs that use a cluster for long, and losses of power, 40 minutes; ARGS="watches --seconds 60"
 	$(python) -m tests.endurance $(ARGS)

@@ -63,7 +63,7 @@ PARTS: Final = {
     "swap-mishaps": Part(
         "make mishaps ETCD=3.7 ARGS='--swap --count 100 --workers 4'", ("faketime", "go"), needs_root=True
     ),
-    "soak": Part("make soak"),
+    "soak": Part("make soak", ("cc",)),
     # A part of this run that the machine can't do fails it only if it is named.
     "endurance": Part("make endure ARGS='coordination watches memory power'", ("mkfs.ext4",), needs_root=True),
 }

@@ -1,4 +1,4 @@
-# Builds and tests all that a release consists of. It publishes nothing: the files are the artifacts of the run.
+# Runs CI on a tag, builds and tests its packages, and attaches them to the repository's release. No registry gets them.
 name: Release
 
 on:
@@ -18,6 +18,10 @@ jobs:
           grep --fixed-strings --line-regexp "__version__ = \"${GITHUB_REF_NAME#v}\"" src/meteora/__init__.py
           grep --fixed-strings "## ${GITHUB_REF_NAME#v} (" CHANGELOG.md
 
+  ci:
+    needs: version
+    uses: ./.github/workflows/ci.yml
+
   wheel:
     needs: version
     strategy:
@@ -30,6 +34,11 @@ jobs:
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v4
+        with:
+          # Tests run earlier releases from the history.
+          fetch-depth: 0
+      # The container's user does not own the checkout.
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       # Go builds the etcd that tests compare with.
       - uses: actions/setup-go@v5
         with:
@@ -41,7 +50,7 @@ jobs:
           name: wheel-${{ matrix.python }}-${{ matrix.machine }}
           path: dist/*manylinux*.whl
           if-no-files-found: error
-      # All jobs build the same two files.
+      # All jobs build the same three files.
       - if: strategy.job-index == 0
         uses: actions/upload-artifact@v4
         with:
@@ -72,3 +81,20 @@ jobs:
           [ "$(docker inspect --format "{{.State.ExitCode}}" meteora)" = 0 ]
       - if: failure()
         run: docker logs meteora
+
+  release:
+    needs: [ci, wheel, image]
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/download-artifact@v4
+        with:
+          path: dist
+          merge-multiple: true
+      - name: Take the notes from the changelog
+        run: awk -v version="${GITHUB_REF_NAME#v}" '$1 == "##" { inside = $2 == version; next } inside' CHANGELOG.md > notes.md
+      - run: gh release create "$GITHUB_REF_NAME" dist/* --verify-tag --title "Meteora ${GITHUB_REF_NAME#v}" --notes-file notes.md
+        env:
+          GH_TOKEN: ${{ github.token }}
