@@ -33,6 +33,7 @@ from meteora.state.machine import StateMachine
 from meteora.state.renewal import FIRST_LONG_REVISION, Bump, seconds_until, successor_id
 from meteora.storage.data_directory import DataDirectory, Identity, read_identity
 from meteora.storage.disk_thread import DiskThread
+from meteora.storage.etcd_files import DATABASE, has_etcd_data
 from meteora.storage.legacy.log_migration import has_log, migrate_log
 from meteora.storage.raft_log import RaftLog
 
@@ -189,6 +190,12 @@ def is_long(revision: int) -> bool:
 def _usable(root: Path, identity: Identity | None) -> Identity:
     """The identity, unless it is of no node that could become a cluster. Raises `DataDirectoryError`."""
     if identity is None or not identity.cluster_id:
+        if has_etcd_data(root):
+            raise DataDirectoryError(
+                f"{root} has data of etcd that was not swapped: keep it. If a member was swapped, recover that one. "
+                f"Otherwise restore a snapshot, or a copy of {DATABASE} by `etcdutl snapshot restore "
+                "--skip-hash-check`; that file can lack the last writes"
+            )
         raise DataDirectoryError(f"{root} is not the data directory of a member of a cluster: there is nothing to save")
     if identity.removed:
         raise _removed(root, identity)

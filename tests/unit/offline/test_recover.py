@@ -357,6 +357,11 @@ def test_a_node_that_is_in_no_cluster_is_refused(tmp_path: Path) -> None:
     assert "is not the data directory of a member of a cluster" in refusal_of(tmp_path)
 
 
+def test_refusal_of_etcds_data_says_how_to_save_it(tmp_path: Path) -> None:
+    (tmp_path / "member" / "snap").mkdir(parents=True)
+    assert "etcdutl snapshot restore --skip-hash-check" in refusal_of(tmp_path)
+
+
 def test_a_directory_that_is_in_use_is_refused(root: Path) -> None:
     directory = DataDirectory.open(root, NODE_ID)
     assert "in use by another process" in refusal_of(root)
