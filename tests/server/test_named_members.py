@@ -394,3 +394,23 @@ def test_copy_of_a_running_member_does_not_start(named: Named) -> None:
     refusal = f"is a copy of that of node 1, which runs at {original.raft_address}.*by itself, start it without -p"
     with pytest.raises(DataDirectoryError, match=refusal):
         named.start(replace(copy, peer_raft_address=original.raft_address, initial_cluster_state=None))
+
+
+def test_namesake_of_a_lost_member_waits_for_its_removal(named: Named, caplog: pytest.LogCaptureFixture) -> None:
+    lost, _, leader = sorted(named.three(), key=lambda each: each.node.leads)
+    lost_id = lost.node.node_id
+    lost.end()
+    shutil.rmtree(lost.config.data_directory)
+    wait_until(lambda: not leader.node.leadership.hears(lost_id), "the member is silent")
+    config = named.config(str(lost.config.name), peer_raft_address=leader.config.raft_address)
+    with waiting(named, config):
+        wait_until(lambda: f"is the name of node {lost_id}" in caplog.text, "the newcomer has the refusal")
+    ClusterStub(leader.channel).MemberRemove(pb.MemberRemoveRequest(ID=lost_id), timeout=CALL_SECONDS)
+    assert len(listed(named.start(config))) == 3
+
+
+def test_namesake_of_a_running_member_joins(named: Named) -> None:
+    first = named.start(named.config("a"))
+    wait_until(lambda: "a" in listed(first), "the name is on record")
+    config = replace(named.config("b", peer_raft_address=first.config.raft_address), name="a")
+    assert named.start(config).node.node_id == 2

@@ -7,7 +7,7 @@
   may ask to replace the first one (`replacement`).
 - A member's record changes only at the request of the process that the leader is connected to, if there is one.
 - A newcomer without an id gets the one that was announced at its address, or else a free one.
-- No newcomer joins at the address of another member.
+- No newcomer joins at the address of another member, nor unannounced under the name of a silent one.
 - A data directory that was removed is never let in again, even if it was removed before it had begun.
 - A leader that is to be removed hands over first, and is removed by its successor: who takes a member out stays, and
   so what the others must know of that is not lost.
@@ -161,6 +161,7 @@ class Cluster:
             if known is None:
                 is_wished = request.needs_announcement
                 self._ensure_needs_no_announcement(node_id, newcomer.raft_address, is_wished=is_wished)
+                self._ensure_no_silent_namesake(newcomer.name)
             elif self._node.has_other_process(node_id, newcomer.instance_id, request.run_id):
                 raise NotApplied(f"another process runs as node {node_id}: stop one of the two")
             else:
@@ -212,6 +213,15 @@ class Cluster:
             raise ChangeRefused(
                 f"node {node_id} was announced at {raft_address}: start the node there with -i {node_id}, or {remedy}"
             )
+
+    def _ensure_no_silent_namesake(self, name: str) -> None:
+        """Raise `NotApplied` if a newcomer may be a member that has lost its data: both would count for a majority."""
+        for node_id, member in self._node.members.by_id.items():
+            if name and member.name == name and not self._node.leadership.hears(node_id):
+                raise NotApplied(
+                    f"{name} is the name of node {node_id} at {member.raft_address}, which is silent; if it is lost "
+                    f"for good, remove that member first: meteora leave -i {node_id}"
+                )
 
     def _ensure_needs_no_announcement(self, node_id: int, raft_address: str, *, is_wished: bool) -> None:
         """Raise `ChangeRefused` if a newcomer must be announced: by its own wish, or as nothing proves who it is."""
