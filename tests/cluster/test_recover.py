@@ -117,10 +117,10 @@ def test_first_node_that_lost_its_data_stops_until_recovered(cluster: ClusterPro
     assert get(port, b"stray")["state"] == "OK"
 
 
-def test_advice_demands_a_list_with_the_survivor(cluster: ClusterProcesses) -> None:
+def test_advice_names_the_flag_with_which_no_node_founds_a_cluster(cluster: ClusterProcesses) -> None:
     wait_until(cluster.have_converged, "the third node knows that it is a member", START_SECONDS)
     cluster.kill_all()
-    assert "this node's Raft address in -p or --initial-cluster" in recover(cluster.node(3)).stdout
+    assert "-p in place of --initial-cluster" in recover(cluster.node(3)).stdout
 
 
 def test_a_node_that_runs_is_refused(three_nodes: ClusterProcesses) -> None:

@@ -111,8 +111,8 @@ def recover(force_new_cluster: bool, data_directory: Path, bump_revision: int | 
     write_first_revision(new_cluster.revision, cluster_id=f"{cluster_id:016x}")
     write_line(
         f"Node {prospect.node_id} is cluster {cluster_id:016x} by itself: start it as before, with the same id. "
-        "Others join with an empty directory, and this node's Raft address in -p or --initial-cluster. Check their "
-        "lists first: nodes whose list lacks this one can found an empty cluster."
+        "Others join with an empty directory, and with -p in place of --initial-cluster, because an old list can "
+        "found an empty cluster. Under `meteora etcd`, they need the flags that `etcdctl member add` prints."
     )
     return SUCCESS
 
