@@ -1,4 +1,4 @@
-"""A follower that is late refuses a call by HTTP whose right has ended, and goes on renewing leases."""
+"""A follower that is late judges a call by the latest rights, and goes on renewing leases."""
 
 import asyncio
 import json
@@ -34,6 +34,14 @@ WRITES = {
     "etcd's put": ("/etcdserverpb.KV/Put", {"key": KEY}),
     "long put by the gateway": ("/v3/kv/put", {"key": KEY, "value": LONG_VALUE}),
     "transaction by the gateway": ("/v3/kv/txn", {"success": [{"request_put": {"key": KEY}}]}),
+}
+READS = {
+    "get": ("/meteora.kv.KvService/Get", {"key": KEY}),
+    "batch": ("/meteora.kv.KvService/Batch", {"operations": [{"get": {"key": KEY}}]}),
+    "history": ("/meteora.history.HistoryService/History", {"key": KEY}),
+    "range": ("/v3/kv/range", {"key": KEY}),
+    "transaction": ("/v3/kv/txn", {"success": [{"request_range": {"key": KEY}}]}),
+    "leader": ("/v3/election/leader", {"name": KEY}),
 }
 WITH_LOGIN = {
     "grant": ("/v3/lease/grant", {"TTL": 600}),
@@ -133,6 +141,23 @@ def test_late_follower_refuses_a_call_whose_right_has_ended(cluster, root, end, 
             answer = pool.submit(post, follower, *(WRITES | WITH_LOGIN)[call], headers)
             wait_until(lambda: calls_at(follower) > before, "the call has arrived")
         assert any(words in answer.result() for words in REFUSALS[end]), answer.result()
+
+
+@pytest.mark.parametrize("call", READS)
+def test_late_follower_serves_a_read_whose_right_is_new(cluster, root, call):
+    follower, name = cluster.followers[0], f"user{next(_numbers)}"
+    root.put("app", "value")
+    root.put("app/1", "value")
+    root.add_user(name, "secret")
+    root.enable_users()
+    ((_, token),) = log_in(follower, name)
+    with ThreadPoolExecutor(1) as pool:
+        with late(follower):
+            root.grant_role(name, "root")
+            before = calls_at(follower)
+            answer = pool.submit(post, follower, *READS[call], {"authorization": token})
+            wait_until(lambda: calls_at(follower) > before, "the call has arrived")
+        assert b64encode(b"value").decode() in answer.result()
 
 
 @pytest.mark.parametrize("has_auth", [False, True])

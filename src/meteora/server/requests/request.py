@@ -5,10 +5,11 @@ Rules:
 - A right counts by the state that the request is served from. So a handler calls `recheck` after it has waited.
 - A new member judges no caller until it has caught up: its state may be from before auth was enabled.
 - A write is judged by users that have all changes acknowledged before it began (`meteora.node.requests.rights`).
+  So is a linearizable read that this node's own users would deny.
 """
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from socket import gethostname
 from typing import Final
@@ -268,11 +269,25 @@ class Request(Record):
         )
         self.user = caller.user
 
-    async def admit_read(self, *, serializable: bool = False) -> bool:
-        """Identify the caller, and wait until this node may serve a read. Returns and raises as `reads_here`."""
+    async def admit_read(self, *ranges: tuple[bytes, bytes], serializable: bool = False) -> bool:
+        """Identify the caller, and wait until this node may judge and serve a read of `ranges`.
+
+        Returns and raises as `reads_here`.
+        """
         if self._must_wait(not serializable):
             await self.wait(not serializable)
+        if self._policy.users.is_enabled and not serializable and not self._may_read(ranges):
+            await self._confirm_rights()
         return self.reads_here(serializable)
+
+    async def admit_reads(self, keys: Iterable[bytes]) -> None:
+        """After `wait`, do the same for the linearizable reads of a batch. `reads_here` raises."""
+        if self._policy.users.is_enabled and not self._may_read((key, b"") for key in keys):
+            await self._confirm_rights()
+
+    def _may_read(self, ranges: Iterable[tuple[bytes, bytes]]) -> bool:
+        caller = self.caller()
+        return caller.may_everything or all(caller.may(Access.READ, key, end) for key, end in ranges)
 
     async def admit_write(self, *, is_retry: bool = False, at_once: bool = False) -> bool:
         """Do the same for a write, and wait until the node may judge it. Returns and raises as `writes_here`.

@@ -66,7 +66,7 @@ class ElectionService:
     async def Leader(self, message: election_pb2.LeaderRequest, request: Request) -> election_pb2.LeaderResponse:  # noqa: N802
         """Return the leader's key and value."""
         name = range_of(message.name)
-        await request.admit_read()
+        await request.admit_read(name)
         request.ensure_may(Access.READ, *name)
         leader, revision = await self._claims.oldest(name, request)
         request.ensure_may(Access.READ, *name)
@@ -84,7 +84,7 @@ class ElectionService:
     ) -> AsyncIterator[election_pb2.LeaderResponse]:
         """Return the leader, and then each new value and each new leader."""
         name = range_of(message.name)
-        await request.admit_read()
+        await request.admit_read(name)
         request.ensure_may(Access.READ, *name)
         permissions = request.permissions()
         while True:

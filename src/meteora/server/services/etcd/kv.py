@@ -58,7 +58,7 @@ class KvService:
         is_sorted = query.order is not Order.KEY
         if (is_sorted and message.sort_order) or query.is_descending or query.has_filters:
             raise EtcdError(Reason.STREAM_OPTIONS)
-        await request.admit_read(serializable=query.is_serializable)
+        await request.admit_read((query.key, query.end), serializable=query.is_serializable)
         request.ensure_may(Access.READ, query.key, query.end)
         permissions = request.permissions()
         read = partial(_read_whole, query, self._buffered_bytes) if is_sorted else partial(read_chunk, query, 0)

@@ -21,7 +21,7 @@ from meteora.server.services.etcd.lease_access import ensure_may_write_keys_of, 
 from meteora.server.services.etcd.requests import delete_of, put_of, query_of, transaction_of
 from meteora.state.keyspace.effects import Effect
 from meteora.state.keyspace.lease_commands import MAX_TTL_SECONDS
-from meteora.state.keyspace.transaction import Delete, Put, Read, Transaction, alone, parts_of
+from meteora.state.keyspace.transaction import Compare, Delete, Put, Read, Transaction, alone, parts_of
 
 CONDITION_BYTES: Final = 6 * MAX_KEY_BYTES
 """Bytes beside the value of a put with conditions. An update under a lock names five keys."""
@@ -48,7 +48,7 @@ class KvOperations:
     async def read(self, message: bytes, request: Request) -> bytes | Parts:
         """Read keys, as they are or as they were."""
         query = request.subject = query_of(message)
-        await request.admit_read(serializable=query.is_serializable)
+        await request.admit_read((query.key, query.end), serializable=query.is_serializable)
         request.authorize()
         read = partial(read_keys, query, self.buffered_bytes)
         answer = await self.node.read_keyspace(
@@ -89,8 +89,10 @@ class KvOperations:
             deletes_range = any(isinstance(each, Delete) and each.end for each in changes)
             return await self._write(request, transaction, None, at_once=not deletes_range)
         request.is_audited = False
-        serializable = all(each.query.is_serializable for each in parts if isinstance(each, Read) and each.query)
-        await request.admit_read(serializable=serializable)
+        queries = [each.query for each in parts if isinstance(each, Read) and each.query]
+        serializable = all(each.is_serializable for each in queries)
+        compared = [(each.key, each.end) for each in parts if isinstance(each, Compare)]
+        await request.admit_read(*compared, *[(each.key, each.end) for each in queries], serializable=serializable)
         request.authorize()
         read = partial(read_transaction, transaction, self.buffered_bytes)
         answer = await self.node.read_keyspace(read, request.deadline, serializable=serializable, client=request.client)

@@ -73,6 +73,8 @@ async def _admit(operations: Sequence[kv_pb2.Operation], request: Request) -> No
     await request.wait(not all(operation.get.serializable for operation in operations))
     if not all(operation.HasField("get") for operation in operations):
         await request.admit_writes()
+    else:
+        await request.admit_reads(each.get.key for each in operations if not each.get.serializable)
 
 
 def _write_in(operation: kv_pb2.Operation) -> Put | Delete:

@@ -86,7 +86,7 @@ class HistoryService:
     async def History(self, message: history_pb2.HistoryReq, request: Request) -> history_pb2.HistoryReply:  # noqa: N802  the name in the proto
         """List a page of changes."""
         key, end = message.key, message.range_end
-        await request.admit_read()
+        await request.admit_read((key, end))
         request.ensure_may(Access.READ, key, end)
         before = Position(message.before.revision, message.before.number) if message.HasField("before") else None
         listing = await self._node.read_keyspace(
@@ -104,7 +104,7 @@ class HistoryService:
 
     async def PlanUndo(self, message: history_pb2.UndoReq, request: Request) -> history_pb2.PlanUndoReply:  # noqa: N802
         """Tell what an undo would change."""
-        await request.admit_read()
+        await request.admit_read(prefix_range(message.prefix))
         undo, permissions = _undo_of(message, request), request.permissions()
         steps, reply = await self._read_as(permissions, partial(_plan, undo, message.planned_at), request.deadline)
         _ensure_may(permissions, undo.keys, steps)

@@ -40,7 +40,7 @@ class InspectionService:
         prefix = message.prefix
         usage = Usage(prefix, _grouping(message.grouping))
         keys = prefix or b"\x00", usage.end
-        await request.admit_read()
+        await request.admit_read(keys)
         request.ensure_may(Access.READ, *keys)
         permissions = request.permissions()
         with self._counting.taken_by(permissions.caller()):

@@ -31,7 +31,7 @@ class KvService:
         get = kv_pb2.GetReq.FromString(message)
         key, serializable = get.key, get.serializable
         request.subject = key
-        await request.admit_read(serializable=serializable)
+        await request.admit_read((key, b""), serializable=serializable)
         state = self._node.stale_reads.state() if serializable else None
         if not may_get(request, key, serializable):
             return self._replies.elsewhere(kv_pb2.GetReply())

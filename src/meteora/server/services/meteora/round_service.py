@@ -25,7 +25,7 @@ class RoundService:
         """Wait for the ticket of a prefix."""
         asked = round_pb2.EnterReq.FromString(message)
         prefix = asked.prefix
-        await request.admit_read()
+        await request.admit_read(prefix_range(prefix))
         _ensure_may(request, prefix)
         if prefix not in self._rounds:
             self._rounds[prefix] = Rounds(prefix, self._numbers, partial(self._rounds.pop, prefix))
