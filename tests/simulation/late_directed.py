@@ -4,8 +4,9 @@ import asyncio
 from functools import partial
 
 from meteora.client import AsyncClient
+from meteora.client.core.etcd_methods import TRANSACTION
 from meteora.client.core.outcome import Failure
-from meteora.pb.etcd import lock_pb2
+from meteora.pb.etcd import lock_pb2, rpc_pb2
 from meteora.raft.message import MessageKind
 from meteora.state.keyspace.transaction import Delete, Operation, Put, alone
 from meteora.testing.api import Apis, node_of
@@ -69,6 +70,18 @@ async def client_of_a_late_member_takes_no_lock_whose_lease_has_ended(cluster: C
     (lease,) = leader.state_machine.leases.keys() - {HOLDER_LEASE}
     await unlock_and_revoke_behind(cluster, leader, late, lease)
     await waiting
+
+
+async def late_member_confirms_no_former_holder(cluster: Cluster) -> None:
+    leader, _, late = await begin(cluster)
+    await change(cluster, late, Put(HOLDER))
+    cluster.network.detour_seconds = lambda sent: 0.5 if sent.receiver == late.node_id and sent.entries else 0.0
+    await change(cluster, leader, Delete(HOLDER))
+    pool = SimulatedPool(Apis(cluster), cluster.loop.outside)
+    is_held = partial(rpc_pb2.TxnRequest, compare=[rpc_pb2.Compare(key=HOLDER, version=1)])
+    result = await pool.send(late.kv_address, TRANSACTION, is_held, PATIENCE_SECONDS)
+    assert not isinstance(result, Failure)
+    assert not result.succeeded
 
 
 # Rights
@@ -144,6 +157,7 @@ async def lease_ends_although_leaders_keep_falling_silent(cluster: Cluster) -> N
 LATE_DIRECTED: dict[str, Story] = {
     "grants a lock from its own state": late_member_grants_no_lock_whose_lease_has_ended,
     "takes a lock after a serializable read": client_of_a_late_member_takes_no_lock_whose_lease_has_ended,
+    "answers bare compares from its own state": late_member_confirms_no_former_holder,
     "judges a write by its own copy of the users": late_follower_takes_no_write_without_a_right,
     "renews a lease by its own copy of the users": lagging_follower_renews_no_lease_without_a_right,
     "forwards the writes that it has judged as a deposed leader": deposed_leader_takes_no_write_without_a_right,

@@ -8,6 +8,7 @@ from meteora.node.requests.rights import Rights
 from meteora.raft import RawNode
 from meteora.server.leases import ATTEMPT_SECONDS, LeaseRequests
 from meteora.server.requests.request import Request
+from meteora.server.services.etcd import operations
 from meteora.server.services.etcd.claims import Claims
 from tests.simulation.patches import Mutant, instead
 
@@ -37,6 +38,10 @@ async def _waits_for_its_timeout(requests: LeaseRequests, leader: str, request: 
     return await requests._ask(leader, request, ATTEMPT_SECONDS)
 
 
+def _lacks_linearizable_range(queries: list[Any]) -> bool:
+    return all(each.is_serializable for each in queries)
+
+
 def _nothing(*_: Any) -> None:
     pass
 
@@ -44,6 +49,7 @@ def _nothing(*_: Any) -> None:
 LATE_MUTANTS: dict[str, Mutant] = {
     "grants a lock from its own state": instead(Claims, "_look", _looks_at_its_own_state),
     "takes a lock after a serializable read": instead(_Applicant, "_read_last", _reads_any_state),
+    "answers bare compares from its own state": instead(operations, "_are_serializable", _lacks_linearizable_range),
     "judges a write by its own copy of the users": instead(Rights, "confirm", _confirms_nothing),
     "renews a lease by its own copy of the users": instead(Rights, "have_revision", _allows_all),
     "forwards the writes that it has judged as a deposed leader": instead(Rights, "check_leadership", _nothing),

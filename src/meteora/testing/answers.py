@@ -160,14 +160,16 @@ def _answer_in(operation: rpc_pb2.ResponseOp) -> Response:
 
 
 def may_be_old(request: Request) -> bool:
-    """Return whether any node may answer by itself."""
-    match request:
-        case rpc_pb2.RangeRequest():
-            return request.serializable
-        case rpc_pb2.TxnRequest():
-            operations = (*request.success, *request.failure)
-            return all(may_be_old(getattr(each, each.WhichOneof("request") or "")) for each in operations)
-    return False
+    """Return whether any node may answer by itself: the request has serializable ranges, and no other operation."""
+    return {isinstance(each, rpc_pb2.RangeRequest) and each.serializable for each in _flattened(request)} == {True}
+
+
+def _flattened(request: Request) -> list[Request]:
+    """Return the ranges, puts and deletes of all branches."""
+    if not isinstance(request, rpc_pb2.TxnRequest):
+        return [request]
+    operations = [getattr(each, each.WhichOneof("request") or "") for each in (*request.success, *request.failure)]
+    return [each for operation in operations for each in _flattened(operation)]
 
 
 def _has_changed(response: Response) -> bool:

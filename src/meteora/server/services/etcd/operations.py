@@ -21,6 +21,7 @@ from meteora.server.services.etcd.lease_access import ensure_may_write_keys_of, 
 from meteora.server.services.etcd.requests import delete_of, put_of, query_of, transaction_of
 from meteora.state.keyspace.effects import Effect
 from meteora.state.keyspace.lease_commands import MAX_TTL_SECONDS
+from meteora.state.keyspace.query import Query
 from meteora.state.keyspace.transaction import Compare, Delete, Put, Read, Transaction, alone, parts_of
 
 CONDITION_BYTES: Final = 6 * MAX_KEY_BYTES
@@ -90,7 +91,7 @@ class KvOperations:
             return await self._write(request, transaction, None, at_once=not deletes_range)
         request.is_audited = False
         queries = [each.query for each in parts if isinstance(each, Read) and each.query]
-        serializable = all(each.is_serializable for each in queries)
+        serializable = _are_serializable(queries)
         compared = [(each.key, each.end) for each in parts if isinstance(each, Compare)]
         await request.admit_read(*compared, *[(each.key, each.end) for each in queries], serializable=serializable)
         request.authorize()
@@ -180,6 +181,11 @@ async def delete_key(node: Node, key: bytes, request: Request) -> Effect:
     effect = Effect(result.revision, (True,), 1 if result.replaced is None else 0, (0,))
     request.note_effect(effect)
     return effect
+
+
+def _are_serializable(queries: list[Query]) -> bool:
+    """Return whether the ranges of a transaction allow an old answer. Compares alone never do."""
+    return bool(queries) and all(each.is_serializable for each in queries)
 
 
 def _is_plain(put: Put) -> bool:
