@@ -19,6 +19,7 @@ from meteora.archive.location import Directory
 from meteora.errors import ArchiveUnavailable
 from meteora.observability.archive_metrics import LAG
 from tests.archive.site import Site, archived_keys, keys_of
+from tests.certificates import LONG_AGO, YESTERDAY, Authority
 from tests.cluster.earlier_release import RELEASE_0_5_0, unpacked
 from tests.cluster.forks import ForkedCommand
 from tests.cluster.processes import meteora
@@ -271,6 +272,24 @@ def test_command_exports_its_lag_and_ends_on_a_signal(site: Site, free_port: Cal
     finally:
         command.kill()
     assert {path.stat().st_mode & 0o077 for path in (site.root, *site.root.rglob("*"))} == {0}
+
+
+@pytest.mark.long
+def test_command_uses_a_renewed_certificate(tmp_path: Path, free_port: Callable[[], int]) -> None:
+    authority, log = Authority(tmp_path / "certificates"), tmp_path / "log"
+    node, own = authority.issue("node"), authority.issue("archiver", not_before=LONG_AGO, not_after=YESTERDAY)
+    tls = {"cert_file": node.cert, "key_file": node.key, "trusted_ca_file": authority.ca}
+    with served_cluster(tmp_path / "nodes", free_port, 1, **tls) as cluster:
+        arguments = ["archive", str(tmp_path / "archive"), "-a", cluster.nodes[0].config.kv_address]
+        arguments += ["--cacert", str(authority.ca), "--cert", str(own.cert), "--key", str(own.key)]
+        command = ForkedCommand(arguments, log, log, {})
+        command.start()
+        try:
+            wait_until(lambda: log.exists() and "certificate expired" in log.read_text(), "the node refuses")
+            authority.issue("archiver")
+            wait_until(lambda: "took a base" in log.read_text(), "the command has taken a base")
+        finally:
+            command.kill()
 
 
 def test_command_goes_on_while_nobody_reads_its_log(site: Site) -> None:
