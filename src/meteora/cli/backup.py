@@ -15,7 +15,7 @@ from meteora.cli.archive import UnlessArchive, target_of, with_archive
 from meteora.cli.connection import with_client, with_options_of_client
 from meteora.cli.disk import with_bump_revision, write_first_revision
 from meteora.cli.exit_status import SUCCESS
-from meteora.cli.files import replaced
+from meteora.cli.files import dash_for_stdout, replaced
 from meteora.cli.help_text import examples
 from meteora.cli.history import with_moment
 from meteora.cli.node_options import with_options_of
@@ -70,7 +70,7 @@ def _take(client: "Client", file: Path, serializable: bool, is_quiet: bool) -> i
         "meteora backup --verify monday.backup",
     )
 )
-@click.argument("file", type=click.Path(path_type=Path, dir_okay=False, allow_dash=True))
+@click.argument("file", type=click.Path(path_type=Path, dir_okay=False, allow_dash=True), callback=dash_for_stdout)
 @click.option(
     "--verify", "is_check", is_flag=True, help="Take no backup: check whether FILE is complete and undamaged."
 )
@@ -133,7 +133,7 @@ def restore(
     the backup comes from stdin. --from-archive restores a moment of an archive instead: the last one, unless --revision
     or --at names another.
     """
-    from meteora.offline.restore import restore_backup, restore_etcd_snapshot  # noqa: PLC0415  likewise
+    from meteora.offline.restore import restore_backup, restore_etcd_snapshot, saved_seconds  # noqa: PLC0415  likewise
     from meteora.server.process.file_handles import raise_limit  # noqa: PLC0415  takes long to load
 
     if file is not None and archive is not None:
@@ -160,12 +160,13 @@ def restore(
             contents, revision = restore_etcd_snapshot(
                 source, config.data_directory, checks_hash=not skips_hash, **options
             )
-            summary = _summary_of_etcd(contents, key=contents.keys)
+            summary, header = _summary_of_etcd(contents, key=contents.keys), contents.header
         else:
             read = restore_backup(source, config.data_directory, **options)
-            summary, revision = _summary(read), read.first_revision
+            summary, header, revision = _summary(read), read.header, read.first_revision
     write_result(f"restored: {summary.text}", **summary.fields)
     write_first_revision(revision)
+    _warn_of_clock(saved_seconds(header), bump_revision)
     if contents is None or contents.header is not None:
         _write_how_to_start(config)
     else:
@@ -196,8 +197,19 @@ def _restore_archive(archive: str, target: "Target", config: NodeConfig, bump_re
     text = f"restored: {moment_text(revision, unix_ms)}; {_auth_text(is_enabled=is_auth_enabled)}"
     write_result(text, revision=revision, unix_ms=unix_ms, auth_enabled=is_auth_enabled)
     write_first_revision(first_revision)
+    _warn_of_clock(unix_ms / 1000, bump_revision)
     _write_how_to_start(config)
     return SUCCESS
+
+
+def _warn_of_clock(saved_seconds: float | None, bump_revision: int | None) -> None:
+    from meteora.offline.restore import is_clock_before  # noqa: PLC0415  takes long to load
+
+    if bump_revision is None and saved_seconds is not None and is_clock_before(saved_seconds):
+        warn(
+            "this host's clock is earlier than the date of the data, so revisions and fences may be too low. If the "
+            "clock is wrong, set it, empty the directory, and restore again"
+        )
 
 
 def _auth_text(*, is_enabled: bool) -> str:

@@ -11,7 +11,7 @@ import click
 from meteora.cli.backup import is_of_etcd, opened_backup, warn_of_passwords
 from meteora.cli.etcd.translation import ETCD_QUOTA_BYTES
 from meteora.cli.exit_status import SUCCESS
-from meteora.cli.files import replaced
+from meteora.cli.files import dash_for_stdout, replaced
 from meteora.cli.help_text import examples
 from meteora.cli.output import progress, warn, with_output_format, write_line, write_output, write_result
 from meteora.errors import printable
@@ -35,7 +35,9 @@ _RULE: Final = (
         "meteora etcd-snapshot --from-backup monday.backup etcd.db",
     ),
 )
-@click.argument("file", required=False, type=click.Path(path_type=Path, dir_okay=False, allow_dash=True))
+@click.argument(
+    "file", required=False, type=click.Path(path_type=Path, dir_okay=False, allow_dash=True), callback=dash_for_stdout
+)
 @click.option(
     "-d",
     "--data-directory",

@@ -15,7 +15,7 @@ from meteora.cli.backup import is_of_etcd, opened_backup
 from meteora.cli.connection import with_async_client, with_client, with_options_of_client
 from meteora.cli.copying import Etcd, copy_from, copy_to, with_etcd
 from meteora.cli.exit_status import SUCCESS
-from meteora.cli.files import replaced
+from meteora.cli.files import dash_for_stdout, replaced
 from meteora.cli.help_text import examples
 from meteora.cli.history import with_moment
 from meteora.cli.json_lines import MAX_LINE_BYTES, decode_pair, encode_pair
@@ -39,7 +39,9 @@ MAX_BATCHES: Final = 2
 MAX_BYTES: Final = 4 << 20
 """Limits of the batches in progress. One batch may exceed `MAX_BYTES`, because one line may."""
 
-_file = click.argument("file", default="-", type=click.Path(path_type=Path, dir_okay=False, allow_dash=True))
+_file = click.argument(
+    "file", default="-", type=click.Path(path_type=Path, dir_okay=False, allow_dash=True), callback=dash_for_stdout
+)
 
 
 @click.command(

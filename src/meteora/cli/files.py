@@ -10,6 +10,11 @@ from typing import BinaryIO
 import click
 
 
+def dash_for_stdout(_context: click.Context, _parameter: click.Parameter, file: Path | None) -> Path | None:
+    """Return - for another name of stdout. `replaced` would follow that link to a file that the shell appends to."""
+    return Path("-") if str(file) in ("/dev/stdout", "/dev/fd/1", "/proc/self/fd/1") else file
+
+
 @contextmanager
 def replaced(file: Path) -> Iterator[BinaryIO]:
     """Yield a temporary file that replaces `file` when it is complete and durable, or is removed after an error.

@@ -41,7 +41,7 @@ from meteora.state.records import (
     new_database,
     new_table,
 )
-from meteora.state.renewal import Bump, successor_id
+from meteora.state.renewal import SKEW_SECONDS, Bump, successor_id
 from meteora.state.snapshots import build_state
 from meteora.state.users import META_KEY, SECRET_BYTES, enables_users, with_secret
 from meteora.storage.data_directory import (
@@ -259,13 +259,21 @@ def _make_as_it_was(lock: DirectoryLock, *, existed: bool) -> None:
 
 
 def _bump(header: Header | None, distance: int | None) -> Bump:
-    now = time.time()
-    if header is None:
-        return Bump(now, distance)
+    now, saved = time.time(), saved_seconds(header)
+    return Bump(now, distance, 0.0 if saved is None else now - saved)
+
+
+def saved_seconds(header: Header | None) -> float | None:
+    """Return the date of a backup in seconds since 1970; None if it is unknown."""
     try:
-        return Bump(now, distance, now - datetime.fromisoformat(header.created_at).timestamp())
+        return None if header is None else datetime.fromisoformat(header.created_at).timestamp()
     except ValueError:
-        return Bump(now, distance)  # An unreadable date is no reason to reject the data.
+        return None  # An unreadable date is no reason to reject the data.
+
+
+def is_clock_before(unix_seconds: float) -> bool:
+    """Return whether this host's clock is earlier than a date, by more than clocks usually differ."""
+    return time.time() + SKEW_SECONDS < unix_seconds
 
 
 def _origin(header: Header | None) -> int:

@@ -2,6 +2,7 @@ import json
 import os
 import resource
 import shlex
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -59,6 +60,18 @@ def test_a_backup_from_stdin_is_restored(run: Run, file: Path, tmp_path: Path) -
     status, out, err = run("restore", "-", "-d", str(tmp_path / "new"), "-i", "4", stdin=file.read_bytes())
     assert (status, err) == (0, "")
     assert f"meteora start -i 4 -d {tmp_path / 'new'}".encode() in out
+
+
+def test_dev_stdout_is_written_as_standard_output(run: Run, file: Path) -> None:
+    assert run("export", "--from-backup", str(file), "/dev/stdout").out == b'{"key": "a", "value": "1"}\n'
+
+
+def test_restore_warns_of_a_clock_before_the_backup(
+    run: Run, file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    yesterday = time.time() - 86_400
+    monkeypatch.setattr(time, "time", lambda: yesterday)
+    assert "clock is earlier than the date of the data" in run("restore", str(file), "-d", str(tmp_path / "new")).err
 
 
 def test_restore_of_a_directory_names_from_archive(run: Run, tmp_path: Path) -> None:
