@@ -164,6 +164,17 @@ def test_users_are_those_of_the_moment(site: Site) -> None:
         assert client.users() == ("root",)
 
 
+def test_restore_warns_of_users_that_were_archived_later(site: Site) -> None:
+    with site.archiving():
+        pass
+    site.client.add_user("alice", "her password")
+    revision = site.client.put("key", "1")
+    site.client.put("key", "2")
+    with site.archiving():
+        wait_until(lambda: site.line.users, "the users are archived")
+    assert "lacks a change of users" in site.read("restore", "--revision", revision, "-d", site.folder / "new").errors
+
+
 def test_damage_is_named_with_the_last_moment(site: Site) -> None:
     with site.archiving():
         revisions = site.write_files(4)

@@ -239,6 +239,11 @@ class Moment:
                 warn(f"the file before {self.line.name(file)} can't be used: check the users and roles")
             if not self._place.includes(file.revision, file.unix_ms):
                 if file.revision > self._place.revision or file.unix_ms <= now_ms() + JITTER_MS:
+                    # After an outage, the change may be much older than its file.
+                    warn(
+                        "this restore lacks a change of users, roles or auth that was made by "
+                        f"{moment_text(file.revision, file.unix_ms)}: check them before clients connect"
+                    )
                     break
                 warn(f"the time of {self.line.name(file)} is in the future: check the users and roles")
                 version = file.version
