@@ -89,7 +89,7 @@ class Site:
         self, keep_seconds: float = WEEK_SECONDS, location: Location | None = None, client: Client | None = None
     ) -> Iterator[Archiver]:
         """Run an archiver from the moment at which its line has a base."""
-        archiver = Archiver(lambda: client or self.client, location or self.location, keep_seconds)
+        archiver = Archiver(client or self.client, location or self.location, keep_seconds)
 
         async def start() -> asyncio.Task[None]:
             return asyncio.create_task(archiver.run())

@@ -13,7 +13,7 @@ from meteora.config import NodeConfig
 from meteora.errors import ConfigurationError, NotApplied
 from meteora.server.assembly import Server
 from meteora.tls import Refusal, self_signed
-from tests.certificates import Authority, Pair
+from tests.certificates import LONG_AGO, YESTERDAY, Authority, Pair
 from tests.server.served import PATIENCE_SECONDS, LoopThread, ServedCluster, config_of, served_cluster, wait_until
 
 
@@ -82,6 +82,40 @@ def test_a_change_of_the_leader_is_passed_on_by_tls(secure: ServedCluster, autho
     with Client(asked.config.kv_address, tls=tls_of(authority)) as client:
         client.transfer(successor.config.node_id)
     wait_until(lambda: successor.node.leads, "the successor leads")
+
+
+def get_and_close(client: Client | AsyncClient) -> bytes | None:
+    async def get() -> bytes | None:
+        async with client:
+            return await client.get("none")
+
+    if isinstance(client, AsyncClient):
+        return asyncio.run(get())
+    with client:
+        return client.get("none")
+
+
+@pytest.mark.parametrize("kind", [Client, AsyncClient])
+def test_client_outlives_its_certificate(secure: ServedCluster, authority: Authority, kind: type) -> None:
+    pair = authority.issue("renewed", not_before=LONG_AGO, not_after=YESTERDAY)
+    client = kind(endpoints(secure)[0], tls=tls_of(authority, cert_file=pair.cert, key_file=pair.key))
+    authority.issue("renewed")
+    assert get_and_close(client) is None
+
+
+@pytest.mark.parametrize("kind", [Client, AsyncClient])
+def test_client_outlives_its_ca(secure: ServedCluster, authority: Authority, kind: type, tmp_path: Path) -> None:
+    former = Authority(tmp_path)
+    client = kind(endpoints(secure)[0], tls=tls_of(authority, ca_file=former.ca))
+    former.ca.write_bytes(authority.ca.read_bytes())
+    assert get_and_close(client) is None
+
+
+@pytest.mark.parametrize("kind", [Client, AsyncClient])
+def test_client_keeps_a_certificate_that_works(secure: ServedCluster, authority: Authority, kind: type) -> None:
+    client = kind(endpoints(secure)[0], tls=tls_of(authority))
+    authority.issue("client", not_before=LONG_AGO, not_after=YESTERDAY)
+    assert get_and_close(client) is None
 
 
 def mistake(cluster: ServedCluster, tls: TlsConfig | None) -> str:

@@ -61,8 +61,7 @@ class _Stopped(Exception):
 class Archiver:
     """One copy of `meteora archive`."""
 
-    def __init__(self, client: Callable[[], Client], location: Location, keep_seconds: float) -> None:
-        """`client` returns a client with the current certificate, and may block."""
+    def __init__(self, client: Client, location: Location, keep_seconds: float) -> None:
         if location.timeline:
             raise ConfigurationError(f"the archiver chooses its timeline: leave out /{location.timeline}")
         self.progress = Progress()
@@ -119,7 +118,7 @@ class Archiver:
 
     async def _term(self) -> None:
         """Stand by if another copy writes, and then write. Each term asks anew which cluster answers."""
-        store = store_of(await asyncio.to_thread(self._client))
+        store = store_of(self._client)
         try:
             line = await self._line_of(store)
             has_written = self._recording is not None and self._recording.line.cluster_id == line.cluster_id
@@ -219,7 +218,7 @@ class Archiver:
                 await asyncio.wait_for(self._term_began.wait(), min(max(left_seconds, RETRY_SECONDS), USERS_SECONDS))
             if self._term_began.is_set() or left_seconds <= USERS_SECONDS:
                 return
-            if (await asyncio.to_thread(lambda: self._client().users_status())).revision > self._users_version:
+            if (await asyncio.to_thread(self._client.users_status)).revision > self._users_version:
                 return
 
     def _round(self, term: Recording) -> None:
@@ -260,14 +259,14 @@ class Archiver:
         """Take a base, or store the users, if that is due."""
         now, lacks_base = self._claimant.claim(), self._lacks_base(line)
         with_keys = lacks_base or self._upkeep.is_base_due(line, now)
-        version = self._client().users_status().revision
+        version = self._client.users_status().revision
         if version > line.users_version:
             self.progress.lose_present()
         elif not lacks_base and term.is_connected:
             self.progress.regain_present()
         if with_keys or version > line.users_version or term.doubts_users:
             backup, witness = Backup(self._claimant.running_ns()), TermWitness(term, self._ensure_running)
-            base = bases.take(self._client(), line, backup, witness, with_keys=with_keys)
+            base = bases.take(self._client, line, backup, witness, with_keys=with_keys)
             _log.info("took a base" if with_keys else "archived the users", revision=base.revision)
         if with_keys:
             self._upkeep.note_fresh(now)

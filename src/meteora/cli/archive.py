@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from meteora.cli.connection import with_client, with_current_client, with_options_of_client
+from meteora.cli.connection import with_client, with_options_of_client
 from meteora.cli.exit_status import SUCCESS
 from meteora.cli.help_text import examples
 from meteora.cli.output import warn, with_output_format, write_line, write_result
@@ -141,8 +141,8 @@ def archive(location: str, is_list: bool, is_check: bool, **options: Any) -> int
     return _keep(location=location, **options)
 
 
-@with_current_client
-def _keep(client: Callable[[], "Client"], location: str, keep_seconds: float, metrics_address: str | None) -> int:
+@with_client
+def _keep(client: "Client", location: str, keep_seconds: float, metrics_address: str | None) -> int:
     from meteora.archive.archiver import Archiver  # noqa: PLC0415  takes long to load
     from meteora.archive.location import location_of  # noqa: PLC0415  likewise
     from meteora.observability import archive_metrics, logs, standard_streams  # noqa: PLC0415  likewise

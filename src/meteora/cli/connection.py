@@ -3,7 +3,6 @@
 import asyncio
 import functools
 from collections.abc import Callable, Coroutine, Sequence
-from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec
 
@@ -54,20 +53,6 @@ def _connected(command: "Callable[Concatenate[Client, Arguments], int]") -> Call
 
         with Client(**_client_settings(options)) as client:
             return command(client, *arguments, **options)
-
-    return connected
-
-
-def with_current_client(command: "Callable[Concatenate[Callable[[], Client], Arguments], int]") -> Callable[..., int]:
-    """Do as `with_client` for a command that runs for months. Its first argument is `CurrentClient.get`."""
-
-    @_of_cluster
-    @functools.wraps(command)
-    def connected(*arguments: Any, **options: Any) -> int:
-        from meteora.cli.current_client import CurrentClient  # noqa: PLC0415  likewise
-
-        with closing(CurrentClient(**_client_settings(options))) as current:
-            return command(current.get, *arguments, **options)
 
     return connected
 

@@ -2,13 +2,14 @@
 
 import ssl
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from meteora.addresses import parse_endpoints
 from meteora.errors import ConfigurationError
-from meteora.pem import load_authorities, load_pair, read_pem
+from meteora.pem import PemFile, load_authorities, load_pair, read_pem
 from meteora.tls.contexts import HTTP2
 
 _HTTP: Final = "http://"
@@ -17,7 +18,7 @@ _HTTPS: Final = "https://"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TlsConfig:
-    """TLS settings of a client. The client reads the files once, when it is made."""
+    """TLS settings of a client. It reads the files when it is made, and again after a handshake has failed."""
 
     ca_file: str | Path | None = None
     """PEM file of a root CA, an intermediate CA, or the nodes' own certificates; None: the CAs of the system."""
@@ -29,11 +30,31 @@ class TlsConfig:
     """Name in the nodes' certificates; None: the host of the endpoint."""
 
 
+class Credentials:
+    """The TLS context of a client, which can outlive its certificate."""
+
+    def __init__(self, tls: TlsConfig) -> None:
+        """Read the files. Raise `ConfigurationError`."""
+        if (tls.cert_file is None) != (tls.key_file is None):
+            given, missing = ("key", "certificate") if tls.cert_file is None else ("certificate", "key")
+            raise ConfigurationError(f"a client's {given} is given without its {missing}: TLS needs both")
+        self._files = [read_pem(Path(file)) if file else None for file in (tls.ca_file, tls.cert_file, tls.key_file)]
+        self.context = _context(*self._files)
+
+    def renew(self) -> None:
+        """Take the files' present contents, if they are usable: a renewal may have replaced only one so far. Blocks."""
+        with suppress(ConfigurationError, OSError):
+            # A pipe can be read only once.
+            files = [read_pem(each.path) if each and each.path.is_file() else each for each in self._files]
+            if files != self._files:
+                self.context, self._files = _context(*files), files
+
+
 class Target(NamedTuple):
     """The endpoints, each host:port, and how to connect to them."""
 
     endpoints: tuple[str, ...]
-    tls: ssl.SSLContext | None
+    tls: Credentials | None
     """None: connect without TLS."""
     server_name: str | None
     """The name that all certificates must have; None: the host of the endpoint."""
@@ -66,7 +87,7 @@ def target_of(endpoints: str | Sequence[str], tls: TlsConfig | None) -> Target:
         tls = TlsConfig()
     if tls is None:
         return Target(plain, None, None)
-    return Target(plain, _context(tls), tls.server_name or None)
+    return Target(plain, Credentials(tls), tls.server_name or None)
 
 
 def preferred_of(prefer: str | Sequence[str], target: Target) -> tuple[str, ...]:
@@ -97,11 +118,7 @@ def _scheme_of(text: str) -> str:
     return next((scheme for scheme in (_HTTP, _HTTPS) if text.lower().startswith(scheme)), "")
 
 
-def _context(tls: TlsConfig) -> ssl.SSLContext:
-    if (tls.cert_file is None) != (tls.key_file is None):
-        given, missing = ("key", "certificate") if tls.cert_file is None else ("certificate", "key")
-        raise ConfigurationError(f"a client's {given} is given without its {missing}: TLS needs both")
-    ca, cert, key = (read_pem(Path(file)) if file else None for file in (tls.ca_file, tls.cert_file, tls.key_file))
+def _context(ca: PemFile | None, cert: PemFile | None, key: PemFile | None) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.set_alpn_protocols([HTTP2])

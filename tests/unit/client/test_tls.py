@@ -93,3 +93,14 @@ def test_certificate_that_grpc_cannot_show_is_accepted(authority: Authority) -> 
 def test_both_clients_look_at_it_when_they_are_made(kind: type[AsyncClient] | type[Client], tmp_path: Path) -> None:
     with pytest.raises(ConfigurationError, match="can't be read"):
         kind("a:1", tls=TlsConfig(ca_file=tmp_path / "missing.pem"))
+
+
+@pytest.mark.parametrize(("renewed_files", "is_kept"), [(0, True), (1, True), (2, False)])
+def test_context_stays_until_a_renewal_is_complete(authority: Authority, renewed_files: int, is_kept: bool) -> None:
+    old, new = authority.issue("old"), authority.issue("new")
+    credentials = target_of("a:1", TlsConfig(ca_file=authority.ca, cert_file=old.cert, key_file=old.key)).tls
+    context = credentials.context
+    for number in range(renewed_files):
+        new[number].replace(old[number])
+    credentials.renew()
+    assert (credentials.context is context) == is_kept

@@ -6,6 +6,7 @@ their loop, even if the program does not close the client.
 
 import asyncio
 import socket
+import ssl
 from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import asynccontextmanager, suppress
@@ -48,6 +49,7 @@ STANDSTILL_SECONDS: Final = 4 * KEEPALIVE_SECONDS
 has not run."""
 
 _Part = TypeVar("_Part")
+_Result = TypeVar("_Result")
 
 Dial = asyncio.Task[NodeConnection | Exception]
 """An attempt to connect. It returns an error instead of raising it, because there may be no caller left."""
@@ -339,6 +341,19 @@ class AsyncPool(AsyncSender[NodeConnection]):
 
     async def _open(self, endpoint: str) -> NodeConnection:
         refuse_eventlet(needs_thread=False)
+        tls = self._target.tls
+        if tls is None:
+            return await self._connect(endpoint, None)
+        context = tls.context
+        try:
+            return await self._connect(endpoint, context)
+        except ssl.SSLError:
+            await _on_loop(in_thread(tls.renew, lambda _: None))
+            if tls.context is context:
+                raise
+        return await self._connect(endpoint, tls.context)
+
+    async def _connect(self, endpoint: str, context: ssl.SSLContext | None) -> NodeConnection:
         address, target = parse_address(endpoint), self._target
         dialling = in_thread(
             partial(connected_socket, address.host, address.port, self._has_closed), socket.socket.close
@@ -351,8 +366,8 @@ class AsyncPool(AsyncSender[NodeConnection]):
                 await connect_protocol(
                     connection,
                     sock,
-                    ssl=target.tls,
-                    server_hostname=(target.server_name or address.host) if target.tls else None,
+                    ssl=context,
+                    server_hostname=(target.server_name or address.host) if context else None,
                 )
                 await _ready(connection)
         except TimeoutError:
@@ -361,7 +376,7 @@ class AsyncPool(AsyncSender[NodeConnection]):
         return connection
 
 
-def _on_loop(dialling: Future[socket.socket]) -> asyncio.Future[socket.socket]:
+def _on_loop(dialling: Future[_Result]) -> asyncio.Future[_Result]:
     """Wrap a thread's future. Under gevent, the thread is a greenlet of the loop's, for which 3.14 wakes no loop."""
     wrapped = asyncio.wrap_future(dialling)
 

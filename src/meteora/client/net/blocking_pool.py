@@ -1,5 +1,6 @@
 """The connections of the blocking client, and single attempts on them. Thread-safe. Its twin is `async_pool`."""
 
+import ssl
 import threading
 import time
 from collections.abc import Callable, Generator, Mapping
@@ -172,13 +173,26 @@ class BlockingPool(Sender[BlockingConnection]):
 
     def _open(self, links: _Links, endpoint: str) -> BlockingConnection:
         """Connect, in a thread of its own. Raises `OSError`."""
+        tls = self._target.tls
+        if tls is None:
+            return self._connect(links, endpoint, None)
+        context = tls.context
+        try:
+            return self._connect(links, endpoint, context)
+        except ssl.SSLError:
+            tls.renew()
+            if tls.context is context:
+                raise
+        return self._connect(links, endpoint, tls.context)
+
+    def _connect(self, links: _Links, endpoint: str, context: ssl.SSLContext | None) -> BlockingConnection:
         address = parse_address(endpoint)
         sock = connected_socket(address.host, address.port, self._has_closed)
         connection = None
         try:
-            if self._target.tls is not None:
+            if context is not None:
                 name = self._target.server_name or address.host
-                sock = with_tls(self._target.tls, sock, name, self._has_closed)
+                sock = with_tls(context, sock, name, self._has_closed)
             connection = BlockingConnection(sock, self._target.scheme)
             self._ensure_ready(connection)
         except BaseException:
