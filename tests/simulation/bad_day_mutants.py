@@ -11,6 +11,7 @@ from meteora.node.disk.reclaiming import Reclaiming
 from meteora.node.inbox import PeerInbox
 from meteora.node.lease.leases import Leases
 from meteora.node.loop import MainLoop
+from meteora.server.access.logins import Logins
 from meteora.server.requests import request
 from meteora.server.requests.token_renewals import TokenRenewals
 from meteora.state.keyspace import store
@@ -52,6 +53,7 @@ BAD_DAY_MUTANTS: dict[str, Mutant] = {
     "does not fsync the rename of its identity": instead(data_directory, "replace_file", _replaces_without_fsync),
     "serves clients before it has caught up": instead(Opening, "start", _opens_at_once),
     "renews a token on one node only": instead(TokenRenewals, "_write", _nothing),
+    "counts a stale password as many guesses": instead(Logins, "fingerprint", lambda *_: b""),
     "never ends a lease": instead(Leases, "check", _nothing),
     "asks an idle cluster for progress all the time": instead(watch, "PROGRESS_SECONDS", 0.5),
 }

@@ -5,12 +5,13 @@ from typing import Any, Final, cast
 
 from meteora.client import AsyncClient, Permission
 from meteora.client.core.etcd_methods import ETCD_AUTHENTICATE, RANGE
-from meteora.client.core.methods import GET
+from meteora.client.core.methods import AUTHENTICATE, GET
 from meteora.client.core.outcome import Failure
 from meteora.errors import Unauthenticated
 from meteora.http2 import Header
-from meteora.pb import kv_pb2
+from meteora.pb import auth_pb2, kv_pb2
 from meteora.pb.etcd import rpc_pb2
+from meteora.server.access.logins import FREE_FAILURES
 from meteora.state.users import ROOT
 from meteora.testing.api import Apis
 from meteora.testing.api_clients import SimulatedPool
@@ -87,6 +88,21 @@ async def read_at_new_members(apis: Apis) -> None:
                     known.add(machine.name)
                     readers.create_task(read(machine))
             await asyncio.sleep(LOOK_SECONDS)
+
+
+async def check_stale_password(apis: Apis) -> None:
+    """Raise `Violation` if a client that repeats a wrong password delays one that has the right password."""
+    pool = SimulatedPool(apis, apis.cluster.loop.outside)
+    endpoint = apis.cluster.random.choice(apis.cluster.running()).kv_address
+
+    async def log_in(password: str) -> object:
+        request = auth_pb2.AuthenticateReq(name=USER, password=password)
+        return await pool.send(endpoint, AUTHENTICATE, lambda: request, CALL_SECONDS)
+
+    await asyncio.gather(*(log_in("stale") for _ in range(FREE_FAILURES + 1)))
+    result = await log_in(PASSWORD)
+    if isinstance(result, Failure) and "failed logins" in result.reason:
+        raise Violation(f"a stale password delays no other client: {result.reason}")
 
 
 async def check_tokens(apis: Apis) -> None:

@@ -36,7 +36,7 @@ from meteora.testing.founding import found_together
 from meteora.testing.history import History, OperationKind
 from meteora.testing.invariants import Violation
 from meteora.testing.linearizability import check_history
-from meteora.testing.logins import check_tokens, enable_auth, read_at_new_members
+from meteora.testing.logins import check_stale_password, check_tokens, enable_auth, read_at_new_members
 from meteora.testing.loop import SimulatedLoop
 from meteora.testing.network import ConnectionRefused
 from meteora.testing.outages import Outages
@@ -328,6 +328,8 @@ class Simulation:
         tokens = [finish(cluster, check_tokens(apis), "login")] if cluster.conditions.token_seconds else []
         await asyncio.gather(check_puts(cluster, application), *tokens)
         await until(cluster, application.knows_all, "mirror that knows all")
+        if cluster.conditions.token_seconds:
+            await finish(cluster, check_stale_password(apis), "login")
 
     async def _write_and_read(self) -> None:
         client = self._clients[0]

@@ -27,7 +27,7 @@ from meteora.node.node import Node
 from meteora.observability.logs import get_logger
 from meteora.server.access.grouping import Grouping
 from meteora.server.access.logins import Logins
-from meteora.server.access.passwords import Passwords
+from meteora.server.access.passwords import MAX_PASSWORD_BYTES, Passwords
 from meteora.server.access.refusals import Obstacle, UsersChangeRefused
 from meteora.server.requests.call import Asked, OwnCall
 from meteora.server.requests.gate import digest_of
@@ -111,10 +111,13 @@ class Administration:
         await self._node.catch_up(deadline)
         _ensure_enabled(self._node.users)
         known = self._node.users.users.get(name)
-        loop, who = asyncio.get_running_loop(), (name, address)
+        password_hash = known and known.password_hash
+        # A password that is too long fails below. It must not take the loop's time here.
+        who = (name, address, self.logins.fingerprint(name, password_hash, password[:MAX_PASSWORD_BYTES]))
+        loop = asyncio.get_running_loop()
         left_seconds = deadline - loop.time()
         begin, end = partial(self.logins.check, *who), partial(self._count, *who)
-        if not await self._passwords.is_right(known and known.password_hash, password, begin, end):
+        if not await self._passwords.is_right(password_hash, password, begin, end):
             raise Unauthenticated("wrong user name or password")
         token, life_seconds = secrets.token_urlsafe(TOKEN_BYTES), self._token_ttl_seconds
         if is_renewable:
@@ -131,11 +134,11 @@ class Administration:
         await self._change(issue, OwnCall(loop.time() + left_seconds))
         return Login(token, self._token_ttl_seconds)
 
-    def _count(self, name: str, address: str, is_right: bool) -> None:
+    def _count(self, name: str, address: str, guess: bytes, is_right: bool) -> None:
         if is_right:
             self.logins.note_success(name, address)
         else:
-            self.logins.note_failure(name, address)
+            self.logins.note_failure(name, address, guess)
             _log.warning("a login failed", user=name, address=address)
 
     def _surplus(self, users: Users) -> dict[bytes, Token | None]:

@@ -136,9 +136,47 @@ def test_who_fails_again_and_again_has_to_wait_even_with_the_right_password(tmp_
     async def story(users: Administration, _: Node) -> None:
         await enabled(users)
         users.logins = at_one_time()
-        for _ in range(FREE_FAILURES + 1):
-            await refused(users.log_in(ROOT, "wrong", "there", soon()), "wrong", Unauthenticated)
+        for number in range(FREE_FAILURES + 1):
+            await refused(users.log_in(ROOT, f"guess {number}", "there", soon()), "wrong", Unauthenticated)
         await refused(users.log_in(ROOT, "secret", "elsewhere", soon()), "too many failed logins", Overloaded)
+
+    administered(tmp_path, story)
+
+
+async def repeat_until_delayed(users: Administration, name: str, password: str) -> None:
+    users.logins = at_one_time()
+    for _ in range(FREE_FAILURES + 1):
+        await refused(users.log_in(name, password, "there", soon()), "wrong", Unauthenticated)
+    await refused(users.log_in(name, password, "there", soon()), "too many failed logins", Overloaded)
+
+
+@pytest.mark.parametrize(("name", "address"), [(ROOT, "there"), (ROOT, "elsewhere"), ("deleted", "there")])
+def test_stale_password_delays_no_other_client(tmp_path: Path, name: str, address: str) -> None:
+    async def story(users: Administration, _: Node) -> None:
+        await enabled(users)
+        await repeat_until_delayed(users, name, "stale")
+        assert await users.log_in(ROOT, "secret", address, soon())
+
+    administered(tmp_path, story)
+
+
+def test_password_that_came_early_works_once_it_is_set(tmp_path: Path) -> None:
+    async def story(users: Administration, _: Node) -> None:
+        await enabled(users)
+        await repeat_until_delayed(users, ROOT, "next")
+        await users.change_password(ROOT, "next", own())
+        assert await users.log_in(ROOT, "next", "there", soon())
+
+    administered(tmp_path, story)
+
+
+def test_one_password_is_a_new_guess_under_each_name(tmp_path: Path) -> None:
+    async def story(users: Administration, _: Node) -> None:
+        await enabled(users)
+        users.logins = at_one_time()
+        for number in range(FREE_FAILURES + 1):
+            await refused(users.log_in(f"user {number}", "secret", "there", soon()), "wrong", Unauthenticated)
+        await refused(users.log_in(ROOT, "secret", "there", soon()), "too many failed logins", Overloaded)
 
     administered(tmp_path, story)
 

@@ -120,6 +120,28 @@ def test_what_came_of_them_is_counted(logins: Logins, clock: Clock) -> None:
     assert (logins.succeeded, logins.failed, logins.refused) == (1, FREE_FAILURES + 1, 1)
 
 
+def test_fleet_with_one_stale_password_is_one_guess(logins: Logins) -> None:
+    for number in range(100):
+        logins.note_failure("a", f"address {number}", b"stale")
+    assert not waits(logins, "a", "new")
+
+
+def test_delayed_name_does_not_show_what_others_have_tried(logins: Logins, clock: Clock) -> None:
+    fail(logins, clock, FREE_FAILURES + 2)
+    for _ in range(100):
+        logins.note_failure("a", "home", b"stale")
+    for guess in (b"stale", b"other"):
+        with pytest.raises(Overloaded, match=r"in 1\.0 s"):
+            logins.check("a", "home", guess)
+
+
+def test_old_guess_is_forgotten(logins: Logins, clock: Clock) -> None:
+    logins.note_failure("a", "home", b"stale")
+    clock.now += FORGOTTEN_SECONDS + 1
+    logins.check("b", "elsewhere")
+    assert not logins._guesses
+
+
 def test_the_tables_are_bounded(logins: Logins, clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("meteora.server.access.logins.MAX_REMEMBERED", 6)
     for user in "abc":
