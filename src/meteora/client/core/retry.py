@@ -4,6 +4,8 @@ Time and chance are arguments; this module does no I/O. Rules:
 
 - All attempts share one deadline. Each gets an equal share of the remaining time among the endpoints not asked in this
   round. So after a node that hangs, there is time to ask another.
+- Once the user's endpoints have failed, members that don't answer also leave shares for the next round. Behind a
+  balancer, a firewall may hide them all.
 - Each endpoint is asked once per round. Between rounds, and after an overloaded node, there is a pause that doubles,
   with jitter, so that clients that failed together don't return together.
 - A write goes only to an endpoint that has answered before; the client first asks others for their status. So an
@@ -177,7 +179,10 @@ class Attempts:
             raise self._given_up(f"within {self._timeout_seconds:g} s")
         self._is_begun = True
         endpoint, self._next_endpoint = self._next_endpoint or candidates[0], ""
-        timeout_seconds = _share_seconds(left_seconds, len(candidates))
+        shares = len(candidates)
+        if self._asked_this_round.issuperset(self._routes.seeds) and not self._routes.is_answering(endpoint):
+            shares += len(self._routes.endpoints)
+        timeout_seconds = _share_seconds(left_seconds, shares)
         is_guarded = self._is_guarded or (self._method.names_cluster and self._routes.is_doubtful(endpoint))
         is_probe = is_guarded and not self._routes.is_answering(endpoint)
         if self._method.needs_revisions and self._routes.level < LEVEL_OF_REVISIONS:

@@ -34,11 +34,12 @@ class Routes:
     """The endpoints of a cluster, as one client knows them."""
 
     def __init__(self, seeds: tuple[str, ...], preferred: tuple[str, ...] = ()) -> None:
-        self._seeds = tuple(dict.fromkeys(seeds + preferred))
+        self.seeds = tuple(dict.fromkeys(seeds + preferred))
+        """The user's endpoints."""
         self.preferred = preferred
         """The endpoints that get reads first, such as a read replica."""
         self._view = _View(None, {}, 0, {}, None)
-        self.endpoints: list[str] = list(self._seeds)
+        self.endpoints: list[str] = list(self.seeds)
         """The user's endpoints and the members, in the order without recent failures. Callers must not change it."""
         self.cluster_id = 0
         """The cluster that the client uses (see `cluster_choice`); 0 before it has chosen."""
@@ -112,7 +113,7 @@ class Routes:
             members = _reachable(advertised, answered_by) or self._view.members
             leader = members.get(leader_id)
             self._view = _View(answered_by, advertised, leader_id, members, leader)
-            known = (leader, answered_by, *self._seeds, *members.values())
+            known = (leader, answered_by, *self.seeds, *members.values())
             self.endpoints = list(dict.fromkeys(endpoint for endpoint in known if endpoint is not None))
 
     def note_term(self, term: int) -> None:

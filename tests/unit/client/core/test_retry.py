@@ -92,6 +92,17 @@ def test_balancer_over_two_clusters_causes_no_spinning() -> None:
     assert pauses > 0
 
 
+@pytest.mark.parametrize("count", [1, 3, 5])
+def test_members_behind_a_firewall_leave_time_for_the_balancer(count: int) -> None:
+    known = routes("balancer:1")
+    known.learn("balancer:1", {number: f"member{number}:1" for number in range(1, count + 1)}, 0)
+    operation, now_seconds = put(known), 0.0
+    assert fail(operation, UNKNOWN).endpoint == "balancer:1"
+    for _ in range(count):
+        now_seconds += fail(operation, UNSERVED, now_seconds).timeout_seconds
+    assert operation.next_attempt(now_seconds).endpoint == "balancer:1"
+
+
 def test_certificates_that_fit_nowhere_end_an_operation_at_once() -> None:
     operation = get(routes())
     for _ in SEEDS:
