@@ -39,7 +39,8 @@ inspect() {
         echo "$node:"
         in_volume "$node" 'echo no | meteora recover --force-new-cluster 2>&1 || true' |
             grep -Ev 'becomes a new cluster|^- (Node|The|Only) |nothing was changed|stays open' |
-            sed 's/ Entries that only.*//' || true
+            sed -e 's/ Entries that only.*//' \
+                -e '/is the only member/s/.*/- It is recovered already. To finish that recovery, name this one again./' || true
     done
 }
 

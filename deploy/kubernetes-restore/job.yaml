@@ -56,7 +56,8 @@ spec:
                 inspect)
                   echo no | meteora recover --force-new-cluster 2>&1 |
                     grep -Ev 'becomes a new cluster|^- (Node|The|Only) |nothing was changed|stays open' |
-                    sed 's/ Entries that only.*//'
+                    sed -e 's/ Entries that only.*//' \
+                      -e '/is the only member/s/.*/- It is recovered already. To finish that recovery, name this one again./'
                   ;;
                 recover)
                   plan=$(echo no | meteora recover --force-new-cluster 2>&1) || true
