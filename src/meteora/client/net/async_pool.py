@@ -48,6 +48,9 @@ STANDSTILL_SECONDS: Final = 4 * KEEPALIVE_SECONDS
 """Seconds of silence after which a connection may be lost. Normally, pings prevent such a silence; so the event loop
 has not run."""
 
+CHECK_SECONDS: Final = 0.5
+"""Seconds before a check, so that a crowd of cancellations costs few requests."""
+
 _Part = TypeVar("_Part")
 _Result = TypeVar("_Result")
 
@@ -67,6 +70,8 @@ class _Links:
         """All attempts in progress."""
         self.finishing: set[asyncio.Task[None]] = set()
         """Last requests of contexts that were left."""
+        self.check: asyncio.TimerHandle | asyncio.Task[None] | None = None
+        """The check that is due or runs. A timer comes first, because a loop that is ending must get no new task."""
         self.turns: WeakValueDictionary[bytes, asyncio.Lock] = WeakValueDictionary()
         """Locks for the keys that tasks update."""
         self.residents = Residents()
@@ -104,6 +109,13 @@ class _Links:
             yield
         finally:
             self.abort()
+            await self._end_check()
+
+    async def _end_check(self) -> None:
+        if (check := self.check) is not None:
+            check.cancel()
+            if isinstance(check, asyncio.Task):
+                await asyncio.wait([check])
 
     def abort(self) -> None:
         """End all connections at once."""
@@ -114,6 +126,7 @@ class _Links:
 
     async def close(self) -> None:
         """End the connections and all attempts to connect."""
+        await self._end_check()
         for dial in self.dialling:
             dial.cancel()
         if self.dialling:
@@ -198,6 +211,20 @@ class AsyncPool(AsyncSender[NodeConnection]):
         finishing.add(task)
         task.add_done_callback(finishing.discard)
         return task
+
+    def check_soon(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Run `work` in a task after `CHECK_SECONDS`, unless a check is due or runs. `close` cancels it."""
+        links = self._links()
+
+        def begin() -> None:
+            links.check = asyncio.create_task(work())
+            links.check.add_done_callback(end)
+
+        def end(_: object) -> None:
+            links.check = None
+
+        if links.check is None and not self._is_closed:
+            links.check = asyncio.get_running_loop().call_later(CHECK_SECONDS, begin)
 
     def begin(
         self,
