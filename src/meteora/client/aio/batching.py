@@ -18,7 +18,6 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from math import inf
 from operator import itemgetter
 from typing import Any, Final, NamedTuple, cast
 
@@ -368,8 +367,7 @@ class BatchingCalls(AsyncCalls):
         """Send an empty transaction, which needs a leader and a login, but no permission."""
         routes = self.routes
         for endpoint in filter(routes.is_answering, routes.order(self.clock())[1:]):
-            # It keeps its place, but is asked for its status first: a transaction's response names no leader.
-            routes.distrust(endpoint, -inf)
+            routes.doubt(endpoint)  # Its status names the leader, and a transaction's response does not.
         for is_read in (True, False) if routes.preferred else (False,):
             with suppress(RequestError):
                 await super().call(replace(READ_TRANSACTION, is_read=is_read), lambda _: rpc_pb2.TxnRequest())

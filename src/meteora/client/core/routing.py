@@ -11,6 +11,7 @@ Threads can share it without a lock: a reply replaces the view as a whole, and a
 """
 
 from collections.abc import Mapping
+from math import inf
 from typing import Final, NamedTuple
 
 from meteora.addresses import reachable_endpoint
@@ -122,6 +123,10 @@ class Routes:
             if self._term:
                 self._answering.clear()
             self._term = term
+
+    def doubt(self, endpoint: str) -> None:
+        """Have `endpoint` asked for its status before its next request. It keeps its place."""
+        self.distrust(endpoint, -inf)
 
     def distrust(self, endpoint: str, now_seconds: float) -> None:
         """Move `endpoint` to the end for a while, because it could not be reached or did not answer."""
