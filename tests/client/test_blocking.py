@@ -152,6 +152,14 @@ def test_leader_refuses_a_coroutine_that_would_run_after_its_term(client):
         client.lead("threads/coroutine", act)
 
 
+def test_leader_refuses_a_generator_function(client):
+    def act(_):
+        yield
+
+    with pytest.raises(TypeError, match="after its term"):
+        client.lead("threads/generator", act)
+
+
 def test_closed_client_gives_its_locks_back(endpoints, client):
     other = Client(endpoints)
     holding = other.lock("threads/closed")

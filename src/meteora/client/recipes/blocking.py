@@ -320,6 +320,8 @@ class Coordination:
 
         The event `stop` ends the wait for an election, and the call returns None. It does not interrupt `act`.
         """
+        if inspect.isgeneratorfunction(act) or inspect.isasyncgenfunction(act):
+            raise TypeError("the function has a `yield`, so its body would run after its term")
         term: Lock | None = None
         while True:
             try:
