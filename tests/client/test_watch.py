@@ -104,6 +104,20 @@ def test_watch_raises_if_changes_were_compacted(run):
     run(scenario)
 
 
+def test_no_poll_passes_for_empty_once_changes_are_missing(run):
+    async def scenario(client):
+        first, _, last = [await client.put("polled/gone", value) for value in "123"]
+        await compact(client, last)
+        async with client.watch("polled/gone", after=first, wait_seconds=0) as changes:
+            with suppress(HistoryGone):
+                while True:
+                    await anext(changes, None)
+            with pytest.raises(HistoryGone):
+                await anext(changes, None)
+
+    run(scenario)
+
+
 def test_watch_survives_its_connection(run):
     async def scenario(client):
         async with client.watch(prefix="moved/") as changes:

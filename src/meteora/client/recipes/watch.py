@@ -312,8 +312,15 @@ class _PolledStream(ChangeStream):
     """A watch that connects in a task of its own. Otherwise short waits could cancel each attempt, for ever."""
 
     _opening: "asyncio.Task[_Watch] | None" = None
+    _gap: HistoryGone | None = None
+
+    def _missing(self, why: str) -> HistoryGone:
+        self._gap = super()._missing(why)
+        return self._gap
 
     async def _open(self) -> _Watch:
+        if self._gap is not None:  # A short wait would end before a node says so again, and look like no change.
+            raise self._gap.with_traceback(None)
         while self._stream is None:
             self._opening = opening = self._opening or asyncio.create_task(super()._open())
             if not opening.done():
