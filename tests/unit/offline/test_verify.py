@@ -175,6 +175,13 @@ def test_a_node_that_has_not_begun_has_nothing_to_be_damaged(tmp_path: Path) -> 
     assert verify(tmp_path, pytest.fail) == Verified(0, 0, 0, 0)
 
 
+def test_etcds_data_is_refused_after_a_swap_has_begun(tmp_path: Path) -> None:
+    DataDirectory.open(tmp_path, 1).close()
+    (tmp_path / "member" / "snap").mkdir(parents=True)
+    with pytest.raises(DataDirectoryError, match="has data of etcd that was not swapped"):
+        verify(tmp_path, pytest.fail)
+
+
 def test_a_damaged_identity_does_not_keep_the_rest_from_being_read(root: Path) -> None:
     flip(root / "identity", 10)
     damages: list[str] = []
