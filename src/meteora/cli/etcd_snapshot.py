@@ -125,6 +125,8 @@ def _from_members(directories: Sequence[Path], file: Path | None, is_quiet: bool
         _say(f"Take {_name(best)}: it has every acknowledged write." if is_majority else _RULE, file)
         if file is None:
             return
+        if not best.knows_itself:
+            raise click.ClickException(f"{_name(best)} has not caught up since it joined: take another member")
         with _target(file, is_quiet) as target:
             written = convert_member(best, target)
         _report(written, restore_steps(_in_commands(file), best, members), file)

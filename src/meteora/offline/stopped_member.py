@@ -42,6 +42,12 @@ class StoppedMember(NamedTuple):
         """The term and the index of the log's last entry."""
         return self.log.last_term, self.log.last_index
 
+    @property
+    def knows_itself(self) -> bool:
+        """Whether the data reaches the node's own admission. A new node gets the log from its start."""
+        records = (each.by_id.get(self.identity.node_id) for each in (self.stored_members, self.members))
+        return any(each is not None and each.instance_id in (0, self.identity.instance_id) for each in records)
+
     def is_majority(self, identities: Collection[Identity]) -> bool:
         """Return whether some directories are a majority of the voters, before and after the changes in the log."""
         return all(_is_majority(identities, each) for each in (self.stored_members, self.members))

@@ -86,6 +86,13 @@ def test_member_with_the_latest_term_is_taken(run: Run, tmp_path: Path) -> None:
     assert sorted(each.name for each in tmp_path.iterdir()) == ["a", "b", "etcd.db"]
 
 
+@pytest.mark.parametrize("node_id", [4, 3], ids=["new id", "id of a replaced member"])
+def test_node_that_has_not_caught_up_gives_no_snapshot(run: Run, tmp_path: Path, node_id: int) -> None:
+    root, file = make_member(tmp_path / "new", node_id, instance_id=99), tmp_path / "etcd.db"
+    status, _, _ = run("etcd-snapshot", "-d", root, str(file))
+    assert (status, file.exists()) == (1, False)
+
+
 def test_each_voter_gets_a_command_with_one_new_token(run: Run, tmp_path: Path) -> None:
     root, file = make_member(tmp_path / "a", 1), str(tmp_path / "etcd.db")
     first = run("etcd-snapshot", "-d", root, file)
