@@ -9,7 +9,7 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from http.client import HTTPConnection
-from itertools import count
+from itertools import count, islice
 
 import grpc
 import pytest
@@ -17,7 +17,7 @@ import pytest
 from meteora.client import Client, Permission
 from meteora.node.lease.leases import GONE
 from meteora.pb.etcd import rpc_pb2
-from meteora.pb.etcd.rpc_pb2_grpc import AuthStub, KVStub, LeaseStub
+from meteora.pb.etcd.rpc_pb2_grpc import AuthStub, KVStub, LeaseStub, WatchStub
 from meteora.pb.peer_pb2_grpc import PeerServiceStub
 from meteora.raft import MessageKind
 from meteora.rpc.host.json.plain_call import THREAD_BYTES
@@ -158,6 +158,25 @@ def test_late_follower_serves_a_read_whose_right_is_new(cluster, root, call):
             answer = pool.submit(post, follower, *READS[call], {"authorization": token})
             wait_until(lambda: calls_at(follower) > before, "the call has arrived")
         assert b64encode(b"value").decode() in answer.result()
+
+
+def test_late_follower_creates_watches_whose_right_is_new_in_order(cluster, root):
+    follower, name = cluster.followers[0], f"user{next(_numbers)}"
+    root.add_user(name, "secret")
+    root.enable_users()
+    metadata = log_in(follower, name)
+    creations = [rpc_pb2.WatchCreateRequest(key=key) for key in (b"app", b"forbidden", b"app")]
+    requests = (rpc_pb2.WatchRequest(create_request=each) for each in creations)
+    with late(follower):
+        root.grant_role(name, "app")
+        before = calls_at(follower)
+        answers = WatchStub(follower.channel).Watch(requests, timeout=CALL_SECONDS, metadata=metadata)
+        wait_until(lambda: calls_at(follower) > before, "the call has arrived")
+        root.put("app", "which the follower lacks")
+
+    refusals = list(islice((each.canceled for each in answers if each.created), len(creations)))
+    answers.cancel()
+    assert refusals == [False, True, False]
 
 
 @pytest.mark.parametrize("has_auth", [False, True])

@@ -6,6 +6,7 @@ Responses are put together from encoded parts, because watchers of the same keys
 protobuf's encoding the parts of a message may follow one another in any order.
 """
 
+import asyncio
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import Any, Final
@@ -100,6 +101,8 @@ class _Client(Conversation):
         self._unsent: Iterator[bytes | Parts | Messages] | None = None
         """The remaining responses of the item that was taken last."""
         self._long_item: Events | None = None
+        self._confirming: asyncio.Task[None] | None = None
+        """Creates a watch that this node's own users would deny. Later requests wait for it."""
 
     async def begin(self) -> None:
         """Open the node's stream."""
@@ -116,6 +119,8 @@ class _Client(Conversation):
     def end(self) -> None:
         """End all watches."""
         del self._service.watchers[self.stream]
+        if self._confirming is not None:
+            self._confirming.cancel()
         self._drop_item()
         self.stream.close()
 
@@ -125,18 +130,30 @@ class _Client(Conversation):
     # Requests
 
     def is_full(self) -> bool:
-        """Return whether too many answers wait."""
-        return self.stream.is_full
+        """Return whether too many answers wait, or a request does: clients match the answers by their order."""
+        return self.stream.is_full or self._confirming is not None
 
     def take(self, message: Any) -> None:
         """Do what the client asks for. The stream goes on when it asks for nothing more."""
         match None if message is None else message.WhichOneof("request_union"):
+            case "create_request" if self._lacks_permission(message.create_request):
+                self._confirming = asyncio.create_task(self._confirm_and_create(message.create_request))
             case "create_request":
                 self._create(message.create_request)
             case "cancel_request":
                 self._cancel(message.cancel_request.watch_id)
             case "progress_request":
                 self.stream.ask_progress()
+
+    def _lacks_permission(self, request: rpc_pb2.WatchCreateRequest) -> bool:
+        caller = self.request.caller()
+        return bool(caller.user) and not caller.may(Access.READ, request.key or b"\x00", request.range_end)
+
+    async def _confirm_and_create(self, request: rpc_pb2.WatchCreateRequest) -> None:
+        with suppress(RequestError):
+            await self._service.node.rights.confirm(self.request.next_deadline(), self.request.client)
+        self._confirming = None
+        self._create(request)
 
     def _create(self, request: rpc_pb2.WatchCreateRequest) -> None:
         self.request.count_message(request.key)
