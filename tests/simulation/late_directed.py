@@ -6,12 +6,14 @@ from functools import partial
 from meteora.client import AsyncClient
 from meteora.client.core.etcd_methods import TRANSACTION
 from meteora.client.core.outcome import Failure
+from meteora.node.watch.stream import WatchStream
 from meteora.pb.etcd import lock_pb2, rpc_pb2
 from meteora.raft.message import MessageKind
 from meteora.state.keyspace.transaction import Delete, Operation, Put, alone
 from meteora.testing.api import Apis, node_of
 from meteora.testing.api_clients import SimulatedPool, run_client
 from meteora.testing.cluster import Cluster, Machine
+from meteora.testing.disk import USUAL_SYNC_SECONDS
 from meteora.testing.locks import LOCK
 from meteora.testing.rights import ENDS, Rights
 from tests.simulation.keyspace_directed import LEASE, TTL_SECONDS, deadline, grant, renew
@@ -82,6 +84,34 @@ async def late_member_confirms_no_former_holder(cluster: Cluster) -> None:
     result = await pool.send(late.kv_address, TRANSACTION, is_held, PATIENCE_SECONDS)
     assert not isinstance(result, Failure)
     assert not result.succeeded
+
+
+# Watches
+
+HANGING_SECONDS = 1e6
+
+
+async def watch(machine: Machine) -> WatchStream:
+    return node_of(machine).watches.open(needs_leader=True)
+
+
+async def member_that_cannot_reach_its_leader_ends_watches(cluster: Cluster) -> None:
+    """It hears heartbeats, but a leader soon sends no more entries to a member that acknowledges none."""
+    leader, _, unheard = await begin(cluster)
+    stream = await ask(cluster, unheard, watch)
+    cluster.network.cut.add((unheard.raft_address, leader.raft_address))
+    await until(lambda: stream.is_ended, "the watch has ended")
+    assert node_of(unheard).leader_id == leader.node_id
+
+
+async def member_whose_disk_hangs_ends_watches(cluster: Cluster) -> None:
+    leader, _, hanging = await begin(cluster)
+    stream = await ask(cluster, hanging, watch)
+    hanging.disk.change_speed(HANGING_SECONDS)
+    await change(cluster, leader, Put(HOLDER))
+    await until(lambda: stream.is_ended, "the watch has ended")
+    assert node_of(hanging).leader_id == leader.node_id
+    hanging.disk.change_speed(USUAL_SYNC_SECONDS)
 
 
 # Rights
@@ -158,6 +188,8 @@ LATE_DIRECTED: dict[str, Story] = {
     "grants a lock from its own state": late_member_grants_no_lock_whose_lease_has_ended,
     "takes a lock after a serializable read": client_of_a_late_member_takes_no_lock_whose_lease_has_ended,
     "answers bare compares from its own state": late_member_confirms_no_former_holder,
+    "serves watches while its leader does not hear it": member_that_cannot_reach_its_leader_ends_watches,
+    "serves watches while its disk hangs": member_whose_disk_hangs_ends_watches,
     "judges a write by its own copy of the users": late_follower_takes_no_write_without_a_right,
     "renews a lease by its own copy of the users": lagging_follower_renews_no_lease_without_a_right,
     "forwards the writes that it has judged as a deposed leader": deposed_leader_takes_no_write_without_a_right,

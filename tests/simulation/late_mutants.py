@@ -5,6 +5,7 @@ from typing import Any
 from meteora.client.recipes.lock import _Applicant
 from meteora.node.lease.leases import Leases
 from meteora.node.requests.rights import Rights
+from meteora.node.upkeep import Upkeep
 from meteora.raft import RawNode
 from meteora.server.leases import ATTEMPT_SECONDS, LeaseRequests
 from meteora.server.requests.request import Request
@@ -42,6 +43,10 @@ def _lacks_linearizable_range(queries: list[Any]) -> bool:
     return all(each.is_serializable for each in queries)
 
 
+def _hears_leader(upkeep: Upkeep) -> bool:
+    return bool(upkeep.raw.leader_id)
+
+
 def _nothing(*_: Any) -> None:
     pass
 
@@ -50,6 +55,8 @@ LATE_MUTANTS: dict[str, Mutant] = {
     "grants a lock from its own state": instead(Claims, "_look", _looks_at_its_own_state),
     "takes a lock after a serializable read": instead(_Applicant, "_read_last", _reads_any_state),
     "answers bare compares from its own state": instead(operations, "_are_serializable", _lacks_linearizable_range),
+    "serves watches while its leader does not hear it": instead(Upkeep, "_gets_changes", _hears_leader),
+    "serves watches while its disk hangs": instead(Upkeep, "_gets_changes", _hears_leader),
     "judges a write by its own copy of the users": instead(Rights, "confirm", _confirms_nothing),
     "renews a lease by its own copy of the users": instead(Rights, "have_revision", _allows_all),
     "forwards the writes that it has judged as a deposed leader": instead(Rights, "check_leadership", _nothing),

@@ -125,8 +125,14 @@ class Upkeep:
         self.leases.check()
         self._compact_history(now)
         self._compare_states(now)
-        self.watches.check(now, has_leader=bool(self.raw.leader_id))
+        self.watches.check(now, has_leader=self._gets_changes())
         self.stale_reads.check(has_leader=bool(self.raw.leader_id))
+
+    def _gets_changes(self) -> bool:
+        """Return whether a leader's changes get here. Its heartbeats also reach a node that can acknowledge nothing."""
+        if self.stale_reads.staleness.is_behind and self.log_write.slow_seconds():
+            return False
+        return bool(self.raw.leader_id) and self.raw.leader_id not in self._transport.disconnected()
 
     def _check_requests(self, now: float) -> None:
         """Send requests again that got no answer for long, and answer those whose deadline is over."""
