@@ -84,6 +84,16 @@ class Authority:
         _write(pair, certificate, key)
         return pair
 
+    def renewed_until(self, not_after: datetime) -> bytes:
+        """Return the authority's own certificate with another end."""
+        key = load_pem_private_key(self._authority.private_key_pem.bytes(), None)
+        own = x509.load_pem_x509_certificate(self._authority.cert_pem.bytes())
+        builder = x509.CertificateBuilder(
+            own.issuer, own.subject, key.public_key(), x509.random_serial_number(), extensions=list(own.extensions)
+        )
+        builder = builder.not_valid_before(LONG_AGO).not_valid_after(not_after)
+        return builder.sign(key, hashes.SHA256()).public_bytes(Encoding.PEM)
+
     def files(self, name: str, *hosts: str, asks: bool = True, prefix: str = "--", **validity: datetime) -> TlsFiles:
         """Return the certificates of a port by this authority; if it `asks`, clients must have one of it, too."""
         pair = self.issue(name, *hosts, **validity)

@@ -10,10 +10,11 @@ Invariants:
 import asyncio
 import ssl
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from meteora.errors import ConfigurationError, MeteoraError
 from meteora.observability.logs import OnceLog, get_logger
@@ -21,6 +22,9 @@ from meteora.pem import PemFile, certificates_in, load_pair, read_pem, why_not_f
 from meteora.tls.contexts import HTTP2, Restrictions, client_context, server_context
 from meteora.tls.counters import TlsCounters
 from meteora.tls.self_signed import is_fresh
+
+if TYPE_CHECKING:
+    from cryptography import x509
 
 POLL_SECONDS: Final = 1.0
 """Seconds between checks of the files. The node loads a change when two checks in a row find the same files."""
@@ -69,6 +73,8 @@ class Loaded:
     ca_pem: bytes | None = field(repr=False)
     starts_at: datetime
     expires_at: datetime
+    ca_expires_at: datetime | None
+    """The end of the CA that has signed the chain; None if it is not among the trusted ones."""
     why_not_for_grpc: str | None
     """Why many gRPC clients can't verify the certificate; None if they can."""
 
@@ -177,6 +183,7 @@ class Certificates:
             ca_pem=None if ca is None else ca.content,
             starts_at=max(each.not_valid_before_utc for each in chain),
             expires_at=min(each.not_valid_after_utc for each in chain),
+            ca_expires_at=_end_of_issuer(chain[-1], server),
             why_not_for_grpc=why_not_for_grpc(chain[0]),
         )
 
@@ -196,15 +203,30 @@ class Certificates:
     def _note_expiry(self) -> None:
         now, loaded = datetime.now(UTC), self.current
         self._next_expiry_check = now + EXPIRY_CHECKS
-        self.counters.expires_at = loaded.expires_at
+        expires_at = self.counters.expires_at = min(loaded.expires_at, loaded.ca_expires_at or loaded.expires_at)
+        file = self.files.cert if expires_at == loaded.expires_at else self.files.ca
         warn: Callable[..., None] = _log.warning
-        where = {"cert": self.files.cert, "expires": f"{loaded.expires_at:%Y-%m-%d %H:%M}Z"}
-        if loaded.expires_at <= now:
+        where = {"cert": file, "expires": f"{expires_at:%Y-%m-%d %H:%M}Z"}
+        if expires_at <= now:
             warn("certificate has expired: replace the file, clients reject it", **where)
-        elif loaded.expires_at - now < EXPIRY_WARNING:
+        elif expires_at - now < EXPIRY_WARNING:
             warn("certificate expires soon: replace the file, the node reloads it", **where)
         if loaded.starts_at > now:
             warn("certificate is not valid yet", cert=self.files.cert, starts=f"{loaded.starts_at:%Y-%m-%d %H:%M}Z")
+
+
+def _end_of_issuer(certificate: "x509.Certificate", context: ssl.SSLContext) -> datetime | None:
+    """Return the last end among the trusted CAs with the issuer's name: a renewed CA may be there twice."""
+    from cryptography import x509  # noqa: PLC0415
+
+    # `cryptography` is stricter than OpenSSL. So it gets no unrelated CA of a bundle, and its errors stop no node.
+    with suppress(ValueError, x509.InvalidVersion):
+        name = certificate.issuer.public_bytes()
+        named = [
+            x509.load_der_x509_certificate(each) for each in context.get_ca_certs(binary_form=True) if name in each
+        ]
+        return max((each.not_valid_after_utc for each in named if each.subject == certificate.issuer), default=None)
+    return None
 
 
 def _fingerprint(files: TlsFiles) -> object:

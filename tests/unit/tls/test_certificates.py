@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives.serialization import (
 from meteora.errors import ConfigurationError, DataDirectoryError
 from meteora.tls import Certificates, TlsFiles, certificates, self_signed
 from meteora.tls.self_signed import self_signed_files
-from tests.certificates import LONG_AGO, SOON, YESTERDAY, Authority
+from tests.certificates import LATER, LONG_AGO, SOON, YESTERDAY, Authority
 
 PATIENCE_SECONDS = 20.0
 
@@ -153,6 +153,24 @@ def test_of_a_good_one_nothing_is_told(authority: Authority, caplog: pytest.LogC
 def test_when_it_ends_can_be_exported(authority: Authority) -> None:
     found = Certificates(authority.files("node", not_before=LONG_AGO, not_after=SOON))
     assert found.counters.expires_at == SOON.replace(microsecond=0)
+
+
+@pytest.mark.parametrize("ends", [[SOON], [YESTERDAY, LATER], [LATER, YESTERDAY]])
+def test_certificate_ends_with_the_last_copy_of_its_ca(authority: Authority, ends: list[datetime]) -> None:
+    authority.ca.write_bytes(b"".join(map(authority.renewed_until, ends)))
+    assert Certificates(authority.files("node")).counters.expires_at == max(ends).replace(microsecond=0)
+
+
+def test_warning_names_the_ca_that_expires(authority: Authority, caplog: pytest.LogCaptureFixture) -> None:
+    authority.ca.write_bytes(authority.renewed_until(SOON))
+    Certificates(authority.files("node"))
+    assert str(authority.ca) in "".join(told(caplog, "certificate expires soon"))
+
+
+def test_another_ca_may_expire(authority: Authority, caplog: pytest.LogCaptureFixture, tmp_path: Path) -> None:
+    authority.ca.write_bytes(Authority(tmp_path).renewed_until(YESTERDAY))
+    Certificates(authority.files("node"))
+    assert not caplog.records
 
 
 def test_no_text_of_it_has_the_key(authority: Authority) -> None:
