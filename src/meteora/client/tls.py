@@ -40,12 +40,17 @@ class Credentials:
             raise ConfigurationError(f"a client's {given} is given without its {missing}: TLS needs both")
         self._files = [read_pem(Path(file)) if file else None for file in (tls.ca_file, tls.cert_file, tls.key_file)]
         self.context = _context(*self._files)
+        # The program may change its working directory.
+        self._paths = [each.path.absolute() if each else None for each in self._files]
 
     def renew(self) -> None:
         """Take the files' present contents, if they are usable: a renewal may have replaced only one so far. Blocks."""
         with suppress(ConfigurationError, OSError):
             # A pipe can be read only once.
-            files = [read_pem(each.path) if each and each.path.is_file() else each for each in self._files]
+            files = [
+                read_pem(path) if path and path.is_file() else each
+                for path, each in zip(self._paths, self._files, strict=True)
+            ]
             if files != self._files:
                 self.context, self._files = _context(*files), files
 

@@ -104,3 +104,16 @@ def test_context_stays_until_a_renewal_is_complete(authority: Authority, renewed
         new[number].replace(old[number])
     credentials.renew()
     assert (credentials.context is context) == is_kept
+
+
+def test_renewal_survives_a_change_of_directory(authority: Authority, monkeypatch: pytest.MonkeyPatch) -> None:
+    pair = authority.issue("client")
+    monkeypatch.chdir(pair.cert.parent)
+    credentials = target_of(
+        "a:1", TlsConfig(ca_file=authority.ca, cert_file=pair.cert.name, key_file=pair.key.name)
+    ).tls
+    context = credentials.context
+    monkeypatch.chdir("..")
+    authority.issue("client")
+    credentials.renew()
+    assert credentials.context is not context
