@@ -45,3 +45,7 @@ def test_the_unit_and_its_settings_name_what_the_command_knows() -> None:
     names = set(re.findall(r"\bMETEORA_[A-Z_]+(?==)", UNIT.read_text() + settings))
     assert names - {"METEORA_OPTION"} <= VARIABLES
     assert "METEORA_DATA_DIRECTORY" in names
+
+
+def test_node_restarts_after_sighup() -> None:
+    assert "RestartForceExitStatus=SIGHUP" in UNIT.read_text().splitlines()
