@@ -138,7 +138,8 @@ groups:
         annotations:
           summary: "writes at {{ $labels.instance }} are refused or given up"
       - alert: MeteoraRequestsFail
-        expr: sum by (instance) (rate(meteora_server_requests_total{port="kv", code=~"UNAVAILABLE|DEADLINE_EXCEEDED|RESOURCE_EXHAUSTED|INTERNAL|UNKNOWN"}[5m])) / sum by (instance) (rate(meteora_server_requests_total{port="kv"}[5m])) > 0.01
+        # A wait for a lock, an election or an event may end at its deadline.
+        expr: sum by (instance) (rate(meteora_server_requests_total{port="kv", code=~"UNAVAILABLE|DEADLINE_EXCEEDED|RESOURCE_EXHAUSTED|INTERNAL|UNKNOWN"}[5m]) unless meteora_server_requests_total{code="DEADLINE_EXCEEDED", method=~".*/(Lock|Campaign|Observe|Watch)"}) / sum by (instance) (rate(meteora_server_requests_total{port="kv"}[5m])) > 0.01
         for: 5m
         labels:
           severity: warning

@@ -98,6 +98,12 @@ HEALTHY = {
     "without an archiver": {},
     "one of two archivers": {"archivers": [ARCHIVER, DOWN]},
     "without a quota": one_node("meteora_server_quota_backend_bytes", "0"),
+    **{
+        f"with clients that give up {method}": one_node(
+            f'meteora_server_requests_total port="kv",code="DEADLINE_EXCEEDED",method="{method}"', "0+100"
+        )
+        for method in ("v3lockpb.Lock/Lock", "v3electionpb.Election/Campaign", "etcdserverpb.Watch/Watch")
+    },
     "with backups": {"nodes": [NODE], "minutes": DAY_AND_A_HALF},
     "idle, with only an archive": {"nodes": [NO_BACKUP], "archivers": [ARCHIVER], "minutes": DAY_AND_A_HALF},
     "on its first day": {
