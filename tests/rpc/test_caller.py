@@ -243,3 +243,15 @@ def test_unreadable_response_fails_despite_status_ok(body: bytes) -> None:
             assert (await ended(call)).code is StatusCode.INTERNAL
 
     run(story())
+
+
+def test_error_page_of_a_proxy_does_not_hide_its_status() -> None:
+    async def story() -> None:
+        async with client_of_peer() as (connection, peer):
+            call = begin(connection)
+            peer.send(frame(HEADERS, END_HEADERS, 1, encode_headers([(b":status", b"502")])))
+            peer.send(frame(DATA, END_STREAM, 1, b"<html>Bad Gateway</html>"))
+            await peer.answered()
+            assert "HTTP status 502" in (await ended(call)).details
+
+    run(story())

@@ -156,6 +156,8 @@ class ClientCall:
         fields = dict(headers)
         status = fields.get(b"grpc-status")
         if status is None:
+            if self._rejection and fields.get(b":status", b"200") != b"200":  # The body is a proxy's error page.
+                return CallFailed(self._rejection.code, self._failure_without_status().details)
             return self._rejection or self._failure_without_status()
         code = _CODES.get(status, StatusCode.UNKNOWN)
         if code is StatusCode.OK:
