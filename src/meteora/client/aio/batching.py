@@ -9,14 +9,10 @@ iteration. Rules:
 - Only requests with the same endpoint, requirements and timeout share a queue. Reads don't wait for writes,
   serializable reads don't wait for a majority, and no request waits for one that ends much later.
 - A cancelled request leaves the others alone; the last one cancels the call.
-- A cancelled request neither leaves a silent node nor ends its login, and a program's time limit may cancel them all.
-  So the client then makes a request of its own, which has its whole timeout.
 """
 
 import asyncio
 from collections.abc import Callable, Sequence
-from contextlib import suppress
-from dataclasses import replace
 from functools import partial
 from operator import itemgetter
 from typing import Any, Final, NamedTuple, cast
@@ -24,7 +20,6 @@ from typing import Any, Final, NamedTuple, cast
 from google.protobuf.message import Message
 
 from meteora.client.aio.calls import AsyncCalls
-from meteora.client.core.etcd_methods import READ_TRANSACTION, AnswerT
 from meteora.client.core.methods import (
     BATCH,
     DELETE,
@@ -40,10 +35,8 @@ from meteora.client.core.outcome import AttemptOutcome, Failure, failure_of, fai
 from meteora.client.core.request_ids import RequestName
 from meteora.client.core.retry import FirstAttempt, first_attempt, is_too_late, kv_addresses
 from meteora.client.reading import SerializableRead, serializable_read
-from meteora.errors import RequestError
 from meteora.http2 import Header
 from meteora.pb import common_pb2, kv_pb2
-from meteora.pb.etcd import rpc_pb2
 from meteora.rpc.wire.status import CallFailed, StatusCode
 
 MAX_OPERATIONS: Final = 1024
@@ -347,30 +340,6 @@ class BatchingCalls(AsyncCalls):
         """Remove a key. Return the revision, or 0 if the cluster has none."""
         answer = first or await self._attempt(DELETE, key)
         return await super().delete(key, answer) if isinstance(answer, FirstAttempt) else answer.revision
-
-    async def call(
-        self,
-        method: Method[RequestT, AnswerT],
-        request: Callable[[bool], RequestT],
-        timeout_seconds: float | None = None,
-        metadata: Callable[[bool], Sequence[Header]] | None = None,
-        first: FirstAttempt | None = None,
-    ) -> AnswerT:
-        """As `AsyncCalls` has it."""
-        try:
-            return await super().call(method, request, timeout_seconds, metadata, first)
-        except asyncio.CancelledError:
-            self.pool.check_soon(self._find_serving_node)
-            raise
-
-    async def _find_serving_node(self) -> None:
-        """Send an empty transaction, which needs a leader and a login, but no permission."""
-        routes = self.routes
-        for endpoint in filter(routes.is_answering, routes.order(self.clock())[1:]):
-            routes.doubt(endpoint)  # Its status names the leader, and a transaction's response does not.
-        for is_read in (True, False) if routes.preferred else (False,):
-            with suppress(RequestError):
-                await super().call(replace(READ_TRANSACTION, is_read=is_read), lambda _: rpc_pb2.TxnRequest())
 
     async def _attempt(
         self, method: Method[Any, Any], key: bytes, value: bytes | None = None

@@ -6,14 +6,14 @@ The blocking twin is generated from this file, so it contains only code that wai
 
 import random
 from collections.abc import AsyncGenerator, Callable, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import replace
 from functools import partial
 from typing import Final, cast
 
 from meteora.client.core.cluster_choice import Survey, choose_cluster, endpoints_to_compare
 from meteora.client.core.etcd import ANY_ETCD, TRANSLATIONS, etcd_metadata, etcd_status
-from meteora.client.core.etcd_methods import ETCD_AUTHENTICATE, ETCD_PROBE, AnswerT
+from meteora.client.core.etcd_methods import ETCD_AUTHENTICATE, ETCD_PROBE, READ_TRANSACTION, AnswerT
 from meteora.client.core.expiry import SharedLeases
 from meteora.client.core.login import Login
 from meteora.client.core.methods import (
@@ -39,6 +39,7 @@ from meteora.client.net.async_pool import AsyncPool
 from meteora.client.reading import SerializableRead, serializable_read, value_of
 from meteora.client.tls import Target
 from meteora.clocks import monotonic, seconds_awake_or_not
+from meteora.errors import RequestError
 from meteora.http2 import Header
 from meteora.pb import common_pb2, kv_pb2, raft_pb2
 from meteora.pb.etcd import rpc_pb2
@@ -135,19 +136,38 @@ class AsyncCalls:
         attempts = Attempts(method, self.routes, timeout_seconds, began_at, self.chance, request=request)
         if first is not None:
             attempts.go_on(first, self.clock())
-        while True:
-            attempt = attempts.next_attempt(self.clock())
-            if attempt.pause_seconds:
-                await self.pool.pause(attempt.pause_seconds)
-            if attempt.is_probe:
-                attempts.probed(attempt, await self._probe(attempts, attempt), self.clock())
-                continue
-            sent = None if metadata is None else partial(metadata, attempt.is_retry)
-            result = await self._send(attempt, method, partial(request, attempt.is_retry), sent)
-            if isinstance(result, Failure):
-                attempts.failed(attempt, result, self.clock())
-            elif attempts.is_answered(attempt, result, self.clock()):
-                return result
+        try:
+            while True:
+                attempt = attempts.next_attempt(self.clock())
+                if attempt.pause_seconds:
+                    await self.pool.pause(attempt.pause_seconds)
+                if attempt.is_probe:
+                    attempts.probed(attempt, await self._probe(attempts, attempt), self.clock())
+                    continue
+                sent = None if metadata is None else partial(metadata, attempt.is_retry)
+                result = await self._send(attempt, method, partial(request, attempt.is_retry), sent)
+                if isinstance(result, Failure):
+                    attempts.failed(attempt, result, self.clock())
+                elif attempts.is_answered(attempt, result, self.clock()):
+                    return result
+        except (RequestError, KeyboardInterrupt, SystemExit):
+            raise
+        except self.pool.interruption:
+            self.pool.check_soon(self._find_serving_node)
+            raise
+
+    async def _find_serving_node(self) -> None:
+        """Send an empty transaction, which needs a leader and a login, but no permission.
+
+        An interrupted request neither leaves a silent node nor ends its login, and a program's time limit may interrupt
+        them all. This one has its whole timeout.
+        """
+        routes = self.routes
+        for endpoint in filter(routes.is_answering, routes.order(self.clock())[1:]):
+            routes.doubt(endpoint)  # Its status names the leader, and a transaction's response does not.
+        for is_read in (True, False) if routes.preferred else (False,):
+            with suppress(RequestError):
+                await self.call(replace(READ_TRANSACTION, is_read=is_read), lambda _: rpc_pb2.TxnRequest())
 
     async def _probe(self, attempts: Attempts, attempt: Attempt) -> raft_pb2.NodeStatusReply | Failure:
         """Return the status of a node. If it is not of the client's cluster, choose the cluster again."""

@@ -22,6 +22,7 @@ from meteora.client.core.outcome import (
 )
 from meteora.client.core.processes import PerProcess
 from meteora.client.core.threads import Flag
+from meteora.client.net.async_pool import CHECK_SECONDS
 from meteora.client.net.blocking_connection import BlockingConnection
 from meteora.client.net.dialling import DIAL_SECONDS, connected_socket, in_thread, with_tls
 from meteora.client.tls import Target
@@ -55,6 +56,8 @@ class _Links:
         # Reentrant, because signal handlers may use the client, too.
         self.dialling = threading.RLock()
         self.logging_in = threading.RLock()
+        self.checking = threading.Lock()
+        """Held while a check is due or runs."""
         self.open: dict[str, list[BlockingConnection]] = {}
         self.dials: dict[str, _Dial] = {}
         self.turns: WeakValueDictionary[bytes, threading.RLock] = WeakValueDictionary()
@@ -69,6 +72,9 @@ class _Links:
 
 class BlockingPool(Sender[BlockingConnection]):
     """The connections of a client: one per endpoint, opened on first use, and more if the node takes no more calls."""
+
+    interruption = BaseException
+    """What a program's time limit raises in a call, from a signal handler or by gevent."""
 
     def __init__(
         self, target: Target, login: Login, on_lost: Callable[[], object], cluster_id: Callable[[], int] = lambda: 0
@@ -96,6 +102,22 @@ class BlockingPool(Sender[BlockingConnection]):
         finally:
             if has_turn:
                 lock.release()
+
+    def check_soon(self, work: Callable[[], None]) -> None:
+        """Run `work` in a thread after `CHECK_SECONDS`, unless a check is due or runs."""
+        checking = self._links.get().checking
+
+        def check() -> None:
+            # The thread takes the lock itself, because a signal handler may raise in the caller.
+            if checking.acquire(blocking=False):
+                try:
+                    self.pause(CHECK_SECONDS)
+                    work()
+                finally:
+                    checking.release()
+
+        if not checking.locked() and not self._is_closed:
+            in_thread(check, lambda _: None)
 
     def stream(
         self, endpoint: str, method: Method[RequestT, ReplyT], request: RequestT
