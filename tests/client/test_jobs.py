@@ -292,3 +292,19 @@ def test_conflict_is_raised_beside_the_condition_that_the_job_is_held(run):
                 await job.transaction(Delete(job.item.key), when=[job.held, absent("held/1")])
 
     run(scenario)
+
+
+@pytest.mark.parametrize("prefix", ["mail", b"worker/1", "café", ""])
+def test_prefix_that_covers_longer_names_warns_the_program(run, endpoints, prefix):
+    async def scenario(client):
+        with pytest.raises(RuntimeWarning, match="also takes and deletes"):
+            async with client.take(prefix, wait_seconds=0):
+                pass
+
+    run(scenario)
+    with (
+        Client(endpoints) as client,
+        pytest.raises(RuntimeWarning, match="also takes and deletes"),
+        client.take(prefix, wait_seconds=0),
+    ):
+        pass

@@ -10,7 +10,7 @@ BLOCKS = [
     ("watch", ("key",), "watch(...) as changes"),
     ("lease", (), "lease(...) as lease"),
     ("announce", ("x",), "announce(...) as announcement"),
-    ("take", ("x",), "take(...) as job"),
+    ("take", ("x/",), "take(...) as job"),
     ("lock", ("x",), "lock(...) as lock"),
 ]
 

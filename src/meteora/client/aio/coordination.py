@@ -12,7 +12,7 @@ from meteora.client.recipes.announcement import AsyncAnnouncement, announcing
 from meteora.client.recipes.handles import AsyncHandle
 from meteora.client.recipes.holds import Holds
 from meteora.client.recipes.job import AsyncJob
-from meteora.client.recipes.jobs import taking
+from meteora.client.recipes.jobs import taking, warn_of_open_prefix
 from meteora.client.recipes.lease import AsyncLease, close_with_leases, leasing
 from meteora.client.recipes.lock import AsyncLock, Stop, Stopped, locking
 from meteora.client.recipes.lock_handles import AsyncLockHandle
@@ -138,6 +138,7 @@ class AsyncCoordination:
         from 2 seconds to 5 minutes. After `max_attempts` it moves to `PREFIX.claims/#failed/`. A job is a lock, so what
         it writes is applied only while it is held. Raises `TimeoutError` if no job is free within `wait_seconds`.
         """
+        warn_of_open_prefix(prefix)
         return taking(self._calls, prefix, ttl_seconds, wait_seconds, max_attempts)
 
     def lock(

@@ -22,7 +22,7 @@ from meteora.client.recipes.blocking_mirror import Mirror, Shared
 from meteora.client.recipes.blocks import block
 from meteora.client.recipes.holds import Holds
 from meteora.client.recipes.job import Job
-from meteora.client.recipes.jobs import taking
+from meteora.client.recipes.jobs import taking, warn_of_open_prefix
 from meteora.client.recipes.lease import leasing
 from meteora.client.recipes.lock import AsyncLock, Stop, Stopped, locking
 from meteora.client.recipes.lock_handles import LockHandle
@@ -202,6 +202,7 @@ class Coordination:
         from 2 seconds to 5 minutes. After `max_attempts` it moves to `PREFIX.claims/#failed/`. A job is a lock, so what
         it writes is applied only while it is held. Raises `TimeoutError` if no job is free within `wait_seconds`.
         """
+        warn_of_open_prefix(prefix)
         yield from self._background.stay(
             lambda calls: taking(calls, prefix, ttl_seconds, wait_seconds, max_attempts, is_for_thread=True),
             partial(Job, self._calls),

@@ -68,13 +68,15 @@ class _AsyncBlock(Hint, _AsyncGeneratorContextManager[T]):
 
 
 def warn_after_block(name: str) -> None:
-    """Warn of a read of a mirror or shared state that no longer follows the store, at the program's own line."""
+    """Warn of a read of a mirror or shared state that no longer follows the store."""
+    warn(f"the block of this {name} has ended, so its values may be old: read it in the block, or use it without one")
+
+
+def warn(message: str) -> None:
+    """Give a `RuntimeWarning` at the program's own line."""
     frame, level = inspect.currentframe(), 1
-    while frame and frame.f_globals.get("__name__", "").startswith(("meteora.client.", "collections.abc")):
+    while frame and frame.f_globals.get("__name__", "").startswith(("meteora.client.", "collections.", "contextlib")):
         frame, level = frame.f_back, level + 1
-    message = (
-        f"the block of this {name} has ended, so its values may be old: read it in the block, or use it without one"
-    )
     warnings.warn(message, RuntimeWarning, stacklevel=level)
 
 

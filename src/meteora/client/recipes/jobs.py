@@ -9,7 +9,7 @@ from contextlib import AsyncExitStack
 from math import inf
 
 from meteora.client.aio.calls import AsyncCalls
-from meteora.client.core.arguments import as_bytes, checked_limit, checked_number
+from meteora.client.core.arguments import as_bytes, checked_limit, checked_number, key_text
 from meteora.client.core.etcd_methods import TRANSACTION
 from meteora.client.core.reserve import using_reserve
 from meteora.client.core.retry import RETRY_SECONDS, TRANSIENT
@@ -17,7 +17,7 @@ from meteora.client.entries import Condition, Delete, Entry, Put, entry_of, none
 from meteora.client.errors import LeaseLost
 from meteora.client.recipes.attempt import Attempt
 from meteora.client.recipes.backlog import backlog_of
-from meteora.client.recipes.blocks import async_block
+from meteora.client.recipes.blocks import async_block, warn
 from meteora.client.recipes.internal_keys import record_key
 from meteora.client.recipes.job import AsyncJob
 from meteora.client.recipes.lease import HeldLease, grant
@@ -97,6 +97,13 @@ def _claim_request(prefix: bytes, candidates: list[Candidate], lease: HeldLease)
             failure=[rpc_pb2.RequestOp(request_txn=request)] if request.compare else [],
         )
     return request
+
+
+def warn_of_open_prefix(prefix: bytes | str) -> None:
+    """Warn of a prefix without a separator at its end, which the program probably means as the name of one queue."""
+    name = key_text(as_bytes(prefix))
+    if not name or name[-1].isalnum():
+        warn(f"take({name!r}) also takes and deletes keys such as {name + '2/x'!r}: end a queue's prefix with a slash")
 
 
 @async_block("client.take(...) as job")
