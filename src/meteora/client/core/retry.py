@@ -6,6 +6,7 @@ Time and chance are arguments; this module does no I/O. Rules:
   round. So after a node that hangs, there is time to ask another.
 - Once the user's endpoints have failed, members that don't answer also leave shares for the next round. Behind a
   balancer, a firewall may hide them all.
+- An endpoint that has failed before leaves a share for those that have answered: they may be about to elect a leader.
 - Each endpoint is asked once per round. Between rounds, and after an overloaded node, there is a pause that doubles,
   with jitter, so that clients that failed together don't return together.
 - A write goes only to an endpoint that has answered before; the client first asks others for their status. So an
@@ -160,6 +161,8 @@ class Attempts:
         """The last reason of each endpoint that was not a timeout."""
         self._unusable: set[str] = set()
         """Endpoints whose last failure was a lasting one."""
+        self._unable: set[str] = set()
+        """Endpoints that have answered that they can't serve the request now."""
 
     def go_on(self, first: FirstAttempt, now_seconds: float) -> None:
         """Count an attempt that was made before. Raise the final error if another attempt is useless."""
@@ -182,6 +185,8 @@ class Attempts:
         shares = len(candidates)
         if self._asked_this_round.issuperset(self._routes.seeds) and not self._routes.is_answering(endpoint):
             shares += len(self._routes.endpoints)
+        elif self._is_reached and self._asked_this_round and self._routes.is_doubtful(endpoint):
+            shares = max(shares, 2)
         timeout_seconds = _share_seconds(left_seconds, shares)
         is_guarded = self._is_guarded or (self._method.names_cluster and self._routes.is_doubtful(endpoint))
         is_probe = is_guarded and not self._routes.is_answering(endpoint)
@@ -274,6 +279,10 @@ class Attempts:
             return True  # The batcher has learned from the reply, and returns only results that were served.
         if self._lacks_id and isinstance(reply, rpc_pb2.TxnResponse) and not reply.succeeded:
             raise self._given_up("before its conditions failed")
+        if attempt.etcd_id or self._method.needs_revisions:
+            # This reply names no leader. So a member that is cut off would stay first, and delay every request.
+            for endpoint in self._unable - {attempt.endpoint}:
+                self._routes.distrust(endpoint, now_seconds)
         if attempt.etcd_id or isinstance(reply, PlainReply):
             return True
         if self._method.needs_revisions:
@@ -297,6 +306,8 @@ class Attempts:
             return
         self._needs_majority |= failure.reason.startswith(NO_LOGIN)
         (self._unusable.add if failure.is_lasting else self._unusable.discard)(attempt.endpoint)
+        if failure.outcome is AttemptOutcome.NOT_APPLIED:
+            self._unable.add(attempt.endpoint)
         # A replica without contact to the leader still answers, and would delay every read.
         is_cut_off = failure.outcome is AttemptOutcome.NOT_APPLIED and attempt.endpoint in self._routes.preferred
         if is_cut_off or failure.outcome in {AttemptOutcome.UNSERVED, AttemptOutcome.UNKNOWN}:

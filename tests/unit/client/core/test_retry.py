@@ -19,7 +19,9 @@ from meteora.client.core.retry import (
 from meteora.client.core.routing import Routes
 from meteora.client.errors import NotSupported
 from meteora.errors import ChangeRefused, InvalidRequest, NotApplied, OutcomeUnknown, Overloaded, RequestError
+from meteora.features import LEVEL_OF_REVISIONS
 from meteora.pb import common_pb2, kv_pb2
+from meteora.pb.etcd import rpc_pb2
 from tests.unit.client.remote import node_status
 
 SEEDS = ("a:1", "b:1", "c:1")
@@ -471,6 +473,27 @@ def test_a_node_that_is_busy_is_called_that() -> None:
 def test_survey_is_shortened_only_by_the_deadline(now_seconds: float, seconds: float) -> None:
     attempts = Attempts(GET, Routes(SEEDS), 5.0, 0.0, lambda: 1.0)
     assert attempts.survey_seconds(now_seconds + 0.25, now_seconds) == seconds
+
+
+def test_a_member_without_a_leader_delays_only_one_request() -> None:
+    known = routes()
+    known.level = LEVEL_OF_REVISIONS
+    operation = Attempts(RANGE, known, 5.0, 0.0, lambda: 1.0)
+    assert fail(operation, NOT_APPLIED).endpoint == SEEDS[0]
+    assert operation.is_answered(operation.next_attempt(0.0), rpc_pb2.RangeResponse(), 0.0)
+    assert put(known).next_attempt(0.0).endpoint == SEEDS[1]
+
+
+def test_a_silent_leader_leaves_time_for_the_members_that_elect_another() -> None:
+    known = routes()
+    silent = fail(get(known), SILENT).endpoint
+    operation = get(known)
+    for _ in SEEDS[1:]:
+        fail(operation, NOT_APPLIED)
+    attempt = operation.next_attempt(0.0)
+    assert attempt.endpoint == silent
+    operation.probed(attempt, SILENT, attempt.timeout_seconds)
+    assert operation.next_attempt(attempt.timeout_seconds).endpoint != silent
 
 
 def test_a_replica_without_a_leader_delays_only_one_read() -> None:
