@@ -16,6 +16,7 @@ from meteora.testing.api_clients import run_client
 from meteora.testing.cluster import Cluster
 from meteora.testing.loop import SimulatedLoop
 from meteora.testing.system import simulated_system
+from tests.simulation.telling import cut_off, process_of
 from tests.simulation.waiting import until, voters
 
 TTL = 10
@@ -476,6 +477,44 @@ def test_holder_is_idle_after_its_fence_was_compacted(world):
 
     world.tell(world.run(hold))
     assert 1 <= len(reads) <= 2
+
+
+def test_lease_is_renewed_in_time_after_a_slow_grant(world):
+    async def hold(client):
+        before_each(client, LEASE_GRANT, lambda: asyncio.sleep(0.7 * TTL))
+        async with client.lease(ttl_seconds=TTL):
+            await asyncio.sleep(TTL)
+
+    world.tell(world.run(hold))
+
+
+LOSSES = {
+    "kill": lambda machine: machine.kill(),
+    "pause": lambda machine: process_of(machine).pause(),
+    "cut": lambda machine: cut_off(machine.cluster, machine),
+    "disk": lambda machine: machine.disk.change_speed(1e6),
+}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("timeout_seconds", [5, 20, 60])
+@pytest.mark.parametrize("loss", LOSSES)
+def test_old_and_new_lock_outlast_the_loss_of_the_leader(world, loss, timeout_seconds):
+    async def hold_old(client):
+        async with client.lock("old"):
+            await asyncio.sleep(2 * TTL)
+
+    async def hold_new(client):
+        await client.put("known", "")
+        await asyncio.sleep(0.3 * TTL)
+        world.loop.call_in(world.loop.outside, 0.0, LOSSES[loss], world.cluster.leader())
+        async with asyncio.timeout(timeout_seconds + 2 * TTL), client.lease(), client.lock("new"):
+            await asyncio.sleep(TTL)
+
+    async def story():
+        await asyncio.gather(*(world.run(each, timeout_seconds=timeout_seconds) for each in (hold_old, hold_new)))
+
+    world.tell(story())
 
 
 def test_lease_fails_if_each_grant_takes_longer_than_it(world):

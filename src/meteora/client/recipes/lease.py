@@ -3,7 +3,7 @@
 Rules:
 
 - The holder counts from the time at which it *sent* the last answered renewal, by its own clock. So it stops before the
-  cluster ends the lease, even without contact to the cluster.
+  cluster ends the lease, even without contact to the cluster. The next renewal is due from that time, too.
 - A late answer revives nothing. A lost lease stays lost.
 - The lease is renewed until the block's cleanup is over, and then revoked, even if the task is cancelled again.
 - A lease ends with its client, and with its event loop. The client logs a loss that cancels no task of the program.
@@ -303,7 +303,9 @@ class HeldLease(AsyncLease):
         while self.seconds_left:
             pause_seconds = self.ttl_seconds / RENEWALS
             try:
-                await self._pause(pause_seconds)
+                # A slow answer, or a failure, has used up a part of the pause.
+                age_seconds = self.ttl_seconds * (1 - MARGIN) - self.seconds_left
+                await self._pause(pause_seconds - age_seconds)
                 await self._renew()
             except RequestError as error:
                 if isinstance(error, PermissionDenied | Unauthenticated):
