@@ -3,6 +3,7 @@
 import asyncio
 import gc
 from contextlib import nullcontext, suppress
+from dataclasses import replace
 from random import Random
 
 import pytest
@@ -12,11 +13,12 @@ from meteora.client.core.etcd_methods import LEASE_GRANT, LEASE_KEEP_ALIVE, RANG
 from meteora.client.recipes.watch import PROGRESS_SECONDS
 from meteora.errors import NotApplied, OutcomeUnknown
 from meteora.testing.api import Apis
-from meteora.testing.api_clients import run_client
+from meteora.testing.api_clients import SimulatedClient, run_client, run_in
 from meteora.testing.cluster import Cluster
+from meteora.testing.logins import PASSWORD, USER, enable_auth
 from meteora.testing.loop import SimulatedLoop
 from meteora.testing.system import simulated_system
-from tests.simulation.telling import cut_off, process_of
+from tests.simulation.telling import begin, cut_off, process_of, tell
 from tests.simulation.waiting import until, voters
 
 TTL = 10
@@ -515,6 +517,24 @@ def test_old_and_new_lock_outlast_the_loss_of_the_leader(world, loss, timeout_se
         await asyncio.gather(*(world.run(each, timeout_seconds=timeout_seconds) for each in (hold_old, hold_new)))
 
     world.tell(story())
+
+
+def test_renewal_does_not_wait_for_a_login_at_a_lost_leader():
+    async def story(cluster):
+        cluster.conditions = replace(cluster.conditions, token_seconds=2.0)
+        leader, _, _ = await begin(cluster)
+        apis, process = Apis(cluster), cluster.loop.new_process("holder")
+        await run_client(apis, process, enable_auth)
+
+        async def hold():
+            async with SimulatedClient(apis, process, 30, username=USER, password=PASSWORD) as client, client.lease():
+                await asyncio.sleep(0.3 * TTL)
+                cut_off(cluster, leader)
+                await client.get("key")
+
+        await run_in(process, hold())
+
+    tell(story)
 
 
 def test_lease_fails_if_each_grant_takes_longer_than_it(world):

@@ -25,7 +25,7 @@ from meteora.client.core.etcd_methods import (
     AnswerT,
 )
 from meteora.client.core.expiry import SharedLeases
-from meteora.client.core.login import Login
+from meteora.client.core.login import NO_LOGIN, Login
 from meteora.client.core.methods import (
     AUTHENTICATE,
     DELETE,
@@ -49,6 +49,7 @@ from meteora.client.core.retry import (
     Attempts,
     FirstAttempt,
     StreamAttempts,
+    is_too_late,
 )
 from meteora.client.core.routing import Routes
 from meteora.client.net.blocking_pool import BlockingPool
@@ -306,10 +307,14 @@ class Calls:
 
     def _log_in(self, attempt: Attempt, token: str) -> Failure | None:
         """Replace a token that a node has rejected. Return the failure of the login; None if it succeeded."""
-        with self.pool.logging_in:
-            if self.login.token != token:
+        login, endpoint, deadline_seconds = self.login, attempt.endpoint, self.clock() + attempt.timeout_seconds
+        # A login at a lost node must not hold up requests at other nodes, or those with less time.
+        with self.pool.turn(endpoint, attempt.timeout_seconds):
+            if login.token != token:
                 return None
-            login, endpoint, seconds = self.login, attempt.endpoint, attempt.timeout_seconds
+            seconds = deadline_seconds - self.clock()
+            if is_too_late(seconds, attempt.timeout_seconds):
+                return Failure(AttemptOutcome.NOT_APPLIED, NO_LOGIN + NO_ANSWER)
             if attempt.etcd_id:
                 response = self.pool.send(
                     endpoint, ETCD_AUTHENTICATE, lambda: login.etcd_request, seconds, etcd_id=attempt.etcd_id

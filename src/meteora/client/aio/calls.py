@@ -15,7 +15,7 @@ from meteora.client.core.cluster_choice import Survey, choose_cluster, endpoints
 from meteora.client.core.etcd import ANY_ETCD, TRANSLATIONS, etcd_metadata, etcd_status
 from meteora.client.core.etcd_methods import ETCD_AUTHENTICATE, ETCD_PROBE, READ_TRANSACTION, AnswerT
 from meteora.client.core.expiry import SharedLeases
-from meteora.client.core.login import Login
+from meteora.client.core.login import NO_LOGIN, Login
 from meteora.client.core.methods import (
     AUTHENTICATE,
     DELETE,
@@ -33,7 +33,7 @@ from meteora.client.core.methods import (
 from meteora.client.core.outcome import AttemptOutcome, Failure
 from meteora.client.core.request_ids import RequestIds, request_id_header
 from meteora.client.core.reserve import reserve_metadata
-from meteora.client.core.retry import MIN_ATTEMPT_SECONDS, Attempt, Attempts, FirstAttempt, StreamAttempts
+from meteora.client.core.retry import MIN_ATTEMPT_SECONDS, Attempt, Attempts, FirstAttempt, StreamAttempts, is_too_late
 from meteora.client.core.routing import Routes
 from meteora.client.net.async_pool import AsyncPool
 from meteora.client.reading import SerializableRead, serializable_read, value_of
@@ -290,10 +290,14 @@ class AsyncCalls:
 
     async def _log_in(self, attempt: Attempt, token: str) -> Failure | None:
         """Replace a token that a node has rejected. Return the failure of the login; None if it succeeded."""
-        async with self.pool.logging_in:
-            if self.login.token != token:
+        login, endpoint, deadline_seconds = self.login, attempt.endpoint, self.clock() + attempt.timeout_seconds
+        # A login at a lost node must not hold up requests at other nodes, or those with less time.
+        async with self.pool.turn(endpoint, attempt.timeout_seconds):
+            if login.token != token:
                 return None
-            login, endpoint, seconds = self.login, attempt.endpoint, attempt.timeout_seconds
+            seconds = deadline_seconds - self.clock()
+            if is_too_late(seconds, attempt.timeout_seconds):
+                return Failure(AttemptOutcome.NOT_APPLIED, NO_LOGIN + NO_ANSWER)
             if attempt.etcd_id:
                 response = await self.pool.send(
                     endpoint, ETCD_AUTHENTICATE, lambda: login.etcd_request, seconds, etcd_id=attempt.etcd_id

@@ -1,6 +1,6 @@
 """A user's name and password, and the token from the last login.
 
-Rule: the client logs in only when a node requires it. When a token is rejected, one login replaces it for all requests.
+Rule: the client logs in only when a node requires it. When a token is rejected, requests at one node share one login.
 """
 
 from dataclasses import replace

@@ -62,7 +62,6 @@ class _Links:
     """The connections of one event loop."""
 
     def __init__(self) -> None:
-        self.logging_in = asyncio.Lock()
         self.open: dict[str, list[NodeConnection]] = {}
         self._dials: dict[str, tuple[Dial, float]] = {}
         """The latest attempt to connect to each endpoint, with its start."""
@@ -72,8 +71,8 @@ class _Links:
         """Last requests of contexts that were left."""
         self.check: asyncio.TimerHandle | asyncio.Task[None] | None = None
         """The check that is due or runs. A timer comes first, because a loop that is ending must get no new task."""
-        self.turns: WeakValueDictionary[bytes, asyncio.Lock] = WeakValueDictionary()
-        """Locks for the keys that tasks update."""
+        self.turns: WeakValueDictionary[bytes | str, asyncio.Lock] = WeakValueDictionary()
+        """Locks for the keys that tasks update, and for the endpoints at which they log in."""
         self.residents = Residents()
         self.parts: dict[type, Any] = {}
         self.queues: dict[object, Any] = {}
@@ -151,11 +150,6 @@ class AsyncPool(AsyncSender[NodeConnection]):
         super().__init__(target, login, on_lost, cluster_id)
         self._links_by_loop: PerProcess[dict[asyncio.AbstractEventLoop, _Links]] = PerProcess(dict)
 
-    @property
-    def logging_in(self) -> asyncio.Lock:
-        """Held by the task that logs in."""
-        return self._links().logging_in
-
     def _links(self) -> _Links:
         links_by_loop, loop = self._links_by_loop.get(), asyncio.get_running_loop()
         links = links_by_loop.get(loop)
@@ -171,8 +165,8 @@ class AsyncPool(AsyncSender[NodeConnection]):
             await asyncio.sleep(seconds)
 
     @asynccontextmanager
-    async def turn(self, key: bytes, wait_seconds: float) -> AsyncGenerator[None, None]:
-        """Let tasks update a key one after the other, for a limited time: simultaneous updates would conflict."""
+    async def turn(self, key: bytes | str, wait_seconds: float) -> AsyncGenerator[None, None]:
+        """Let tasks update a key, or log in at an endpoint, one after the other, for a limited time."""
         lock = self._links().turns.setdefault(key, asyncio.Lock())
         has_turn = False
         with suppress(TimeoutError):

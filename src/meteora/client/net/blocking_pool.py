@@ -4,7 +4,7 @@ import ssl
 import threading
 import time
 from collections.abc import Callable, Generator, Mapping
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import contextmanager
 from functools import partial
 from weakref import WeakValueDictionary
 
@@ -55,13 +55,12 @@ class _Links:
     def __init__(self) -> None:
         # Reentrant, because signal handlers may use the client, too.
         self.dialling = threading.RLock()
-        self.logging_in = threading.RLock()
         self.checking = threading.Lock()
         """Held while a check is due or runs."""
         self.open: dict[str, list[BlockingConnection]] = {}
         self.dials: dict[str, _Dial] = {}
-        self.turns: WeakValueDictionary[bytes, threading.RLock] = WeakValueDictionary()
-        """Locks for the keys that threads update."""
+        self.turns: WeakValueDictionary[bytes | str, threading.RLock] = WeakValueDictionary()
+        """Locks for the keys that threads update, and for the endpoints at which they log in."""
 
     def abandon(self) -> None:
         """Close a child process's copies of its parent's connections."""
@@ -82,19 +81,14 @@ class BlockingPool(Sender[BlockingConnection]):
         super().__init__(target, login, on_lost, cluster_id)
         self._links = PerProcess(_Links, _Links.abandon)
 
-    @property
-    def logging_in(self) -> AbstractContextManager[bool]:
-        """Held by the thread that logs in."""
-        return self._links.get().logging_in
-
     def pause(self, seconds: float) -> None:
         """Let `seconds` pass, or nothing if it is 0."""
         if seconds > 0:
             time.sleep(seconds)
 
     @contextmanager
-    def turn(self, key: bytes, wait_seconds: float) -> Generator[None, None, None]:
-        """Let threads update a key one after the other, for a limited time: simultaneous updates would conflict."""
+    def turn(self, key: bytes | str, wait_seconds: float) -> Generator[None, None, None]:
+        """Let threads update a key, or log in at an endpoint, one after the other, for a limited time."""
         lock = self._links.get().turns.setdefault(key, threading.RLock())
         has_turn = lock.acquire(timeout=wait_seconds)
         try:
