@@ -4,9 +4,8 @@ import asyncio
 from functools import partial
 
 from meteora.client import AsyncClient
-from meteora.client.core.etcd import NEEDS_LEADER
 from meteora.client.core.etcd_methods import TRANSACTION
-from meteora.client.core.outcome import AttemptOutcome, Failure
+from meteora.client.core.outcome import Failure
 from meteora.node.watch.stream import WatchStream
 from meteora.pb.etcd import lock_pb2, rpc_pb2
 from meteora.raft.message import MessageKind
@@ -18,7 +17,7 @@ from meteora.testing.disk import USUAL_SYNC_SECONDS
 from meteora.testing.locks import LOCK
 from meteora.testing.rights import ENDS, Rights
 from tests.simulation.keyspace_directed import LEASE, TTL_SECONDS, deadline, grant, renew
-from tests.simulation.telling import Story, another_leads, begin, cut_off, process_of
+from tests.simulation.telling import Story, another_leads, begin, process_of
 from tests.simulation.waiting import PATIENCE_SECONDS, ask, until
 
 # Locks
@@ -73,20 +72,6 @@ async def client_of_a_late_member_takes_no_lock_whose_lease_has_ended(cluster: C
     (lease,) = leader.state_machine.leases.keys() - {HOLDER_LEASE}
     await unlock_and_revoke_behind(cluster, leader, late, lease)
     await waiting
-
-
-async def waiter_that_asks_for_a_leader_leaves_a_member_without_one(cluster: Cluster) -> None:
-    leader, _, lonely = await begin(cluster)
-    await change(cluster, leader, Put(HOLDER))
-    pool = SimulatedPool(Apis(cluster), cluster.loop.outside)
-    request = partial(lock_pb2.LockRequest, name=b"lock")
-    waiting = asyncio.ensure_future(pool.send(lonely.kv_address, LOCK, request, 10.0, lambda: [NEEDS_LEADER]))
-    await asyncio.sleep(0.5)
-    cut_off(cluster, lonely)
-    result = await waiting
-    assert isinstance(result, Failure)
-    assert "request timed out" in result.reason
-    assert result.outcome is AttemptOutcome.UNKNOWN
 
 
 async def late_member_confirms_no_former_holder(cluster: Cluster) -> None:
@@ -202,7 +187,6 @@ async def lease_ends_although_leaders_keep_falling_silent(cluster: Cluster) -> N
 LATE_DIRECTED: dict[str, Story] = {
     "grants a lock from its own state": late_member_grants_no_lock_whose_lease_has_ended,
     "takes a lock after a serializable read": client_of_a_late_member_takes_no_lock_whose_lease_has_ended,
-    "keeps a waiter without a leader": waiter_that_asks_for_a_leader_leaves_a_member_without_one,
     "answers bare compares from its own state": late_member_confirms_no_former_holder,
     "serves watches while its leader does not hear it": member_that_cannot_reach_its_leader_ends_watches,
     "serves watches while its disk hangs": member_whose_disk_hangs_ends_watches,

@@ -1,6 +1,5 @@
 """Mistakes that show only at a member that is late, or when a leader falls silent."""
 
-from contextlib import closing
 from typing import Any
 
 from meteora.client.recipes.lock import _Applicant
@@ -44,10 +43,6 @@ def _lacks_linearizable_range(queries: list[Any]) -> bool:
     return all(each.is_serializable for each in queries)
 
 
-def _watches_without_a_leader(claims: Claims, **_: Any) -> Any:
-    return closing(claims._node.watches.open(needs_leader=False))
-
-
 def _hears_leader(upkeep: Upkeep) -> bool:
     return bool(upkeep.raw.leader_id)
 
@@ -59,7 +54,6 @@ def _nothing(*_: Any) -> None:
 LATE_MUTANTS: dict[str, Mutant] = {
     "grants a lock from its own state": instead(Claims, "_look", _looks_at_its_own_state),
     "takes a lock after a serializable read": instead(_Applicant, "_read_last", _reads_any_state),
-    "keeps a waiter without a leader": instead(Claims, "watching", _watches_without_a_leader),
     "answers bare compares from its own state": instead(operations, "_are_serializable", _lacks_linearizable_range),
     "serves watches while its leader does not hear it": instead(Upkeep, "_gets_changes", _hears_leader),
     "serves watches while its disk hangs": instead(Upkeep, "_gets_changes", _hears_leader),

@@ -142,8 +142,7 @@ class Claims:
                 return await self._wait(name, key, effect.revision, request, permissions)
         except BaseException as error:
             self._own(self._withdraw(name, key, written, request))
-            lacks_leader = isinstance(error, EtcdError) and error.reason is Reason.NO_LEADER
-            if (lacks_leader or isinstance(error, NotApplied | Overloaded)) and effect is not None:
+            if isinstance(error, NotApplied | Overloaded) and effect is not None:
                 raise OutcomeUnknown(f"the claim was made, and is being withdrawn: {error}") from None
             raise
 
@@ -165,7 +164,7 @@ class Claims:
                 raise EtcdError(Reason.SESSION_EXPIRED)
             if not older:
                 return claim, revision
-            with self.watching(needs_leader=request.wants_leader) as stream:
+            with self.watching() as stream:
                 for each in (older[0].key, key):
                     stream.watch(Selection(_nothing, each, has_puts=False), revision + 1)
                 await next_item(stream)
@@ -177,7 +176,7 @@ class Claims:
             return found
         return await self._node.read_keyspace(query, request.next_deadline(), client=request.client)
 
-    def watching(self, *, needs_leader: bool) -> closing[WatchStream]:
+    def watching(self, *, needs_leader: bool = False) -> closing[WatchStream]:
         """Open a stream of watches for a block."""
         return closing(self._node.watches.open(needs_leader=needs_leader))
 
