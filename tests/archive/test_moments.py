@@ -175,6 +175,24 @@ def test_restore_warns_of_users_that_were_archived_later(site: Site) -> None:
     assert "lacks a change of users" in site.read("restore", "--revision", revision, "-d", site.folder / "new").errors
 
 
+@pytest.mark.long
+def test_restore_does_not_warn_of_a_later_login(site: Site) -> None:
+    site.client.add_user("root", "password")
+    site.client.grant_role("root", "root")
+    site.client.enable_users()
+
+    def archive_login(number: int) -> None:
+        site.client.close()
+        site.client = Client(site.node.config.kv_address, username="root", password="password", timeout_seconds=30)
+        with site.archiving():
+            wait_until(lambda: len(site.line.users) >= number, "the token is archived")
+
+    archive_login(1)
+    archive_login(2)
+    restored = site.read("restore", "--at", time_of(site.line.users[0].unix_ms + 1), "-d", site.folder / "new")
+    assert (restored.status, restored.errors) == (0, "")
+
+
 def test_damage_is_named_with_the_last_moment(site: Site) -> None:
     with site.archiving():
         revisions = site.write_files(4)

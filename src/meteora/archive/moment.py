@@ -239,11 +239,7 @@ class Moment:
                 warn(f"the file before {self.line.name(file)} can't be used: check the users and roles")
             if not self._place.includes(file.revision, file.unix_ms):
                 if file.revision > self._place.revision or file.unix_ms <= now_ms() + JITTER_MS:
-                    # After an outage, the change may be much older than its file.
-                    warn(
-                        "this restore lacks a change of users, roles or auth that was made by "
-                        f"{moment_text(file.revision, file.unix_ms)}: check them before clients connect"
-                    )
+                    self._warn_of_users_after(version, warn)
                     break
                 warn(f"the time of {self.line.name(file)} is in the future: check the users and roles")
                 version = file.version
@@ -253,6 +249,15 @@ class Moment:
             except ArchiveDamaged as error:
                 warn(f"{error}: check the users and roles")
         return users
+
+    def _warn_of_users_after(self, version: int, warn: Warn) -> None:
+        """After an outage, a change may be much older than its file. A login makes a file, too, but no version."""
+        later = (each for each in self.line.users if not self._place.includes(each.revision, each.unix_ms))
+        if file := next((each for each in later if each.version > version), None):
+            warn(
+                "this restore lacks a change of users, roles or auth that was made by "
+                f"{moment_text(file.revision, file.unix_ms)}: check them before clients connect"
+            )
 
 
 def _of_leases(ttls: Iterable[tuple[int, int]]) -> Iterator[Write]:
