@@ -29,17 +29,21 @@ def checked_revision(name: str, revision: int) -> int:
 
 
 def past_time(at: Time, now: datetime) -> datetime:
-    """Return a time with its zone. Raise `ConfigurationError` if it is malformed, or in the future."""
+    """Return a time with its zone. Raise `ConfigurationError` if it is malformed, ambiguous, or in the future."""
     if not isinstance(at, Time):
         raise TypeError(f"the time is {at!r}: expected a datetime, a timedelta, or text such as '15m ago'")
     try:
         given = _parsed(at.strip(), now) if isinstance(at, str) else at
         found = (now - given if isinstance(given, timedelta) else given).astimezone(UTC)
+        # Unlike a datetime, text has no fold to say which side of a change of the clocks it means.
+        other = given.replace(fold=1).astimezone(UTC) if isinstance(at, str) and isinstance(given, datetime) else found
     except (ValueError, OverflowError):
         examples = "'15m ago', '1h30m ago', 14:30, '2026-03-01 14:30' or 2026-03-01T14:30:00Z"
         raise ConfigurationError(f"{at!r} is not a time: expected one such as {examples}") from None
     if found > now + CLOCK_ERROR:
         raise ConfigurationError(f"{time_text(found)} is in the future: it is {time_text(now)} now")
+    if other != found and other <= now:
+        raise ConfigurationError(f"the clocks changed around {at!r}: write {time_text(found)} or {time_text(other)}")
     return found
 
 

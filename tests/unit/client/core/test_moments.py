@@ -14,7 +14,7 @@ NOW = datetime(2026, 3, 1, 13, 45, tzinfo=UTC)
 @pytest.fixture(autouse=True)
 def one_hour_east():
     with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("TZ", "CET-1")
+        patch.setenv("TZ", "CET-1CEST,M3.5.0,M10.5.0/3")
         time.tzset()
         yield
     time.tzset()
@@ -53,6 +53,17 @@ def test_malformed_time_gets_examples(at):
 def test_future_is_rejected():
     with pytest.raises(ConfigurationError, match="is in the future"):
         past_time("14:30Z", NOW)
+
+
+@pytest.mark.parametrize("at", ["2025-10-26 02:30", "2025-03-30 02:30"], ids=["repeated", "skipped"])
+def test_time_within_a_change_of_the_clocks_needs_its_zone(at):
+    with pytest.raises(ConfigurationError, match=r"the clocks changed.*\+02:00"):
+        past_time(at, NOW)
+
+
+def test_repeated_time_is_clear_until_it_comes_again():
+    now = datetime(2025, 10, 26, 0, 45, tzinfo=UTC)
+    assert past_time("02:30", now) == now - timedelta(minutes=15)
 
 
 def test_printed_time_is_never_before_its_moment():
