@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from statistics import linear_regression, median
+from statistics import median
 from typing import Any, Final
 
 NODES: Final = 3
@@ -15,7 +15,7 @@ GROWTH: Final = 1.15
 """Highest ratio of the value at the end to that after the warm-up: medians of a quarter of the rest each."""
 
 FLAT_MIB_PER_MINUTE: Final = 0.1
-"""Highest slope of the first node's memory after the warm-up. `GROWTH` alone would miss a leak of 1 GiB a day."""
+"""Highest slope of the first node's memory after the warm-up. `GROWTH` alone would miss a leak of 0.5 MiB a minute."""
 
 MEASURES: Final = ("memory_mib", "handles", "disk_mib")
 
@@ -59,9 +59,16 @@ class Record:
         return found
 
     def memory_slope(self) -> float:
-        """Return the MiB a minute that the first node, which is never killed, gains after the warm-up."""
-        late = [each for each in self.samples if each.node == 1 and each.second >= self.seconds * WARM_UP]
-        return linear_regression([each.second / 60 for each in late], [each.memory_mib for each in late]).slope
+        """Return the MiB a minute that the first node, which is never killed, gains after the warm-up.
+
+        Its memtables come and go with 64 MiB each. So this compares the least memory in the two halves of that time.
+        """
+        half = self.seconds * (1 - WARM_UP) / 2
+        early, late = (
+            min(each.memory_mib for each in self.samples if each.node == 1 and start <= each.second < start + half)
+            for start in (self.seconds - 2 * half, self.seconds - half)
+        )
+        return (late - early) / (half / 60)
 
 
 def verdict(record: Record) -> Iterator[str]:
