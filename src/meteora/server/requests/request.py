@@ -282,7 +282,7 @@ class Request(Record):
 
     async def admit_reads(self, keys: Iterable[bytes]) -> None:
         """After `wait`, do the same for the linearizable reads of a batch. `reads_here` raises."""
-        if self._policy.users.is_enabled and not self._may_read((key, b"") for key in keys):
+        if self._policy.users.is_enabled and not self._may_read([(key, b"") for key in keys]):
             await self._confirm_rights()
 
     def _may_read(self, ranges: Iterable[tuple[bytes, bytes]]) -> bool:

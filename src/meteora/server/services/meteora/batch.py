@@ -74,7 +74,7 @@ async def _admit(operations: Sequence[kv_pb2.Operation], request: Request) -> No
     if not all(operation.HasField("get") for operation in operations):
         await request.admit_writes()
     else:
-        await request.admit_reads(each.get.key for each in operations if not each.get.serializable)
+        await request.admit_reads([each.get.key for each in operations if not each.get.serializable])
 
 
 def _write_in(operation: kv_pb2.Operation) -> Put | Delete:
