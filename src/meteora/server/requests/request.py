@@ -280,9 +280,9 @@ class Request(Record):
             await self._confirm_rights()
         return self.reads_here(serializable)
 
-    async def admit_reads(self, keys: Iterable[bytes]) -> None:
+    async def admit_reads(self, ranges: Iterable[tuple[bytes, bytes]]) -> None:
         """After `wait`, do the same for the linearizable reads of a batch. `reads_here` raises."""
-        if self._policy.users.is_enabled and not self._may_read([(key, b"") for key in keys]):
+        if not self._may_read(ranges):
             await self._confirm_rights()
 
     def _may_read(self, ranges: Iterable[tuple[bytes, bytes]]) -> bool:

@@ -64,7 +64,7 @@ class Keepalives:
             stream.finish(EtcdError(Reason.STOPPED))
 
     def _check_leader(self) -> None:
-        """End the streams that need a leader when such watches end, so that their clients turn to another node."""
+        """End the streams that need a leader if none was known for long, so that their clients turn to another node."""
         self._leader_check = None
         left_seconds = self.node.watches.leaderless_at - self.loop.time()
         if left_seconds <= 0 and not self.node.leader_id:

@@ -49,7 +49,7 @@ async def serve_operations(node: Node, operations: Sequence[kv_pb2.Operation], r
     Raises as `Request.identify`: without knowing the caller, nothing can be said of any operation.
     """
     try:
-        await _admit(operations, request)
+        await _admit(node, operations, request)
     except BaseException:
         writes = tuple(_write_in(each) for each in operations if each.HasField("put") or each.HasField("delete"))
         request.subject, request.is_audited = Transaction((), writes, ()), bool(writes)
@@ -64,7 +64,7 @@ async def serve_operations(node: Node, operations: Sequence[kv_pb2.Operation], r
         batch.log_deletes()
 
 
-async def _admit(operations: Sequence[kv_pb2.Operation], request: Request) -> None:
+async def _admit(node: Node, operations: Sequence[kv_pb2.Operation], request: Request) -> None:
     try:
         await request.identify()
     except (NotApplied, Overloaded) as cause:
@@ -73,8 +73,8 @@ async def _admit(operations: Sequence[kv_pb2.Operation], request: Request) -> No
     await request.wait(not all(operation.get.serializable for operation in operations))
     if not all(operation.HasField("get") for operation in operations):
         await request.admit_writes()
-    else:
-        await request.admit_reads([each.get.key for each in operations if not each.get.serializable])
+    elif node.users.is_enabled:
+        await request.admit_reads([(each.get.key, b"") for each in operations if not each.get.serializable])
 
 
 def _write_in(operation: kv_pb2.Operation) -> Put | Delete:
