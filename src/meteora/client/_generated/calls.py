@@ -319,8 +319,8 @@ class Calls:
                 response = self.pool.send(
                     endpoint, ETCD_AUTHENTICATE, lambda: login.etcd_request, seconds, etcd_id=attempt.etcd_id
                 )
-                return login.took_from_etcd(response, self.clock())
-            return login.took(self.pool.send(endpoint, AUTHENTICATE, lambda: login.request, seconds))
+                return login.took_from_etcd(response, token, self.clock())
+            return login.took(self.pool.send(endpoint, AUTHENTICATE, lambda: login.request, seconds), token)
 
     def stream(self, method: Method[RequestT, ReplyT], request: RequestT) -> Generator[ReplyT, None, None]:
         """Yield the replies of the first node that begins to answer."""

@@ -70,20 +70,24 @@ class Login:
         is_refused = isinstance(result, Failure) and result.error is Unauthenticated
         return is_refused and self._username is not None
 
-    def took_from_etcd(self, result: rpc_pb2.AuthenticateResponse | Failure, now_seconds: float) -> Failure | None:
+    def took_from_etcd(
+        self, result: rpc_pb2.AuthenticateResponse | Failure, rejected: str, now_seconds: float
+    ) -> Failure | None:
         """Do as `took` for the answer of an etcd."""
         if isinstance(result, Failure) and result.error is ChangeRefused:
             self._disabled_until = now_seconds + DISABLED_SECONDS
         elif isinstance(result, Failure) and result.error is InvalidRequest:
             result = replace(result, error=Unauthenticated)  # etcd's status for a wrong password.
-        return self.took(result)
+        return self.took(result, rejected)
 
-    def took(self, result: auth_pb2.AuthenticateReply | rpc_pb2.AuthenticateResponse | Failure) -> Failure | None:
-        """Keep the token of a login. Return the failure if there is none."""
+    def took(
+        self, result: auth_pb2.AuthenticateReply | rpc_pb2.AuthenticateResponse | Failure, rejected: str
+    ) -> Failure | None:
+        """Replace a rejected token by that of a login. Return the failure if there is none."""
         if not isinstance(result, Failure):
             self.token = result.token
             return None
-        self.token = self._no_token
+        self.forget(rejected)
         if result.error is ChangeRefused:
             return None  # Auth was disabled: the request needs no token.
         if result.outcome in {AttemptOutcome.UNKNOWN, AttemptOutcome.NOT_APPLIED}:
