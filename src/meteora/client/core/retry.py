@@ -4,8 +4,7 @@ Time and chance are arguments; this module does no I/O. Rules:
 
 - All attempts share one deadline. Each gets an equal share of the remaining time among the endpoints not asked in this
   round. So after a node that hangs, there is time to ask another.
-- Once the user's endpoints have failed, members that don't answer also leave shares for the next round. Behind a
-  balancer, a firewall may hide them all.
+- Once a balancer has failed, members that don't answer leave shares for the next round: a firewall may hide them all.
 - An endpoint that has failed before leaves a share for those that have answered: they may be about to elect a leader.
 - Each endpoint is asked once per round. Between rounds, and after an overloaded node, there is a pause that doubles,
   with jitter, so that clients that failed together don't return together.
@@ -164,6 +163,11 @@ class Attempts:
         self._unable: set[str] = set()
         """Endpoints that have answered that they can't serve the request now."""
 
+    def _has_balancer_failed(self) -> bool:
+        """Return whether this round has asked all of the user's endpoints, and no member advertises one of them."""
+        members = self._routes.members.values()
+        return all(each in self._asked_this_round and each not in members for each in self._routes.seeds)
+
     def go_on(self, first: FirstAttempt, now_seconds: float) -> None:
         """Count an attempt that was made before. Raise the final error if another attempt is useless."""
         if first.failure is not None:
@@ -183,7 +187,7 @@ class Attempts:
         self._is_begun = True
         endpoint, self._next_endpoint = self._next_endpoint or candidates[0], ""
         shares = len(candidates)
-        if self._asked_this_round.issuperset(self._routes.seeds) and not self._routes.is_answering(endpoint):
+        if not self._routes.is_answering(endpoint) and self._has_balancer_failed():
             shares += len(self._routes.endpoints)
         elif self._is_reached and self._asked_this_round and self._routes.is_doubtful(endpoint):
             shares = max(shares, 2)
@@ -279,7 +283,7 @@ class Attempts:
             return True  # The batcher has learned from the reply, and returns only results that were served.
         if self._lacks_id and isinstance(reply, rpc_pb2.TxnResponse) and not reply.succeeded:
             raise self._given_up("before its conditions failed")
-        if attempt.etcd_id or self._method.needs_revisions:
+        if (attempt.etcd_id or self._method.needs_revisions) and not self._routes.is_doubtful(attempt.endpoint):
             # This reply names no leader. So a member that is cut off would stay first, and delay every request.
             for endpoint in self._unable - {attempt.endpoint}:
                 self._routes.distrust(endpoint, now_seconds)

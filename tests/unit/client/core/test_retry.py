@@ -484,6 +484,27 @@ def test_a_member_without_a_leader_delays_only_one_request() -> None:
     assert put(known).next_attempt(0.0).endpoint == SEEDS[1]
 
 
+def test_requests_in_an_election_do_not_put_the_lost_leader_first_again() -> None:
+    known = routes()
+    known.level = LEVEL_OF_REVISIONS
+    lost = fail(get(known), SILENT).endpoint
+    first, second = (Attempts(RANGE, known, 5.0, 0.0, lambda: 1.0) for _ in range(2))
+    fail(first, NOT_APPLIED)
+    for failure in (NOT_APPLIED, NOT_APPLIED, SILENT):
+        fail(second, failure)
+    for operation, attempt in [(each, each.next_attempt(0.0)) for each in (first, second)]:
+        assert operation.is_answered(attempt, rpc_pb2.RangeResponse(), 0.0)
+    assert known.order(0.0)[0] != lost
+
+
+def test_members_share_all_the_time_when_the_only_named_one_is_lost() -> None:
+    known = routes(SEEDS[0])
+    known.learn(SEEDS[0], dict(enumerate(SEEDS, 1)), 1)
+    operation = Attempts(GET, known, 5.0, 0.0, lambda: 1.0)
+    fail(operation, UNSERVED)
+    assert operation.next_attempt(0.0).timeout_seconds == 2.5
+
+
 def test_a_silent_leader_leaves_time_for_the_members_that_elect_another() -> None:
     known = routes()
     silent = fail(get(known), SILENT).endpoint
