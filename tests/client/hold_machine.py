@@ -15,6 +15,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from contextvars import Context
 from dataclasses import dataclass
+from enum import Enum
 from logging.handlers import BufferingHandler
 
 import hypothesis
@@ -47,6 +48,11 @@ class Held:
     is_lost: bool = False
 
 
+def as_member(name):
+    """Return a `str` that equals a name, and gives another text in an f-string."""
+    return Enum("Names", {"MEMBER": name}, type=str).MEMBER
+
+
 def has(condition):
     return precondition(lambda machine: any(map(condition, machine.holds)))
 
@@ -61,6 +67,9 @@ def is_block(held):
 
 class Machine(RuleBasedStateMachine):
     """The rules of both clients. Each call has its own context, as the requests of a web server have."""
+
+    spell = str
+    """Makes the program's argument of the lock's name."""
 
     def __init__(self, endpoints):
         super().__init__()
@@ -81,7 +90,8 @@ class Machine(RuleBasedStateMachine):
     @initialize(kind=st.sampled_from(sorted(KINDS)))
     def choose(self, kind):
         arguments, self.limit = KINDS[kind]
-        self.new_handle = lambda **more: getattr(self.client, kind)(self.name, *arguments, ttl_seconds=600, **more)
+        name = self.spell(self.name)
+        self.new_handle = lambda **more: getattr(self.client, kind)(name, *arguments, ttl_seconds=600, **more)
         self.handle = self.new_handle(wait_seconds=0)
         self.acquire(0)
 

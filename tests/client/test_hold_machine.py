@@ -25,6 +25,14 @@ def test_each_hold_belongs_to_its_acquisition(endpoints, machine):
     hold_machine.search(endpoints, machine, SEED, EXAMPLES)
 
 
+@pytest.mark.long
+def test_holds_are_the_same_with_a_name_from_an_enum(endpoints, machine):
+    class WithEnum(machine):
+        spell = staticmethod(hold_machine.as_member)
+
+    hold_machine.search(endpoints, WithEnum, SEED, max(EXAMPLES // 3, 1))
+
+
 def test_search_finds_the_broken_holds_of_0_5_0(endpoints, earlier, machine, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", str(earlier), prepend=os.pathsep)
     command = [sys.executable, "-P", hold_machine.__file__, endpoints, machine.__name__, str(SEED), "200"]

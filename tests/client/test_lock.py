@@ -10,6 +10,7 @@ from meteora.client import AsyncClient, Client, LockBusy, LockLost, Put
 from meteora.client.recipes.lease import grant
 from meteora.errors import InvalidRequest
 from tests.client.conftest import PATIENT_SECONDS
+from tests.client.hold_machine import as_member
 
 
 async def forever():
@@ -438,3 +439,39 @@ def test_list_of_writes_is_a_type_error(endpoints):
         for writer in (client, lock):
             with pytest.raises(TypeError, match=r"not list.*\*writes"):
                 writer.transaction([Put("a", "1")])
+
+
+spellings = pytest.mark.parametrize("name", [as_member("spelled"), b"spelled"], ids=["enum", "bytes"])
+
+
+@spellings
+def test_each_spelling_of_a_name_is_the_same_lock(endpoints, name):
+    with (
+        Client(endpoints, timeout_seconds=PATIENT_SECONDS) as client,
+        Client(endpoints, timeout_seconds=PATIENT_SECONDS) as other,
+        other.lock("spelled"),
+        pytest.raises(LockBusy),
+    ):
+        client.lock(name, wait_seconds=0).acquire()
+
+
+@spellings
+def test_each_spelling_of_a_name_is_the_same_lock_on_asyncio(run, endpoints, name):
+    async def scenario(client):
+        async with AsyncClient(endpoints, timeout_seconds=PATIENT_SECONDS) as other, other.lock("spelled"):
+            with pytest.raises(LockBusy):
+                await client.lock(name, wait_seconds=0).acquire()
+
+    run(scenario)
+
+
+@spellings
+def test_each_spelling_of_a_name_has_the_same_leader(endpoints, name):
+    with Client(endpoints, timeout_seconds=PATIENT_SECONDS) as client, client.lock("spelled") as lock:
+        assert client.leader(name) == client.entry(lock.key)
+
+
+@pytest.mark.parametrize("method", ["lock", "leader"])
+def test_number_as_a_name_is_a_type_error(endpoints, method):
+    with Client(endpoints) as client, pytest.raises(TypeError, match="expected bytes or str, not int"):
+        getattr(client, method)(7)

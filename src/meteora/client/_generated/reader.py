@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from typing import Final
 
 from meteora.client._generated.calls import Calls
-from meteora.client.core.arguments import as_bytes, checked_limit
+from meteora.client.core.arguments import as_bytes, as_name, checked_limit
 from meteora.client.core.etcd_methods import RANGE, REVISION_TIMES
 from meteora.client.core.methods import NODE_STATUS
 from meteora.client.core.moments import Time, checked_revision, past_time, time_text
@@ -70,7 +70,7 @@ class Reader:
 
     def leader(self, name: str) -> Entry | None:
         """Return the entry of the client that leads, or has the lock, with its `value`; None if there is none."""
-        return read_holder(self._calls, name)
+        return read_holder(self._calls, as_name(name))
 
 
 def past_revision(calls: Calls, revision: int | None, at: Time | None) -> int:

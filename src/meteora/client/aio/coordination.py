@@ -7,6 +7,7 @@ from typing import TypeVar, overload
 
 from meteora.client.aio.batching import BatchingCalls
 from meteora.client.aio.calls import AsyncCalls
+from meteora.client.core.arguments import as_name
 from meteora.client.errors import LockLost
 from meteora.client.recipes.announcement import AsyncAnnouncement, announcing
 from meteora.client.recipes.handles import AsyncHandle
@@ -207,7 +208,7 @@ class AsyncCoordination:
         is_known: bool = False,
         stop: Stop | None = None,
     ) -> AsyncLockHandle:
-        calls = self._calls
+        calls, name = self._calls, as_name(name)
         block = partial(locking, calls, name, value, ttl_seconds, wait_seconds, kind=kind, is_known=is_known, stop=stop)
         return AsyncLockHandle(calls, Holds(calls, name, value, kind, wait_seconds), block)
 

@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 from typing import Final
 
 from meteora.client.aio.calls import AsyncCalls
-from meteora.client.core.arguments import as_bytes, checked_limit
+from meteora.client.core.arguments import as_bytes, as_name, checked_limit
 from meteora.client.core.etcd_methods import RANGE, REVISION_TIMES
 from meteora.client.core.methods import NODE_STATUS
 from meteora.client.core.moments import Time, checked_revision, past_time, time_text
@@ -69,7 +69,7 @@ class AsyncReader:
 
     async def leader(self, name: str) -> Entry | None:
         """Return the entry of the client that leads, or has the lock, with its `value`; None if there is none."""
-        return await read_holder(self._calls, name)
+        return await read_holder(self._calls, as_name(name))
 
 
 async def past_revision(calls: AsyncCalls, revision: int | None, at: Time | None) -> int:

@@ -23,6 +23,11 @@ def key_text(key: bytes) -> str:
     return key.decode("utf-8", "surrogateescape")
 
 
+def as_name(name: bytes | str) -> str:
+    """Return a lock's name as a plain `str`. In an f-string, a member of an `Enum` of `str` would give another key."""
+    return key_text(as_bytes(name))
+
+
 def as_text(value: str | bytes) -> str:
     """Return text as it is, and bytes as UTF-8. Raises `TypeError` for None, which would become an empty password."""
     if isinstance(value, bytes):

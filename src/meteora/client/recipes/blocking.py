@@ -12,6 +12,7 @@ from typing import Self, TypeVar, overload
 
 from meteora.client._generated.calls import Calls
 from meteora.client.aio.calls import AsyncCalls
+from meteora.client.core.arguments import as_name
 from meteora.client.core.processes import Home
 from meteora.client.entries import Change
 from meteora.client.errors import LockLost
@@ -274,6 +275,8 @@ class Coordination:
         is_known: bool = False,
         stop: Stop | None = None,
     ) -> LockHandle:
+        name = as_name(name)
+
         def context(calls: AsyncCalls) -> AbstractAsyncContextManager[AsyncLock]:
             return locking(calls, name, value, ttl_seconds, wait_seconds, kind=kind, is_known=is_known, stop=stop)
 
