@@ -372,3 +372,21 @@ gevent.joinall([gevent.spawn(work) for _ in range(3)], raise_error=True)
 """
     run_apart(program, endpoints, first="import gevent.monkey; gevent.monkey.patch_all()")
     assert client.get("greenlets/count") == b"xxx"
+
+
+@pytest.mark.parametrize(
+    ("call", "printed"), [("get('threads/never')", "None\n"), ("lock('threads/last').acquire()", "RuntimeError\n")]
+)
+def test_use_in_a_finalizer_does_not_hang_the_exit(endpoints, call, printed):
+    program = f"""
+class Last:
+    def __del__(self):
+        try:
+            print(client.{call})
+        except RuntimeError:
+            print("RuntimeError")
+last = Last()
+client.get("threads/never")
+sys.exit()
+"""
+    assert run_apart(program, endpoints, "import warnings; warnings.simplefilter('ignore', ResourceWarning)") == printed

@@ -68,8 +68,15 @@ class Flag(threading.Event):
         return self._is_set
 
 
+def ensure_threads_start() -> None:
+    """Raise `RuntimeError` while Python ends, as 3.12 does at the start of a thread. 3.11 would wait for it forever."""
+    if sys.is_finalizing():
+        raise RuntimeError("the client can't start a thread while Python ends")
+
+
 def start_thread(work: Callable[[], object], name: str) -> Callable[[float], object]:
     """Run `work` in a daemon thread of the system. Return a function that joins it, with a timeout."""
+    ensure_threads_start()
     gevent = _gevent()
     if gevent is None:
         thread = threading.Thread(target=work, name=name, daemon=True)

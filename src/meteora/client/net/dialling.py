@@ -16,6 +16,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future, InvalidStateError
 from typing import Any, Final, TypeVar
 
+from meteora.client.core.threads import ensure_threads_start
 from meteora.clocks import monotonic
 from meteora.http2.dialling import ATTEMPT_DELAY_SECONDS, Address, cause_of, in_turns
 
@@ -46,6 +47,7 @@ def in_thread(work: Callable[[], T], give_back: Callable[[T], object]) -> Future
                 give_back(result)
 
     try:
+        ensure_threads_start()
         threading.Thread(target=run, name="meteora dials", daemon=True).start()
     except RuntimeError:
         # Python starts no thread while the program ends.
