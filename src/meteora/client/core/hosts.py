@@ -17,10 +17,15 @@ _UWSGI_MASTER: Final = (
 )
 
 
+def is_green(module: str) -> bool:
+    """Return whether eventlet has replaced a module."""
+    is_patched = getattr(sys.modules.get("eventlet.patcher"), "is_monkey_patched", None)
+    return bool(is_patched and is_patched(module))
+
+
 def refuse_eventlet(*, needs_thread: bool = True) -> None:
     """Raise `RuntimeError` if eventlet has replaced the sockets, or if an event loop would block all its threads."""
-    is_patched = getattr(sys.modules.get("eventlet.patcher"), "is_monkey_patched", None)
-    if is_patched and (is_patched("socket") or (needs_thread and is_patched("thread") and not is_patched("select"))):
+    if is_green("socket") or (needs_thread and is_green("thread") and not is_green("select")):
         raise RuntimeError(_EVENTLET)
 
 

@@ -24,6 +24,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, TypeVar, cast
 
+from meteora.client.core.hosts import is_green
 from meteora.client.net.connection import KEEPALIVE_SECONDS, NodeConnection
 from meteora.client.net.dialling import Selector
 from meteora.clocks import monotonic
@@ -212,13 +213,27 @@ class Watch:
         self._selector: selectors.BaseSelector = Selector()
         self._events = selectors.EVENT_READ
         self._selector.register(sock, self._events)
+        self._is_green = is_green("select")
 
     def wait(self, events: int, seconds: float) -> int:
         """Return the events that have occurred, after `seconds` at the latest."""
+        if self._is_green:
+            return self._wait_for_copy(events, seconds)
         if events != self._events:
             self._selector.modify(self._socket, events)
             self._events = events
         ready = self._selector.select(max(0.0, seconds))
+        return ready[0][1] if ready else 0
+
+    def _wait_for_copy(self, events: int, seconds: float) -> int:
+        """Wait for a copy of the descriptor: eventlet raises if two threads wait for the same one."""
+        copy = socket.dup(self._socket.fileno())
+        try:
+            with Selector() as selector:
+                selector.register(copy, events)
+                ready = selector.select(max(0.0, seconds))
+        finally:
+            socket.close(copy)
         return ready[0][1] if ready else 0
 
 
