@@ -925,10 +925,10 @@ def test_a_connection_that_is_closed_is_not_looked_after() -> None:
     async def story() -> None:
         async with client_of_peer() as (client, _):
             client.ping_after(SOON_SECONDS)
+            timer = client._keepalive.timer
             client.close()
             await client.closed
-            assert client._keepalive is not None
-            assert client._keepalive.timer.cancelled()
+            assert timer.cancelled()
 
     run(story())
 
