@@ -104,7 +104,7 @@ def test_watch_raises_if_changes_were_compacted(run):
     run(scenario)
 
 
-def test_no_poll_passes_for_empty_once_changes_are_missing(run):
+def test_no_poll_passes_for_empty_once_changes_were_compacted(run):
     async def scenario(client):
         first, _, last = [await client.put("polled/gone", value) for value in "123"]
         await compact(client, last)
@@ -112,6 +112,7 @@ def test_no_poll_passes_for_empty_once_changes_are_missing(run):
             with suppress(HistoryGone):
                 while True:
                     await anext(changes, None)
+                    await asyncio.sleep(0.01)  # The node's thread needs the GIL.
             with pytest.raises(HistoryGone):
                 await anext(changes, None)
 
