@@ -111,11 +111,10 @@ async def run(
         load = [asyncio.create_task(each.run(began_at, per_second / WRITERS)) for each in writers]
         await asyncio.wait([*disturbances, *load], timeout=seconds, return_when=asyncio.FIRST_EXCEPTION)
         await _end([*disturbances, *load])
-        for node in cluster.nodes:
-            if not node.is_running:
-                node.start()
         for writer in writers:
             await asyncio.gather(*map(writer.compare, list(writer.may_hold)))
+        await root.disable_users()  # The next step has no login.
+    await asyncio.to_thread(cluster.start)  # This fails unless all nodes serve again.
     return record
 
 
