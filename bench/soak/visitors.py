@@ -59,8 +59,13 @@ async def _record_visits(lines: asyncio.StreamReader, record: Record) -> None:
 async def _visit(client: AsyncClient, chance: random.Random) -> None:
     name = chance.getrandbits(64)
     key = f"soak/visits/{name}"
-    async with client, client.lock(f"soak/locks/{name}", ttl_seconds=LEASE_SECONDS), client.watch(key) as changes:
-        revision = await client.put(key, "here", ttl_seconds=LEASE_SECONDS)
+    async with (
+        client,
+        client.lock(f"soak/locks/{name}", ttl_seconds=LEASE_SECONDS),
+        client.lease(ttl_seconds=LEASE_SECONDS) as lease,
+        client.watch(key) as changes,
+    ):
+        revision = await client.put(key, "here", lease=lease)
         change = await asyncio.wait_for(anext(changes), REQUEST_SECONDS)
         print(SERVED if change.revision == revision else f"{change} is not revision {revision}", flush=True)
         await asyncio.sleep(chance.expovariate(1 / MEAN_STAY_SECONDS))
