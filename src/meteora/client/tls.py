@@ -51,7 +51,7 @@ class Credentials:
                 read_pem(path) if path and path.is_file() else each
                 for path, each in zip(self._paths, self._files, strict=True)
             ]
-            if files != self._files:
+            if [each and each.content for each in files] != [each and each.content for each in self._files]:
                 self.context, self._files = _context(*files), files
 
 
