@@ -24,7 +24,7 @@ def key_text(key: bytes) -> str:
 
 
 def as_name(name: bytes | str) -> str:
-    """Return a lock's name as a plain `str`. In an f-string, a member of an `Enum` of `str` would give another key."""
+    """Return a name as a plain `str`. In an f-string, a member of an `Enum` of `str` would give another key."""
     return key_text(as_bytes(name))
 
 

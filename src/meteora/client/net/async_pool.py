@@ -142,7 +142,7 @@ class AsyncPool(AsyncSender[NodeConnection]):
     """The connections of a client: one per endpoint, opened on first use, and more if the node takes no more calls."""
 
     interruption = asyncio.CancelledError
-    """What a program's time limit raises in a call."""
+    """A program's time limit raises this in a call."""
 
     def __init__(
         self, target: Target, login: Login, on_lost: Callable[[], object], cluster_id: Callable[[], int] = lambda: 0

@@ -73,7 +73,7 @@ class BlockingPool(Sender[BlockingConnection]):
     """The connections of a client: one per endpoint, opened on first use, and more if the node takes no more calls."""
 
     interruption = BaseException
-    """What a program's time limit raises in a call, from a signal handler or by gevent."""
+    """A program's time limit raises this in a call, from a signal handler or by gevent."""
 
     def __init__(
         self, target: Target, login: Login, on_lost: Callable[[], object], cluster_id: Callable[[], int] = lambda: 0

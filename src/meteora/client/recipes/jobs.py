@@ -9,7 +9,7 @@ from contextlib import AsyncExitStack
 from math import inf
 
 from meteora.client.aio.calls import AsyncCalls
-from meteora.client.core.arguments import as_bytes, checked_limit, checked_number, key_text
+from meteora.client.core.arguments import as_bytes, as_name, checked_limit, checked_number
 from meteora.client.core.etcd_methods import TRANSACTION
 from meteora.client.core.reserve import using_reserve
 from meteora.client.core.retry import RETRY_SECONDS, TRANSIENT
@@ -101,7 +101,7 @@ def _claim_request(prefix: bytes, candidates: list[Candidate], lease: HeldLease)
 
 def warn_of_open_prefix(prefix: bytes | str) -> None:
     """Warn of a prefix without a separator at its end, which the program probably means as the name of one queue."""
-    name = key_text(as_bytes(prefix))
+    name = as_name(prefix)
     if not name or name[-1].isalnum():
         warn(f"take({name!r}) also takes and deletes keys such as {name + '2/x'!r}: end a queue's prefix with a slash")
 
