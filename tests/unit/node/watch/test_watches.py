@@ -120,6 +120,8 @@ class Checker:
 
     def __init__(self, node, random, model):
         self._random = random
+        self._pauses = Random(random.random())
+        """The reader draws at times that no seed decides."""
         self._model = model
         self.stream = node.watches.open()
         self.starts = {}
@@ -163,7 +165,7 @@ class Checker:
         while True:
             item = await self.stream.next()
             if self.is_slow:
-                await asyncio.sleep(self._random.random() * 0.003)
+                await asyncio.sleep(self._pauses.random() * 0.003)
             match item:
                 case Created():
                     self.known.append(item.watch)
@@ -267,6 +269,10 @@ async def until_promised(checkers, readers):
     """Each stream is told of its progress once more, and so has everything."""
     before = [each.promises for each in checkers]
     for each in checkers:
+        # A stream with a watch for a later revision gets no progress.
+        for watch, start in each.starts.items():
+            if start > each.stream.revision + 1:
+                each.stream.cancel(watch)
         each.stream.ask_progress()
     async with asyncio.timeout(20):
         while any(each.promises == count for each, count in zip(checkers, before, strict=True)):
