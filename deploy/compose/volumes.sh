@@ -40,7 +40,7 @@ inspect() {
         in_volume "$node" 'echo no | meteora recover --force-new-cluster 2>&1 || true' |
             grep -Ev 'becomes a new cluster|^- (Node|The|Only) |nothing was changed|stays open' |
             sed -e 's/ Entries that only.*//' \
-                -e '/is the only member/s/.*/- It is recovered already. To finish that recovery, name this one again./' || true
+                -e '/is the only member/s/.*/- It is a cluster of one. Name it only if you have begun to recover it./' || true
     done
 }
 

@@ -57,7 +57,7 @@ spec:
                   echo no | meteora recover --force-new-cluster 2>&1 |
                     grep -Ev 'becomes a new cluster|^- (Node|The|Only) |nothing was changed|stays open' |
                     sed -e 's/ Entries that only.*//' \
-                      -e '/is the only member/s/.*/- It is recovered already. To finish that recovery, name this one again./'
+                      -e '/is the only member/s/.*/- It is a cluster of one. Name it only if you have begun to recover it./'
                   ;;
                 recover)
                   plan=$(echo no | meteora recover --force-new-cluster 2>&1) || true

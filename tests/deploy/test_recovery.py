@@ -25,4 +25,4 @@ def test_inspect_names_the_survivor_of_an_interrupted_run(tmp_path: Path, free_p
     with served_cluster(tmp_path, free_port, 2) as cluster:
         volume = cluster.nodes[1].config.data_directory
     run("recover", volume)
-    assert "name this one again" in run("inspect", volume)
+    assert "only if you have begun to recover it" in run("inspect", volume)
