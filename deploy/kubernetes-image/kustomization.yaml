@@ -5,4 +5,4 @@ kind: Component
 images:
   - name: registry.invalid/meteora
     newName: registry.invalid/meteora
-    newTag: "0.5.0"
+    newTag: "0.6.0"

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from meteora.client import AsyncClient, Client
     from meteora.embedded.node import Node  # type: ignore[import, unused-ignore]  # meteora-kv-client lacks it
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"
 
 __all__ = ["AsyncClient", "Client", "Node", "__version__"]
 
