@@ -164,9 +164,9 @@ class Attempts:
         """Endpoints that have answered that they can't serve the request now."""
 
     def _has_balancer_failed(self) -> bool:
-        """Return whether this round has asked all of the user's endpoints, and no member advertises one of them."""
-        members = self._routes.members.values()
-        return all(each in self._asked_this_round and each not in members for each in self._routes.seeds)
+        """Return whether this round has asked all of the user's endpoints, and one of them is no member's address."""
+        seeds, members = self._routes.seeds, self._routes.members.values()
+        return self._asked_this_round.issuperset(seeds) and any(each not in members for each in seeds)
 
     def go_on(self, first: FirstAttempt, now_seconds: float) -> None:
         """Count an attempt that was made before. Raise the final error if another attempt is useless."""

@@ -105,6 +105,16 @@ def test_members_behind_a_firewall_leave_time_for_the_balancer(count: int) -> No
     assert operation.next_attempt(now_seconds).endpoint == "balancer:1"
 
 
+def test_a_named_member_beside_the_balancer_takes_none_of_that_time() -> None:
+    known = routes("balancer:1", "member1:1")
+    known.learn("balancer:1", {number: f"member{number}:1" for number in (1, 2, 3)}, 0)
+    operation, now_seconds = put(known), 0.0
+    assert {fail(operation, UNSERVED).endpoint for _ in range(2)} == set(known.seeds)
+    for _ in range(2):
+        now_seconds += fail(operation, UNSERVED, now_seconds).timeout_seconds
+    assert operation.next_attempt(now_seconds).endpoint in known.seeds
+
+
 def test_certificates_that_fit_nowhere_end_an_operation_at_once() -> None:
     operation = get(routes())
     for _ in SEEDS:
