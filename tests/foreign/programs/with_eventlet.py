@@ -10,6 +10,7 @@ from tests.foreign.programs.installed import ENVIRONMENT
 PROGRAM = """
 import eventlet
 eventlet.monkey_patch()
+from resource import RLIMIT_NOFILE, setrlimit
 from meteora.client import Client
 compute = eventlet.patcher.original("time").sleep
 
@@ -23,6 +24,7 @@ with Client.from_env(timeout_seconds=60) as client:
 WORK = {
     "large values": ("client.put('large', bytes(1_000_000))", 48),
     "busy threads": ("client.put('small', ''); compute(0 if number % 23 else 0.3)", 500),
+    "no descriptors": ("client.put('small', ''); setrlimit(RLIMIT_NOFILE, (3, 3)); client.put('small', '')", 1),
 }
 
 

@@ -13,6 +13,7 @@ Invariants:
 """
 
 import asyncio
+import errno
 import selectors
 import socket
 import ssl
@@ -218,7 +219,11 @@ class Watch:
     def wait(self, events: int, seconds: float) -> int:
         """Return the events that have occurred, after `seconds` at the latest."""
         if self._is_green:
-            return self._wait_for_copy(events, seconds)
+            try:
+                return self._wait_for_copy(events, seconds)
+            except OSError as error:
+                if error.errno != errno.EMFILE:  # An open connection must work without a free descriptor.
+                    raise
         if events != self._events:
             self._selector.modify(self._socket, events)
             self._events = events
