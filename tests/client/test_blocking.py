@@ -111,6 +111,11 @@ def test_error_of_a_block_is_raised_as_it_is(client):
     assert client.leader("threads/error") is None
 
 
+def test_leader_takes_a_number_as_its_text(client):
+    with client.lock("4711") as lock:
+        assert client.leader(4711).key == lock.key
+
+
 def test_interrupted_client_leaves_the_queue_of_a_lock(endpoints, client, interrupts_are_heeded):
     def wait():
         with Client(endpoints) as other:

@@ -70,7 +70,8 @@ class Reader:
 
     def leader(self, name: str) -> Entry | None:
         """Return the entry of the client that leads, or has the lock, with its `value`; None if there is none."""
-        return read_holder(self._calls, as_name(name))
+        given: object = name  # Programs without types also pass a number or a UUID.
+        return read_holder(self._calls, as_name(given if isinstance(given, str | bytes) else f"{given}"))
 
 
 def past_revision(calls: Calls, revision: int | None, at: Time | None) -> int:

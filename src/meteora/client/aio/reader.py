@@ -69,7 +69,8 @@ class AsyncReader:
 
     async def leader(self, name: str) -> Entry | None:
         """Return the entry of the client that leads, or has the lock, with its `value`; None if there is none."""
-        return await read_holder(self._calls, as_name(name))
+        given: object = name  # Programs without types also pass a number or a UUID.
+        return await read_holder(self._calls, as_name(given if isinstance(given, str | bytes) else f"{given}"))
 
 
 async def past_revision(calls: AsyncCalls, revision: int | None, at: Time | None) -> int:
