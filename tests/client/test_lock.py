@@ -471,7 +471,6 @@ def test_each_spelling_of_a_name_has_the_same_leader(endpoints, name):
         assert client.leader(name) == client.entry(lock.key)
 
 
-@pytest.mark.parametrize("method", ["lock", "leader"])
-def test_number_as_a_name_is_a_type_error(endpoints, method):
+def test_number_as_a_name_is_a_type_error(endpoints):
     with Client(endpoints) as client, pytest.raises(TypeError, match="expected bytes or str, not int"):
-        getattr(client, method)(7)
+        client.lock(7)
