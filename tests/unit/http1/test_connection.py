@@ -468,7 +468,8 @@ def test_who_has_kept_us_waiting_for_longest_makes_room_for_a_connection_more(mo
             while not any(each._is_idle and each._waits_since < loop.time() for each in served.gateway.connections):
                 await asyncio.sleep(0.001)
             slow_writer.write(half)
-            while len(served.gateway.connections) < 3:
+            # The loop's clock counts milliseconds, and the next connection must not tie with this one.
+            while sum(each.waits_since() < loop.time() for each in served.gateway.connections) < 3:
                 await asyncio.sleep(0.001)
             async with socket_to(served.port) as (first, writer):
                 writer.write(GET)
