@@ -5,6 +5,7 @@
     python -m tests.cluster.earlier_data 3f55bb8 0.3.0
     python -m tests.cluster.earlier_data ffa6d223 0.4.0
     python -m tests.cluster.earlier_data 3dd7d4da 0.5.0
+    python -m tests.cluster.earlier_data a5a3c357 0.6.0
 
 Each command starts nodes of that commit and writes `tests/data/RELEASE.tar.xz`, the data directory of one that got a
 snapshot and was killed, and, if the release knows them, `RELEASE.backup.xz` and `RELEASE.jsonl.xz`. From 0.4.0 on

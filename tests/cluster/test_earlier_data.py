@@ -45,7 +45,7 @@ OF_LEVEL_3 = [path for path in DIRECTORIES if path.name >= "0.4.0"]
 BACKUPS = sorted(SAMPLES.glob("*.backup.xz"))
 EXPORTS = sorted(SAMPLES.glob("*.jsonl.xz"))
 
-STORED_BY = datetime(2026, 12, 28, 1, 20, tzinfo=UTC)
+STORED_BY = datetime(2026, 12, 31, 22, 55, tzinfo=UTC)
 """All samples are older. A revision that has lost its time gets a later one."""
 
 ROOT_USER = {"username": "root", "password": PASSWORDS["root"]}
@@ -134,7 +134,7 @@ def assert_undo_and_times_are_kept(endpoint: str) -> None:
 
 
 def test_there_is_a_sample_of_each_kind() -> None:
-    assert [path.name for path in DIRECTORIES] == [f"0.{minor}.0.tar.xz" for minor in range(1, 6)]
+    assert [path.name for path in DIRECTORIES] == [f"0.{minor}.0.tar.xz" for minor in range(1, 7)]
     assert RESTORED
     assert BACKUPS
     assert EXPORTS
@@ -178,7 +178,7 @@ def test_timeline_knows_the_revisions_before_it(sample: Path, tmp_path: Path) ->
 
 
 @pytest.mark.parametrize(
-    ("sample", "least"), list(zip(RESTORED, (10**14, 10**12), strict=True)), ids=("0.4.0", "0.5.0")
+    ("sample", "least"), list(zip(RESTORED, (10**14, 10**12, 10**12), strict=True)), ids=("0.4.0", "0.5.0", "0.6.0")
 )
 def test_long_revisions_open_whole_and_go_on_rising(
     sample: Path, least: int, tmp_path: Path, free_port: Callable[[], int]
