@@ -45,9 +45,6 @@ OF_LEVEL_3 = [path for path in DIRECTORIES if path.name >= "0.4.0"]
 BACKUPS = sorted(SAMPLES.glob("*.backup.xz"))
 EXPORTS = sorted(SAMPLES.glob("*.jsonl.xz"))
 
-STORED_BY = datetime(2026, 12, 31, 22, 55, tzinfo=UTC)
-"""All samples are older. A revision that has lost its time gets a later one."""
-
 ROOT_USER = {"username": "root", "password": PASSWORDS["root"]}
 
 
@@ -75,6 +72,12 @@ def extracted(sample: Path, folder: Path) -> Path:
     with tarfile.open(sample) as tar:
         extract(tar, folder)
     return folder / "data"
+
+
+def stored_at(sample: Path) -> datetime:
+    """Return the time of a sample's last write. A revision that has lost its time gets a later one."""
+    with tarfile.open(sample) as tar:
+        return datetime.fromtimestamp(max(member.mtime for member in tar), UTC)
 
 
 def restore(backup: Path, data: Path) -> int:
@@ -126,11 +129,11 @@ def assert_bcrypt_is_kept(endpoint: str) -> None:
         assert not client.roles_of(OF_ETCD)
 
 
-def assert_undo_and_times_are_kept(endpoint: str) -> None:
+def assert_undo_and_times_are_kept(endpoint: str, sample: Path) -> None:
     with Client(endpoint, **ROOT_USER) as client:
         counted, undone, deleted = client.history(UNDONE)
         assert (counted.entry.value, undone.entry.value, deleted.entry) == (CONTENT[UNDONE], CONTENT[UNDONE], None)
-        assert deleted.time <= undone.time <= counted.time < STORED_BY
+        assert deleted.time <= undone.time <= counted.time < stored_at(sample)
 
 
 def test_there_is_a_sample_of_each_kind() -> None:
@@ -146,7 +149,7 @@ def test_data_directory_opens_whole(sample: Path, tmp_path: Path, free_port: Cal
         assert_whole(endpoint)
         if sample.name >= "0.4.0":
             assert_bcrypt_is_kept(endpoint)
-            assert_undo_and_times_are_kept(endpoint)
+            assert_undo_and_times_are_kept(endpoint, sample)
         if sample.name != "0.1.0.tar.xz":
             assert_users_are_kept(endpoint)
     # The second time it is in the format of this release.
