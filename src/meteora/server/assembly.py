@@ -30,8 +30,8 @@ from meteora.server.exposure import warn_of_open_ports
 from meteora.server.greeting import greet
 from meteora.server.leader_line import LeaderLine
 from meteora.server.local_member import LocalMember
-from meteora.server.membership.cluster import member_of
 from meteora.server.membership.joining import report_ready, statement
+from meteora.server.membership.records import member_of
 from meteora.server.membership.shutdown import transfer
 from meteora.server.ports import RAFT_BOUNDS, STREAM_GRACE_SECONDS, Ports
 from meteora.server.services.registration import Backend, Port, Services

@@ -25,10 +25,11 @@ from meteora.retention import parse_retention
 from meteora.server.background import BackgroundTasks
 from meteora.server.background_errors import monitor_background_errors
 from meteora.server.directory_notes import PromiseNotes, keep_level_noted, note_failure, note_removal
-from meteora.server.membership.cluster import Cluster, member_of
+from meteora.server.membership.cluster import Cluster
 from meteora.server.membership.finding import PeerSearch, asking_by
 from meteora.server.membership.founding import bootstrap_of
 from meteora.server.membership.joining import join_request, own_address, wait_for_own_record, warn_of_vote
+from meteora.server.membership.records import member_of
 from meteora.server.membership.shutdown import leave_or_transfer
 from meteora.server.requests.gate import Gate
 from meteora.server.start.checks import confirm_membership, ensure_no_copy, ensure_only_cluster

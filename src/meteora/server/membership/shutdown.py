@@ -9,7 +9,8 @@ import asyncio
 from meteora.errors import MeteoraError
 from meteora.node import Node
 from meteora.observability.logs import get_logger
-from meteora.server.membership.cluster import HAND_OVER_SECONDS, Cluster
+from meteora.server.membership.changes import HAND_OVER_SECONDS
+from meteora.server.membership.cluster import Cluster
 
 LEAVE_SECONDS = 5.0
 """To leave the cluster before stopping. Then the node stops as it is, and can be removed from elsewhere."""

@@ -8,10 +8,11 @@ from meteora.config import ANY_NODE_ID, NodeConfig
 from meteora.errors import DataDirectoryError
 from meteora.node import Node, Removal
 from meteora.server.directory_notes import note_failure
-from meteora.server.membership.cluster import Cluster, member_of
+from meteora.server.membership.cluster import Cluster
 from meteora.server.membership.finding import PeerSearch
 from meteora.server.membership.founding import ask_peers
 from meteora.server.membership.joining import announce, ask_until_heard, join_request, keep_address_recorded, statement
+from meteora.server.membership.records import member_of
 from meteora.server.start.host import Host
 from meteora.server.start.plan import ensure_usable
 from meteora.storage.data_directory import DataDirectory

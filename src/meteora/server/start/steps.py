@@ -17,9 +17,9 @@ from meteora.errors import MAJORITY_ADVICE, JoinRefused, MeteoraError
 from meteora.node.disk.recovery import create_cluster
 from meteora.observability.logs import get_logger
 from meteora.pb import peer_pb2
-from meteora.server.membership.cluster import member_of
 from meteora.server.membership.founding import Former, Newcomer, meet, why_unexpected
 from meteora.server.membership.joining import ATTEMPT_SECONDS, join, join_request
+from meteora.server.membership.records import member_of
 from meteora.server.start.disk import NodeDisk, etcd_trace_of
 from meteora.server.start.host import Host
 from meteora.server.start.plan import (

@@ -32,8 +32,8 @@ from meteora.offline.restore import convert_etcd
 from meteora.pb.peer_pb2 import JoinReply, JoinReq
 from meteora.pb.swap_pb2 import Note, Report
 from meteora.server.background import cancel
-from meteora.server.membership.cluster import member_of
 from meteora.server.membership.joining import ATTEMPT_SECONDS, Troubles, join, join_request
+from meteora.server.membership.records import member_of
 from meteora.server.start.disk import NodeDisk
 from meteora.server.start.host import Reception
 from meteora.server.swap.agreement import CURE, Act, Agreement, Join, Pledge, Wait

@@ -12,7 +12,7 @@ from meteora.config import NodeConfig
 from meteora.errors import ChangeRefused, MeteoraError, NotApplied, OutcomeUnknown, Unauthenticated
 from meteora.features import OWN_RELEASE, SUPPORTED_LEVEL
 from meteora.pb import common_pb2, peer_pb2, raft_pb2
-from meteora.server.membership import cluster
+from meteora.server.membership import changes, proposals
 from meteora.server.membership.cluster import Cluster
 from meteora.server.membership.joining import join_request
 from meteora.state.users import Change
@@ -124,7 +124,7 @@ def test_a_leader_that_can_not_hand_over_does_not_remove_itself(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Its removal might be known to nobody else when it is gone.
-    monkeypatch.setattr(cluster, "HAND_OVER_SECONDS", 0.0)
+    monkeypatch.setattr(changes, "HAND_OVER_SECONDS", 0.0)
 
     async def run() -> None:
         async with three(tmp_path) as trio:
@@ -178,7 +178,7 @@ async def lose_a_follower(trio: Trio) -> tuple[int, int]:
 def test_who_is_needed_for_a_majority_that_answers_stays_a_voter(
     tmp_path: Path, kind: raft_pb2.ConfChangeType, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(cluster, "HEARD_SECONDS", 0.1)
+    monkeypatch.setattr(proposals, "HEARD_SECONDS", 0.1)
 
     async def run() -> None:
         async with three(tmp_path) as trio:

@@ -1,0 +1,77 @@
+"""The checks that the leader runs before it proposes any membership change.
+
+- The caller's permission is checked again, because this node may not have known that auth was enabled.
+- A change that leaves too few active voters for a quorum is rejected unless it is forced: it could not be reverted
+  until enough of them return.
+"""
+
+import asyncio
+from collections.abc import Callable
+
+from meteora.errors import (
+    ChangeRefused,
+)
+from meteora.node.node import Node
+from meteora.observability.logs import get_logger
+from meteora.raft import ConfChange
+from meteora.server.membership.forwarding import POLL_SECONDS
+from meteora.server.requests.call import Asked
+
+HEARD_SECONDS = 1.0
+"""Seconds that the leader waits for a peer's response: a heartbeat or two, with a margin for a busy machine."""
+
+_log = get_logger("cluster")
+
+
+async def make_change(
+    node: Node, decide: Callable[[], ConfChange | None], asked: Asked, *, is_forced: bool = False
+) -> bool:
+    """Make the change that `decide` names, at the instant at which it does; False if it names none.
+
+    Raises as `decide_change`, and as `MembershipChanges.make`.
+    """
+    change = await decide_change(node, decide, asked, is_forced=is_forced)
+    if change is not None:
+        await node.membership_changes.make(change, asked.deadline)
+    return change is not None
+
+
+async def decide_change(
+    node: Node, decide: Callable[[], ConfChange | None], asked: Asked, *, is_forced: bool
+) -> ConfChange | None:
+    """Return the result of `decide` for the members at the instant at which this returns.
+
+    Raises `ChangeRefused` if too few of the voters that the change would leave are there, unless it is forced;
+    `NotApplied` if this node doesn't lead, or can't tell whether it does; as `Asked.ensure_allowed`.
+    """
+    deadline, changes, settings = asked.deadline, node.membership_changes, node.settings
+    since = {} if is_forced else changes.answers()
+    # A leader that was deposed and doesn't know it knows of no member that joined or left since.
+    await node.catch_up(deadline)
+    asked.ensure_allowed()
+    loop = asyncio.get_running_loop()
+    patience_ends_at = min(loop.time() + settings.heartbeat_ticks * settings.tick_seconds + HEARD_SECONDS, deadline)
+    while True:
+        await changes.wait_for_others(deadline)
+        # No `await` from here to the proposal: what was decided would be about members that are no more.
+        change = decide()
+        silent = changes.silent_voters_after(change, since) if change is not None else frozenset()
+        if change is None or not silent:
+            return change
+        if is_forced:
+            _log.warning("a change is forced that leaves no majority", silent=", ".join(map(str, sorted(silent))))
+            return change
+        if loop.time() >= patience_ends_at:
+            raise _quorum_error(node, change, silent)
+        await asyncio.sleep(POLL_SECONDS)
+
+
+def _quorum_error(node: Node, change: ConfChange, silent: frozenset[int]) -> ChangeRefused:
+    by_id = node.members.by_id
+    left = node.members.configuration.after(change).voters
+    names = ", ".join(f"node {node_id} at {by_id[node_id].raft_address}" for node_id in sorted(silent))
+    return ChangeRefused(
+        f"of the voters that would be left ({', '.join(map(str, sorted(left)))}) too many are silent to be a "
+        f"majority: {names}; start what is silent, or, if it is lost for good, remove that first: "
+        f"meteora leave -i {min(silent)}; or force the change"
+    )

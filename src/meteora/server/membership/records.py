@@ -1,0 +1,75 @@
+"""Construction and validation of the member records in a membership change."""
+
+from meteora.addresses import parse_address, parse_client_url
+from meteora.errors import (
+    ChangeRefused,
+    ConfigurationError,
+    InvalidRequest,
+    NotApplied,
+)
+from meteora.node.cluster.members import Member, encode_context
+from meteora.node.node import Node
+from meteora.pb import common_pb2, peer_pb2
+from meteora.raft import Change, ChangeKind, ConfChange
+
+
+def member_of(request: peer_pb2.JoinReq) -> Member:
+    """Return the record that a node asks for."""
+    return Member(
+        request.address.kv_address,
+        request.address.raft_address,
+        request.instance_id,
+        promote=not request.learner,
+        name=request.name,
+        client_urls=tuple(str(parse_client_url(url)) for url in request.client_urls),
+    )
+
+
+def change_of(kind: ChangeKind, node_id: int, member: Member) -> ConfChange:
+    return ConfChange((Change(kind, node_id),), context=encode_context({node_id: member}))
+
+
+def kind_of(node: Node, node_id: int) -> ChangeKind:
+    """The kind of change that leaves the role of a member as it is; a newcomer begins as a learner."""
+    is_voter = node_id in node.members.configuration.voters
+    return ChangeKind.ADD_VOTER if is_voter else ChangeKind.ADD_LEARNER
+
+
+def ensure_address(address: common_pb2.NodeAddress) -> None:
+    """Raise `InvalidRequest` unless what is said of a node is where one could be."""
+    for name, text in (("kv_address", address.kv_address), ("raft_address", address.raft_address)):
+        try:
+            if text:
+                parse_address(text)
+        except ConfigurationError as error:
+            raise InvalidRequest(f"{name}: {error}") from error
+
+
+def ensure_vacant(node: Node, raft_address: str, *, is_swapping: bool = False) -> None:
+    """Raise `ChangeRefused` if a member was announced at an address; `NotApplied` if one has run there."""
+    for node_id, member in node.members.by_id.items():
+        if member.raft_address != raft_address:
+            continue
+        remedy = f"remove that member first: meteora leave -i {node_id}"
+        if member.instance_id and is_swapping:
+            raise ChangeRefused(
+                f"its data of etcd is an old copy: node {node_id} at {raft_address} was swapped already. Start the "
+                "member with its latest directory. If that is lost, set METEORA_AUTO_REPLACE=true; or run etcdctl "
+                f"member remove {node_id:x} and etcdctl member add, and start it again{role_advice(node, node_id)}"
+            )
+        if member.instance_id:
+            # It may have moved, and be about to say so: the newcomer asks again.
+            raise NotApplied(f"{raft_address} is the address of node {node_id}; if it is lost for good, {remedy}")
+        raise ChangeRefused(
+            f"node {node_id} was announced at {raft_address}: start the node there with -i {node_id}, or {remedy}"
+        )
+
+
+def role_advice(node: Node, node_id: int) -> str:
+    """Return the end of the advice to replace a member by hand."""
+    if not node.members.is_replica(node_id):
+        return ""
+    return (
+        ". The member is a read replica: after a removal, give --learner to the node, or to etcdctl member add, or "
+        "it will vote"
+    )

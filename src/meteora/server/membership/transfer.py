@@ -1,0 +1,76 @@
+"""Leadership transfer at a user's request.
+
+The target must be a recently active voter, because writes wait until it has taken over.
+"""
+
+import asyncio
+
+from meteora.errors import (
+    ChangeRefused,
+    InvalidRequest,
+)
+from meteora.node.node import Node
+from meteora.observability.logs import get_logger
+from meteora.server.membership.forwarding import POLL_SECONDS, Forwarder
+from meteora.server.membership.proposals import HEARD_SECONDS
+from meteora.server.requests.call import Asked
+
+_log = get_logger("cluster")
+
+
+class LeadershipTransfer:
+    """The handler of leadership transfer requests."""
+
+    def __init__(self, node: Node, forwarder: Forwarder) -> None:
+        self._node = node
+        self._forwarder = forwarder
+
+    async def transfer(self, node_id: int, asked: Asked) -> None:
+        """Let `node_id` lead: it does when this returns, or did already.
+
+        Raises `InvalidRequest`, `ChangeRefused` if it is no voter or is silent, `Unauthenticated` or
+        `PermissionDenied` if the caller may not make it, `NotApplied`, or `OutcomeUnknown`.
+        """
+        if node_id == 0:
+            raise InvalidRequest("node_id is missing: 0 is no node's id")
+        deadline = asked.deadline
+        remaining = await self._forwarder.wait_for_leader(deadline)
+        if not self._node.leads:
+            before = self._node.leader_id
+            await self._forwarder.transfer(node_id, remaining, asked)
+            await self._hear_of_successor(before, node_id, deadline)
+        elif node_id != self._node.node_id:
+            await self._node.rights.confirm(deadline, None)
+            await self._find_ready(node_id, deadline)
+            asked.ensure_allowed()
+            await self._node.leadership.hand_over_to(node_id, deadline)
+            _log.info("handed leadership over, as was asked for", leader=node_id)
+
+    async def _find_ready(self, successor: int, deadline: float) -> None:
+        """Raises `ChangeRefused` if `successor` could not lead. A leader that is new has yet to hear of everybody."""
+        loop = asyncio.get_running_loop()
+        patience_ends_at = min(loop.time() + HEARD_SECONDS, deadline)
+        while True:
+            self._check_voter(successor)
+            if self._node.leadership.hears(successor) or not self._node.leads:
+                return
+            if loop.time() >= patience_ends_at:
+                at = self._node.members.by_id[successor].raft_address
+                raise ChangeRefused(f"node {successor} at {at} is silent: it can't lead until it is heard from again")
+            await asyncio.sleep(POLL_SECONDS)
+
+    def _check_voter(self, node_id: int) -> None:
+        members = self._node.members
+        voters = ", ".join(map(str, sorted(members.configuration.voters)))
+        if node_id not in members.by_id:
+            raise ChangeRefused(f"node {node_id} is no member of the cluster; those who could lead: {voters}")
+        if node_id not in members.configuration.voters:
+            what = "being removed" if node_id in members.configuration.outgoing else "a learner, which gets no votes"
+            raise ChangeRefused(f"node {node_id} is {what}; those who could lead: {voters}")
+
+    async def _hear_of_successor(self, before: int, successor: int, deadline: float) -> None:
+        """Until this node has heard who leads in place of `before`, so that its answer names the right one."""
+        while before != successor and self._node.leader_id in (0, before):
+            if asyncio.get_running_loop().time() >= deadline:
+                return
+            await asyncio.sleep(POLL_SECONDS)
