@@ -27,7 +27,7 @@ ROOMS: dict[str, set[str]] = {
     "raft": set(),
     "storage": {"raft"},
     "state": {"storage", "raft"},
-    "tls": {"lookups", "pem"},
+    "tls": {"lookups", "pem", "storage.durable_files"},
     "transport": {"raft", "pb", "rpc", "http2", "tls"},
     "node": {"raft", "storage", "state", "transport.interface"},
     "http1": {"tls", "web"},
@@ -87,6 +87,7 @@ ROOMS: dict[str, set[str]] = {
 """Which other rooms a room may import; a dotted one means that module of it only."""
 
 WIRING: dict[str, set[str]] = {
+    "meteora.cli.files": {"storage.durable_files"},
     "meteora.embedded.__main__": {"cli", "storage.directory_lock", "storage.identity"},
     "meteora.testing.proxy": {"embedded.proxy"},
     "meteora.server.assembly": {"storage.identity"},

@@ -3,7 +3,7 @@
 import io
 import os
 import re
-import tempfile
+import secrets
 import time
 from abc import abstractmethod
 from collections.abc import Iterable, Iterator
@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from meteora.errors import ArchiveDamaged, ArchiveUnavailable, ConfigurationError
-from meteora.storage.durable_files import OWNER_ONLY, make_directory, sync_directory
+from meteora.storage.durable_files import OWNER_ONLY, PRIVATE_FILE, atomic_writer, make_directory, sync_directory
 
 PARTIAL: Final = ".partial"
 
@@ -135,17 +135,8 @@ class Directory(Location):
             for folder in reversed(path.parents[: name.count("/") + 1]):
                 if not folder.is_dir():
                     make_directory(folder, OWNER_ONLY)
-            descriptor, partial = tempfile.mkstemp(PARTIAL, dir=path.parent)
-            try:
-                with os.fdopen(descriptor, "wb") as file:
-                    file.writelines(parts)
-                    file.flush()
-                    os.fsync(descriptor)
-                Path(partial).replace(path)
-            except BaseException:
-                Path(partial).unlink(missing_ok=True)
-                raise
-            sync_directory(path.parent)
+            with atomic_writer(path, path.with_name(f"tmp{secrets.token_hex(6)}{PARTIAL}"), PRIVATE_FILE) as file:
+                file.writelines(parts)
 
     def delete(self, name: str) -> None:
         """See `Location`. The removals of an archive must become durable in their order."""

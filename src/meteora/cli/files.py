@@ -1,13 +1,15 @@
 """Files that commands write: complete and durable, or not at all."""
 
 import os
-import tempfile
+import secrets
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO
 
 import click
+
+from meteora.storage.durable_files import PRIVATE_FILE, atomic_writer
 
 
 def dash_for_stdout(_context: click.Context, _parameter: click.Parameter, file: Path | None) -> Path | None:
@@ -26,26 +28,9 @@ def replaced(file: Path) -> Iterator[BinaryIO]:
         raise click.ClickException(f"{file} is not a regular file: name another one, or - for standard output")
     # Replace the file that a link names, not the link.
     place = Path(os.path.realpath(file))
+    partial = place.with_name(f"{place.name}.{secrets.token_hex(6)}.partial")
     try:
-        descriptor, name = tempfile.mkstemp(prefix=f"{place.name}.", suffix=".partial", dir=place.parent)
-        partial = Path(name)
-        try:
-            with os.fdopen(descriptor, "wb") as target:
-                yield target
-                target.flush()
-                os.fsync(descriptor)
-            partial.replace(place)
-            _sync_directory(place.parent)
-        except BaseException:
-            partial.unlink(missing_ok=True)
-            raise
+        with atomic_writer(place, partial, PRIVATE_FILE) as target:
+            yield target
     except OSError as error:
         raise click.ClickException(f"{file} can't be written: {error.strerror}. No part of it remains") from error
-
-
-def _sync_directory(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)

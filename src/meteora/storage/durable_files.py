@@ -4,12 +4,16 @@ A new name is durable only once the directory that holds it is fsynced, too.
 """
 
 import os
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 OWNER_ONLY: Final = 0o700
 """Mode of a new data directory."""
+
+PRIVATE_FILE: Final = 0o600
+"""Mode of a file that only its owner may read."""
 
 
 class SyncFailed(OSError):
@@ -39,15 +43,33 @@ def _sync_name(directory: Path) -> None:
             sync_directory(above)
 
 
-def replace_file(path: Path, content: bytes) -> None:
-    """Replace a file's content: after a crash at any instant it has the old or the new. Raises `OSError`."""
-    temporary = path.with_suffix(".new")
-    with temporary.open("wb") as file:
-        file.write(content)
-        file.flush()
-        _sync(file.fileno())
-    temporary.replace(path)
+@contextmanager
+def atomic_writer(path: Path, temporary: Path, mode: int) -> Iterator[BinaryIO]:
+    """Yield a new file at `temporary`, which replaces `path` atomically and durably when the block ends.
+
+    Both paths must be in one directory, and concurrent writers need different temporary paths. The file gets `mode`,
+    less the umask. An error before the rename removes it and leaves `path` unchanged. Raises `OSError`.
+    """
+    # A file left by a crash could have another mode or owner.
+    temporary.unlink(missing_ok=True)
+    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
+    try:
+        with os.fdopen(descriptor, "wb") as file:
+            yield file
+            file.flush()
+            _sync(descriptor)
+        temporary.replace(path)
+    except BaseException:
+        with suppress(OSError):
+            temporary.unlink()
+        raise
     sync_directory(path.parent)
+
+
+def replace_file(path: Path, content: bytes, mode: int = 0o666) -> None:
+    """Replace the content of a file that has a single writer, atomically and durably. Raises `OSError`."""
+    with atomic_writer(path, path.with_suffix(".new"), mode) as file:
+        file.write(content)
 
 
 def move(source: Path, target: Path) -> None:

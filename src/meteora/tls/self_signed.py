@@ -5,13 +5,14 @@ each later certificate, too.
 """
 
 import ipaddress
-import os
 import secrets
 import ssl
 from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
+
+from meteora.storage.durable_files import PRIVATE_FILE, replace_file
 
 if TYPE_CHECKING:
     from cryptography import x509
@@ -38,8 +39,8 @@ def self_signed_files(folder: Path, service: str, hosts: Iterable[str]) -> tuple
     if not (_is_good(cert, names) and _fit(cert, key)):
         folder.mkdir(mode=0o700, exist_ok=True)
         cert_pem, key_pem = _make(service, names, _authority(folder / f"{service}-ca.pem"))
-        _write(key, key_pem)
-        _write(cert, cert_pem)
+        replace_file(key, key_pem, PRIVATE_FILE)
+        replace_file(cert, cert_pem, PRIVATE_FILE)
     return cert, key
 
 
@@ -105,7 +106,7 @@ def _authority(path: Path) -> "tuple[x509.Certificate, ec.EllipticCurvePrivateKe
     )
     builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
     certificate = _signed(builder.add_extension(usage, critical=True), key)
-    _write(path, _key_pem(key) + _cert_pem(certificate))
+    replace_file(path, _key_pem(key) + _cert_pem(certificate), PRIVATE_FILE)
     return certificate, key
 
 
@@ -180,13 +181,3 @@ def _general_name(host: str) -> "x509.GeneralName":
         return x509.IPAddress(ipaddress.ip_address(host))
     except ValueError:
         return x509.DNSName(host)
-
-
-def _write(path: Path, data: bytes) -> None:
-    """Write a file that only this user can read, all of it or nothing."""
-    new = path.with_suffix(".new")
-    with os.fdopen(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
-        file.write(data)
-        file.flush()
-        os.fsync(file.fileno())
-    new.replace(path)
