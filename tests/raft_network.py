@@ -30,7 +30,7 @@ from meteora.raft import (
     decode_conf_change,
 )
 from meteora.raft.errors import InvalidConfChange, ProposalDropped
-from meteora.raft.memory_log import MemoryLog
+from tests.memory_log import MemoryLog
 
 MAX_DELIVERIES = 100_000
 """In one `settle`: more means that the members keep one another busy for ever."""

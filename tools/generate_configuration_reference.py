@@ -36,8 +36,7 @@ def table() -> str:
 
 def cells(setting: Setting) -> list[str]:
     """Return a row."""
-    secret = " A secret: never printed." if setting.is_secret else ""
-    meaning = setting.meaning + secret
+    meaning = setting.meaning
     return [usage(setting), default_words(setting.default, setting.default_meaning), meaning.replace("|", "\\|")]
 
 

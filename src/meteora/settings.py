@@ -98,8 +98,6 @@ class Setting:
     meaning: str
     default_meaning: str
     """The effect without a value, where `default` doesn't say it."""
-    is_secret: bool
-    """Whether its value is never printed."""
 
     @property
     def key(self) -> str:
@@ -112,9 +110,7 @@ class Setting:
         return f"METEORA_{self.key.replace('-', '_').upper()}"
 
 
-def setting(
-    default: T, *options: str, kind: Kind, meaning: str, default_meaning: str = "", is_secret: bool = False
-) -> T:
+def setting(default: T, *options: str, kind: Kind, meaning: str, default_meaning: str = "") -> T:
     """Declare a field that users can set. Its variable and its key are named after the long one of `options`."""
 
     def declare(name: str) -> Setting:
@@ -125,7 +121,6 @@ def setting(
             default=default,
             meaning=meaning,
             default_meaning=default_meaning,
-            is_secret=is_secret,
         )
 
     return field(default=default, metadata={_METADATA_KEY: declare})

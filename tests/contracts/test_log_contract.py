@@ -9,7 +9,7 @@ import pytest
 from meteora.raft.entry import Entry
 from meteora.raft.errors import Compacted, InvariantViolation
 from meteora.raft.log_reader import LogReader
-from meteora.raft.memory_log import MemoryLog
+from tests.memory_log import MemoryLog
 from tests.unit.storage.raft_logs import append as append_to_disk
 from tests.unit.storage.raft_logs import compact as compact_on_disk
 from tests.unit.storage.raft_logs import opened

@@ -23,7 +23,6 @@ from meteora.raft import Configuration, Entry, EntryKind, HardState, RawNode, Se
 from meteora.raft.entry import decode_entry
 from meteora.raft.errors import CorruptEntry, InvalidConfChange, InvariantViolation, ProposalDropped
 from meteora.raft.membership import decode_conf_change
-from meteora.raft.memory_log import MemoryLog
 from meteora.raft.message import Message, MessageKind
 from meteora.raft.text import message_text
 from meteora.state.checksum import decode_checkpoints, encode_checkpoints
@@ -44,6 +43,7 @@ from meteora.transport.packed import MARK, pack_batch, pack_message, unpack_batc
 from tests.fuzz.choices import Choices
 from tests.fuzz.messages import message_of
 from tests.fuzz.wire import nothing_logged, run
+from tests.memory_log import MemoryLog
 
 CLUSTER, NODE = 7, 2
 

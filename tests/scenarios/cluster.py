@@ -21,7 +21,6 @@ from meteora.raft import (
 from meteora.raft.errors import InvalidConfChange, InvariantViolation, ProposalDropped
 from meteora.raft.log_reader import LogReader
 from meteora.raft.membership import decode_conf_change
-from meteora.raft.memory_log import MemoryLog
 from meteora.raft.text import (
     configuration_text,
     data_text,
@@ -29,6 +28,7 @@ from meteora.raft.text import (
     message_text,
     snapshot_text,
 )
+from tests.memory_log import MemoryLog
 
 Note = Callable[[str], None]
 """Takes one line of what happened."""

@@ -5,8 +5,8 @@ from collections.abc import Callable, Sequence
 from meteora.raft import Entry
 from meteora.raft.errors import Compacted, InvariantViolation
 from meteora.raft.log import Log
-from meteora.raft.memory_log import MemoryLog
 from meteora.raft.text import entry_text
+from tests.memory_log import MemoryLog
 from tests.scenarios.cluster import entries_text
 from tests.scenarios.words import Words, listed_entries
 

@@ -12,7 +12,7 @@ from meteora.settings import Names, Seconds, Text, as_plain, as_toml, declared, 
 class Settings:
     timeout_seconds: float = setting(1.5, "-t", "--timeout", kind=Seconds(), meaning="How long.")
     hidden: int = 1
-    password: str | None = setting(None, "--root-password", kind=Text("WORD"), meaning="Secret.", is_secret=True)
+    password: str | None = setting(None, "--root-password", kind=Text("WORD"), meaning="Secret.")
     allowed_names: tuple[str, ...] = setting((), "--allowed-names", kind=Names("NAME[,...]"), meaning="Names.")
 
 
@@ -27,7 +27,7 @@ def test_settings_are_those_that_were_declared_in_their_order() -> None:
 def test_the_long_option_gives_all_names() -> None:
     timeout, password, _ = declared(Settings)
     assert (timeout.key, timeout.variable) == ("timeout", "METEORA_TIMEOUT")
-    assert (password.key, password.variable, password.is_secret) == ("root-password", "METEORA_ROOT_PASSWORD", True)
+    assert (password.key, password.variable) == ("root-password", "METEORA_ROOT_PASSWORD")
 
 
 @pytest.mark.parametrize(

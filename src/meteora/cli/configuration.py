@@ -25,8 +25,6 @@ from meteora.config import ANY_NODE_ID, SETTINGS, NodeConfig
 from meteora.errors import ConfigurationError, printable
 from meteora.settings import Setting, as_plain, as_toml
 
-_SECRET: Final = "(secret)"
-
 
 @click.group(no_args_is_help=False)
 def config() -> None:
@@ -72,7 +70,7 @@ def check(context: click.Context) -> int:
 def show(context: click.Context, /, form: str, **_options: Any) -> int:
     """Print the settings that `meteora start` would use, and the source of each.
 
-    It takes the options of `meteora start`. Secrets are not printed.
+    It takes the options of `meteora start`.
     """
     click.echo(_FORMATS[form](context, node_config(context)))
     return SUCCESS
@@ -109,15 +107,13 @@ def _value(config: NodeConfig, setting: Setting) -> Any:
 
 def _as_text(context: click.Context, config: NodeConfig) -> str:
     rows = [("SETTING", "VALUE", "FROM")]
-    rows += [(each.key, _in_words(each, _value(config, each)), origin(context, each)) for each in SETTINGS]
+    rows += [(each.key, _in_words(_value(config, each)), origin(context, each)) for each in SETTINGS]
     return table(rows)
 
 
-def _in_words(setting: Setting, value: Any) -> str:
+def _in_words(value: Any) -> str:
     if value is None or value == ():
         return "-"
-    if setting.is_secret:
-        return _SECRET
     plain = as_plain(value)
     return ", ".join(plain) if isinstance(plain, list) else plain if isinstance(plain, str) else json.dumps(plain)
 
@@ -126,13 +122,12 @@ def _as_json(context: click.Context, config: NodeConfig) -> str:
     report = {}
     for setting in SETTINGS:
         value = as_plain(_value(config, setting))
-        shown = {"secret": True} if setting.is_secret and value is not None else {"value": value}
-        report[setting.key] = {**shown, "from": origin(context, setting)}
+        report[setting.key] = {"value": value, "from": origin(context, setting)}
     return json.dumps(report, indent=2)
 
 
 def _as_toml(context: click.Context, config: NodeConfig) -> str:
-    """Return a file for --config that leads to the same settings, except for secrets."""
+    """Return a file for --config that leads to the same settings."""
     return "\n".join(_toml_line(setting, _value(config, setting), origin(context, setting)) for setting in SETTINGS)
 
 
@@ -140,8 +135,6 @@ def _toml_line(setting: Setting, value: Any, origin: str) -> str:
     comment = "" if origin == "default" else f"  # {printable(origin)}"
     if value is None:
         return f"# {setting.key} is not set"
-    if setting.is_secret:
-        return f"# {setting.key} is a secret{comment}"
     try:
         text = as_toml(value)
         text.encode()

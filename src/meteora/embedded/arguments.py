@@ -45,13 +45,12 @@ def reject_ignored(arguments: Mapping[str, Any], names: Container[str], reason: 
 def differences(ours: Mapping[str, str], theirs: Mapping[str, str]) -> list[str]:
     """Describe each setting that has two values. An omitted setting has its default."""
     defaults = {each.key: _as_text(each.default) for each in SETTINGS if each.default not in (None, ())}
-    secrets = {each.key for each in SETTINGS if each.is_secret}
     found = []
     for key in sorted(ours.keys() | theirs.keys()):
         here, there = (side.get(key, defaults.get(key, "not set")) for side in (ours, theirs))
         if here != there:
             name = key.replace("-", "_")
-            found.append(f"{name} differs" if key in secrets else f"{name} is {there} there and {here} here")
+            found.append(f"{name} is {there} there and {here} here")
     return found
 
 

@@ -11,11 +11,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from meteora.cli import commands
-from meteora.cli.configuration import _as_json, _as_text, _as_toml, show
+from meteora.cli.configuration import _as_toml, show
 from meteora.cli.node_options import node_config
 from meteora.cli.node_settings import problems_of
 from meteora.config import SETTINGS, NodeConfig
-from meteora.settings import Choice, Count, Directory, File, Flag, Kind, Names, Seconds, Setting, Text, WholeNumber
+from meteora.settings import Choice, Count, Directory, File, Flag, Kind, Names, Seconds, Text, WholeNumber
 from tests.unit.cli.conftest import Run
 
 
@@ -146,34 +146,6 @@ def test_a_path_that_is_no_text_is_shown_but_not_as_toml(run: Run) -> None:
     assert b"\\udcff" in run("config", "show", *files).out
     status, _, err = run("config", "show", *files, "--format", "toml")
     assert (status, err) == (2, "meteora: error: cert-file can't be written as TOML: it is not UTF-8\n")
-
-
-def secret(monkeypatch: pytest.MonkeyPatch) -> click.Context:
-    """Return a command that shows settings, of which the address is a secret."""
-    settings = [
-        Setting(
-            field=each.field,
-            options=each.options,
-            kind=each.kind,
-            default=each.default,
-            meaning=each.meaning,
-            default_meaning="",
-            is_secret=each.field == "address",
-        )
-        for each in SETTINGS
-    ]
-    monkeypatch.setattr("meteora.cli.configuration.SETTINGS", settings)
-    return show.make_context("show", ["-a", "hunter2"])
-
-
-@pytest.mark.parametrize("form", [_as_text, _as_json, _as_toml])
-def test_a_secret_is_never_printed(form: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    context = secret(monkeypatch)
-    config = node_config(context)
-    assert config.address == "hunter2"
-    text = form(context, config)
-    assert "hunter2" not in text
-    assert "secret" in text
 
 
 WORDS = st.text(st.characters(exclude_characters="\0", exclude_categories=["Cs"]), min_size=1)

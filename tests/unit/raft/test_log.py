@@ -7,7 +7,7 @@ import pytest
 from meteora.raft import Configuration, Entry, EntryKind, Snapshot
 from meteora.raft.errors import Compacted, InvariantViolation
 from meteora.raft.log import Log
-from meteora.raft.memory_log import MemoryLog
+from tests.memory_log import MemoryLog
 from tests.raft_network import ALL_BYTES, ColdLog, log_of
 
 

@@ -4,7 +4,7 @@ import pytest
 
 from meteora.raft import Entry
 from meteora.raft.errors import Compacted, InvariantViolation
-from meteora.raft.memory_log import MemoryLog
+from tests.memory_log import MemoryLog
 from tests.raft_network import ALL_BYTES, log_of
 
 

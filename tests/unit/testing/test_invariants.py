@@ -14,13 +14,13 @@ from meteora.errors import DiskFailure
 from meteora.raft.entry import Entry, EntryKind
 from meteora.raft.log import Log
 from meteora.raft.membership import Configuration
-from meteora.raft.memory_log import MemoryLog
 from meteora.raft.message import HardState, Message, MessageKind
 from meteora.state.command import Command, CommandKind, encode_batch
 from meteora.state.result import Applied, Outcome
 from meteora.storage.log_frames import BLOCK_BYTES, Base, LogState
 from meteora.testing.disk import Disk, LogWrite
 from meteora.testing.invariants import Invariants, Violation
+from tests.memory_log import MemoryLog
 
 THREE = Configuration.of([1, 2, 3])
 

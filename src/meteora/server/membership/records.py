@@ -26,6 +26,7 @@ def member_of(request: peer_pb2.JoinReq) -> Member:
 
 
 def change_of(kind: ChangeKind, node_id: int, member: Member) -> ConfChange:
+    """Return a change of one member that carries its record."""
     return ConfChange((Change(kind, node_id),), context=encode_context({node_id: member}))
 
 
