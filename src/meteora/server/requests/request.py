@@ -38,8 +38,11 @@ from meteora.state.users import Access
 CLUSTER_KEY: Final = b"meteora-cluster"
 """Metadata with the id of the only cluster that may serve the request, in 16 hexadecimal digits."""
 
-PART_TIMEOUT_SECONDS: Final = 60.0
-"""Seconds that a client may take for a part of a snapshot. Until the last one, RocksDB keeps what it replaces."""
+PART_TIMEOUT_SECONDS: Final = 120.0
+"""Seconds that a client may take to read one message of a streamed scan, which keeps RocksDB from freeing old data.
+
+The archiver reads nothing during an upload to S3, which can take this long.
+"""
 
 _AUTHORIZATION: Final = AUTHORIZATION_KEY.encode()
 _TOKEN: Final = TOKEN_KEY.encode()

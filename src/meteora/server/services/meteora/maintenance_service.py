@@ -10,14 +10,8 @@ from meteora.errors import InvalidRequest, NotApplied
 from meteora.node.node import Node
 from meteora.node.requests.backup import backup_pieces
 from meteora.pb import maintenance_pb2
-from meteora.server.requests.request import Request
+from meteora.server.requests.request import PART_TIMEOUT_SECONDS, Request
 from meteora.state.keyspace.lease_reads import LeasedKeys
-
-PART_TIMEOUT_SECONDS: Final = 120.0
-"""Seconds for a client to read a part. Until the last one, RocksDB keeps what it replaces.
-
-The archiver reads nothing while it uploads to S3, which may take as long.
-"""
 
 MESSAGE_BYTES: Final = 1 << 20
 """Bytes of a backup per message. Other clients reject messages above 4 MiB, and a record may be longer."""
