@@ -17,6 +17,7 @@ Bounds: `MAX_PENDING_WRITES` and `MAX_PENDING_BYTES`, each with the reserve of `
 import asyncio
 from collections.abc import Iterable
 from itertools import chain
+from typing import Final
 
 from meteora.errors import NO_ROOM, NoRoom, NotApplied, OutcomeUnknown, Overloaded, RequestError
 from meteora.fairness import Client, FairQueue, Holdings
@@ -45,6 +46,12 @@ such writes would fill the log ahead of all others."""
 
 # Half the time of a named tuple's own constructor.
 _new = tuple.__new__
+
+# Indexes of `Command` fields. Compiled code reads a tuple faster by index than by name.
+_KIND: Final = 0
+_KEY: Final = 5
+_VALUE: Final = 6
+_KEEPS_RESULT: Final = 7
 
 
 class PendingWrite:
@@ -78,7 +85,7 @@ class PendingWrite:
         flood would fill the session's window."""
         self.client = client
         self.size_bytes = size_bytes
-        self.cost_bytes = size_bytes + (ENTRY_COST_BYTES if command[0] in ALONE else 0)
+        self.cost_bytes = size_bytes + (ENTRY_COST_BYTES if command[_KIND] in ALONE else 0)
         self.deadline = deadline
         """The event loop's time, in seconds."""
         self.result = result
@@ -196,9 +203,9 @@ class PendingWrites:
         return again
 
     def _queued(self, command: Command, deadline: float, client: Client) -> PendingWrite:
-        if self.refusal and command[0] is CommandKind.PUT:
+        if self.refusal and command[_KIND] is CommandKind.PUT:
             raise self.no_room(self.refusal, is_retry=command.retry)
-        size_bytes = COMMAND_OVERHEAD_BYTES + len(command[5]) + len(command[6])
+        size_bytes = COMMAND_OVERHEAD_BYTES + len(command[_KEY]) + len(command[_VALUE])
         count, total_bytes = self._count + 1, self._bytes + size_bytes
         if count > MAX_PENDING_WRITES and not self._held_writes.admit(client, 1, MAX_PENDING_WRITES, count):
             raise self._overload(command)
@@ -248,7 +255,7 @@ class PendingWrites:
                 taken += 1
                 self._forget(write)
                 continue
-            is_alone = write.command[0] in ALONE
+            is_alone = write.command[_KIND] in ALONE
             begins_entry = is_alone or is_entry_closed
             is_full = (begins_entry and len(batches) == max_entries) or size_bytes + write.size_bytes > MAX_BATCH_BYTES
             if batches and is_full:
@@ -300,7 +307,7 @@ class PendingWrites:
                 write.fail(_expired())
             elif outcome is Outcome.REFUSED:
                 write.fail(NotApplied("what it relies on was changed by others meanwhile: nothing was done, try again"))
-            elif write.command[7] and result is not None and result.command_value != write.command[6]:
+            elif write.command[_KEEPS_RESULT] and result is not None and result.command_value != write.command[_VALUE]:
                 # Another node got another write under this request id. The caller reads the kept result.
                 write.answer(None)
             elif write.retries is None and not write.result.done():
