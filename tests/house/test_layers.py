@@ -12,6 +12,7 @@ EVERYWHERE = {
     "addresses",
     "config",
     "directory_names",
+    "durable_files",
     "durations",
     "errors",
     "escapes",
@@ -27,7 +28,7 @@ ROOMS: dict[str, set[str]] = {
     "raft": set(),
     "storage": {"raft"},
     "state": {"storage", "raft"},
-    "tls": {"lookups", "pem", "storage.durable_files"},
+    "tls": {"lookups", "pem"},
     "transport": {"raft", "pb", "rpc", "http2", "tls"},
     "node": {"raft", "storage", "state", "transport.interface"},
     "http1": {"tls", "web"},
@@ -59,7 +60,7 @@ ROOMS: dict[str, set[str]] = {
     # A client that also reads and makes the files of a node.
     "archive": {"client", "migrate", "offline.export", "offline.restore", "pb", "state", "storage"},
     "cli": {"archive", "client", "imports", "migrate", "offline", "server", "settings", "text_files"},
-    "embedded": {"client", "clocks", "settings", "storage.durable_files"},
+    "embedded": {"client", "clocks", "settings"},
     "pytest_plugin": {"client", "embedded"},
     "__main__": {"cli", "imports"},
     "observability": set(),
@@ -72,6 +73,7 @@ ROOMS: dict[str, set[str]] = {
     "config": {"settings"},
     "descriptors": set(),
     "directory_names": set(),
+    "durable_files": set(),
     "durations": set(),
     "errors": set(),
     "escapes": set(),
@@ -87,7 +89,6 @@ ROOMS: dict[str, set[str]] = {
 """Which other rooms a room may import; a dotted one means that module of it only."""
 
 WIRING: dict[str, set[str]] = {
-    "meteora.cli.files": {"storage.durable_files"},
     "meteora.embedded.__main__": {"cli", "storage.directory_lock", "storage.identity"},
     "meteora.testing.proxy": {"embedded.proxy"},
     "meteora.server.assembly": {"storage.identity"},

@@ -4,6 +4,7 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
+from meteora import durable_files
 from meteora.client.recipes import watch
 from meteora.node.cluster.opening import Opening
 from meteora.node.disk.disk_space import SpaceMonitor
@@ -16,7 +17,7 @@ from meteora.server.requests import request
 from meteora.server.requests.token_renewals import TokenRenewals
 from meteora.state.keyspace import store
 from meteora.state.renewal import MIN_DISTANCE, Bump
-from meteora.storage import data_directory, durable_files
+from meteora.storage import data_directory
 from meteora.storage.data_directory import DataDirectory
 from meteora.storage.segment_files import SegmentFolder
 from tests.simulation.patches import Mutant, instead

@@ -11,8 +11,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final, Protocol
 
+from meteora.durable_files import OWNER_ONLY, PRIVATE_FILE, atomic_writer, make_directory, sync_directory
 from meteora.errors import ArchiveDamaged, ArchiveUnavailable, ConfigurationError
-from meteora.storage.durable_files import OWNER_ONLY, PRIVATE_FILE, atomic_writer, make_directory, sync_directory
 
 PARTIAL: Final = ".partial"
 

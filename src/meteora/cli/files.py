@@ -9,7 +9,7 @@ from typing import BinaryIO
 
 import click
 
-from meteora.storage.durable_files import PRIVATE_FILE, atomic_writer
+from meteora.durable_files import PRIVATE_FILE, atomic_writer
 
 
 def dash_for_stdout(_context: click.Context, _parameter: click.Parameter, file: Path | None) -> Path | None:

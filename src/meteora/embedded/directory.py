@@ -22,8 +22,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from meteora import errors
+from meteora.durable_files import OWNER_ONLY, make_directory
 from meteora.embedded.process import wait_until
-from meteora.storage.durable_files import OWNER_ONLY, make_directory
 
 START_SECONDS: Final = 600.0
 """Seconds for a node to start, which includes the replay of its log."""

@@ -23,6 +23,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
+from meteora.durable_files import OWNER_ONLY, make_directory, move, sync_directory
 from meteora.errors import BackupDamaged, Corruption, DataDirectoryError, ReleaseTooOld, SnapshotDamaged
 from meteora.node.cluster.members import Member, Members
 from meteora.node.disk.new_history import begin_history, continue_history
@@ -49,7 +50,6 @@ from meteora.storage.directory_checks import refuse_etcd
 from meteora.storage.directory_lock import LOCK, DirectoryLock, directory_errors, held_anew, unusable
 from meteora.storage.disk_errors import disk_errors
 from meteora.storage.disk_thread import DiskThread
-from meteora.storage.durable_files import OWNER_ONLY, make_directory, move, sync_directory
 from meteora.storage.etcd_files import MEMBER, take_over
 from meteora.storage.layout import NESTED, PROMISES, UNFINISHED_RESTORE, contents, give_to_owner
 from meteora.storage.modes import close_to_others

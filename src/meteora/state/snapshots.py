@@ -11,11 +11,11 @@ most, and what is written. A state that is built takes over the tables of its sn
 from collections.abc import Callable
 from pathlib import Path
 
+from meteora.durable_files import sync_directory
 from meteora.errors import Corruption, SnapshotDamaged
 from meteora.state.records import APPLIED_KEY, MEMBERSHIP_KEY, State, decode_position, load_state
 from meteora.state.scan import Everything
 from meteora.storage.disk_errors import disk_errors
-from meteora.storage.durable_files import sync_directory
 from meteora.storage.rocks import Rocks, TableWriter, without_advice
 from meteora.storage.snapshot_files import (
     Manifest,

@@ -23,12 +23,12 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any, Final
 
+from meteora.durable_files import make_directory, move, replace_file, sync_directory
 from meteora.observability.logs import get_logger
 from meteora.raft.errors import ensure
 from meteora.storage import etcd_files
 from meteora.storage.directory_checks import checked_identity, refuse_strangers
 from meteora.storage.directory_lock import LOCK, DirectoryLock, unusable
-from meteora.storage.durable_files import make_directory, move, replace_file, sync_directory
 from meteora.storage.identity import (
     FIRST_FORMAT,
     FORMAT_VERSION,

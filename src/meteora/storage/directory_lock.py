@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Final, Self
 
 from meteora.directory_names import with_names
+from meteora.durable_files import OWNER_ONLY, make_directory
 from meteora.errors import DataDirectoryError, DirectoryMoved
 from meteora.storage.disk_errors import is_full
-from meteora.storage.durable_files import OWNER_ONLY, make_directory
 from meteora.storage.layout import FLAT, layout_of
 from meteora.storage.open_directory import OpenDirectory
 from meteora.storage.owners import remedy_for_denial

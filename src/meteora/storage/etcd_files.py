@@ -22,7 +22,7 @@ from glob import glob
 from pathlib import Path
 from typing import Final
 
-from meteora.storage.durable_files import OWNER_ONLY, make_directory, move, replace_file, sync_directory
+from meteora.durable_files import OWNER_ONLY, make_directory, move, replace_file, sync_directory
 from meteora.storage.layout import FLAT, NESTED
 
 MEMBER: Final = "member"

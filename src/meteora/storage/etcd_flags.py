@@ -5,7 +5,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from meteora.storage.durable_files import replace_file
+from meteora.durable_files import replace_file
 
 _FILE: Final = "member/flags.json"
 

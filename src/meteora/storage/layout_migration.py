@@ -18,12 +18,12 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
 
+from meteora.durable_files import OWNER_ONLY, SyncFailed, make_directory, move, sync_directory
 from meteora.errors import DataDirectoryError
 from meteora.observability.logs import get_logger
 from meteora.storage import etcd_files
 from meteora.storage.directory_checks import refuse_unfinished_reset, refuse_unfinished_restore, two_stores_error
 from meteora.storage.directory_lock import LOCK, DirectoryLock, directory_errors
-from meteora.storage.durable_files import OWNER_ONLY, SyncFailed, make_directory, move, sync_directory
 from meteora.storage.etcd_files import BARS, LOG, MEMBER
 from meteora.storage.identity import identity_or_unknown
 from meteora.storage.layout import (

@@ -21,13 +21,13 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from meteora.durable_files import make_directory
 from meteora.errors import Corruption, DiskFailure, StorageError
 from meteora.raft.entry import Entry, decode_entry, entries_bytes, entry_bytes
 from meteora.raft.errors import Compacted, CorruptEntry, InvariantViolation, ensure
 from meteora.raft.message import HardState
 from meteora.storage.disk_errors import disk_errors
 from meteora.storage.disk_thread import DiskThread
-from meteora.storage.durable_files import make_directory
 from meteora.storage.entry_cache import EntryCache
 from meteora.storage.fsyncs import Ended, Fsyncs, aio_for
 from meteora.storage.log_frames import Base, Malformed

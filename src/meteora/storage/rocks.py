@@ -57,10 +57,10 @@ from rocksdict import (
 )
 from rocksdict import WriteBatch as RawWriteBatch
 
+from meteora.durable_files import make_directory
 from meteora.errors import SALVAGE_ADVICE, Corruption, StorageError
 from meteora.raft.errors import InvariantViolation, ensure
 from meteora.storage.disk_errors import classified, disk_errors
-from meteora.storage.durable_files import make_directory
 from meteora.storage.endless_records import refuse_endless_records
 from meteora.storage.open_directory import DESCRIPTORS, OpenDirectory
 

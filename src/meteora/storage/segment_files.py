@@ -18,9 +18,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from meteora.durable_files import sync_directory
 from meteora.errors import StorageError
 from meteora.storage.disk_errors import classified, disk_errors, failure
-from meteora.storage.durable_files import sync_directory
 
 _NAME: Final = re.compile(r"([0-9a-f]{16})\.segment")
 _UNFINISHED: Final = "*.new"

@@ -20,9 +20,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from meteora.durable_files import make_directory
 from meteora.errors import DiskFull, SnapshotDamaged
 from meteora.storage.disk_errors import classified, disk_errors
-from meteora.storage.durable_files import make_directory
 from meteora.storage.rocks import MEBIBYTE, TableWriter
 from meteora.storage.throttle import Throttle
 

@@ -18,11 +18,11 @@ from typing import Final, NamedTuple
 
 from zlib_ng.zlib_ng import crc32
 
+from meteora.durable_files import sync_directory
 from meteora.errors import SnapshotDamaged
 from meteora.raft.errors import ensure
 from meteora.storage.disk_errors import disk_errors
 from meteora.storage.disk_thread import DiskThread
-from meteora.storage.durable_files import sync_directory
 from meteora.storage.rocks import MEBIBYTE
 from meteora.storage.snapshot_files import (
     Manifest,

@@ -19,9 +19,9 @@ from typing import Final
 
 from zlib_ng.zlib_ng import crc32
 
+from meteora.durable_files import make_directory
 from meteora.errors import Corruption, DiskFailure
 from meteora.storage.disk_errors import classified
-from meteora.storage.durable_files import make_directory
 from meteora.storage.rocks import CORRUPTION_ADVICE
 
 VERSION: Final = 1

@@ -6,6 +6,7 @@ from contextlib import AsyncExitStack, closing, contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar, TypeVarTuple
 
+from meteora.durable_files import make_directory
 from meteora.errors import Corruption
 from meteora.node.disk.snapshots import Snapshots
 from meteora.server.start.disk import NodeDisk
@@ -13,7 +14,6 @@ from meteora.state.installation import INCOMING
 from meteora.state.machine import StateMachine
 from meteora.storage.data_directory import DataDirectory
 from meteora.storage.disk_space import DiskSpace
-from meteora.storage.durable_files import make_directory
 from meteora.storage.identity import Identity, read_identity
 from meteora.storage.raft_log import RaftLog
 from meteora.storage.segments import read_last_state

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
+from meteora.durable_files import make_directory
 from meteora.offline.recover import opened
 from meteora.offline.restore import restore_backup
 from meteora.raft.entry import Entry
@@ -17,7 +18,6 @@ from meteora.state.machine import StateMachine
 from meteora.state.records import new_database, new_table
 from meteora.state.result import Applied
 from meteora.storage.disk_thread import DiskThread
-from meteora.storage.durable_files import make_directory
 from meteora.storage.open_directory import DESCRIPTORS
 from meteora.storage.raft_log import RaftLog
 from meteora.storage.segment_files import SegmentFolder, has_segments

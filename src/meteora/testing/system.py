@@ -15,11 +15,13 @@ from types import SimpleNamespace
 from typing import Final, Self
 from unittest.mock import patch
 
-from meteora.storage.durable_files import sync_directory
+from meteora.durable_files import sync_directory
 from meteora.testing.cluster import Cluster
 from meteora.testing.disk import Disk
 
-_PACKAGES: Final = tuple(f"meteora.{name}." for name in ("node", "offline", "server", "state", "storage"))
+_PACKAGES: Final = tuple(
+    f"meteora.{name}" for name in ("durable_files", "node", "offline", "server", "state", "storage")
+)
 
 
 @contextmanager

@@ -12,7 +12,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from meteora.storage.durable_files import PRIVATE_FILE, replace_file
+from meteora.durable_files import PRIVATE_FILE, replace_file
 
 if TYPE_CHECKING:
     from cryptography import x509

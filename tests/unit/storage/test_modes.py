@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from meteora.durable_files import make_directory
 from meteora.embedded.directory import Directory
-from meteora.storage.durable_files import make_directory
 from meteora.storage.promises_file import write_promises
 from tests.unit.offline.backups import backup_with
 from tests.unit.offline.test_restore import restore

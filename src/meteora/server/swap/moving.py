@@ -22,6 +22,7 @@ from typing import BinaryIO, Final, TypeVar
 
 from meteora.addresses import Url, parse_address
 from meteora.config import NodeConfig
+from meteora.durable_files import sync_directory
 from meteora.errors import DataDirectoryError, JoinRefused
 from meteora.node import Member
 from meteora.node.cluster.members import ABSENT
@@ -42,7 +43,6 @@ from meteora.server.swap.note import read_note, write_note
 from meteora.server.swap.reach import Reach
 from meteora.server.swap.rule import has_log, name_of
 from meteora.storage import etcd_files
-from meteora.storage.durable_files import sync_directory
 from meteora.storage.layout import SWAP
 from meteora.storage.throttle import Abandoned
 from meteora.transport.dialler import Dialler

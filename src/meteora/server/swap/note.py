@@ -10,9 +10,9 @@ from typing import Final
 
 from google.protobuf import json_format
 
+from meteora.durable_files import replace_file
 from meteora.errors import DataDirectoryError
 from meteora.pb.swap_pb2 import Note
-from meteora.storage.durable_files import replace_file
 from meteora.storage.identity import checksum_of
 from meteora.storage.layout import SWAP
 

@@ -19,12 +19,12 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
+from meteora.durable_files import move, sync_directory
 from meteora.errors import Corruption, StorageError
 from meteora.raft.entry import Entry, decode_entry
 from meteora.raft.errors import CorruptEntry
 from meteora.storage.data_directory import DataDirectory
 from meteora.storage.disk_errors import disk_errors
-from meteora.storage.durable_files import move, sync_directory
 from meteora.storage.legacy.raft_records import (
     LOG_STATE_KEY,
     STATE_DIRECTORY_KEY,

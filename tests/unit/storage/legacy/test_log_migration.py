@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
+from meteora import durable_files
 from meteora.errors import Corruption, DataDirectoryError, DiskFull
 from meteora.raft.entry import Entry
 from meteora.raft.message import HardState
-from meteora.storage import durable_files
 from meteora.storage.data_directory import DataDirectory
 from meteora.storage.identity import FORMAT_VERSION
 from meteora.storage.legacy import log_migration

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from meteora.storage import durable_files
-from meteora.storage.durable_files import make_directory, move, replace_file
+from meteora import durable_files
+from meteora.durable_files import make_directory, move, replace_file
 
 
 @pytest.fixture
