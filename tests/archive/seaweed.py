@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Self
 
-from meteora.embedded.process import wait_until
+from tests.polling import wait_until
 
 WEED = shutil.which("weed")
 

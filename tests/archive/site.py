@@ -22,7 +22,8 @@ from meteora.client import Client
 from meteora.client.core.etcd_methods import ETCD_PUT, LEASE_GRANT, RANGE, TRANSACTION
 from meteora.migrate.long_revisions import delete_of, put_of
 from meteora.pb.etcd import kv_pb2, rpc_pb2
-from tests.server.served import LoopThread, ServedNode, config_of, served_node, wait_until
+from tests.polling import wait_until
+from tests.server.served import LoopThread, ServedNode, config_of, served_node
 
 WEEK_SECONDS = 7 * 86_400
 

@@ -25,7 +25,8 @@ from tests.certificates import LONG_AGO, YESTERDAY, Authority
 from tests.cluster.earlier_release import RELEASE_0_5_0, unpacked
 from tests.cluster.forks import ForkedCommand
 from tests.cluster.processes import meteora
-from tests.server.served import config_of, served_cluster, served_node, wait_until
+from tests.polling import wait_until
+from tests.server.served import config_of, served_cluster, served_node
 
 
 class FullDisk(Directory):

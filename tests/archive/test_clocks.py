@@ -16,7 +16,7 @@ from meteora.archive.upkeep import Upkeep
 from meteora.client.past import time_of
 from meteora.errors import ArchiveRefused
 from tests.archive.site import Site
-from tests.server.served import wait_until
+from tests.polling import wait_until
 
 HOUR_MS = 3_600_000
 YEAR_MS = 365 * 24 * HOUR_MS

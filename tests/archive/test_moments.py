@@ -15,7 +15,7 @@ from meteora.errors import ArchiveRefused
 from tests.archive.site import Site, archived_keys, keys_of
 from tests.archives import extract
 from tests.house.source import ROOT
-from tests.server.served import wait_until
+from tests.polling import wait_until
 
 
 def time_of(unix_ms: int) -> str:

@@ -18,7 +18,7 @@ from meteora.client.past import time_of
 from meteora.state.keyspace import past
 from meteora.state.timeline import Mark
 from tests.archive.site import Result, Site
-from tests.server.served import wait_until
+from tests.polling import wait_until
 
 pytestmark = pytest.mark.long
 

@@ -17,7 +17,7 @@ from meteora.client import Client
 from meteora.errors import ArchiveRefused, ArchiveUnavailable, ChangeRefused
 from tests.archive.site import WEEK_SECONDS, Site, archived_keys, keys_of
 from tests.cluster.processes import meteora
-from tests.server.served import wait_until
+from tests.polling import wait_until
 
 
 def upgrade(client: Client, schema: str) -> int:

@@ -18,7 +18,7 @@ from meteora.archive.layout import Backup, lines_of
 from meteora.archive.moment import moment_of
 from meteora.archive.upkeep import Upkeep
 from tests.archive.site import WEEK_SECONDS, Site, archived_keys, keys_of
-from tests.server.served import wait_until
+from tests.polling import wait_until
 
 KEEP_MS = WEEK_SECONDS * 1000
 

@@ -4,7 +4,7 @@ import sys
 from contextlib import suppress
 
 from bench.processes import NotReady, ServerProcess
-from tests.cluster.processes import wait_until
+from tests.polling import wait_until
 
 WITHOUT_MAIN_THREAD = """
 import ctypes, threading

@@ -9,11 +9,6 @@ from meteora.errors import NotApplied
 from tests.client.test_lease import revoke
 
 
-async def until(condition):
-    while not await condition():
-        await asyncio.sleep(0.01)
-
-
 def test_key_is_there_while_the_block_runs(run, no_leaked_tasks):
     async def scenario(client):
         async with no_leaked_tasks():
@@ -43,7 +38,8 @@ def test_key_that_was_lost_is_put_again(run, loss):
                 entry = await client.entry("alive/b")
                 return entry is not None and entry.text == "1" and entry.lease_id
 
-            await until(is_back)
+            while not await is_back():
+                await asyncio.sleep(0.01)
 
     run(scenario)
 

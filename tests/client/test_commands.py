@@ -12,7 +12,7 @@ import pytest
 from meteora import cli
 from meteora.client import Client, LockLost
 from tests.client.conftest import PATIENT_SECONDS
-from tests.client.test_examples import until
+from tests.polling import wait_until
 
 METEORA = Path(sys.executable).with_name("meteora")
 
@@ -152,7 +152,7 @@ def test_second_signal_ends_a_command_before_its_lock(begin):
     script = "trap 'echo goes on' TERM; echo; while :; do sleep 0.01; done"
     holder = begin("lock", "command/stubborn", "sh", "-c", script)
     holder.stdout.readline()
-    until(lambda: holder.terminate() or holder.poll() is not None)
+    wait_until(lambda: holder.terminate() or holder.poll() is not None)
     # The command has the same pipe, so this waits for its end, too.
     assert "goes on" in holder.communicate(timeout=PATIENT_SECONDS)[0]
 
@@ -162,7 +162,7 @@ def test_next_process_is_elected_when_the_leader_is_stopped(begin, run, client):
     leaders = {
         name: begin("elect", "--value", name, "command/elect", "sh", "-c", "echo; exec sleep 60") for name in "ab"
     }
-    until(lambda: client.leader("command/elect"))
+    wait_until(lambda: client.leader("command/elect"))
     first = client.leader("command/elect").text
     assert run("elect", "command/elect") == (0, f"{first}\n", "")
     stopped = leaders.pop(first)

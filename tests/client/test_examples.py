@@ -12,6 +12,7 @@ import pytest
 from meteora.client import Client
 from tests.client.conftest import PATIENT_SECONDS
 from tests.house.source import ROOT
+from tests.polling import wait_until
 
 EXAMPLES = ROOT / "examples"
 ADDRESS = '"127.0.0.1:5000"'
@@ -67,13 +68,6 @@ def run_example(tmp_path, endpoints):
 def client(endpoints):
     with Client(endpoints, timeout_seconds=PATIENT_SECONDS) as client:
         yield client
-
-
-def until(condition):
-    end = time.monotonic() + PATIENT_SECONDS
-    while not condition():
-        assert time.monotonic() < end
-        time.sleep(0.01)  # Between looks at a condition: nothing depends on how long.
 
 
 def test_each_example_has_a_test():
@@ -134,7 +128,7 @@ def test_long_work_reports_an_error_after_a_signal(stopping_work, tmp_path):
 
 def test_leader_election(run_example, client):
     processes = {str(each.process.pid): each for each in (run_example("leader_election.py") for _ in range(2))}
-    until(lambda: client.leader("scheduler"))
+    wait_until(lambda: client.leader("scheduler"))
     first = processes.pop(client.leader("scheduler").text)
     assert first.next_line() == f"Process {first.process.pid} leads."
     assert first.stop() == 0
@@ -154,7 +148,7 @@ def test_job_queue(run_example, client):
     jobs = {f"jobs/{number}": f"job {number}" for number in range(5)}
     for key, value in jobs.items():
         client.put(key, value)
-    until(lambda: len(client.entries("results/")) == len(jobs))
+    wait_until(lambda: len(client.entries("results/")) == len(jobs))
     assert {each.key: each.text for each in client.entries("results/")} == {
         f"results/{key}": value.upper() for key, value in jobs.items()
     }
@@ -179,7 +173,7 @@ def test_rate_limit(run_example, client):
 
 def test_barrier(run_example, client):
     ready = [run_example("barrier.py") for _ in range(2)]
-    until(lambda: len(client.entries("barrier/")) == 2)
+    wait_until(lambda: len(client.entries("barrier/")) == 2)
     assert [each.process.poll() for each in ready] == [None, None]
     ready.append(run_example("barrier.py"))
     assert [each.output() for each in ready] == [["All are ready."]] * 3

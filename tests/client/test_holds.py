@@ -16,8 +16,8 @@ import pytest
 from meteora.client import AsyncClient, Client, LeaseLost, LockBusy, LockLost, RequestError
 from tests.client.conftest import PATIENT_SECONDS
 from tests.client.test_blocking import run_apart
-from tests.client.test_examples import until
 from tests.client.test_lock import forever, queued
+from tests.polling import wait_until
 
 
 @pytest.fixture
@@ -420,7 +420,7 @@ def test_loss_of_an_acquired_lock_is_logged_once(run, caplog):
 def test_loss_of_a_threads_acquired_lock_is_logged(client, caplog):
     lock = client.lock("logged for a thread").acquire()
     client.delete(lock.key)
-    until(lambda: "a lock is lost" in caplog.text)
+    wait_until(lambda: "a lock is lost" in caplog.text)
 
 
 @pytest.mark.parametrize("closer", ["block", "another task"])

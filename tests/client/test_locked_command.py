@@ -14,7 +14,7 @@ import pytest
 
 from tests.client.conftest import PATIENT_SECONDS
 from tests.client.test_commands import METEORA, begin, client, run  # noqa: F401  fixtures
-from tests.client.test_examples import until
+from tests.polling import wait_until
 
 STUBBORN = """(setsid sh -c 'trap "" TERM; echo $$ $0; exec sleep 60' $PPID &); sleep 60"""
 """Leaves an orphan in another session that ignores SIGTERM. Prints its id and that of the supervisor."""
@@ -35,7 +35,7 @@ def test_work_ends_with_its_holder(begin, victim, name):
     holder = begin("lock", "--ttl", "3", f"work/{victim}-{name}", "sh", "-c", STUBBORN)
     orphan, supervisor = map(int, holder.stdout.readline().split())
     os.kill(holder.pid if victim == "holder" else supervisor, signal.Signals[name])
-    until(lambda: not is_alive(orphan) and not is_alive(supervisor))
+    wait_until(lambda: not is_alive(orphan) and not is_alive(supervisor))
 
 
 def test_work_of_a_lost_term_ends_before_the_next_term(begin, client):
@@ -150,7 +150,7 @@ def test_ctrl_c_ends_the_script_and_all_work(terminal, client, script):
     terminal.type("\x03")
     assert terminal.expect("prompt>").strip() == ""
     assert not is_alive(job)
-    until(lambda: client.leader("tty/script") is None)
+    wait_until(lambda: client.leader("tty/script") is None)
 
 
 def test_ctrl_c_lets_the_children_clean_up(terminal):
@@ -166,7 +166,7 @@ def test_ctrl_z_stops_the_command_until_fg(terminal):
     command = int(terminal.expect("runs"))
     terminal.type("\x1a")
     terminal.expect("prompt>")
-    until(lambda: state_of(command) == "T")
+    wait_until(lambda: state_of(command) == "T")
     terminal.type("fg; echo status $?\n7\n")
     terminal.expect("status 7")
 

@@ -9,7 +9,7 @@ from meteora.client import Client, LeaseLost
 from meteora.client.core.etcd_methods import LEASE_REVOKE
 from meteora.pb.etcd import rpc_pb2
 from tests.client.conftest import PATIENT_SECONDS
-from tests.client.test_examples import until
+from tests.polling import wait_until
 
 WARNING = "block still runs after losing its lease"
 
@@ -91,7 +91,7 @@ def test_no_warning_repeats_without_an_open_block(endpoints, caplog):
 
     def stay_open(lock):
         lose(lock)
-        until(lambda: sum("lock open is" in line for line in warnings()) >= 3)
+        wait_until(lambda: sum("lock open is" in line for line in warnings()) >= 3)
 
     with Client(endpoints, timeout_seconds=PATIENT_SECONDS) as client:
         acquired = client.lock("acquired").acquire()

@@ -14,7 +14,7 @@ import pytest
 from meteora.client import Client, NotApplied
 from tests.client.conftest import PATIENT_SECONDS
 from tests.client.test_blocking import run_apart
-from tests.client.test_examples import until
+from tests.polling import wait_until
 
 
 @pytest.fixture
@@ -22,7 +22,7 @@ def client(endpoints):
     before = set(threading.enumerate())
     with Client(endpoints, timeout_seconds=PATIENT_SECONDS) as client:
         yield client
-    until(lambda: all(each in before or each.name != "meteora worker" for each in threading.enumerate()))
+    wait_until(lambda: all(each in before or each.name != "meteora worker" for each in threading.enumerate()))
 
 
 class Gate:
@@ -73,14 +73,14 @@ def test_parse_runs_once_for_each_change_without_a_read(client):
     seen = []
     with client.mirror("eager/", parse=lambda **values: seen.append(values)):
         client.put("eager/a", "1")
-        until(lambda: len(seen) > 1)
+        wait_until(lambda: len(seen) > 1)
     assert seen == [{}, {"a": "1"}]
 
 
 def test_exit_in_parse_means_invalid_settings(client, caplog):
     with client.mirror("exit/", parse=lambda a="0": sys.exit("odd") if a == "1" else a) as flags:
         client.put("exit/a", "1")
-        until(lambda: "SystemExit: odd" in caplog.text)
+        wait_until(lambda: "SystemExit: odd" in caplog.text)
         flags.reach(client.put("exit/a", "2"))
         assert flags.settings == "2"
 
@@ -106,7 +106,7 @@ def test_blocked_parse_holds_up_no_lock_and_is_logged(client, caplog, monkeypatc
         client.put("stuck/a", "1")
         assert gate.reached.wait(PATIENT_SECONDS)
         with client.lock("stuck-lock"):
-            until(lambda: flags.settings == {} and "has not returned" in caplog.text)
+            wait_until(lambda: flags.settings == {} and "has not returned" in caplog.text)
 
 
 def test_blocked_log_filter_holds_up_no_lock(client, monkeypatch):
@@ -127,7 +127,7 @@ def test_function_that_outlasts_its_call_writes_nothing(client):
         with suppress(NotApplied):
             return shared.run(lambda _: True)
 
-    until(next_call_is_done)
+    wait_until(next_call_is_done)
     assert client.get("late/late") is None
 
 
@@ -155,7 +155,7 @@ def test_settings_are_as_new_as_an_entry_that_was_read(client, monkeypatch):
     monkeypatch.setattr("meteora.client.recipes.settings.READ_SECONDS", PATIENT_SECONDS)
     with client.mirror("paired/", parse=lambda **values: time.sleep(0.1) or values) as flags:
         client.put("paired/a", "1")
-        until(lambda: "a" in flags)
+        wait_until(lambda: "a" in flags)
         assert flags.settings == {"a": "1"}
 
 
@@ -173,7 +173,7 @@ def test_last_call_of_parse_has_the_newest_values(client, monkeypatch):
             client.put("overtaken/level", "debug")
             assert gate.reached.wait(PATIENT_SECONDS)
             flags.reach(client.put("overtaken/level", "error"))
-        until(lambda: "debug" in applied and applied[-1] == "error")
+        wait_until(lambda: "debug" in applied and applied[-1] == "error")
 
 
 def test_change_waits_for_the_first_call_of_parse(client, monkeypatch):
@@ -256,7 +256,7 @@ for _ in range(2):
 def test_condition_of_until_reads_settings_of_its_state(client):
     with client.mirror("ready/", parse=lambda **values: time.sleep(0.5) or values) as flags:
         client.put("ready/a", "1")
-        until(lambda: "a" in flags)
+        wait_until(lambda: "a" in flags)
         flags.until(lambda _: flags.settings, PATIENT_SECONDS)
 
 

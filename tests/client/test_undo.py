@@ -22,7 +22,8 @@ from meteora.client.past import undo_request
 from meteora.pb import kv_pb2
 from meteora.state.keyspace import past, undo
 from tests.client.conftest import PATIENT_SECONDS
-from tests.server.served import served_cluster, wait_until
+from tests.polling import wait_until
+from tests.server.served import served_cluster
 
 LONG = b"x" * 3_000
 ODD_KEYS = [b"\n", rb"\n", b"\x85", rb"\x85", "\x85".encode(), b"a", b"a ", b"\x1b[2J", "\x7f\x9b\u202e".encode()]

@@ -2,7 +2,6 @@
 
 import asyncio
 import threading
-import time
 from collections import Counter
 from contextlib import contextmanager
 from random import Random
@@ -14,6 +13,7 @@ from meteora.client.core import routing
 from meteora.embedded.proxy import Proxy
 from tests.client.conftest import PATIENT_SECONDS
 from tests.client.recipes import all_recipes
+from tests.polling import wait_until
 from tests.server.served import LoopThread, Protection, config_of, served_cluster, served_node
 
 pytestmark = pytest.mark.long
@@ -31,10 +31,7 @@ def new(old, tmp_path, free_port):
 
 
 def wait_for(read, expected):
-    deadline = time.monotonic() + 2 * PATIENT_SECONDS
-    while read() != expected and time.monotonic() < deadline:
-        time.sleep(0.05)
-    assert read() == expected
+    wait_until(lambda: read() == expected, f"the result is {expected}", 2 * PATIENT_SECONDS)
 
 
 def unaware(clients, config):

@@ -9,8 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.processes import ClusterProcesses, NodeProcess, wait_until
+from tests.cluster.processes import ClusterProcesses, NodeProcess
 from tests.cluster.swapping import Make, Member
+from tests.polling import wait_until
 
 # A node is compiled once, and not at each of its hundreds of starts, whoever may have switched that off.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)

@@ -41,8 +41,9 @@ from meteora.pb.etcd.rpc_pb2_grpc import AuthStub, ClusterStub, KVStub, LeaseStu
 from meteora.pb.kv_pb2_grpc import KvServiceStub
 from tests.archives import extract
 from tests.cluster.earlier_release import unpacked
-from tests.cluster.processes import CHANNEL_OPTIONS, ROOT, ClusterProcesses, NodeProcess, meteora, wait_until
+from tests.cluster.processes import CHANNEL_OPTIONS, ROOT, ClusterProcesses, NodeProcess, meteora
 from tests.cluster.swapping import Member
+from tests.polling import wait_until
 from tests.unit.offline.etcd.files import snapshot_of
 
 SAMPLES: Final = ROOT / "tests" / "data"

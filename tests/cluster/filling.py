@@ -4,7 +4,7 @@ from itertools import count
 from random import Random
 
 from meteora.client import Client, NoRoom, Put
-from tests.cluster.processes import wait_until
+from tests.polling import wait_until
 
 PREFIX = b"filling/"
 QUOTA_BYTES = 2 << 20

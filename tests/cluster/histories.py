@@ -16,7 +16,7 @@ from meteora.errors import NotApplied, OutcomeUnknown, Overloaded
 from meteora.testing.history import History, OperationKind
 from meteora.testing.linearizability import check_history
 from tests.cluster.load import PAUSE_AFTER_ERROR_SECONDS, PinnedNode, Target
-from tests.cluster.processes import wait_until
+from tests.polling import wait_until
 
 KEYS = 5
 

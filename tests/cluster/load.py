@@ -19,7 +19,8 @@ from meteora.client import AsyncClient
 from meteora.errors import NotApplied, OutcomeUnknown, Overloaded
 from meteora.pb import common_pb2, kv_pb2
 from meteora.pb.kv_pb2_grpc import KvServiceStub
-from tests.cluster.processes import CHANNEL_OPTIONS, ClusterProcesses, wait_until
+from tests.cluster.processes import CHANNEL_OPTIONS, ClusterProcesses
+from tests.polling import wait_until
 
 WRITERS_PER_CLIENT = 3
 PAUSE_SECONDS = 0.005

@@ -13,7 +13,8 @@ from typing import Any, Self
 
 import pytest
 
-from tests.cluster.processes import START_SECONDS, NodeProcess, node_status, wait_until
+from tests.cluster.processes import START_SECONDS, NodeProcess, node_status
+from tests.polling import wait_until
 
 RAFT_PORT, KV_PORT = 7000, 5000
 

@@ -16,11 +16,11 @@ from typing import NamedTuple
 
 import grpc
 
-from meteora.embedded.process import wait_until
 from meteora.pb.etcd import rpc_pb2 as pb
 from tests.cluster.processes import meteora
 from tests.cluster.swapping import ALL_KEYS, WAIT_SECONDS, Member
 from tests.etcd.real_etcd import program
+from tests.polling import wait_until
 
 LOGIN = pb.AuthenticateRequest(name="root", password="secret")
 

@@ -17,11 +17,12 @@ from typing import NamedTuple
 import grpc
 import pytest
 
-from meteora.embedded.process import Process, neutral_environment, wait_until
+from meteora.embedded.process import Process, neutral_environment
 from meteora.pb.etcd import rpc_pb2 as pb
 from tests.cluster.namespaces import Hosts
 from tests.cluster.swapping import WAIT_SECONDS, Member
 from tests.etcd.real_etcd import program
+from tests.polling import wait_until
 
 MIN_RATIO = 0.8
 STEADY_SECONDS = 15

@@ -9,12 +9,13 @@ from typing import Any
 
 import grpc
 
-from meteora.embedded.process import Process, neutral_environment, wait_until
+from meteora.embedded.process import Process, neutral_environment
 from meteora.pb.etcd import rpc_pb2 as pb
 from meteora.pb.etcd import rpc_pb2_grpc as stubs
 from tests.cluster.forks import ForkedCommand, have_same_modules
 from tests.cluster.processes import CHANNEL_OPTIONS, NodeProcess
 from tests.etcd.real_etcd import etcdutl, program
+from tests.polling import wait_until
 
 WAIT_SECONDS = 90.0
 CALL_SECONDS = 10.0

@@ -11,9 +11,10 @@ from meteora.client import Client
 from meteora.storage.identity import read_identity
 from meteora.storage.promises_file import read_promises
 from tests.cluster.load import Load, assert_kept
-from tests.cluster.processes import ClusterProcesses, NodeProcess, wait_until
+from tests.cluster.processes import ClusterProcesses, NodeProcess
 from tests.cluster.secure import SecureCluster
 from tests.cluster.test_divergence import forget_client, put_once
+from tests.polling import wait_until
 
 PATIENCE_SECONDS = 60.0
 SOME_WRITES = 50

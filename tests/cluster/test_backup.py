@@ -27,7 +27,8 @@ from meteora.offline.restore import restore_backup
 from meteora.state.backup import BackupReader
 from meteora.state.keyspace.reads import value_of
 from meteora.state.keyspace.records import LATEST
-from tests.cluster.processes import START_SECONDS, ClusterProcesses, NodeProcess, meteora, node_status, put, wait_until
+from tests.cluster.processes import START_SECONDS, ClusterProcesses, NodeProcess, meteora, node_status, put
+from tests.polling import wait_until
 
 WRITERS = 8
 KEYS_PER_WRITER = 50

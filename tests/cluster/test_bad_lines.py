@@ -12,7 +12,8 @@ import pytest
 
 from meteora.testing.proxy import Proxy
 from tests.cluster.histories import Histories
-from tests.cluster.processes import START_SECONDS, ClusterProcesses, wait_until
+from tests.cluster.processes import START_SECONDS, ClusterProcesses
+from tests.polling import wait_until
 
 SERVES_AGAIN_SECONDS = 15.0
 

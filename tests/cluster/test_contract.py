@@ -15,7 +15,8 @@ from typing import Any
 
 import pytest
 
-from tests.cluster.processes import GRPCURL, ROOT, START_SECONDS, ClusterProcesses, NodeProcess, wait_until
+from tests.cluster.processes import GRPCURL, ROOT, START_SECONDS, ClusterProcesses, NodeProcess
+from tests.polling import wait_until
 
 THREE_NODES = {
     1: "meteora start -i 1 -a 0.0.0.0 -r 7001 -k 5001 -d /tmp/meteora/1/data -l",

@@ -14,7 +14,8 @@ from meteora.pb import kv_pb2
 from meteora.pb.kv_pb2_grpc import KvServiceStub
 from tests.cluster.filling import PREFIX, WAIT_SECONDS, fill, wait_until_free, wait_until_full
 from tests.cluster.load import Load, assert_kept
-from tests.cluster.processes import CHANNEL_OPTIONS, START_SECONDS, ClusterProcesses, NodeProcess, wait_until
+from tests.cluster.processes import CHANNEL_OPTIONS, START_SECONDS, ClusterProcesses, NodeProcess
+from tests.polling import wait_until
 
 pytestmark = pytest.mark.faults
 

@@ -10,15 +10,8 @@ from meteora.pb import common_pb2, kv_pb2
 from meteora.pb.kv_pb2_grpc import KvServiceStub
 from meteora.state.records import new_database, session_key
 from meteora.storage.rocks import WriteBatch
-from tests.cluster.processes import (
-    CHANNEL_OPTIONS,
-    START_SECONDS,
-    ClusterProcesses,
-    NodeProcess,
-    meteora,
-    node_status,
-    wait_until,
-)
+from tests.cluster.processes import CHANNEL_OPTIONS, START_SECONDS, ClusterProcesses, NodeProcess, meteora, node_status
+from tests.polling import wait_until
 
 CLIENT_ID = 77
 

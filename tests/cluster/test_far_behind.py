@@ -16,7 +16,8 @@ import pytest
 from meteora.client import AsyncClient
 from meteora.pb import kv_pb2
 from tests.cluster.load import Load, assert_kept
-from tests.cluster.processes import START_SECONDS, ClusterProcesses, node_status, wait_until
+from tests.cluster.processes import START_SECONDS, ClusterProcesses, node_status
+from tests.polling import wait_until
 
 pytestmark = [pytest.mark.faults, pytest.mark.timeout(1800)]
 

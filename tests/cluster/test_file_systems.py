@@ -10,7 +10,7 @@ import pytest
 
 from meteora.client import Client
 from tests.cluster.processes import NodeProcess
-from tests.server.served import wait_until
+from tests.polling import wait_until
 
 pytestmark = pytest.mark.faults
 

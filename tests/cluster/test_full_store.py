@@ -12,7 +12,8 @@ from meteora.pb.etcd import rpc_pb2
 from meteora.pb.etcd.rpc_pb2_grpc import LeaseStub, MaintenanceStub
 from tests.cluster.earlier_release import RELEASE_0_3_0, unpacked
 from tests.cluster.filling import PREFIX, QUOTA_BYTES, WAIT_SECONDS, fill, wait_until_free, wait_until_full
-from tests.cluster.processes import CHANNEL_OPTIONS, ClusterProcesses, wait_until
+from tests.cluster.processes import CHANNEL_OPTIONS, ClusterProcesses
+from tests.polling import wait_until
 
 
 @pytest.fixture

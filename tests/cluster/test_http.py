@@ -3,7 +3,8 @@
 import http.client
 import json
 
-from tests.cluster.processes import START_SECONDS, ClusterProcesses, wait_until
+from tests.cluster.processes import START_SECONDS, ClusterProcesses
+from tests.polling import wait_until
 
 ASK_SECONDS = 10.0
 

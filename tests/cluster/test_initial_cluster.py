@@ -16,7 +16,7 @@ import grpc
 import pytest
 
 from tests.certificates import Authority, Pair
-from tests.cluster.processes import NodeProcess, get, meteora, node_status, put, wait_until
+from tests.cluster.processes import NodeProcess, get, meteora, node_status, put
 from tests.deploy.manifests import (
     compose,
     container,
@@ -25,6 +25,7 @@ from tests.deploy.manifests import (
     pod_environment,
     secure_stateful_set,
 )
+from tests.polling import wait_until
 
 PATIENCE_SECONDS = 30.0
 

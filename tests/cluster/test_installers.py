@@ -14,10 +14,10 @@ import grpc
 import pytest
 
 from meteora.cli import run
-from meteora.embedded.process import wait_until
 from meteora.pb.etcd import rpc_pb2 as pb
 from tests.cluster.swapping import WAIT_SECONDS, Member
 from tests.etcd.real_etcd import program
+from tests.polling import wait_until
 
 INTACT = "established TCP streaming connection with remote peer"
 REMOVED = "the member has been permanently removed from the cluster"

@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.processes import ROOT, START_SECONDS, get, node_status, put, wait_until
+from tests.cluster.processes import ROOT, START_SECONDS, get, node_status, put
+from tests.polling import wait_until
 from tools import cluster
 
 KV_PORTS = (5001, 5002, 5003)

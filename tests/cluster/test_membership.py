@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.processes import NodeProcess, get, meteora, node_status, put, wait_until
+from tests.cluster.processes import NodeProcess, get, meteora, node_status, put
+from tests.polling import wait_until
 
 SETTLE_SECONDS = 20.0
 """For all nodes to agree who is in the cluster."""

@@ -12,7 +12,8 @@ import pytest
 
 from tests.cluster.histories import Histories
 from tests.cluster.namespaces import ClusterOnHosts, Hosts
-from tests.cluster.processes import START_SECONDS, wait_until
+from tests.cluster.processes import START_SECONDS
+from tests.polling import wait_until
 
 pytestmark = pytest.mark.faults
 

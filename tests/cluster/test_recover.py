@@ -9,16 +9,8 @@ from pathlib import Path
 import pytest
 
 from meteora.client import Client
-from tests.cluster.processes import (
-    START_SECONDS,
-    ClusterProcesses,
-    NodeProcess,
-    get,
-    meteora,
-    node_status,
-    put,
-    wait_until,
-)
+from tests.cluster.processes import START_SECONDS, ClusterProcesses, NodeProcess, get, meteora, node_status, put
+from tests.polling import wait_until
 
 KEYS = [b"key%d" % number for number in range(20)]
 

@@ -8,7 +8,8 @@ import pytest
 from meteora.client import Client
 from tests.cluster.histories import Histories
 from tests.cluster.load import Load, assert_kept
-from tests.cluster.processes import START_SECONDS, ClusterProcesses, node_status, wait_until
+from tests.cluster.processes import START_SECONDS, ClusterProcesses, node_status
+from tests.polling import wait_until
 
 SOME_WRITES = 200
 

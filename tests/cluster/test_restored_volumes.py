@@ -6,7 +6,8 @@ import pytest
 
 from meteora.client import Client
 from meteora.embedded.process import stop_all
-from tests.cluster.processes import START_SECONDS, ClusterProcesses, wait_until
+from tests.cluster.processes import START_SECONDS, ClusterProcesses
+from tests.polling import wait_until
 
 LOST_WRITES = 30
 

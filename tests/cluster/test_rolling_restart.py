@@ -8,7 +8,8 @@ import grpc
 
 from meteora.pb import kv_pb2
 from meteora.pb.kv_pb2_grpc import KvServiceStub
-from tests.cluster.processes import START_SECONDS, ClusterProcesses, NodeProcess, wait_until
+from tests.cluster.processes import START_SECONDS, ClusterProcesses, NodeProcess
+from tests.polling import wait_until
 
 CALLERS = 8
 CALLS_BETWEEN = 100

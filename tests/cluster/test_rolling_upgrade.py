@@ -31,7 +31,8 @@ from tests.cluster.earlier_release import (
     unpacked,
 )
 from tests.cluster.load import PAUSE_SECONDS, Load, assert_kept
-from tests.cluster.processes import CHANNEL_OPTIONS, ClusterProcesses, NodeProcess, meteora, wait_until
+from tests.cluster.processes import CHANNEL_OPTIONS, ClusterProcesses, NodeProcess, meteora
+from tests.polling import wait_until
 
 LEVEL_SECONDS = 15.0
 """For the leader to hear from everybody, and to raise the level."""

@@ -8,8 +8,9 @@ from pathlib import Path
 import pytest
 
 from meteora.client import AsyncClient
-from tests.cluster.processes import START_SECONDS, NodeProcess, meteora, wait_until
+from tests.cluster.processes import START_SECONDS, NodeProcess, meteora
 from tests.cluster.secure import SecureCluster
+from tests.polling import wait_until
 
 ROOT_PASSWORD = "not in any log 1"
 ALICE_PASSWORD = "not in any log 2"

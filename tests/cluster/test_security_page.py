@@ -11,7 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.processes import ROOT, START_SECONDS, NodeProcess, wait_until
+from tests.cluster.processes import ROOT, START_SECONDS, NodeProcess
+from tests.polling import wait_until
 
 PAGE = (ROOT / "docs/deployment/tls.md").read_text()
 BLOCKS = re.findall(r"^```sh\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)

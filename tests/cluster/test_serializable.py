@@ -11,7 +11,8 @@ from meteora.client import Client
 from meteora.pb import kv_pb2
 from meteora.pb.kv_pb2_grpc import KvServiceStub
 from tests.cluster.namespaces import ClusterOnHosts, Hosts
-from tests.cluster.processes import CHANNEL_OPTIONS, START_SECONDS, wait_until
+from tests.cluster.processes import CHANNEL_OPTIONS, START_SECONDS
+from tests.polling import wait_until
 
 CALL_SECONDS = 10.0
 

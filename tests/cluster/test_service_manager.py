@@ -6,8 +6,9 @@ from contextlib import ExitStack
 from pathlib import Path
 from select import select
 
-from meteora.embedded.process import START, Process, neutral_environment, wait_until
+from meteora.embedded.process import START, Process, neutral_environment
 from tests.cluster.processes import NodeProcess
+from tests.polling import wait_until
 
 READY_LINE = "ready to serve client requests"
 

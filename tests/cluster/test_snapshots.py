@@ -10,7 +10,8 @@ from meteora.client import Client
 from meteora.pb import kv_pb2
 from meteora.pb.kv_pb2_grpc import KvServiceStub
 from tests.cluster.load import Load, assert_kept
-from tests.cluster.processes import CHANNEL_OPTIONS, START_SECONDS, ClusterProcesses, wait_until
+from tests.cluster.processes import CHANNEL_OPTIONS, START_SECONDS, ClusterProcesses
+from tests.polling import wait_until
 
 pytestmark = pytest.mark.faults
 

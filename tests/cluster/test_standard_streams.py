@@ -11,7 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.processes import START_SECONDS, NodeProcess, node_status, put, wait_until
+from tests.cluster.processes import START_SECONDS, NodeProcess, node_status, put
+from tests.polling import wait_until
 
 
 def with_streams(redirections: str) -> list[str]:

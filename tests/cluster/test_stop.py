@@ -10,15 +10,8 @@ import pytest
 from meteora.raft import RoleName
 from tests.cluster.burst import Burst
 from tests.cluster.load import Load, assert_kept
-from tests.cluster.processes import (
-    START_SECONDS,
-    ClusterProcesses,
-    NodeProcess,
-    get,
-    node_status,
-    put,
-    wait_until,
-)
+from tests.cluster.processes import START_SECONDS, ClusterProcesses, NodeProcess, get, node_status, put
+from tests.polling import wait_until
 
 SOME_WRITES = 200
 

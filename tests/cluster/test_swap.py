@@ -21,7 +21,6 @@ import grpc
 import pytest
 
 from meteora.client import AsyncClient, Client
-from meteora.embedded.process import wait_until
 from meteora.migrate.etcd_members import fetch_members
 from meteora.pb.etcd import rpc_pb2 as pb
 from meteora.pb.etcd.rpc_pb2_grpc import KVStub, WatchStub
@@ -30,6 +29,7 @@ from tests.cluster.earlier_release import RELEASE_0_5_0, unpacked
 from tests.cluster.processes import CHANNEL_OPTIONS, meteora
 from tests.cluster.swapping import ALL_KEYS, CALL_SECONDS, WAIT_SECONDS, Make, Member
 from tests.etcd.real_etcd import etcdutl
+from tests.polling import wait_until
 from tests.tokens import expire_before_next_stream
 
 

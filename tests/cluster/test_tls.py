@@ -16,8 +16,9 @@ import pytest
 
 from meteora.client import AsyncClient
 from tests.certificates import LONG_AGO, YESTERDAY, Authority, Pair
-from tests.cluster.processes import PLAIN, START_SECONDS, NodeProcess, grpcurl, meteora, wait_until
+from tests.cluster.processes import PLAIN, START_SECONDS, NodeProcess, grpcurl, meteora
 from tests.cluster.secure import SecureCluster
+from tests.polling import wait_until
 
 STATUS = "meteora.raft.RaftService/Status"
 

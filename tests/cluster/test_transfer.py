@@ -3,7 +3,8 @@
 import subprocess
 
 from meteora.client import Client
-from tests.cluster.processes import START_SECONDS, ClusterProcesses, meteora, wait_until
+from tests.cluster.processes import START_SECONDS, ClusterProcesses, meteora
+from tests.polling import wait_until
 
 
 def transfer(cluster: ClusterProcesses, asked: int, node_id: int) -> "subprocess.CompletedProcess[str]":

@@ -17,7 +17,8 @@ from meteora.client import AsyncClient, Client, Permission, end_of_prefix
 from meteora.errors import PermissionDenied, Unauthenticated
 from meteora.pb import common_pb2, raft_pb2
 from meteora.pb.raft_pb2_grpc import RaftServiceStub
-from tests.cluster.processes import ClusterProcesses, NodeProcess, grpcurl, meteora, wait_until
+from tests.cluster.processes import ClusterProcesses, NodeProcess, grpcurl, meteora
+from tests.polling import wait_until
 
 ROOT_PASSWORD = "not in any log 1"
 ALICE_PASSWORD = "not in any log 2"

@@ -9,7 +9,8 @@ import pytest
 from meteora.pb.etcd import rpc_pb2 as pb
 from meteora.pb.etcd.rpc_pb2_grpc import WatchStub
 from tests.cluster.load import Load
-from tests.cluster.processes import CHANNEL_OPTIONS, START_SECONDS, ClusterProcesses, wait_until
+from tests.cluster.processes import CHANNEL_OPTIONS, START_SECONDS, ClusterProcesses
+from tests.polling import wait_until
 
 SOME_WRITES = 300
 WATCHERS = 6

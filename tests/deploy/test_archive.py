@@ -12,7 +12,8 @@ import pytest
 from tests.deploy.manifests import DEPLOY, manifests, stateful_set
 from tests.deploy.test_kubernetes import RELEASES
 from tests.deploy.test_systemd import analyze, needs_systemd
-from tests.server.served import served_cluster, wait_until
+from tests.polling import wait_until
+from tests.server.served import served_cluster
 
 (DEPLOYMENT,) = manifests(DEPLOY / "kubernetes-archive" / "deployment.yaml")
 POD = DEPLOYMENT["spec"]["template"]

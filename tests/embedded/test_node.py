@@ -12,9 +12,9 @@ import pytest
 from meteora import Node
 from meteora.client import TlsConfig
 from meteora.embedded.cluster import Cluster
-from meteora.embedded.process import wait_until
 from meteora.errors import AddressInUse, ConfigurationError, DataDirectoryError, JoinRefused, MeteoraError, StartupError
 from tests.embedded.waiting import PATIENT_SECONDS, is_alive, is_paused, wait_for_end
+from tests.polling import wait_until
 
 pytestmark = pytest.mark.usefixtures("no_leaks")
 

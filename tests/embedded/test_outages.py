@@ -8,9 +8,9 @@ import weakref
 import pytest
 
 from meteora.embedded.cluster import Cluster
-from meteora.embedded.process import wait_until
 from tests.client.conftest import PATIENT_SECONDS
 from tests.client.test_blocking import run_apart
+from tests.polling import wait_until
 
 OUTAGE = ["mirrors are not current", "mirrors are current again"]
 REST_SECONDS = 0.6

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from meteora.embedded.process import wait_until
+from tests.polling import wait_until
 
 PATIENT_SECONDS = 60.0
 

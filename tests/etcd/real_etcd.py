@@ -14,7 +14,8 @@ import pytest
 
 from meteora.pb.etcd import rpc_pb2 as pb
 from meteora.pb.etcd.rpc_pb2_grpc import KVStub, MaintenanceStub
-from tests.server.served import CALL_SECONDS, CHANNEL_OPTIONS, wait_until
+from tests.polling import wait_until
+from tests.server.served import CALL_SECONDS, CHANNEL_OPTIONS
 from tools.find_etcd import find_etcd
 
 

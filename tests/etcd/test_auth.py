@@ -13,7 +13,8 @@ from meteora.pb.etcd.rpc_pb2_grpc import AuthStub, ClusterStub, KVStub, LeaseStu
 from tests.etcd.test_copying import copied
 from tests.etcd.test_gateway import Http, b64
 from tests.etcd.test_kv import refusal
-from tests.server.served import CALL_SECONDS, served_cluster, wait_until
+from tests.polling import wait_until
+from tests.server.served import CALL_SECONDS, served_cluster
 
 NO_USER = ("INVALID_ARGUMENT", "etcdserver: user name is empty")
 DENIED = ("PERMISSION_DENIED", "etcdserver: permission denied")

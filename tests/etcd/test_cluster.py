@@ -13,7 +13,8 @@ from meteora.pb import common_pb2, peer_pb2
 from meteora.pb.etcd import rpc_pb2 as pb
 from meteora.pb.etcd.rpc_pb2_grpc import ClusterStub
 from tests.etcd.test_kv import refusal
-from tests.server.served import CALL_SECONDS, Protection, config_of, served_cluster, served_node, wait_until
+from tests.polling import wait_until
+from tests.server.served import CALL_SECONDS, Protection, config_of, served_cluster, served_node
 
 NO_MEMBER = ("NOT_FOUND", "etcdserver: member not found")
 BAD_URLS = ("INVALID_ARGUMENT", "etcdserver: given member URLs are invalid")

@@ -31,7 +31,8 @@ from meteora.pb.etcd import rpc_pb2 as pb
 from meteora.pb.etcd.rpc_pb2_grpc import AuthStub
 from tests.etcd.conftest import Store, Watcher
 from tests.etcd.real_etcd import running_etcd
-from tests.server.served import CALL_SECONDS, CHANNEL_OPTIONS, Protection, served_cluster, wait_until
+from tests.polling import wait_until
+from tests.server.served import CALL_SECONDS, CHANNEL_OPTIONS, Protection, served_cluster
 
 ROOT = ("root", "secret")
 LEASES = (7, -7, 1 << 40)

@@ -13,7 +13,8 @@ from meteora.pb.etcd import rpc_pb2
 from meteora.pb.kv_pb2_grpc import KvServiceStub
 from meteora.server.services.etcd.routes import ROUTES
 from tests.etcd.conftest import STREAM_SECONDS
-from tests.server.served import CALL_SECONDS, Protection, served_cluster, wait_until
+from tests.polling import wait_until
+from tests.server.served import CALL_SECONDS, Protection, served_cluster
 
 
 def b64(text: str) -> str:

@@ -8,7 +8,8 @@ from meteora.node.disk import history
 from meteora.pb.maintenance_pb2 import RevisionTimesReq
 from meteora.pb.maintenance_pb2_grpc import MaintenanceServiceStub
 from tests.etcd.conftest import Store
-from tests.server.served import CALL_SECONDS, served_cluster, wait_until
+from tests.polling import wait_until
+from tests.server.served import CALL_SECONDS, served_cluster
 
 QUOTA_BYTES = 16 << 20
 

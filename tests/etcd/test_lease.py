@@ -12,7 +12,8 @@ from meteora.pb.etcd.kv_pb2 import Event
 from meteora.pb.raft_pb2 import TransferReq
 from tests.etcd.conftest import Store
 from tests.etcd.test_kv import keys, refusal
-from tests.server.served import CALL_SECONDS, served_cluster, wait_until
+from tests.polling import wait_until
+from tests.server.served import CALL_SECONDS, served_cluster
 
 NO_LEASE = 99
 ALL = (b"\x00", b"\x00")

@@ -11,7 +11,8 @@ from meteora.pb.etcd.rpc_pb2_grpc import KVStub, LeaseStub
 from meteora.pb.peer_pb2 import LeasesReq
 from tests.etcd.test_kv import refusal
 from tests.etcd.test_watch_users import token_of
-from tests.server.served import CALL_SECONDS, served_cluster, wait_until
+from tests.polling import wait_until
+from tests.server.served import CALL_SECONDS, served_cluster
 
 DENIED = ("PERMISSION_DENIED", "etcdserver: permission denied")
 NO_USER = ("INVALID_ARGUMENT", "etcdserver: user name is empty")

@@ -12,7 +12,8 @@ from meteora.pb.etcd.election_pb2_grpc import ElectionStub
 from meteora.pb.etcd.lock_pb2_grpc import LockStub
 from meteora.server.services.etcd.claims import Claims
 from tests.etcd.test_kv import compare, keys, op_put, refusal
-from tests.server.served import CALL_SECONDS, wait_until
+from tests.polling import wait_until
+from tests.server.served import CALL_SECONDS
 
 BELOW_N = (b"n/", b"n0")
 

@@ -10,7 +10,8 @@ from meteora.pb.etcd import rpc_pb2 as pb
 from meteora.rpc.host import slots
 from tests.etcd.conftest import Store, Watcher
 from tests.etcd.test_bounds import failure, post
-from tests.server.served import CALL_SECONDS, Protection, served_cluster, wait_until
+from tests.polling import wait_until
+from tests.server.served import CALL_SECONDS, Protection, served_cluster
 
 PLACES, WATCHES = 32, 28
 WATCH = '{"create_request": {}}'

@@ -12,7 +12,8 @@ from meteora.pb.etcd import rpc_pb2 as pb
 from meteora.server.services.etcd import long_events
 from tests.etcd.conftest import Store, Watcher
 from tests.etcd.test_kv import ALL
-from tests.server.served import CALL_SECONDS, Protection, served_cluster, wait_until
+from tests.polling import wait_until
+from tests.server.served import CALL_SECONDS, Protection, served_cluster
 
 VALUE = bytes(1_000_000)
 EVENTS = 40

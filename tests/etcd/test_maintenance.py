@@ -11,7 +11,8 @@ from meteora.pb.etcd.rpc_pb2_grpc import KVStub, MaintenanceStub
 from meteora.state.backup import BackupReader
 from tests.etcd.conftest import Store
 from tests.etcd.test_kv import refusal
-from tests.server.served import CALL_SECONDS, served_cluster, wait_until
+from tests.polling import wait_until
+from tests.server.served import CALL_SECONDS, served_cluster
 
 NO_SPACE = ("RESOURCE_EXHAUSTED", "etcdserver: mvcc: database space exceeded")
 

@@ -16,7 +16,8 @@ from meteora.storage import external_sort
 from tests.etcd.conftest import Store
 from tests.etcd.test_auth import DENIED, Caller
 from tests.etcd.test_snapshots import PASSWORDS, add_users, root_of
-from tests.server.served import config_of, served_cluster, served_node, wait_until
+from tests.polling import wait_until
+from tests.server.served import config_of, served_cluster, served_node
 
 pytestmark = pytest.mark.long
 

@@ -15,7 +15,8 @@ from meteora.pb.etcd.election_pb2_grpc import ElectionStub
 from meteora.pb.etcd.rpc_pb2_grpc import KVStub, LeaseStub, MaintenanceStub
 from tests.etcd.conftest import STREAM_SECONDS, Store, Watcher
 from tests.etcd.test_kv import refusal
-from tests.server.served import CALL_SECONDS, served_cluster, wait_until
+from tests.polling import wait_until
+from tests.server.served import CALL_SECONDS, served_cluster
 
 SETTINGS, PING, ACK = 4, 6, 1
 """Types of HTTP/2 frames, and a flag."""

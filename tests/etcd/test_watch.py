@@ -11,7 +11,8 @@ from meteora.pb.etcd import rpc_pb2 as pb
 from meteora.pb.etcd.kv_pb2 import Event, KeyValue
 from tests.etcd.conftest import Watcher
 from tests.etcd.test_kv import ALL, op_delete, op_put
-from tests.server.served import PATIENCE_SECONDS, wait_until
+from tests.polling import wait_until
+from tests.server.served import PATIENCE_SECONDS
 
 COMPACTED = "etcdserver: mvcc: required revision has been compacted"
 

@@ -71,6 +71,7 @@ from meteora.transport.interface import DiskUsage, Identity, OutgoingSnapshot, P
 from meteora.web import WebApplication
 from tests.fuzz.messages import METHODS, response_type
 from tests.fuzz.wire import Wire, judge, nothing_logged
+from tests.polling import until
 
 CLUSTER = 7
 MAX_VALUE_BYTES = 65_536
@@ -213,13 +214,8 @@ class Served:
         self.state_machine = state_machine
         self.node = Node(settings, log, state_machine, snapshots)
         self.node.start(_NoPeers())
-        await self._until(lambda: self.node.feature_level.current == SUPPORTED_LEVEL)
+        await until(lambda: self.node.feature_level.current == SUPPORTED_LEVEL, 60)
         self._serve()
-
-    async def _until(self, condition: Callable[[], bool]) -> None:
-        async with asyncio.timeout(60):
-            while not condition():
-                await asyncio.sleep(0.01)
 
     def _new_state_machine(self, path: Path) -> StateMachine:
         disk = self.disk

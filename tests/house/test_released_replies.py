@@ -8,7 +8,8 @@ from meteora.pb import maintenance_pb2, maintenance_pb2_grpc
 from tests.cluster.earlier_release import RELEASE_0_5_0
 from tests.house.source import ROOT
 from tests.house.test_public_surface import proto_facts
-from tests.server.served import served_cluster, wait_until
+from tests.polling import wait_until
+from tests.server.served import served_cluster
 
 
 def exported(node):

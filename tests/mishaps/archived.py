@@ -15,9 +15,9 @@ from meteora.client.core.etcd_methods import RANGE
 from meteora.errors import MeteoraError
 from meteora.pb.etcd import rpc_pb2
 from tests.cluster.forks import ForkedCommand
-from tests.cluster.processes import wait_until
 from tests.mishaps.cluster import ROOT_PASSWORD, Cluster
 from tests.mishaps.hosts import FOLDER, PATIENCE_SECONDS
+from tests.polling import wait_until
 
 ARCHIVE = FOLDER / "archive"
 

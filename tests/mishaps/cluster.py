@@ -6,9 +6,10 @@ from typing import Self
 
 from meteora.client import Client, Permission, end_of_prefix
 from tests.certificates import Authority
-from tests.cluster.processes import meteora, wait_until
+from tests.cluster.processes import meteora
 from tests.mishaps.hosts import FOLDER, PATIENCE_SECONDS, USER, Host, system
 from tests.mishaps.model import LOGIN, PREFIX, Load, Model
+from tests.polling import wait_until
 
 NUMBERS = (1, 2, 3)
 ROOT_PASSWORD = "password of root"

@@ -11,11 +11,12 @@ from random import Random
 import pytest
 
 from meteora.client import Client
-from tests.cluster.processes import NodeProcess, wait_until
+from tests.cluster.processes import NodeProcess
 from tests.mishaps.advice import recover_newest
 from tests.mishaps.cluster import Cluster
 from tests.mishaps.hosts import PATIENCE_SECONDS, Host, remove, unharmed
 from tests.mishaps.model import LOGIN
+from tests.polling import wait_until
 
 OTHER_PORTS = 100
 """Added to a member's ports for a second process."""

@@ -7,8 +7,8 @@ from contextlib import suppress
 
 from meteora.client import Client
 from meteora.errors import MeteoraError, NotApplied
-from tests.cluster.processes import wait_until
 from tests.mishaps.hosts import PATIENCE_SECONDS
+from tests.polling import wait_until
 
 PREFIX = "app/"
 LOGIN = {"username": "app", "password": "password of app"}

@@ -8,10 +8,10 @@ import time
 
 from meteora.storage.etcd_files import BARS
 from meteora.storage.layout import NESTED
-from tests.cluster.processes import wait_until
 from tests.mishaps import advice
 from tests.mishaps.hosts import PATIENCE_SECONDS, remove, system
 from tests.mishaps.swap_cluster import SwapCluster, SwapHost
+from tests.polling import wait_until
 
 POLL_SECONDS = 1.0
 

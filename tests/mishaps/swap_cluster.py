@@ -6,10 +6,11 @@ from collections.abc import Sequence
 from typing import Any
 
 from meteora.embedded.process import Process
-from tests.cluster.processes import NodeProcess, wait_until
+from tests.cluster.processes import NodeProcess
 from tests.mishaps.cluster import NUMBERS, ROOT_PASSWORD, Cluster
 from tests.mishaps.hosts import AS_USER, PATIENCE_SECONDS, VOLUME_BYTES, Host
 from tests.mishaps.model import LOGIN, PREFIX
+from tests.polling import wait_until
 from tools.find_etcd import find_etcd
 
 

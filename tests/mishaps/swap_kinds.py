@@ -8,12 +8,12 @@ from random import Random
 
 import pytest
 
-from tests.cluster.processes import wait_until
 from tests.mishaps import kinds
 from tests.mishaps.hosts import PATIENCE_SECONDS, system, unharmed
 from tests.mishaps.model import value_of
 from tests.mishaps.swap_advice import finish_swap
 from tests.mishaps.swap_cluster import SwapCluster, SwapHost
+from tests.polling import wait_until
 
 STEPS = ("found etcd's data", "converting", "converted", "created a cluster", "set aside", "serving")
 """Log lines of a swap, in their order."""

@@ -10,7 +10,7 @@ from meteora.client import AsyncClient, Client, HistoryGone, NotSupported, Put
 from meteora.client.recipes.shared_calls import MAX_ETCD_KEYS
 from meteora.errors import NoRoom, NotApplied, OutcomeUnknown
 from tests.client.conftest import PATIENT_SECONDS
-from tests.server.served import wait_until
+from tests.polling import wait_until
 
 
 @pytest.fixture

@@ -12,7 +12,8 @@ from meteora.pb.etcd import rpc_pb2 as pb
 from meteora.pb.etcd.rpc_pb2_grpc import AuthStub
 from tests.certificates import Authority
 from tests.client.conftest import PATIENT_SECONDS
-from tests.server.served import CALL_SECONDS, CHANNEL_OPTIONS, wait_until
+from tests.polling import wait_until
+from tests.server.served import CALL_SECONDS, CHANNEL_OPTIONS
 
 
 def enable_auth(address: str) -> None:

@@ -1,7 +1,7 @@
 """Parts for the tests of this folder: a test method, its server, and its caller."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Coroutine
 from contextlib import asynccontextmanager
 from typing import Any
 
@@ -82,13 +82,6 @@ async def failure_of(call: Awaitable[object]) -> grpc.aio.AioRpcError:
     except grpc.aio.AioRpcError as error:
         return error
     raise AssertionError(f"answered {response!r}")
-
-
-async def until(condition: Callable[[], object]) -> None:
-    """Waits for a condition."""
-    async with asyncio.timeout(PATIENCE_SECONDS):
-        while not condition():
-            await asyncio.sleep(0.005)
 
 
 class Hanging:

@@ -12,6 +12,7 @@ from meteora.http2.frames import DATA, END_HEADERS, END_STREAM, HEADERS, RST_STR
 from meteora.rpc.client.call import ClientCall, request_headers
 from meteora.rpc.wire.metadata import encode_metadata
 from meteora.rpc.wire.status import CallFailed, StatusCode
+from tests.polling import until
 from tests.rpc.http2_client import framed
 from tests.rpc.probe import (
     MAX_MESSAGE_BYTES,
@@ -23,7 +24,6 @@ from tests.rpc.probe import (
     serving,
     stream_stream,
     unary_unary,
-    until,
 )
 from tests.unit.http2.peers import client_of_peer
 

@@ -15,6 +15,7 @@ from meteora.pb.kv_pb2_grpc import KvServiceServicer, add_KvServiceServicer_to_s
 from meteora.pb.raft_pb2_grpc import RaftServiceServicer, add_RaftServiceServicer_to_server
 from meteora.rpc.host import RpcServer
 from meteora.rpc.host.call import ServerCall
+from tests.polling import until
 from tests.rpc.http2_client import framed, http2_client
 from tests.rpc.probe import (
     MAX_MESSAGE_BYTES,
@@ -32,7 +33,6 @@ from tests.rpc.probe import (
     stream_unary,
     unary_stream,
     unary_unary,
-    until,
 )
 
 NoLeakedTasks = Callable[[], AbstractAsyncContextManager[None]]

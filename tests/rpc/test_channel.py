@@ -9,6 +9,7 @@ import grpc
 
 from meteora.http2 import ClientConnection, connect
 from meteora.rpc.client.channel import Http2Channel
+from tests.polling import until
 from tests.rpc.probe import (
     MAX_MESSAGE_BYTES,
     METHOD,
@@ -21,7 +22,6 @@ from tests.rpc.probe import (
     serving,
     stream_stream,
     unary_unary,
-    until,
 )
 
 LARGE = bytes(MAX_MESSAGE_BYTES - 1000)

@@ -11,8 +11,9 @@ from meteora.rpc.host import Duplex, RpcServer, responses_of
 from meteora.rpc.host.duplex_call import FLUSH_BYTES
 from meteora.rpc.host.request_stream import REQUESTS_IN_TURN
 from meteora.rpc.wire.status import CallFailed, StatusCode
+from tests.polling import until
 from tests.rpc.http2_client import framed, http2_client
-from tests.rpc.probe import MAX_MESSAGE_BYTES, METHOD, NAME, SERVICE, channel_to, register, run, running, until
+from tests.rpc.probe import MAX_MESSAGE_BYTES, METHOD, NAME, SERVICE, channel_to, register, run, running
 
 
 class Echo(Duplex):

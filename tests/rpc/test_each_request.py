@@ -12,8 +12,9 @@ import pytest
 from meteora.rpc.host import each_request
 from meteora.rpc.host.call import ServerCall
 from meteora.rpc.host.listener import BACKLOG
+from tests.polling import until
 from tests.rpc.http2_client import framed, http2_client
-from tests.rpc.probe import METHOD, Context, calling, echo, run, serving, stream_stream, until
+from tests.rpc.probe import METHOD, Context, calling, echo, run, serving, stream_stream
 
 
 def calls_left() -> list[ServerCall]:

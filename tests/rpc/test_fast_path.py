@@ -11,6 +11,7 @@ import pytest
 from meteora.fairness import RESERVE_SHARE
 from meteora.rpc.host import Parts, RpcServer, admission
 from meteora.rpc.wire.status import CallFailed, StatusCode
+from tests.polling import until
 from tests.rpc.http2_client import framed, http2_client
 from tests.rpc.probe import (
     MAX_MESSAGE_BYTES,
@@ -24,7 +25,6 @@ from tests.rpc.probe import (
     run,
     running,
     unary_unary,
-    until,
 )
 
 SHORT_SECONDS = 0.2

@@ -13,6 +13,7 @@ import pytest
 from meteora.errors import AddressInUse
 from meteora.rpc.host import RpcServer
 from tests.ipv6 import needs_ipv6
+from tests.polling import until
 from tests.rpc.probe import (
     METHOD,
     Context,
@@ -27,7 +28,6 @@ from tests.rpc.probe import (
     serving,
     stream_stream,
     unary_unary,
-    until,
 )
 
 NoLeakedTasks = Callable[[], AbstractAsyncContextManager[None]]

@@ -8,6 +8,7 @@ import pytest
 
 from meteora.pb import kv_pb2
 from meteora.rpc.host import Parts
+from tests.polling import until
 from tests.rpc.http2_client import Response, framed, http2_client
 from tests.rpc.probe import (
     MAX_MESSAGE_BYTES,
@@ -22,7 +23,6 @@ from tests.rpc.probe import (
     serving,
     stream_stream,
     unary_unary,
-    until,
 )
 
 PARSED = unary_unary(

@@ -7,19 +7,9 @@ import pytest
 
 from meteora.http2 import Bounds
 from meteora.rpc.host import RpcServer
+from tests.polling import until
 from tests.rpc.http2_client import CHUNK_BYTES, Response, framed, http2_client
-from tests.rpc.probe import (
-    MAX_MESSAGE_BYTES,
-    Context,
-    Hanging,
-    echo,
-    register,
-    run,
-    running,
-    serving,
-    unary_unary,
-    until,
-)
+from tests.rpc.probe import MAX_MESSAGE_BYTES, Context, Hanging, echo, register, run, running, serving, unary_unary
 
 MESSAGE = framed(b"message")
 

@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator
 import grpc
 
 from meteora.http2.connection import CONNECTION_WINDOW_BYTES
+from tests.polling import until
 from tests.rpc.probe import (
     MAX_MESSAGE_BYTES,
     METHOD,
@@ -17,7 +18,6 @@ from tests.rpc.probe import (
     stream_stream,
     stream_unary,
     unary_stream,
-    until,
 )
 
 TINY_SECONDS = 0.1

@@ -9,11 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from meteora.embedded.process import Process, stop_all, wait_until
+from meteora.embedded.process import Process, stop_all
 from meteora.pb.etcd import rpc_pb2 as pb
 from tests.cluster.processes import ROOT, ClusterProcesses
 from tests.cluster.swapping import Member
 from tests.etcd.real_etcd import program
+from tests.polling import wait_until
 from tests.scale import growth, instructions, round_trip, stopped_clock
 from tests.scale.data import LEASES, PAGE_KEYS, Data
 from tests.scale.run import CheckFailed, Step, new_run

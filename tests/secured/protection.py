@@ -14,7 +14,8 @@ from meteora.features import SUPPORTED_LEVEL
 from meteora.pb.etcd import rpc_pb2 as pb
 from meteora.pb.etcd.rpc_pb2_grpc import AuthStub, LeaseStub
 from tests.certificates import Authority
-from tests.server.served import CHANNEL_OPTIONS, PATIENCE_SECONDS, Protection, ServedCluster, wait_until
+from tests.polling import wait_until
+from tests.server.served import CHANNEL_OPTIONS, PATIENCE_SECONDS, Protection, ServedCluster
 
 TOKEN_SECONDS = 3.0
 

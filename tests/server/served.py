@@ -6,7 +6,6 @@ Tests can read the internals of such a node, which separate processes don't allo
 import asyncio
 import http.client
 import threading
-import time
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from pathlib import Path
@@ -33,6 +32,7 @@ from meteora.state.machine import StateMachine
 from meteora.storage.data_directory import DataDirectory
 from meteora.storage.disk_thread import DiskThread
 from meteora.storage.raft_log import RaftLog
+from tests.polling import wait_until
 
 CHANNEL_OPTIONS = (
     ("grpc.use_local_subchannel_pool", 1),
@@ -49,13 +49,6 @@ CALL_SECONDS = 10.0
 TICK_SECONDS = 0.03
 
 _T = TypeVar("_T")
-
-
-def wait_until(condition: Callable[[], object], what: str) -> None:
-    deadline = time.monotonic() + PATIENCE_SECONDS
-    while not condition():
-        assert time.monotonic() < deadline, f"not within {PATIENCE_SECONDS} s: {what}"
-        time.sleep(0.01)  # Between looks at a condition: nothing depends on how long.
 
 
 class Protection:

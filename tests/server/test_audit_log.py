@@ -19,6 +19,7 @@ from meteora.pb.etcd.rpc_pb2_grpc import AuthStub
 from meteora.pb.raft_pb2_grpc import RaftServiceStub
 from tests.etcd.test_auth import Caller
 from tests.etcd.test_gateway import Http, b64
+from tests.polling import wait_until
 from tests.server.served import (
     CALL_SECONDS,
     ServedCluster,
@@ -26,7 +27,6 @@ from tests.server.served import (
     make_member_of_three,
     served_cluster,
     served_node,
-    wait_until,
 )
 
 SECRET = b"s3cr3t"

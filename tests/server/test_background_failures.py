@@ -1,6 +1,7 @@
 """A node logs the failure of a background task, and goes on with it."""
 
-from tests.server.served import served_cluster, wait_until
+from tests.polling import wait_until
+from tests.server.served import served_cluster
 
 
 def test_writer_of_promises_survives_an_error(tmp_path, free_port, caplog):

@@ -10,7 +10,8 @@ from meteora.config import DEFAULT_MAX_REQUEST_BYTES, MAX_KEY_BYTES
 from meteora.pb import common_pb2, kv_pb2
 from meteora.server.requests.limits import MAX_BATCH_OPERATIONS
 from meteora.server.services.meteora.batch import MAX_REPLY_VALUE_BYTES
-from tests.server.served import CALL_SECONDS, ServedCluster, ServedNode, refusal_of, wait_until
+from tests.polling import wait_until
+from tests.server.served import CALL_SECONDS, ServedCluster, ServedNode, refusal_of
 
 OK = kv_pb2.Result(state=common_pb2.OK)
 ABSENT = kv_pb2.Result(state=common_pb2.NOT_FOUND)

@@ -21,7 +21,8 @@ from meteora.state.records import MEMBERSHIP_KEY
 from meteora.storage.data_directory import DataDirectory
 from meteora.storage.identity import read_identity
 from meteora.storage.rocks import KEY_VALUE, Rocks, WriteBatch
-from tests.server.served import config_of, served_node, wait_until
+from tests.polling import wait_until
+from tests.server.served import config_of, served_node
 from tests.unit.offline.backups import backup_with, file_of
 from tests.unit.state.state_machines import opened, put
 

@@ -22,6 +22,7 @@ from meteora.pb.etcd.rpc_pb2_grpc import KVStub, WatchStub
 from meteora.pb.kv_pb2_grpc import KvServiceStub
 from meteora.pb.raft_pb2_grpc import RaftServiceStub
 from tests.certificates import Authority
+from tests.polling import wait_until
 from tests.server.served import (
     CALL_SECONDS,
     CHANNEL_OPTIONS,
@@ -29,7 +30,6 @@ from tests.server.served import (
     ServedCluster,
     refusal_of,
     served_cluster,
-    wait_until,
 )
 from tests.server.test_tls import settings
 

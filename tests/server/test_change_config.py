@@ -9,6 +9,7 @@ import pytest
 from meteora.node import Removal
 from meteora.pb import common_pb2, raft_pb2
 from meteora.server.membership import proposals
+from tests.polling import wait_until
 from tests.server.served import (
     CALL_SECONDS,
     LoopThread,
@@ -18,7 +19,6 @@ from tests.server.served import (
     refusal_of,
     served_cluster,
     served_node,
-    wait_until,
 )
 
 NOWHERE = common_pb2.NodeAddress(kv_address="127.0.0.1:1", raft_address="127.0.0.1:2")

@@ -17,7 +17,8 @@ from meteora.pb.kv_pb2_grpc import KvServiceStub
 from meteora.tls import Certificates, OutgoingTls
 from meteora.transport.dialler import Dialler
 from tests.certificates import SOON, Authority
-from tests.server.served import CHANNEL_OPTIONS, PATIENCE_SECONDS, ServedNode, served_cluster, wait_until
+from tests.polling import wait_until
+from tests.server.served import CHANNEL_OPTIONS, PATIENCE_SECONDS, ServedNode, served_cluster
 
 
 @pytest.fixture(scope="module")

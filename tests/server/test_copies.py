@@ -16,6 +16,7 @@ from meteora.offline.recover import opened
 from meteora.pb import common_pb2
 from meteora.server.membership.joining import join_request
 from meteora.storage.promises_file import read_promises
+from tests.polling import wait_until
 from tests.server.served import (
     CALL_SECONDS,
     LoopThread,
@@ -25,7 +26,6 @@ from tests.server.served import (
     refusal_of,
     served_cluster,
     served_node,
-    wait_until,
 )
 
 

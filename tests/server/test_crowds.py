@@ -10,9 +10,10 @@ from meteora.pb.etcd import rpc_pb2 as pb
 from meteora.server.requests.gate import TokenUse
 from meteora.server.requests.request import Request
 from tests.etcd.conftest import Watcher
+from tests.polling import until, wait_until
 from tests.rpc.http2_client import framed, http2_client
-from tests.rpc.probe import run, until
-from tests.server.served import refusal_of, served_cluster, wait_until
+from tests.rpc.probe import run
+from tests.server.served import refusal_of, served_cluster
 
 GO_CLIENT = {"client-api-version": "3.7"}
 WATCH, LOGIN, PUT = (f"/etcdserverpb.{each}" for each in ("Watch/Watch", "Auth/Authenticate", "KV/Put"))

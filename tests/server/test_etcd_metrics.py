@@ -12,6 +12,7 @@ import pytest
 from meteora.observability.etcd_metrics import ETCD_METRICS
 from meteora.pb.etcd import rpc_pb2 as pb
 from meteora.pb.etcd.rpc_pb2_grpc import KVStub, WatchStub
+from tests.polling import wait_until
 from tests.server.served import (
     CALL_SECONDS,
     LoopThread,
@@ -21,7 +22,6 @@ from tests.server.served import (
     make_member_of_three,
     served_cluster,
     served_node,
-    wait_until,
 )
 from tests.server.test_http import ask, families, value_of
 

@@ -6,7 +6,8 @@ import pytest
 
 from meteora.server.exposure import warn_of_open_ports
 from tests.etcd.test_auth import Caller
-from tests.server.served import config_of, served_cluster, served_node, wait_until
+from tests.polling import wait_until
+from tests.server.served import config_of, served_cluster, served_node
 
 KEYS, RAFT = "can read and change all keys", "can act as a member"
 

@@ -16,15 +16,8 @@ from meteora.server.membership import finding
 from meteora.server.membership.finding import PeerSearch, asking_by
 from meteora.transport.dialler import Dialler
 from tests.certificates import Authority
-from tests.server.served import (
-    LoopThread,
-    ServedCluster,
-    ServedNode,
-    config_of,
-    served_cluster,
-    served_node,
-    wait_until,
-)
+from tests.polling import wait_until
+from tests.server.served import LoopThread, ServedCluster, ServedNode, config_of, served_cluster, served_node
 
 Told = Callable[[list[NodeConfig]], list[NodeConfig]]
 

@@ -22,7 +22,8 @@ from meteora.storage.data_directory import DataDirectory
 from meteora.storage.disk_thread import DiskThread
 from meteora.storage.identity import read_identity
 from meteora.storage.raft_log import RaftLog
-from tests.server.served import PATIENCE_SECONDS, LoopThread, config_of, wait_until
+from tests.polling import wait_until
+from tests.server.served import PATIENCE_SECONDS, LoopThread, config_of
 
 FIRST, SECOND, THIRD, FOURTH = range(4)
 

@@ -11,7 +11,8 @@ import pytest
 from meteora.server import assembly
 from meteora.server.assembly import Server
 from meteora.server.membership import shutdown
-from tests.server.served import CALL_SECONDS, PATIENCE_SECONDS, ServedCluster, ServedNode, served_cluster, wait_until
+from tests.polling import wait_until
+from tests.server.served import CALL_SECONDS, PATIENCE_SECONDS, ServedCluster, ServedNode, served_cluster
 
 
 @pytest.fixture

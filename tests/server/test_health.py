@@ -8,6 +8,7 @@ import pytest
 from grpc_health.v1.health_pb2 import HealthCheckRequest, HealthCheckResponse
 from grpc_health.v1.health_pb2_grpc import HealthStub
 
+from tests.polling import wait_until
 from tests.server.served import (
     CALL_SECONDS,
     PATIENCE_SECONDS,
@@ -17,7 +18,6 @@ from tests.server.served import (
     make_member_of_three,
     served_cluster,
     served_node,
-    wait_until,
 )
 
 SERVING, NOT_SERVING = HealthCheckResponse.SERVING, HealthCheckResponse.NOT_SERVING

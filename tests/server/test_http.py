@@ -13,6 +13,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 import meteora
 from meteora.observability.metrics import METRICS
+from tests.polling import wait_until
 from tests.server.served import (
     LoopThread,
     ServedCluster,
@@ -21,7 +22,6 @@ from tests.server.served import (
     make_member_of_three,
     served_cluster,
     served_node,
-    wait_until,
 )
 
 PATIENCE_SECONDS = 20.0

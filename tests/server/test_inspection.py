@@ -14,7 +14,8 @@ from meteora.pb.etcd import rpc_pb2 as pb
 from meteora.pb.kv_pb2_grpc import KvServiceStub
 from meteora.state.keyspace.usage import KEPT_ROWS
 from tests.etcd.conftest import Store, Watcher
-from tests.server.served import CALL_SECONDS, PATIENCE_SECONDS, Protection, served_cluster, wait_until
+from tests.polling import wait_until
+from tests.server.served import CALL_SECONDS, PATIENCE_SECONDS, Protection, served_cluster
 from tests.server.test_audit_log import PASSWORD, Audited
 
 SAMPLE_SECONDS = 0.3

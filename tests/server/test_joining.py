@@ -15,7 +15,8 @@ from meteora.server.membership import joining
 from meteora.server.membership.cluster import Cluster
 from meteora.server.membership.joining import announce, join_request
 from meteora.transport.dialler import Dialler
-from tests.server.served import LoopThread, ServedNode, config_of, served_node, wait_until
+from tests.polling import wait_until
+from tests.server.served import LoopThread, ServedNode, config_of, served_node
 
 REFUSED = "the cluster refuses the new address of this node"
 

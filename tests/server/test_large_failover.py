@@ -8,7 +8,8 @@ from meteora.client import AsyncClient, Client
 from meteora.client.core.methods import PUT
 from meteora.client.core.outcome import AttemptOutcome
 from meteora.pb import kv_pb2
-from tests.server.served import served_cluster, wait_until
+from tests.polling import wait_until
+from tests.server.served import served_cluster
 from tests.unit.client.remote import hangs, remotes
 
 pytestmark = pytest.mark.long

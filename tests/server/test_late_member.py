@@ -22,7 +22,8 @@ from meteora.pb.peer_pb2_grpc import PeerServiceStub
 from meteora.raft import MessageKind
 from meteora.rpc.host.json.plain_call import THREAD_BYTES
 from meteora.server.leases import USERS_CHANGED, LeaseRequests
-from tests.server.served import CALL_SECONDS, CHANNEL_OPTIONS, served_cluster, wait_until
+from tests.polling import wait_until
+from tests.server.served import CALL_SECONDS, CHANNEL_OPTIONS, served_cluster
 
 KEY = b64encode(b"app").decode()
 LONG_VALUE = b64encode(bytes(THREAD_BYTES)).decode()

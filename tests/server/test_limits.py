@@ -18,7 +18,8 @@ from meteora.pb.etcd.rpc_pb2_grpc import KVStub
 from meteora.pb.raft_pb2_grpc import RaftServiceStub
 from meteora.rpc.host import admission
 from meteora.rpc.host import frame as framed
-from tests.server.served import CALL_SECONDS, ServedNode, refusal_of, served_cluster, wait_until
+from tests.polling import wait_until
+from tests.server.served import CALL_SECONDS, ServedNode, refusal_of, served_cluster
 
 PUT_BLOCK = encode_headers(
     [

@@ -23,6 +23,7 @@ from meteora.server.assembly import Server
 from meteora.server.ports import METRICS_BOUNDS
 from tests.certificates import Authority
 from tests.ipv6 import needs_ipv6
+from tests.polling import wait_until
 from tests.server.served import (
     CHANNEL_OPTIONS,
     PATIENCE_SECONDS,
@@ -32,7 +33,6 @@ from tests.server.served import (
     refusal_of,
     served_cluster,
     served_node,
-    wait_until,
 )
 
 

@@ -17,7 +17,8 @@ from meteora.server.services.meteora import maintenance_service
 from meteora.state.backup import BackupReader
 from meteora.state.keyspace.reads import value_of
 from meteora.state.keyspace.records import latest_key
-from tests.server.served import ServedCluster, ServedNode, refusal_of, served_cluster, wait_until
+from tests.polling import wait_until
+from tests.server.served import ServedCluster, ServedNode, refusal_of, served_cluster
 
 CALL_SECONDS = 30.0
 

@@ -26,7 +26,8 @@ from meteora.pb.etcd import rpc_pb2 as pb
 from meteora.pb.etcd.rpc_pb2_grpc import ClusterStub
 from meteora.pb.raft_pb2_grpc import RaftServiceStub
 from meteora.server.assembly import Server
-from tests.server.served import CALL_SECONDS, TICK_SECONDS, LoopThread, ServedNode, wait_until
+from tests.polling import wait_until
+from tests.server.served import CALL_SECONDS, TICK_SECONDS, LoopThread, ServedNode
 from tests.unit.offline.etcd.files import put, snapshot_of
 
 

@@ -10,7 +10,8 @@ import pytest
 from meteora.errors import RequestError
 from meteora.pb import common_pb2, kv_pb2, raft_pb2
 from meteora.pb.kv_pb2_grpc import KvServiceStub
-from tests.cluster.processes import ClusterProcesses, node_status, wait_until
+from tests.cluster.processes import ClusterProcesses, node_status
+from tests.polling import wait_until
 from tests.server.served import CALL_SECONDS, CHANNEL_OPTIONS, ServedNode, refusal_of
 
 NO_LEADER = "no leader: a majority of the members can't be reached"

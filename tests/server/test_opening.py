@@ -19,6 +19,7 @@ from meteora.pb.etcd import rpc_pb2
 from meteora.pb.etcd.rpc_pb2_grpc import KVStub
 from meteora.server.requests.methods import Trait
 from meteora.storage.data_directory import DataDirectory
+from tests.polling import wait_until
 from tests.server.served import (
     CALL_SECONDS,
     LoopThread,
@@ -27,7 +28,6 @@ from tests.server.served import (
     make_member_of_three,
     refusal_of,
     served_node,
-    wait_until,
 )
 from tests.server.test_methods import by_grpc, rows
 

@@ -13,7 +13,8 @@ from meteora.offline.restore import restore_backup, verify_backup
 from meteora.pb import kv_pb2, raft_pb2
 from tests.client.test_shared import add, before_first_commit
 from tests.cluster.processes import meteora
-from tests.server.served import CALL_SECONDS, refusal_of, served_cluster, served_node, wait_until
+from tests.polling import wait_until
+from tests.server.served import CALL_SECONDS, refusal_of, served_cluster, served_node
 
 
 @pytest.fixture

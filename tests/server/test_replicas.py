@@ -15,15 +15,8 @@ from meteora.errors import ConfigurationError, Corruption, JoinRefused
 from meteora.server.assembly import Server
 from meteora.server.membership.joining import join, join_request
 from meteora.transport.dialler import Dialler
-from tests.server.served import (
-    LoopThread,
-    ServedCluster,
-    ServedNode,
-    config_of,
-    served_cluster,
-    served_node,
-    wait_until,
-)
+from tests.polling import wait_until
+from tests.server.served import LoopThread, ServedCluster, ServedNode, config_of, served_cluster, served_node
 
 
 @pytest.fixture

@@ -10,7 +10,8 @@ from meteora.pb import kv_pb2
 from meteora.pb.etcd import rpc_pb2 as pb
 from meteora.server.activity.record import LARGE_DELETE_KEYS, SLOW_SECONDS
 from tests.etcd.conftest import Store
-from tests.server.served import CALL_SECONDS, config_of, make_member_of_three, served_node, wait_until
+from tests.polling import wait_until
+from tests.server.served import CALL_SECONDS, config_of, make_member_of_three, served_node
 
 ADDRESS = r"address=127\.0\.0\.1:\d+"
 

@@ -18,8 +18,9 @@ from meteora.pb.etcd.rpc_pb2_grpc import KVStub, WatchStub
 from meteora.pb.history_pb2_grpc import HistoryServiceStub
 from meteora.rpc.host.json.plain_call import THREAD_BYTES
 from meteora.server.services.meteora import rounds
+from tests.polling import wait_until
 from tests.server.callers import LEASE, node_with_callers
-from tests.server.served import CALL_SECONDS, refusal_of, served_cluster, wait_until
+from tests.server.served import CALL_SECONDS, refusal_of, served_cluster
 
 MAX_BYTES = 10_000
 TOO_LONG = bytes(MAX_BYTES + 1)

@@ -10,7 +10,7 @@ from meteora.addresses import parse_address
 from meteora.errors import DataDirectoryError, JoinRefused
 from meteora.server.membership.founding import ask_peers
 from meteora.transport.dialler import Dialler
-from tests.server.served import wait_until
+from tests.polling import wait_until
 from tests.server.test_named_members import add, beside_etcd, listed, named, restored, waiting
 
 __all__ = ["named"]

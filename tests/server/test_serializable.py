@@ -3,7 +3,8 @@
 import grpc
 
 from meteora.pb import common_pb2, kv_pb2
-from tests.server.served import CALL_SECONDS, ServedCluster, ServedNode, refusal_of, wait_until
+from tests.polling import wait_until
+from tests.server.served import CALL_SECONDS, ServedCluster, ServedNode, refusal_of
 
 
 def get(asked: ServedNode, key: bytes) -> kv_pb2.GetReply:

@@ -4,7 +4,8 @@ import pytest
 
 from meteora import Client
 from meteora.cli.cluster import as_table
-from tests.server.served import PATIENCE_SECONDS, LoopThread, config_of, served_node, wait_until
+from tests.polling import wait_until
+from tests.server.served import PATIENCE_SECONDS, LoopThread, config_of, served_node
 
 
 @pytest.fixture

@@ -26,6 +26,7 @@ from meteora.transport.interface import Identity
 from meteora.transport.outgoing import GrpcTransport
 from tests.certificates import Authority
 from tests.etcd.conftest import Store
+from tests.polling import wait_until
 from tests.server.served import (
     LoopThread,
     ServedCluster,
@@ -34,7 +35,6 @@ from tests.server.served import (
     make_member_of_three,
     served_cluster,
     served_node,
-    wait_until,
 )
 from tests.unit.transport.peers import RecordingInbox
 

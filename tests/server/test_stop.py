@@ -16,6 +16,7 @@ from meteora.server import assembly
 from meteora.server.assembly import Server
 from meteora.storage.fsyncs import Fsyncs
 from meteora.storage.identity import read_identity
+from tests.polling import wait_until
 from tests.server.served import (
     CALL_SECONDS,
     LoopThread,
@@ -25,7 +26,6 @@ from tests.server.served import (
     refusal_of,
     served_cluster,
     served_node,
-    wait_until,
 )
 
 

@@ -14,7 +14,8 @@ from meteora.errors import ConfigurationError, NotApplied
 from meteora.server.assembly import Server
 from meteora.tls import Refusal, self_signed
 from tests.certificates import LONG_AGO, YESTERDAY, Authority, Pair
-from tests.server.served import PATIENCE_SECONDS, LoopThread, ServedCluster, config_of, served_cluster, wait_until
+from tests.polling import wait_until
+from tests.server.served import PATIENCE_SECONDS, LoopThread, ServedCluster, config_of, served_cluster
 
 
 @pytest.fixture(scope="module")

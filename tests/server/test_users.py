@@ -15,7 +15,8 @@ from meteora.pb import auth_pb2, common_pb2, kv_pb2
 from meteora.pb.auth_pb2_grpc import AuthServiceStub
 from meteora.pb.etcd import rpc_pb2
 from meteora.pb.etcd.rpc_pb2_grpc import KVStub, LeaseStub
-from tests.server.served import CALL_SECONDS, LoopThread, ServedNode, config_of, served_node, wait_until
+from tests.polling import wait_until
+from tests.server.served import CALL_SECONDS, LoopThread, ServedNode, config_of, served_node
 
 TTL_SECONDS = 3600.0
 SHORT_TTL_SECONDS = 0.5

@@ -11,14 +11,8 @@ from meteora.config import DEFAULT_MAX_REQUEST_BYTES, MAX_KEY_BYTES
 from meteora.pb import common_pb2, kv_pb2, peer_pb2
 from meteora.pb.kv_pb2_grpc import KvServiceStub
 from meteora.server.ports import MESSAGE_OVERHEAD_BYTES
-from tests.server.served import (
-    CALL_SECONDS,
-    CHANNEL_OPTIONS,
-    LoopThread,
-    ServedNode,
-    refusal_of,
-    wait_until,
-)
+from tests.polling import wait_until
+from tests.server.served import CALL_SECONDS, CHANNEL_OPTIONS, LoopThread, ServedNode, refusal_of
 
 MAX_MESSAGE_BYTES = DEFAULT_MAX_REQUEST_BYTES + MAX_KEY_BYTES + MESSAGE_OVERHEAD_BYTES
 ESTABLISHED = "01"

@@ -12,8 +12,8 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from meteora.embedded.process import wait_until
 from tests.house.source import ROOT
+from tests.polling import wait_until
 
 BUILT = ROOT / "build" / "deploy"
 IMAGE = "meteora-under-test"

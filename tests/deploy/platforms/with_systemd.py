@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 
 from meteora.cli.exit_status import FAILED, USAGE
-from meteora.embedded.process import wait_until
 from tests.deploy.platforms.machine import PATIENCE_SECONDS, virtual_machine
 from tests.deploy.platforms.next_wheel import NEXT_VERSION, build_next_wheel
 from tests.deploy.platforms.runbook import Step, steps
 from tests.deploy.platforms.systemd_hosts import PAGE, Hosts, filled, raft_addresses
+from tests.polling import wait_until
 
 THREE, FIVE = (1, 2, 3), (1, 2, 3, 4, 5)
 BACKUP_PLACES = {"the backup host": [2], "each other host": [1, 3], "each host": THREE}

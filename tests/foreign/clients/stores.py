@@ -10,10 +10,11 @@ import grpc
 from meteora.pb.etcd import rpc_pb2 as pb
 from meteora.pb.etcd.rpc_pb2_grpc import KVStub, MaintenanceStub
 from tests.certificates import Authority
-from tests.cluster.processes import CHANNEL_OPTIONS, wait_until
+from tests.cluster.processes import CHANNEL_OPTIONS
 from tests.cluster.secure import SecureCluster
 from tests.etcd.real_etcd import Etcds
 from tests.on_etcd.test_tls_and_users import add_users
+from tests.polling import wait_until
 
 PATIENCE_SECONDS = 120.0
 

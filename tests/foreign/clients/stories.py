@@ -39,8 +39,9 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 from meteora.pb.etcd import rpc_pb2 as pb
 from meteora.pb.etcd.rpc_pb2_grpc import AuthStub, KVStub, LeaseStub
-from tests.cluster.processes import ROOT, wait_until
+from tests.cluster.processes import ROOT
 from tests.foreign.clients.stores import PATIENCE_SECONDS, Etcd, Meteora, Store
+from tests.polling import wait_until
 
 pytestmark = pytest.mark.timeout(900)
 

@@ -14,7 +14,7 @@ from meteora.client import Client
 from meteora.raft.entry import Entry
 from meteora.storage.stopped_log import StoppedLog
 from tests.cluster.namespaces import RAFT_PORT, ClusterOnHosts, Hosts
-from tests.cluster.processes import wait_until
+from tests.polling import wait_until
 
 PATIENCE_SECONDS = 60.0
 

@@ -13,8 +13,9 @@ from pathlib import Path
 from threading import Event
 from typing import Any
 
-from meteora.embedded.process import LOOPBACK, Process, wait_until
+from meteora.embedded.process import LOOPBACK, Process
 from tests.foreign.programs.installed import ENVIRONMENT
+from tests.polling import wait_until
 
 PATIENCE_SECONDS = 180.0
 POLL_SECONDS = 0.2

@@ -65,13 +65,6 @@ def run(story: Coroutine[Any, Any, None]) -> None:
     uvloop.run(all_of_it())
 
 
-async def until(condition: Callable[[], object]) -> None:
-    """Waits for a condition."""
-    async with asyncio.timeout(PATIENCE_SECONDS):
-        while not condition():
-            await asyncio.sleep(0.002)
-
-
 # Frames, as a client says them
 
 

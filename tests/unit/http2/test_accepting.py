@@ -6,7 +6,8 @@ import socket
 from contextlib import ExitStack
 
 from meteora.http2 import Bounds
-from tests.unit.http2.peers import HOST, Application, run, serving, until
+from tests.polling import until
+from tests.unit.http2.peers import HOST, Application, run, serving
 
 
 def connect(stack, port, count):

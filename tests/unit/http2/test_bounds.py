@@ -38,6 +38,7 @@ from meteora.http2.frames import (
 from meteora.http2.server import MAX_RESETS, WHOLE_BYTES
 from meteora.http2.stream import STREAM_WINDOW_BYTES
 from meteora.rpc.wire.framing import MessageReader
+from tests.polling import until
 from tests.unit.http2.peers import (
     REQUEST_BLOCK,
     RESPONSE,
@@ -53,7 +54,6 @@ from tests.unit.http2.peers import (
     run,
     serving,
     socket_to,
-    until,
 )
 
 PIECE_BYTES = 10_000

@@ -24,6 +24,7 @@ from meteora.http2.frames import (
     settings_frame,
 )
 from meteora.http2.headers import TABLE_EMPTIED
+from tests.polling import until
 from tests.unit.http2.peers import (
     HOST,
     REQUEST,
@@ -43,7 +44,6 @@ from tests.unit.http2.peers import (
     reset_of,
     run,
     serving,
-    until,
 )
 
 SOON_SECONDS = 0.02

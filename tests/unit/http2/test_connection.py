@@ -45,6 +45,7 @@ from meteora.http2.headers import MAX_HEADERS_BYTES, TABLE_EMPTIED
 from meteora.http2.sending import MAX_CONTROL_FRAMES
 from meteora.http2.server import ServerConnection
 from meteora.http2.stream import STREAM_WINDOW_BYTES
+from tests.polling import until
 from tests.unit.http2.peers import (
     REQUEST,
     REQUEST_BLOCK,
@@ -67,7 +68,6 @@ from tests.unit.http2.peers import (
     run,
     serving,
     socket_to,
-    until,
 )
 
 SMALL_BUFFER_BYTES = 4_096

@@ -35,6 +35,7 @@ from meteora.http2.frames import (
 from meteora.http2.headers import Field
 from meteora.http2.known_headers import MAX_BLOCK_BYTES, MAX_BLOCKS, MAX_ROUTES, KnownRoutes
 from meteora.http2.server import MAX_RESETS, MAX_STREAMS, WHOLE_BYTES
+from tests.polling import until
 from tests.unit.http2.peers import (
     HOST,
     REQUEST,
@@ -55,7 +56,6 @@ from tests.unit.http2.peers import (
     run,
     serving,
     socket_to,
-    until,
 )
 
 LONG_SECONDS = 60.0

@@ -20,6 +20,7 @@ from meteora.http2.frames import (
     settings_frame,
 )
 from meteora.http2.stream import SHORT_BYTES, STREAM_WINDOW_BYTES, add_piece
+from tests.polling import until
 from tests.unit.http2.peers import (
     PATIENCE_SECONDS,
     REQUEST,
@@ -39,7 +40,6 @@ from tests.unit.http2.peers import (
     room_of,
     run,
     serving,
-    until,
 )
 
 PIECE_BYTES = 16_384

@@ -23,6 +23,7 @@ from meteora.storage.disk_space import DiskSpace
 from meteora.storage.disk_thread import DiskThread
 from meteora.storage.raft_log import RaftLog
 from meteora.transport.interface import DiskUsage, IncomingSnapshot, OutgoingSnapshot, Promises, SnapshotNotSent
+from tests.polling import until
 
 TICK_SECONDS = 0.02
 ELECTION_TICKS = 10
@@ -155,13 +156,6 @@ class Running:
 def soon(seconds: float = PATIENCE_SECONDS) -> float:
     """A deadline, in the loop's time."""
     return asyncio.get_running_loop().time() + seconds
-
-
-async def until(condition: Callable[[], object]) -> None:
-    """Returns once the condition holds; raises `TimeoutError` if it does not in time."""
-    async with asyncio.timeout(PATIENCE_SECONDS):
-        while not condition():
-            await asyncio.sleep(0.002)
 
 
 def member(node_id: int, *, promote: bool = False) -> Member:

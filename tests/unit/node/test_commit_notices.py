@@ -12,7 +12,8 @@ from meteora.node.commit_notices import HAS_WATCHES, HOLD_SECONDS, REPEAT_SECOND
 from meteora.raft import Entry, Message, MessageKind
 from meteora.state.keyspace.events import Selection
 from meteora.testing.loop import SimulatedLoop
-from tests.unit.node.nodes import has_spread, three, until
+from tests.polling import until
+from tests.unit.node.nodes import has_spread, three
 
 
 def notice(commit: int, *, receiver: int = 2, index: int = 5, term: int = 3) -> Message:

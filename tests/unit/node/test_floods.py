@@ -10,7 +10,8 @@ from meteora.node.requests import writes
 from meteora.server.leases import MAX_IN_MESSAGE, LeaseRequests
 from meteora.state.keyspace import reader
 from meteora.state.keyspace.reader import BRIEF_STEPS
-from tests.unit.node.nodes import Network, running, soon, three, until
+from tests.polling import until
+from tests.unit.node.nodes import Network, running, soon, three
 
 pytestmark = pytest.mark.long
 

@@ -6,7 +6,8 @@ import pytest
 
 from meteora.errors import NotApplied, OutcomeUnknown
 from meteora.raft import Message, MessageKind
-from tests.unit.node.nodes import Network, running, soon, until
+from tests.polling import until
+from tests.unit.node.nodes import Network, running, soon
 
 
 @pytest.mark.parametrize("request_name", ["put", "get"])

@@ -5,7 +5,8 @@ from pathlib import Path
 
 from meteora.raft import MessageKind
 from meteora.storage.log_frames import BLOCK_BYTES
-from tests.unit.node.nodes import has_spread, three, until
+from tests.polling import until
+from tests.unit.node.nodes import has_spread, three
 
 PUTS = 10
 

@@ -19,7 +19,8 @@ from meteora.state.keyspace.query import Query
 from meteora.state.keyspace.reads import read_range
 from meteora.state.keyspace.records import latest_range
 from meteora.state.keyspace.transaction import Compare, Delete, Put, Relation, Target, Transaction
-from tests.unit.node.nodes import Network, running, soon, until
+from tests.polling import until
+from tests.unit.node.nodes import Network, running, soon
 
 pytestmark = pytest.mark.long
 

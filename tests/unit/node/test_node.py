@@ -38,7 +38,8 @@ from meteora.state.keyspace.reads import View, read_range
 from meteora.storage.fsyncs import Fsyncs
 from meteora.storage.segment_files import SegmentFile
 from meteora.transport.interface import REMOVALS, Refusal
-from tests.unit.node.nodes import PATIENCE_SECONDS, Network, Running, member, running, soon, three, until
+from tests.polling import until
+from tests.unit.node.nodes import PATIENCE_SECONDS, Network, Running, member, running, soon, three
 
 pytestmark = pytest.mark.long
 

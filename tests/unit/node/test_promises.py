@@ -6,7 +6,8 @@ from pathlib import Path
 from meteora.errors import DirectoryDamaged
 from meteora.raft import Message, MessageKind
 from meteora.transport.interface import Promises
-from tests.unit.node.nodes import Network, Running, running, until
+from tests.polling import until
+from tests.unit.node.nodes import Network, Running, running
 
 LATER_TERM = 7
 

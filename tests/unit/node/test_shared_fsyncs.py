@@ -18,8 +18,9 @@ from meteora.state.keyspace.store import ALONE
 from meteora.state.keyspace.transaction import Delete, Put, alone, encode
 from meteora.state.users import Change, Token
 from meteora.storage import rocks
+from tests.polling import until
 from tests.unit.node import test_floods
-from tests.unit.node.nodes import Network, running, soon, three, until
+from tests.unit.node.nodes import Network, running, soon, three
 
 pytestmark = pytest.mark.long
 

@@ -10,7 +10,7 @@ import pytest
 
 from meteora.errors import ConfigurationError
 from meteora.observability.audit_file import MAX_WAITING_BYTES, SPARE_WAITING_BYTES, AuditFile
-from tests.server.served import wait_until
+from tests.polling import wait_until
 
 
 @contextmanager

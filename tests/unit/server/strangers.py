@@ -24,7 +24,8 @@ from meteora.server.requests.request import Request
 from meteora.server.requests.server import PolicyServer
 from meteora.state.users import ROOT, Change, User
 from meteora.testing.api import Context, without_task
-from tests.unit.node.nodes import PATIENCE_SECONDS, Running, Trio, soon, three, until
+from tests.polling import until
+from tests.unit.node.nodes import PATIENCE_SECONDS, Running, Trio, soon, three
 
 UNAUTHENTICATED = grpc.StatusCode.UNAUTHENTICATED
 

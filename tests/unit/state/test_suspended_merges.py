@@ -7,7 +7,6 @@ from contextlib import closing
 
 import pytest
 
-from meteora.embedded.process import wait_until
 from meteora.errors import DiskFull
 from meteora.features import LEVEL_OF_REVISIONS
 from meteora.node.disk.disk_space import SpaceMonitor, SpaceUpkeep
@@ -19,6 +18,7 @@ from meteora.storage import rocks
 from meteora.storage.disk_space import DiskSpace
 from meteora.storage.rocks import KEY_VALUE, MAX_UNMERGED_TABLES, Rocks
 from meteora.storage.throttle import Abandoned
+from tests.polling import wait_until
 from tests.unit.state.keyspace.test_store import Replica, transact
 from tests.unit.state.state_machines import put
 

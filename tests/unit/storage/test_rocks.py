@@ -30,7 +30,7 @@ from meteora.storage.rocks import (
     TableWriter,
     WriteBatch,
 )
-from tests.cluster.processes import wait_until
+from tests.polling import wait_until
 
 pytestmark = [pytest.mark.long, pytest.mark.usefixtures("no_leaks")]
 

@@ -9,7 +9,8 @@ from contextlib import asynccontextmanager, suppress
 from meteora.http2 import Bounds, ClientConnection, ClientStream, Endpoint, connect
 from meteora.tls import Certificates, IncomingTls, OutgoingTls, Refusal, TlsFailure, TlsFiles
 from tests.certificates import Authority
-from tests.unit.http2.peers import HOST, PATIENCE_SECONDS, REQUEST, Application, body_of, until
+from tests.polling import until
+from tests.unit.http2.peers import HOST, PATIENCE_SECONDS, REQUEST, Application, body_of
 
 
 class Server:

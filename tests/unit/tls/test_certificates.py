@@ -1,7 +1,7 @@
 import asyncio
 import logging
 import os
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Coroutine, Iterator
 from contextlib import asynccontextmanager, suppress
 from datetime import datetime, timedelta
 from functools import partial
@@ -21,6 +21,7 @@ from meteora.errors import ConfigurationError, DataDirectoryError
 from meteora.tls import Certificates, TlsFiles, certificates, self_signed
 from meteora.tls.self_signed import self_signed_files
 from tests.certificates import LATER, LONG_AGO, SOON, YESTERDAY, Authority
+from tests.polling import until
 
 PATIENCE_SECONDS = 20.0
 
@@ -49,12 +50,6 @@ def refusal(files: TlsFiles) -> str:
     with pytest.raises(ConfigurationError) as refused:
         Certificates(files)
     return str(refused.value)
-
-
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(PATIENCE_SECONDS):
-        while not condition():
-            await asyncio.sleep(0.005)
 
 
 @asynccontextmanager

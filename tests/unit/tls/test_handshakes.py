@@ -9,7 +9,8 @@ import pytest
 from meteora.tls import Certificates, IncomingTls, Refusal, handshakes
 from meteora.tls.layer import MAX_HELLO_BYTES
 from tests.fuzz.wire import Wire, turns
-from tests.unit.http2.peers import PATIENCE_SECONDS, run, until
+from tests.polling import until
+from tests.unit.http2.peers import PATIENCE_SECONDS, run
 from tests.unit.tls.ends import trusting
 
 

@@ -10,7 +10,8 @@ import pytest
 from meteora.tls import Certificates, OutgoingTls, Refusal, layer
 from meteora.tls.hosts import Hosts
 from tests.certificates import Authority
-from tests.unit.http2.peers import run, until
+from tests.polling import until
+from tests.unit.http2.peers import run
 from tests.unit.tls.ends import connected, echo, outgoing, refusal_of, serving
 
 

@@ -13,7 +13,8 @@ from cryptography.x509.oid import NameOID
 from meteora.http2 import Bounds
 from meteora.tls import Certificates, OutgoingTls, Refusal, TlsFiles, layer
 from tests.certificates import LONG_AGO, SOON, UNREADABLE_NAMES, YESTERDAY, Authority, self_signed
-from tests.unit.http2.peers import HOST, PATIENCE_SECONDS, run, until
+from tests.polling import until
+from tests.unit.http2.peers import HOST, PATIENCE_SECONDS, run
 from tests.unit.tls.ends import (
     connected,
     echo,

@@ -19,7 +19,8 @@ from meteora.http2.frames import GOAWAY, PREFACE, settings_frame
 from meteora.tls import Certificates, IncomingTls, Refusal, layer, peer_certificate
 from meteora.tls.layer import NO_TLS
 from tests.certificates import Authority
-from tests.unit.http2.peers import HOST, PATIENCE_SECONDS, Peer, request_frames, run, until
+from tests.polling import until
+from tests.unit.http2.peers import HOST, PATIENCE_SECONDS, Peer, request_frames, run
 from tests.unit.tls.ends import (
     connected,
     echo,

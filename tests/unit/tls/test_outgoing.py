@@ -10,7 +10,8 @@ from meteora.http2 import ClientConnection, Endpoint, connect
 from meteora.tls import Certificates, OutgoingTls, Refusal, TlsLayer, layer
 from meteora.tls.layer import Inside
 from tests.certificates import LONG_AGO, YESTERDAY, Authority
-from tests.unit.http2.peers import HOST, PATIENCE_SECONDS, Application, run, until
+from tests.polling import until
+from tests.unit.http2.peers import HOST, PATIENCE_SECONDS, Application, run
 from tests.unit.tls.ends import connected, echo, outgoing, refusal_of, serving
 
 

@@ -2,7 +2,7 @@
 
 import asyncio
 import socket
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 
 import grpc
@@ -19,6 +19,7 @@ from meteora.transport.dialler import Dialler
 from meteora.transport.incoming import PeerReceiver
 from meteora.transport.interface import DiskUsage, Identity, IncomingSnapshot, Promises, Refusal
 from meteora.transport.outgoing import GrpcTransport
+from tests.polling import until
 
 CLUSTER = 0x5EED
 SENDER = Identity(CLUSTER, node_id=1, instance_id=2**64 - 1, raft_address="127.0.0.1:7001")
@@ -181,13 +182,6 @@ class Cable:
             writer.write(data)
             await writer.drain()
         writer.close()
-
-
-async def until(condition: Callable[[], object], timeout_seconds: float = 8) -> None:
-    """Returns once the condition holds; raises `TimeoutError` if it does not in time."""
-    async with asyncio.timeout(timeout_seconds):
-        while not condition():
-            await asyncio.sleep(0.002)
 
 
 async def until_sent(transport: GrpcTransport, inbox: RecordingInbox, receiver: int = 2) -> None:

@@ -14,6 +14,7 @@ from meteora.transport import intake
 from meteora.transport.codec import PROTOCOL_VERSION
 from meteora.transport.interface import Refusal
 from meteora.transport.packed import pack_batch, pack_message
+from tests.polling import until
 from tests.unit.transport.peers import (
     CLUSTER,
     SENDER,
@@ -22,7 +23,6 @@ from tests.unit.transport.peers import (
     heartbeat,
     listening,
     sending,
-    until,
     until_sent,
 )
 

@@ -6,6 +6,7 @@ import pytest
 from meteora.transport import link
 from meteora.transport.interface import Refusal
 from meteora.transport.link import FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS, BackOff
+from tests.polling import until
 from tests.unit.transport.peers import (
     RecordingInbox,
     black_hole,
@@ -14,7 +15,6 @@ from tests.unit.transport.peers import (
     listening,
     port_of,
     sending,
-    until,
     until_sent,
     unused_address,
 )

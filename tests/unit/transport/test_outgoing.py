@@ -17,6 +17,7 @@ from meteora.transport.interface import DiskUsage
 from meteora.transport.outgoing import GrpcTransport
 from meteora.transport.packed import pack_batch, pack_message
 from meteora.transport.queue import MAX_QUEUED_BYTES
+from tests.polling import until
 from tests.unit.transport.peers import (
     SENDER,
     Cable,
@@ -28,7 +29,6 @@ from tests.unit.transport.peers import (
     port_of,
     sending,
     serving,
-    until,
     until_sent,
     unused_address,
 )

@@ -9,7 +9,8 @@ from pathlib import Path
 import pytest
 
 from meteora.transport.interface import Refusal
-from tests.unit.transport.peers import RecordingInbox, append, heartbeat, listening, sending, until
+from tests.polling import until
+from tests.unit.transport.peers import RecordingInbox, append, heartbeat, listening, sending
 
 NGINX = shutil.which("nginx") or shutil.which("nginx", path="/usr/sbin")
 

@@ -18,6 +18,7 @@ from meteora.client.core.methods import MAX_BATCH_BYTES
 from meteora.client.core.retry import MIN_ATTEMPT_SECONDS
 from meteora.errors import InvalidRequest, NotApplied, OutcomeUnknown
 from meteora.pb import common_pb2, kv_pb2
+from tests.polling import until
 from tests.unit.client.remote import NOT_APPLIED, Remote, Step, hangs, loses_reply, remotes, serves
 
 PATIENT_SECONDS = 30.0
@@ -99,12 +100,6 @@ async def put_all(client: AsyncClient, *keys: str) -> list[BaseException | None]
     """Return the error of each put, if any."""
     results = await asyncio.gather(*(client.put(key, key) for key in keys), return_exceptions=True)
     return [result if isinstance(result, BaseException) else None for result in results]
-
-
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(PATIENT_SECONDS):
-        while not condition():
-            await asyncio.sleep(0.01)  # Between looks at a condition: nothing depends on how long.
 
 
 def test_what_is_asked_in_one_tick_is_one_message(node: BatchRemote) -> None:

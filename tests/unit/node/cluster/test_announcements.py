@@ -4,7 +4,8 @@ import asyncio
 
 from meteora.node.cluster.members import Member, encode_context
 from meteora.raft import Change, ChangeKind, ConfChange, Entry, EntryKind, Message, MessageKind
-from tests.unit.node.nodes import Network, founding, running, until
+from tests.polling import until
+from tests.unit.node.nodes import Network, founding, running
 
 ANNOUNCEMENT = ConfChange((Change(ChangeKind.ADD_LEARNER, 2),), context=encode_context({2: Member("", "host2:7000")}))
 

@@ -12,7 +12,8 @@ from meteora.node.cluster.divergence import REPORT_SECONDS, DivergenceAlarm
 from meteora.raft import Configuration
 from meteora.state.checksum import Checkpoint, encode_checkpoints
 from meteora.state.result import Outcome
-from tests.unit.node.nodes import Running, Trio, three, until
+from tests.polling import until
+from tests.unit.node.nodes import Running, Trio, three
 
 pytestmark = pytest.mark.usefixtures("no_leaks")
 

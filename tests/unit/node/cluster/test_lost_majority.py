@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.node.nodes import Network, running, until
+from tests.polling import until
+from tests.unit.node.nodes import Network, running
 
 
 def test_lone_member_logs_its_position_and_the_way_out(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:

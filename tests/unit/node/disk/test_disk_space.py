@@ -19,7 +19,8 @@ from meteora.state.keyspace.reads import View
 from meteora.state.keyspace.transaction import Delete, Transaction
 from meteora.storage.disk_space import DiskSpace
 from meteora.transport.interface import DiskUsage
-from tests.unit.node.nodes import Network, Running, running, soon, three, until
+from tests.polling import until
+from tests.unit.node.nodes import Network, Running, running, soon, three
 
 pytestmark = pytest.mark.usefixtures("no_leaks")
 

@@ -28,7 +28,8 @@ from meteora.storage.raft_log import RaftLog
 from meteora.storage.snapshot_files import Manifest
 from meteora.storage.snapshot_transfer import Position
 from meteora.transport.interface import OutgoingSnapshot, SnapshotNotSent, SnapshotPosition, SnapshotUnusable
-from tests.unit.node.nodes import Network, Running, Trio, running, three, until
+from tests.polling import until
+from tests.unit.node.nodes import Network, Running, Trio, running, three
 
 CATCHUP_ENTRIES = 10
 

@@ -27,7 +27,8 @@ from meteora.server.access.passwords import Passwords
 from meteora.server.requests.call import OwnCall
 from meteora.server.requests.gate import Gate, digest_of
 from meteora.state.users import FROM_KEY, ROOT, Access, Change, Permission, Role, Token, User
-from tests.unit.node.nodes import Network, running, soon, until
+from tests.polling import until
+from tests.unit.node.nodes import Network, running, soon
 from tests.unit.server.strangers import own
 
 pytestmark = pytest.mark.long

@@ -8,7 +8,7 @@ import pytest
 from meteora.errors import InvalidRequest, Overloaded
 from meteora.server.access import passwords
 from meteora.server.access.passwords import IN_TURN, MAX_PASSWORD_BYTES, Passwords
-from tests.unit.http2.peers import until
+from tests.polling import until
 
 pytestmark = pytest.mark.usefixtures("no_leaks")
 

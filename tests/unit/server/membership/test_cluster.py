@@ -17,7 +17,8 @@ from meteora.server.membership.cluster import Cluster
 from meteora.server.membership.joining import join_request
 from meteora.state.users import Change
 from meteora.transport.dialler import Dialler
-from tests.unit.node.nodes import Network, Trio, running, soon, three, until
+from tests.polling import until
+from tests.unit.node.nodes import Network, Trio, running, soon, three
 from tests.unit.server import strangers
 from tests.unit.server.strangers import own
 

@@ -13,7 +13,8 @@ from meteora.server.requests.gate import Gate, digest_of
 from meteora.server.services.meteora.kv_service import KvService
 from meteora.server.services.meteora.replies import Replies
 from meteora.state.users import ROOT, Access, Change, Permission, Role, Token, User
-from tests.unit.node.nodes import Network, running, soon, until
+from tests.polling import until
+from tests.unit.node.nodes import Network, running, soon
 from tests.unit.server.strangers import begin
 
 NOW = 1_000.0

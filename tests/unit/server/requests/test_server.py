@@ -18,7 +18,8 @@ from meteora.server.requests.request import Request
 from meteora.server.requests.server import PolicyServer
 from meteora.state.users import Access, Change
 from tests.house.source import PACKAGE
-from tests.unit.node.nodes import Network, Running, running, soon, until
+from tests.polling import until
+from tests.unit.node.nodes import Network, Running, running, soon
 from tests.unit.server.strangers import Stranger, policy_of, request_of
 
 PROTOS = [import_module(f"meteora.pb.{path.stem}") for path in sorted((PACKAGE / "pb").glob("*_pb2.py"))]

@@ -10,7 +10,8 @@ from meteora.features import OWN_RELEASE, SUPPORTED_LEVEL
 from meteora.server.requests.gate import Gate, TokenUse, digest_of
 from meteora.server.requests.token_renewals import renewable
 from meteora.state.users import Change, Token, User
-from tests.unit.node.nodes import soon, three, until
+from tests.polling import until
+from tests.unit.node.nodes import soon, three
 
 TOKEN, FIXED = renewable("secret", 1), "fixed"
 

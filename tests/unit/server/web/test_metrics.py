@@ -15,7 +15,8 @@ from meteora.transport.incoming import PeerReceiver
 from meteora.transport.interface import Identity
 from meteora.transport.outgoing import GrpcTransport
 from meteora.web import Request, Response, WebApplication
-from tests.unit.node.nodes import Network, Running, running, three, until
+from tests.polling import until
+from tests.unit.node.nodes import Network, Running, running, three
 from tests.unit.transport.peers import unused_address
 
 

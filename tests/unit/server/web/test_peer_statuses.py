@@ -10,7 +10,8 @@ from meteora.rpc.host import RpcServer
 from meteora.server.requests.gate import AUTHORIZATION_KEY
 from meteora.server.web.peer_statuses import PeerStatuses
 from meteora.transport.dialler import Dialler
-from tests.unit.transport.peers import black_hole, until, unused_address
+from tests.polling import until
+from tests.unit.transport.peers import black_hole, unused_address
 
 
 class Saying(RaftServiceServicer):

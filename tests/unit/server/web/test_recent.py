@@ -4,7 +4,8 @@ from pathlib import Path
 import pytest
 
 from meteora.server.web.recent import known_matches, lags, quantile
-from tests.unit.node.nodes import three, until
+from tests.polling import until
+from tests.unit.node.nodes import three
 
 BOUNDS = (1.0, 2.0, 4.0)
 

@@ -24,7 +24,7 @@ from meteora.state.keyspace.views import MAX_CACHED_RANGES, SORTED_KEYS, DiskVie
 from meteora.state.legacy import conversion
 from meteora.state.records import viewed
 from meteora.testing.keyspace import Model
-from tests.unit.node.nodes import until
+from tests.polling import until
 from tests.unit.state.keyspace.test_keyspace import KEYS
 from tests.unit.state.keyspace.test_store import LEVEL, Replica, command, some_entries
 from tests.unit.state.state_machines import delete, entry_of, put

@@ -25,7 +25,8 @@ from meteora.server.services.etcd import operations
 from meteora.server.services.etcd.kv import KvService
 from meteora.state.users import Access, Change, Permission, Role, Token, User
 from meteora.testing.api import without_task
-from tests.unit.node.nodes import PATIENCE_SECONDS, Running, Trio, soon, three, until
+from tests.polling import until
+from tests.unit.node.nodes import PATIENCE_SECONDS, Running, Trio, soon, three
 from tests.unit.server.strangers import Paused, Stranger, policy_of
 
 pytestmark = pytest.mark.long

@@ -15,7 +15,8 @@ from meteora.server.requests.request import Request
 from meteora.server.services.etcd.kv import KvService
 from meteora.state.command import Command, CommandKind
 from meteora.state.keyspace.transaction import Put, alone, encode
-from tests.unit.node.nodes import Network, running, soon, three, until
+from tests.polling import until
+from tests.unit.node.nodes import Network, running, soon, three
 from tests.unit.server.strangers import Paused, begin
 
 PUT = rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"a"))])

@@ -14,7 +14,8 @@ from meteora.server.requests.gate import digest_of
 from meteora.server.services.etcd.kv import KvService
 from meteora.server.services.etcd.lease import LeaseService
 from meteora.state.users import Access, Change, Permission, Role, Token, User
-from tests.unit.node.nodes import Network, running, soon, until
+from tests.polling import until
+from tests.unit.node.nodes import Network, running, soon
 from tests.unit.server.strangers import Served, Stranger, begin, code_of, out_of_touch
 
 READ = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=b"a"))

@@ -13,7 +13,8 @@ from meteora.pb import common_pb2, kv_pb2
 from meteora.pb.kv_pb2_grpc import add_KvServiceServicer_to_server
 from meteora.server.services.meteora.kv_service import KvService
 from meteora.server.services.meteora.replies import Replies
-from tests.unit.node.nodes import Running, Trio, three, until
+from tests.polling import until
+from tests.unit.node.nodes import Running, Trio, three
 from tests.unit.server.strangers import UNAUTHENTICATED, Served, Stranger, code_of, out_of_touch
 
 PUT = kv_pb2.PutReq(key=b"key", value=b"value")

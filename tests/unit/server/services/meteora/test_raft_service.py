@@ -12,7 +12,8 @@ from meteora.server.services.meteora.raft_service import RaftService
 from meteora.server.services.meteora.replies import Replies
 from meteora.state.users import Change
 from meteora.transport.dialler import Dialler
-from tests.unit.node.nodes import Network, running, soon, until
+from tests.polling import until
+from tests.unit.node.nodes import Network, running, soon
 from tests.unit.server.strangers import UNAUTHENTICATED, Served, Stranger, code_of
 
 
