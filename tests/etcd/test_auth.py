@@ -72,7 +72,7 @@ def alice(node, root):
     return Caller(node, "alice", "alice's")
 
 
-def test_a1_tokens_are_ignored_while_auth_is_disabled(node):
+def test_tokens_are_ignored_while_auth_is_disabled(node):
     anybody = Caller(node)
     assert anybody.refusal("Authenticate", name="root") == precondition("authentication is not enabled")
     anybody.metadata = (("token", "none"),)
@@ -80,7 +80,7 @@ def test_a1_tokens_are_ignored_while_auth_is_disabled(node):
     assert not anybody.ask("AuthStatus").enabled
 
 
-def test_a2_auth_is_enabled_as_etcdctl_does_it(node):
+def test_auth_is_enabled_as_etcdctl_does_it(node):
     anybody = Caller(node)
     assert anybody.refusal("AuthEnable") == precondition("root user does not exist")
     anybody.ask("UserAdd", name="root", password="secret")
@@ -92,7 +92,7 @@ def test_a2_auth_is_enabled_as_etcdctl_does_it(node):
     assert anybody.ask("AuthStatus").enabled
 
 
-def test_a3_login_gives_the_token_of_a_user(node, root):
+def test_login_gives_the_token_of_a_user(node, root):
     failed = ("INVALID_ARGUMENT", "etcdserver: authentication failed, invalid user ID or password")
     assert root.refusal("Authenticate", name="root", password="wrong") == failed
     assert root.refusal("Authenticate", name="nobody", password="") == failed
@@ -103,14 +103,14 @@ def test_a3_login_gives_the_token_of_a_user(node, root):
     assert root.ask("Range", key=b"a").count == 0
 
 
-def test_a4_roles_permit_whole_ranges_of_keys(alice):
+def test_roles_permit_whole_ranges_of_keys(alice):
     alice.ask("Put", key=b"ab", prev_kv=True)
     assert alice.ask("Range", key=b"a", range_end=b"b").count == 1
     assert alice.refusal("Range", key=b"a", range_end=b"c") == DENIED
     assert alice.refusal("Put", key=b"b") == DENIED
 
 
-def test_a4_lock_needs_access_to_its_name(node, alice):
+def test_lock_needs_access_to_its_name(node, alice):
     locks, options = LockStub(node.channel), {"metadata": alice.metadata, "timeout": CALL_SECONDS}
     assert locks.Lock(lock_pb2.LockRequest(name=b"a"), **options).key.startswith(b"a/")
     assert refusal(locks.Lock, lock_pb2.LockRequest(name=b"b"), **options) == DENIED
@@ -136,7 +136,7 @@ def test_a4_lock_needs_access_to_its_name(node, alice):
         ("Alarm", {"action": "DEACTIVATE"}),
     ],
 )
-def test_a5_only_root_administers(alice_of_all_tests, method, fields):
+def test_only_root_administers(alice_of_all_tests, method, fields):
     assert alice_of_all_tests.refusal(method, **fields) == DENIED
 
 
@@ -153,7 +153,7 @@ def alice_of_all_tests(tmp_path_factory, free_port):
         yield Caller(node, "alice", "alice's")
 
 
-def test_a5_any_user_may_look_at_the_cluster_and_at_itself(alice_of_all_tests):
+def test_any_user_may_look_at_the_cluster_and_at_itself(alice_of_all_tests):
     alice = alice_of_all_tests
     assert alice.ask("Status").leader == 1
     assert len(alice.ask("MemberList").members) == 1
@@ -162,7 +162,7 @@ def test_a5_any_user_may_look_at_the_cluster_and_at_itself(alice_of_all_tests):
     assert list(alice.ask("UserGet", name="alice").roles) == []
 
 
-def test_a6_root_stays_while_auth_is_enabled(root):
+def test_root_stays_while_auth_is_enabled(root):
     assert root.refusal("UserDelete", name="root") == NEEDED
     assert root.refusal("UserRevokeRole", name="root", role="root") == NEEDED
     assert root.refusal("RoleDelete", role="root") == NEEDED
@@ -223,7 +223,7 @@ def test_users_of_one_api_are_those_of_the_other(node):
         assert (client.users(), client.roles()) == ((), ("root",))
 
 
-def test_g10_token_comes_in_the_authorization_header(node, root):
+def test_token_comes_in_the_authorization_header(node, root):
     web, key = Http(node.config.kv_address), {"key": b64("a")}
     assert web.post("/v3/kv/put", key).json["message"] == NO_USER[1]
     token = web.post("/v3/auth/authenticate", {"name": "root", "password": "root's"}).json["token"]

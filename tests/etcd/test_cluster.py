@@ -56,7 +56,7 @@ def url_of(address):
     return f"{Protection.current.scheme}://{address}"
 
 
-def test_m1_members_are_listed_where_clients_reach_them(members, cluster):
+def test_members_are_listed_where_clients_reach_them(members, cluster):
     response = members.list()
     assert [(each.ID, list(each.clientURLs), list(each.peerURLs), each.isLearner) for each in response.members] == [
         (each.config.node_id, [url_of(each.config.kv_address)], [url_of(each.config.raft_address)], False)
@@ -66,7 +66,7 @@ def test_m1_members_are_listed_where_clients_reach_them(members, cluster):
 
 
 @pytest.mark.parametrize("address", ["0.0.0.0", "[::]"])
-def test_m1_no_member_is_listed_at_a_wildcard_address(tmp_path, free_port, address):
+def test_no_member_is_listed_at_a_wildcard_address(tmp_path, free_port, address):
     with served_cluster(tmp_path, free_port, 1, advertise_address=address) as cluster:
         (node,) = cluster.nodes
         port = node.config.kv_port
@@ -78,13 +78,13 @@ def test_m1_no_member_is_listed_at_a_wildcard_address(tmp_path, free_port, addre
         assert list(member.peerURLs) == [f"http://localhost:{node.config.raft_port}"]
 
 
-def test_h3_headers_of_the_cluster_service_have_no_revision(members, cluster):
+def test_headers_of_the_cluster_service_have_no_revision(members, cluster):
     header = members.list().header
     assert (header.revision, header.member_id) == (0, cluster.followers[0].config.node_id)
     assert header.cluster_id
 
 
-def test_m7_added_member_is_announced_until_it_starts(members):
+def test_added_member_is_announced_until_it_starts(members):
     response = members.add("http://127.0.0.1:22399", isLearner=True)
     assert response.member in response.members
     assert (response.member.name, list(response.member.clientURLs), response.member.isLearner) == ("", [], True)
@@ -92,7 +92,7 @@ def test_m7_added_member_is_announced_until_it_starts(members):
     assert members.list().members == response.members
 
 
-def test_m7_added_node_joins_under_its_id(members, cluster, tmp_path, free_port):
+def test_added_node_joins_under_its_id(members, cluster, tmp_path, free_port):
     config = config_of(tmp_path, free_port, 4, peer_raft_address=cluster.leader.config.raft_address)
     assert config.node_id == members.add(f"http://{config.raft_address}").member.ID
     with served_node(cluster.nodes[0].thread, config):
@@ -101,7 +101,7 @@ def test_m7_added_node_joins_under_its_id(members, cluster, tmp_path, free_port)
         members.remove(config.node_id)
 
 
-def test_m7_malformed_urls_are_refused(members):
+def test_malformed_urls_are_refused(members):
     assert refusal(members.add, "127.0.0.1:22399") == BAD_URLS
     assert refusal(members.add, "http://127.0.0.1") == BAD_URLS
     assert refusal(members.add, "http://127.0.0.1:22399/path") == BAD_URLS
@@ -109,7 +109,7 @@ def test_m7_malformed_urls_are_refused(members):
     assert refusal(members.update, 1, "http://") == BAD_URLS
 
 
-def test_m7_changes_of_an_unknown_member_are_refused(members):
+def test_changes_of_an_unknown_member_are_refused(members):
     assert refusal(members.remove, 99) == NO_MEMBER
     assert refusal(members.update, 99, "http://127.0.0.1:22399") == NO_MEMBER
     assert refusal(members.promote, 99) == NO_MEMBER

@@ -46,7 +46,7 @@ def compare(key, target, result="EQUAL", range_end=b"", **given):
 # H
 
 
-def test_h1_header_names_the_cluster_and_the_member(stores, cluster):
+def test_header_names_the_cluster_and_the_member(stores, cluster):
     headers = [each.range(b"a").header for each in stores]
     assert len({header.cluster_id for header in headers}) == 1
     assert headers[0].cluster_id > 0
@@ -54,7 +54,7 @@ def test_h1_header_names_the_cluster_and_the_member(stores, cluster):
     assert all(header.raft_term >= 1 for header in headers)
 
 
-def test_h2_each_request_that_changes_keys_makes_one_revision(store):
+def test_each_request_that_changes_keys_makes_one_revision(store):
     start = store.revision
     store.put(b"a", b"1")
     store.put(b"a", b"1")
@@ -69,7 +69,7 @@ def test_h2_each_request_that_changes_keys_makes_one_revision(store):
     assert store.revision == start + 5
 
 
-def test_h3_header_has_the_revision_that_was_made(store):
+def test_header_has_the_revision_that_was_made(store):
     first = store.put(b"a").header.revision
     assert store.delete(b"b").header.revision == first
     assert store.delete(b"a").header.revision == first + 1
@@ -77,7 +77,7 @@ def test_h3_header_has_the_revision_that_was_made(store):
     assert store.range(b"a", revision=first).header.revision == first + 2
 
 
-def test_h4_headers_in_a_transaction_have_the_revision_of_that_moment(store):
+def test_headers_in_a_transaction_have_the_revision_of_that_moment(store):
     before = store.put(b"a").header.revision
     response = store.txn(success=[op_range(b"a"), op_put(b"b"), op_range(b"b"), op_txn(success=[op_range(b"a")])])
     read, put, read_after, nested = response.responses
@@ -88,7 +88,7 @@ def test_h4_headers_in_a_transaction_have_the_revision_of_that_moment(store):
     assert nested.response_txn.header == pb.ResponseHeader()
 
 
-def test_h5_any_member_returns_what_was_written(store, stores):
+def test_any_member_returns_what_was_written(store, stores):
     for number in range(10):
         revision = stores[number % 3].put(b"a", b"%d" % number).header.revision
         response = stores[(number + 1) % 3].range(b"a")
@@ -99,7 +99,7 @@ def test_h5_any_member_returns_what_was_written(store, stores):
 # R
 
 
-def test_r1_range_ends_as_its_end_says(store):
+def test_range_ends_as_its_end_says(store):
     for key in (b"a", b"a\x00", b"ab", b"b", b"\xff"):
         store.put(key)
     assert keys(store.range(b"a")) == [b"a"]
@@ -110,14 +110,14 @@ def test_r1_range_ends_as_its_end_says(store):
     assert refusal(store.range, b"") == ("INVALID_ARGUMENT", "etcdserver: key is not provided")
 
 
-def test_r2_count_is_of_all_keys_whatever_limit_and_filters(store):
+def test_count_is_of_all_keys_whatever_limit_and_filters(store):
     revisions = [store.put(b"%d" % number).header.revision for number in range(6)]
     assert store.range(*ALL, limit=2).count == 6
     assert store.range(b"2", b"\x00", limit=1).count == 4
     assert store.range(*ALL, min_mod_revision=revisions[4]).count == 6
 
 
-def test_r2_count_is_exact_on_each_page_of_a_list(store):
+def test_count_is_exact_on_each_page_of_a_list(store):
     keys = [b"%02d" % number for number in range(20)]
     for key in keys:
         store.put(key)
@@ -136,13 +136,13 @@ def test_r2_count_is_exact_on_each_page_of_a_list(store):
     assert listed == keys
 
 
-def test_r3_more_says_that_the_limit_cut_something_off(store):
+def test_more_says_that_the_limit_cut_something_off(store):
     for number in range(3):
         store.put(b"%d" % number)
     assert [store.range(*ALL, limit=limit).more for limit in (0, -1, 2, 3)] == [False, False, True, False]
 
 
-def test_r4_order_is_by_the_target(store):
+def test_order_is_by_the_target(store):
     for key, value in ((b"a", b"3"), (b"b", b"1"), (b"c", b"2"), (b"a", b"3")):
         store.put(key, value)
     assert keys(store.range(*ALL, sort_target="VALUE")) == [b"b", b"c", b"a"]
@@ -152,7 +152,7 @@ def test_r4_order_is_by_the_target(store):
     assert refusal(store.range, b"a", sort_target=9) == ("INVALID_ARGUMENT", "etcdserver: invalid sort option")
 
 
-def test_r5_revision_filters_include_their_bounds(store):
+def test_revision_filters_include_their_bounds(store):
     first = store.put(b"a").header.revision
     store.put(b"b")
     store.put(b"a")
@@ -161,7 +161,7 @@ def test_r5_revision_filters_include_their_bounds(store):
     assert keys(store.range(*ALL, min_create_revision=first + 1)) == [b"b"]
 
 
-def test_r6_answer_has_only_keys_or_only_the_count(store):
+def test_answer_has_only_keys_or_only_the_count(store):
     store.put(b"a", b"value")
     (pair,) = store.range(b"a", keys_only=True).kvs
     assert (pair.key, pair.value, pair.version) == (b"a", b"", 1)
@@ -169,7 +169,7 @@ def test_r6_answer_has_only_keys_or_only_the_count(store):
     assert (list(counted.kvs), counted.more, counted.count) == ([], False, 1)
 
 
-def test_r7_revisions_that_are_not_there_are_refused(store):
+def test_revisions_that_are_not_there_are_refused(store):
     first = store.put(b"a", b"1").header.revision
     last = store.put(b"a", b"2").header.revision
     assert store.range(b"a", revision=first).kvs[0].value == b"1"
@@ -186,7 +186,7 @@ def test_r7_revisions_that_are_not_there_are_refused(store):
     )
 
 
-def test_r8_serializable_read_is_answered(store):
+def test_serializable_read_is_answered(store):
     store.put(b"a", b"1")
     assert store.range(b"a", serializable=True).kvs[0].value == b"1"
 
@@ -194,7 +194,7 @@ def test_r8_serializable_read_is_answered(store):
 # P, D
 
 
-def test_p1_versions_count_from_the_creation(store):
+def test_versions_count_from_the_creation(store):
     created = store.put(b"a").header.revision
     store.put(b"a")
     (pair,) = store.range(b"a").kvs
@@ -206,13 +206,13 @@ def test_p1_versions_count_from_the_creation(store):
 
 
 @pytest.mark.parametrize("value", [b"old", b"long" * 1000])
-def test_p2_put_returns_the_previous_pair(store, value):
+def test_put_returns_the_previous_pair(store, value):
     assert not store.put(b"a", value, prev_kv=True).HasField("prev_kv")
     previous = store.put(b"a", b"new", prev_kv=True).prev_kv
     assert (previous.key, previous.value, previous.version) == (b"a", value, 1)
 
 
-def test_p3_put_keeps_the_value_of_a_key_that_is_there(store):
+def test_put_keeps_the_value_of_a_key_that_is_there(store):
     assert refusal(store.put, b"a", ignore_value=True) == NO_KEY
     store.put(b"a", b"kept")
     store.put(b"a", ignore_value=True)
@@ -225,12 +225,12 @@ def test_p3_put_keeps_the_value_of_a_key_that_is_there(store):
     )
 
 
-def test_p4_put_with_an_unknown_lease_writes_nothing(store):
+def test_put_with_an_unknown_lease_writes_nothing(store):
     assert refusal(store.put, b"a", b"x", lease=7) == NO_LEASE
     assert store.range(b"a").count == 0
 
 
-def test_d1_delete_returns_what_it_removed(store):
+def test_delete_returns_what_it_removed(store):
     for key in (b"b", b"a", b"c"):
         store.put(key, b"value of " + key)
     response = store.delete(b"a", b"c", prev_kv=True)
@@ -246,7 +246,7 @@ def test_put_reports_a_missing_lease_before_a_missing_key(store):
 # T
 
 
-def test_t1_compares_choose_the_branch(store):
+def test_compares_choose_the_branch(store):
     store.put(b"a", b"1")
     is_one = compare(b"a", "VALUE", value=b"1")
     is_two = compare(b"a", "VALUE", value=b"2")
@@ -257,13 +257,13 @@ def test_t1_compares_choose_the_branch(store):
     assert [each.WhichOneof("response") for each in response.responses] == ["response_put", "response_range"]
 
 
-def test_t2_nested_compares_see_the_state_before_the_transaction(store):
+def test_nested_compares_see_the_state_before_the_transaction(store):
     is_absent = compare(b"a", "VERSION", version=0)
     response = store.txn(success=[op_put(b"a", b"1"), op_txn([is_absent], [op_put(b"b")], [op_put(b"c")])])
     assert response.responses[1].response_txn.succeeded
 
 
-def test_t3_absent_key_has_zeros_and_no_value(store):
+def test_absent_key_has_zeros_and_no_value(store):
     numbers = [compare(b"a", "VERSION", version=0), compare(b"a", "CREATE", create_revision=0)]
     numbers += [compare(b"a", "MOD", mod_revision=0), compare(b"a", "LEASE", lease=0)]
     assert store.txn(numbers).succeeded
@@ -271,7 +271,7 @@ def test_t3_absent_key_has_zeros_and_no_value(store):
     assert not store.txn([compare(b"a", "VALUE", value=b"")]).succeeded
 
 
-def test_t4_compare_over_a_range_holds_for_every_key(store):
+def test_compare_over_a_range_holds_for_every_key(store):
     every = compare(b"a", "VALUE", "GREATER", b"c", value=b"0")
     assert not store.txn([every]).succeeded
     store.put(b"a", b"1")
@@ -281,11 +281,11 @@ def test_t4_compare_over_a_range_holds_for_every_key(store):
     assert not store.txn([every]).succeeded
 
 
-def test_t5_field_of_another_target_counts_as_nothing(store):
+def test_field_of_another_target_counts_as_nothing(store):
     assert store.txn([compare(b"a", "CREATE", version=5)]).succeeded
 
 
-def test_t6_operations_see_earlier_ones_and_not_later_ones(store):
+def test_operations_see_earlier_ones_and_not_later_ones(store):
     store.put(b"a", b"old")
     revision = store.revision
     response = store.txn(
@@ -306,20 +306,20 @@ def test_t6_operations_see_earlier_ones_and_not_later_ones(store):
         [op_put(b"a"), op_txn(success=[op_txn(failure=[op_put(b"a")])])],
     ],
 )
-def test_t7_key_that_would_change_twice_is_refused(store, operations):
+def test_key_that_would_change_twice_is_refused(store, operations):
     expected = ("INVALID_ARGUMENT", "etcdserver: duplicate key given in txn request")
     assert refusal(store.txn, success=operations) == expected
     assert refusal(store.txn, failure=operations) == expected
     assert store.range(*ALL).count == 0
 
 
-def test_t7_branches_may_change_the_same_keys(store):
+def test_branches_may_change_the_same_keys(store):
     same = [op_put(b"a")]
     assert store.txn(success=[op_txn(success=same, failure=same)], failure=same).succeeded
     assert store.txn(success=[op_delete(b"a", b"c"), op_delete(b"b", b"d")]).succeeded
 
 
-def test_t8_transaction_has_128_operations(store):
+def test_transaction_has_128_operations(store):
     assert store.txn(success=[op_put(b"%d" % number) for number in range(128)]).succeeded
     too_many = ("INVALID_ARGUMENT", "etcdserver: too many operations in txn request")
     assert refusal(store.txn, success=[op_range(b"a")] * 129) == too_many
@@ -338,18 +338,18 @@ def test_t8_transaction_has_128_operations(store):
         (pb.RequestOp(), NO_KEY),
     ],
 )
-def test_t9_error_in_any_operation_leaves_all_as_it_was(store, operation, expected):
+def test_error_in_any_operation_leaves_all_as_it_was(store, operation, expected):
     assert refusal(store.txn, success=[op_put(b"a"), operation]) == expected
     assert store.range(*ALL).count == 0
 
 
-def test_t9_errors_of_puts_come_before_those_of_reads(store):
+def test_errors_of_puts_come_before_those_of_reads(store):
     future = op_range(b"a", revision=1 << 40)
     assert refusal(store.txn, success=[future, op_put(b"b", lease=99)]) == NO_LEASE
     assert refusal(store.txn, success=[future, op_put(b"b", lease=99, ignore_value=True)]) == NO_KEY
 
 
-def test_t10_transaction_that_reads_makes_no_revision(store):
+def test_transaction_that_reads_makes_no_revision(store):
     revision = store.put(b"a", b"1").header.revision
     response = store.txn([compare(b"a", "VERSION", version=1)], [op_range(b"a"), op_range(b"b")])
     assert (response.succeeded, response.header.revision) == (True, revision)
@@ -360,7 +360,7 @@ def test_t10_transaction_that_reads_makes_no_revision(store):
 # C
 
 
-def test_c1_compaction_takes_a_revision_between_the_last_one_and_now(store):
+def test_compaction_takes_a_revision_between_the_last_one_and_now(store):
     revision = store.put(b"a").header.revision
     store.put(b"a")
     assert refusal(store.compact, revision + 2) == (
@@ -375,14 +375,14 @@ def test_c1_compaction_takes_a_revision_between_the_last_one_and_now(store):
 
 
 @pytest.mark.parametrize("revision", [-1, -(2**63)])
-def test_c1_negative_revision_counts_as_compacted(store, revision):
+def test_negative_revision_counts_as_compacted(store, revision):
     assert refusal(store.compact, revision) == (
         "OUT_OF_RANGE",
         "etcdserver: mvcc: required revision has been compacted",
     )
 
 
-def test_c2_reads_after_a_compaction_are_exact(store, stores):
+def test_reads_after_a_compaction_are_exact(store, stores):
     store.put(b"a", b"1")
     store.put(b"b", b"long" * 1000)
     kept = store.delete(b"a").header.revision

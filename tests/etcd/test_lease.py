@@ -26,21 +26,21 @@ def no_leases_are_left(store):
         store.revoke(lease)
 
 
-def test_l1_ttl_is_raised_to_the_minimum_and_refused_above_the_maximum(store, cluster):
+def test_ttl_is_raised_to_the_minimum_and_refused_above_the_maximum(store, cluster):
     minimum = cluster.nodes[0].node.min_lease_seconds
     assert [store.grant(ttl).TTL for ttl in (-1, 0, minimum, 100)] == [minimum, minimum, minimum, 100]
     assert store.grant(9_000_000_000).TTL == 9_000_000_000
     assert refusal(store.grant, 9_000_000_001) == ("OUT_OF_RANGE", "etcdserver: too large lease TTL")
 
 
-def test_l2_lease_has_the_id_that_was_given_or_a_positive_one(store):
+def test_lease_has_the_id_that_was_given_or_a_positive_one(store):
     assert store.grant(10, -5).ID == -5
     assert store.grant(10).ID > 0
     assert refusal(store.grant, 10, -5) == ("FAILED_PRECONDITION", "etcdserver: lease already exists")
 
 
 @pytest.mark.parametrize("way", ["revoke", "expire"])
-def test_l3_all_keys_of_a_lease_go_in_one_revision(store, way):
+def test_all_keys_of_a_lease_go_in_one_revision(store, way):
     lease = store.grant(1).ID
     for key in (b"c", b"a", b"b"):
         store.put(key, lease=lease)
@@ -54,7 +54,7 @@ def test_l3_all_keys_of_a_lease_go_in_one_revision(store, way):
     assert keys(store.range(*ALL, revision=before)) == [b"a", b"b", b"c", b"d"]
 
 
-def test_l3_watchers_get_the_end_of_a_lease_in_one_response(store, watcher):
+def test_watchers_get_the_end_of_a_lease_in_one_response(store, watcher):
     lease = store.grant(1).ID
     for key in (b"c", b"a", b"b"):
         store.put(key, lease=lease)
@@ -64,18 +64,18 @@ def test_l3_watchers_get_the_end_of_a_lease_in_one_response(store, watcher):
     assert len({event.kv.mod_revision for event in events}) == 1
 
 
-def test_l3_revoking_an_unknown_lease_is_refused(store):
+def test_revoking_an_unknown_lease_is_refused(store):
     assert refusal(store.revoke, NO_LEASE) == ("NOT_FOUND", "etcdserver: requested lease not found")
 
 
-def test_l4_keepalives_are_answered_in_order_on_any_member(stores):
+def test_keepalives_are_answered_in_order_on_any_member(stores):
     short, long = stores[0].grant(10).ID, stores[1].grant(20).ID
     for store in stores:
         answers = [(each.ID, each.TTL) for each in store.keep_alive(long, NO_LEASE, short, long)]
         assert answers == [(long, 20), (NO_LEASE, 0), (short, 10), (long, 20)]
 
 
-def test_l4_lease_lives_while_it_is_kept_alive_and_is_not_revived(stores):
+def test_lease_lives_while_it_is_kept_alive_and_is_not_revived(stores):
     store = stores[0]
     granted = store.grant(1)
     lease, ttl = granted.ID, granted.TTL
@@ -94,7 +94,7 @@ def test_l4_lease_lives_while_it_is_kept_alive_and_is_not_revived(stores):
     assert store.keep_alive(lease)[0].TTL == 0
 
 
-def test_l5_time_to_live_tells_whole_seconds_and_keys_if_asked(stores):
+def test_time_to_live_tells_whole_seconds_and_keys_if_asked(stores):
     lease = stores[0].grant(100).ID
     stores[0].put(b"b", lease=lease)
     stores[0].put(b"a", lease=lease)
@@ -107,14 +107,14 @@ def test_l5_time_to_live_tells_whole_seconds_and_keys_if_asked(stores):
         assert (gone.ID, gone.TTL, gone.grantedTTL) == (NO_LEASE, -1, 0)
 
 
-def test_l5_all_leases_are_listed_by_their_end(stores, monkeypatch):
+def test_all_leases_are_listed_by_their_end(stores, monkeypatch):
     monkeypatch.setattr("meteora.server.services.etcd.lease.MAX_IN_MESSAGE", 3)
     for lease, ttl_seconds in (1, 900), (3, 500), (2, 500), (4, 100):
         stores[0].grant(ttl_seconds, lease)
     assert [store.all_leases() for store in stores] == [[4, 3, 2, 1]] * 3
 
 
-def test_l6_new_leader_gives_leases_their_whole_time(store, cluster):
+def test_new_leader_gives_leases_their_whole_time(store, cluster):
     lease = store.grant(100).ID
     wait_until(lambda: store.time_to_live(lease).TTL < 99, "a second has passed")
     successor = cluster.followers[0].config.node_id
@@ -123,7 +123,7 @@ def test_l6_new_leader_gives_leases_their_whole_time(store, cluster):
     assert store.keep_alive(lease)[0].TTL == 100
 
 
-def test_l6_keepalives_fail_without_a_leader(tmp_path, free_port):
+def test_keepalives_fail_without_a_leader(tmp_path, free_port):
     with served_cluster(tmp_path, free_port, 2, request_timeout_seconds=1.0) as two:
         alone = Store(two.nodes[0].channel)
         lease = alone.grant(100).ID
@@ -133,7 +133,7 @@ def test_l6_keepalives_fail_without_a_leader(tmp_path, free_port):
         assert refusal(alone.time_to_live, lease) == ("UNAVAILABLE", "etcdserver: no leader")
 
 
-def test_h2_only_a_lease_with_keys_makes_a_revision(store):
+def test_only_a_lease_with_keys_makes_a_revision(store):
     before = store.revision
     empty, full = store.grant(10).ID, store.grant(10).ID
     store.keep_alive(empty)
@@ -145,7 +145,7 @@ def test_h2_only_a_lease_with_keys_makes_a_revision(store):
     assert store.revision == before + 3
 
 
-def test_h3_headers_have_the_current_revision(store):
+def test_headers_have_the_current_revision(store):
     revision = store.put(b"a").header.revision
     granted = store.grant(10)
     lease = granted.ID
@@ -155,7 +155,7 @@ def test_h3_headers_have_the_current_revision(store):
     assert store.revoke(lease).header.revision == revision + 2
 
 
-def test_p4_each_put_sets_the_lease(store):
+def test_each_put_sets_the_lease(store):
     first, second = store.grant(10).ID, store.grant(10).ID
     for key in (b"detached", b"kept", b"moved"):
         store.put(key, lease=first)
@@ -169,6 +169,6 @@ def test_p4_each_put_sets_the_lease(store):
     assert keys(store.range(*ALL)) == [b"detached"]
 
 
-def test_p4_unknown_lease_writes_nothing(store):
+def test_unknown_lease_writes_nothing(store):
     assert refusal(store.put, b"a", lease=NO_LEASE) == ("NOT_FOUND", "etcdserver: requested lease not found")
     assert keys(store.range(b"a")) == []

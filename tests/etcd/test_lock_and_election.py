@@ -74,7 +74,7 @@ def code_of(future):
     return future.exception().code().name, future.exception().details()
 
 
-def test_k1_lock_is_a_key_of_its_lease(recipes, store, leases):
+def test_lock_is_a_key_of_its_lease(recipes, store, leases):
     key = recipes.lock(leases[0]).result().key
     assert key == b"n/%x" % leases[0]
     ((pair),) = store.range(key).kvs
@@ -82,7 +82,7 @@ def test_k1_lock_is_a_key_of_its_lease(recipes, store, leases):
     assert recipes.lock(leases[0]).result().key == key
 
 
-def test_k1_lock_waits_until_the_one_before_is_released(recipes, other, store, leases):
+def test_lock_waits_until_the_one_before_is_released(recipes, other, store, leases):
     first = recipes.lock(leases[0]).result().key
     second = other.lock(leases[1])
     wait_until(lambda: store.range(*BELOW_N).count == 2, "the second waits")
@@ -91,18 +91,18 @@ def test_k1_lock_waits_until_the_one_before_is_released(recipes, other, store, l
     assert second.result().key == b"n/%x" % leases[1]
 
 
-def test_k2_lock_without_a_lease_gets_one_of_a_minute(recipes, store):
+def test_lock_without_a_lease_gets_one_of_a_minute(recipes, store):
     key = recipes.lock(0).result().key
     lease = store.range(key).kvs[0].lease
     assert store.time_to_live(lease).grantedTTL == 60
     store.revoke(lease)
 
 
-def test_k2_lock_with_an_unknown_lease_is_refused(recipes, store):
+def test_lock_with_an_unknown_lease_is_refused(recipes, store):
     assert code_of(recipes.lock(99)) == ("UNKNOWN", "etcdserver: requested lease not found")
 
 
-def test_k2_cancelled_lock_removes_its_key(recipes, store, leases):
+def test_cancelled_lock_removes_its_key(recipes, store, leases):
     recipes.lock(leases[0]).result()
     waiting = recipes.lock(leases[1])
     wait_until(lambda: store.range(*BELOW_N).count == 2, "the second waits")
@@ -133,7 +133,7 @@ def cancelled(monkeypatch):
     return cancel
 
 
-def test_k2_cancelled_lock_leaves_its_key_to_a_retry(recipes, other, store, leases, cancelled):
+def test_cancelled_lock_leaves_its_key_to_a_retry(recipes, other, store, leases, cancelled):
     first = recipes.lock(leases[0]).result().key
     given_up = other.lock(leases[1])
     wait_until(lambda: store.range(*BELOW_N).count == 2, "the second waits")
@@ -143,7 +143,7 @@ def test_k2_cancelled_lock_leaves_its_key_to_a_retry(recipes, other, store, leas
     assert keys(store.range(*BELOW_N)) == [key]
 
 
-def test_k2_cancelled_lock_removes_a_key_whose_turn_has_come(recipes, other, store, leases, cancelled):
+def test_cancelled_lock_removes_a_key_whose_turn_has_come(recipes, other, store, leases, cancelled):
     first = recipes.lock(leases[0]).result().key
     given_up = other.lock(leases[1])
     wait_until(lambda: store.range(*BELOW_N).count == 2, "the second waits")
@@ -152,7 +152,7 @@ def test_k2_cancelled_lock_removes_a_key_whose_turn_has_come(recipes, other, sto
     assert store.range(*BELOW_N).count == 0
 
 
-def test_k2_cancelled_retry_removes_the_key_while_it_waits(recipes, other, store, leases):
+def test_cancelled_retry_removes_the_key_while_it_waits(recipes, other, store, leases):
     first = recipes.lock(leases[0]).result().key
     calls = [other.lock(leases[1]), recipes.lock(leases[1])]
     wait_until(lambda: sum(each.version for each in store.range(*BELOW_N).kvs) == 3, "both calls wait")
@@ -161,7 +161,7 @@ def test_k2_cancelled_retry_removes_the_key_while_it_waits(recipes, other, store
     wait_until(lambda: keys(store.range(*BELOW_N)) == [first], "their key is gone")
 
 
-def test_k2_cancelled_call_leaves_a_lock_that_an_earlier_call_has_got(recipes, other, store, leases, cancelled):
+def test_cancelled_call_leaves_a_lock_that_an_earlier_call_has_got(recipes, other, store, leases, cancelled):
     first = recipes.lock(leases[0]).result().key
     earlier = recipes.campaign(leases[1], b"1")
     wait_until(lambda: store.range(*BELOW_N).count == 2, "the second waits")
@@ -173,7 +173,7 @@ def test_k2_cancelled_call_leaves_a_lock_that_an_earlier_call_has_got(recipes, o
     assert keys(store.range(*BELOW_N)) == [key]
 
 
-def test_k2_lock_whose_lease_ends_while_it_waits_is_refused(recipes, store, leases):
+def test_lock_whose_lease_ends_while_it_waits_is_refused(recipes, store, leases):
     recipes.lock(leases[0]).result()
     waiting = recipes.lock(leases[1])
     wait_until(lambda: store.range(*BELOW_N).count == 2, "the second waits")
@@ -181,14 +181,14 @@ def test_k2_lock_whose_lease_ends_while_it_waits_is_refused(recipes, store, leas
     assert code_of(waiting) == ("UNKNOWN", "mutex: session is expired")
 
 
-def test_k3_lock_can_be_released_twice(recipes, store, leases):
+def test_lock_can_be_released_twice(recipes, store, leases):
     key = recipes.lock(leases[0]).result().key
     recipes.unlock(key)
     assert recipes.unlock(key).header.revision == store.revision
     assert store.range(*BELOW_N).count == 0
 
 
-def test_k4_leader_proclaims_values_until_it_resigns(recipes, other, store, leases):
+def test_leader_proclaims_values_until_it_resigns(recipes, other, store, leases):
     leader = recipes.campaign(leases[0], b"1").result().leader
     created = store.range(leader.key).kvs[0].create_revision
     assert (leader.name, leader.rev, leader.lease) == (b"n", created, leases[0])
@@ -200,7 +200,7 @@ def test_k4_leader_proclaims_values_until_it_resigns(recipes, other, store, leas
     recipes.resign(leader=leader)
 
 
-def test_k4_next_campaign_succeeds_when_the_leader_resigns(recipes, other, store, leases):
+def test_next_campaign_succeeds_when_the_leader_resigns(recipes, other, store, leases):
     leader = recipes.campaign(leases[0], b"1").result().leader
     second = other.campaign(leases[1], b"2")
     wait_until(lambda: store.range(*BELOW_N).count == 2, "the second waits")
@@ -209,23 +209,23 @@ def test_k4_next_campaign_succeeds_when_the_leader_resigns(recipes, other, store
     assert second.result().leader.lease == leases[1]
 
 
-def test_k4_repeated_campaign_gives_the_leader_its_value(recipes, store, leases):
+def test_repeated_campaign_gives_the_leader_its_value(recipes, store, leases):
     first = recipes.campaign(leases[0], b"1").result().leader
     assert recipes.campaign(leases[0], b"2").result().leader == first
     assert recipes.leader().kv.value == b"2"
 
 
-def test_k4_request_without_a_leader_is_refused(recipes):
+def test_request_without_a_leader_is_refused(recipes):
     missing = ("UNKNOWN", '"leader" field must be provided')
     assert refusal(recipes.proclaim, b"1") == missing
     assert refusal(recipes.resign) == missing
 
 
-def test_k5_leader_of_nobody_is_refused(recipes, store):
+def test_leader_of_nobody_is_refused(recipes, store):
     assert refusal(recipes.leader) == ("UNKNOWN", "election: no leader")
 
 
-def test_k5_observer_gets_each_value_and_each_leader(recipes, other, store, leases):
+def test_observer_gets_each_value_and_each_leader(recipes, other, store, leases):
     observer = other.observe()
     leader = recipes.campaign(leases[0], b"1").result().leader
     assert next(observer).kv.value == b"1"
@@ -239,7 +239,7 @@ def test_k5_observer_gets_each_value_and_each_leader(recipes, other, store, leas
     observer.cancel()
 
 
-def test_k6_keys_of_a_go_client_keep_the_service_out(recipes, store, leases):
+def test_keys_of_a_go_client_keep_the_service_out(recipes, store, leases):
     key = b"n/%x" % leases[0]
     store.txn([compare(key, "CREATE", create_revision=0)], [op_put(key, lease=leases[0])])
     waiting = recipes.lock(leases[1])

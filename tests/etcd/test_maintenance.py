@@ -33,7 +33,7 @@ def nodes(cluster):
     return [Maintenance(each) for each in cluster.nodes]
 
 
-def test_m2_status_tells_where_the_node_stands(cluster, nodes, store):
+def test_status_tells_where_the_node_stands(cluster, nodes, store):
     store.put(b"a", b"1")
     status = nodes[0].ask("Status")
     assert (status.leader, status.header.revision) == (cluster.leader.config.node_id, store.revision)
@@ -44,13 +44,13 @@ def test_m2_status_tells_where_the_node_stands(cluster, nodes, store):
     assert status.dbSizeQuota > 0
 
 
-def test_x7_version_is_numbers_and_dots(nodes):
+def test_version_is_numbers_and_dots(nodes):
     status = nodes[0].ask("Status")
     assert (3, 5, 13) <= tuple(map(int, status.version.split("."))) < (3, 7)
     assert status.storageVersion == f"{status.version.rpartition('.')[0]}.0"
 
 
-def test_m3_alarm_of_a_full_node_is_listed_and_refuses_puts(tmp_path, free_port):
+def test_alarm_of_a_full_node_is_listed_and_refuses_puts(tmp_path, free_port):
     with served_cluster(tmp_path, free_port, 1, min_free_bytes=1 << 60) as cluster:
         (node,) = cluster.nodes
         wait_until(lambda: node.node.disk_space.alarms, "the alarm")
@@ -65,7 +65,7 @@ def test_m3_alarm_of_a_full_node_is_listed_and_refuses_puts(tmp_path, free_port)
         assert list(disarmed.alarms) == [alarm]
 
 
-def test_m3_raised_alarm_refuses_puts_of_both_apis_until_it_is_ended(cluster, nodes, stores):
+def test_raised_alarm_refuses_puts_of_both_apis_until_it_is_ended(cluster, nodes, stores):
     leader, store = cluster.leader, stores[0]
     alarm = pb.AlarmMember(memberID=2, alarm=pb.NOSPACE)
     store.put(b"a")
@@ -81,7 +81,7 @@ def test_m3_raised_alarm_refuses_puts_of_both_apis_until_it_is_ended(cluster, no
     assert list(nodes[0].ask("Alarm").alarms) == []
 
 
-def test_m3_alarms_are_filtered_by_type_and_not_by_member(nodes):
+def test_alarms_are_filtered_by_type_and_not_by_member(nodes):
     nodes[0].ask("Alarm", action="ACTIVATE", memberID=2, alarm="NOSPACE")
     counts = {
         kind: len(nodes[0].ask("Alarm", memberID=3, alarm=kind).alarms) for kind in ("NONE", "NOSPACE", "CORRUPT")
@@ -90,7 +90,7 @@ def test_m3_alarms_are_filtered_by_type_and_not_by_member(nodes):
     assert counts == {"NONE": 1, "NOSPACE": 1, "CORRUPT": 0}
 
 
-def test_m3_alarms_take_any_member_id_up_to_a_limit(nodes, monkeypatch):
+def test_alarms_take_any_member_id_up_to_a_limit(nodes, monkeypatch):
     monkeypatch.setattr("meteora.server.services.etcd.maintenance.MAX_ALARMS", 1)
     nodes[0].ask("Alarm", action="ACTIVATE", memberID=99, alarm="NOSPACE")
     refused = refusal(nodes[0].ask, "Alarm", action="ACTIVATE", memberID=98, alarm="NOSPACE")
@@ -100,11 +100,11 @@ def test_m3_alarms_take_any_member_id_up_to_a_limit(nodes, monkeypatch):
 
 
 @pytest.mark.usefixtures("store")
-def test_m4_hash_of_an_empty_store_is_not_zero(nodes):
+def test_hash_of_an_empty_store_is_not_zero(nodes):
     assert nodes[0].ask("Hash").hash
 
 
-def test_m4_hashes_are_equal_on_all_members(nodes, store, stores):
+def test_hashes_are_equal_on_all_members(nodes, store, stores):
     store.put(b"a", b"1")
     revision = store.put(b"b", b"2", prev_kv=True).header.revision
     for each in stores:
@@ -117,7 +117,7 @@ def test_m4_hashes_are_equal_on_all_members(nodes, store, stores):
     assert {nodes[0].ask("HashKV", revision=revision).hash} == before
 
 
-def test_m4_hash_at_a_revision_that_is_not_there_is_refused(nodes, store):
+def test_hash_at_a_revision_that_is_not_there_is_refused(nodes, store):
     store.put(b"a", b"1")
     revision = store.put(b"a", b"2").header.revision
     future = ("OUT_OF_RANGE", "etcdserver: mvcc: required revision is a future revision")
@@ -128,7 +128,7 @@ def test_m4_hash_at_a_revision_that_is_not_there_is_refused(nodes, store):
     assert nodes[0].ask("HashKV").compact_revision == revision
 
 
-def test_m5_snapshot_ends_with_its_checksum_and_can_be_restored(nodes, store):
+def test_snapshot_ends_with_its_checksum_and_can_be_restored(nodes, store):
     for key in (b"a", b"b"):
         store.put(key, b"1" * 1_000_000)
     responses = list(nodes[0].ask("Snapshot"))
@@ -143,11 +143,11 @@ def test_m5_snapshot_ends_with_its_checksum_and_can_be_restored(nodes, store):
     assert backup.summary is not None
 
 
-def test_m6_defragmenting_succeeds_at_once(nodes):
+def test_defragmenting_succeeds_at_once(nodes):
     assert nodes[0].ask("Defragment") == pb.DefragmentResponse()
 
 
-def test_m6_only_the_leader_moves_the_lead(cluster, nodes):
+def test_only_the_leader_moves_the_lead(cluster, nodes):
     leader, follower = cluster.leader, cluster.followers[0]
     target = follower.config.node_id
     refused = "FAILED_PRECONDITION"
@@ -158,7 +158,7 @@ def test_m6_only_the_leader_moves_the_lead(cluster, nodes):
     assert follower.node.leads
 
 
-def test_m7_downgrades_are_refused(nodes):
+def test_downgrades_are_refused(nodes):
     malformed = ("INVALID_ARGUMENT", "etcdserver: wrong downgrade target version format")
     assert refusal(nodes[0].ask, "Downgrade", version="old") == malformed
     invalid = ("INVALID_ARGUMENT", "etcdserver: invalid downgrade target version")
@@ -167,7 +167,7 @@ def test_m7_downgrades_are_refused(nodes):
     assert refusal(nodes[0].ask, "Downgrade", action="CANCEL") == none
 
 
-def test_r9_streamed_range_comes_in_parts_of_one_revision(cluster, store):
+def test_streamed_range_comes_in_parts_of_one_revision(cluster, store):
     for number in range(3):
         store.put(b"%d" % number, b"x" * 700_000)
     stub = KVStub(cluster.nodes[0].channel)
@@ -178,13 +178,13 @@ def test_r9_streamed_range_comes_in_parts_of_one_revision(cluster, store):
     assert (parts[-1].count, parts[-1].more) == (3, False)
 
 
-def test_r9_streamed_range_has_no_other_order(cluster):
+def test_streamed_range_has_no_other_order(cluster):
     stub = KVStub(cluster.nodes[0].channel)
     request = pb.RangeRequest(key=b"a", range_end=b"b", sort_target="VERSION", sort_order="ASCEND")
     assert refusal(lambda: list(stub.RangeStream(request)))[0] == "UNIMPLEMENTED"
 
 
-def test_r9_streamed_range_takes_a_sort_target_alone(cluster, store):
+def test_streamed_range_takes_a_sort_target_alone(cluster, store):
     for key in (b"b", b"c", b"a"):
         store.put(key)
     request = pb.RangeRequest(key=b"a", range_end=b"z", sort_target="CREATE", limit=2)

@@ -38,7 +38,7 @@ def frame(kind, payload=b"", flags=0, length=None):
     ],
 )
 @pytest.mark.parametrize("kind", ["unary_unary", "stream_stream"])
-def test_x2_unknown_method_is_refused_by_name(cluster, kind, path, text):
+def test_unknown_method_is_refused_by_name(cluster, kind, path, text):
     call = getattr(cluster.nodes[0].channel, kind)(path)
 
     def answers():
@@ -49,7 +49,7 @@ def test_x2_unknown_method_is_refused_by_name(cluster, kind, path, text):
     assert refusal(answers) == ("UNIMPLEMENTED", text)
 
 
-def test_x3_pings_at_any_pace_are_answered(cluster):
+def test_pings_at_any_pace_are_answered(cluster):
     count = 100
     host, port = cluster.nodes[0].config.kv_address.split(":")
     with socket.create_connection((host, int(port)), timeout=CALL_SECONDS) as connection:
@@ -62,22 +62,22 @@ def test_x3_pings_at_any_pace_are_answered(cluster):
     assert received.count(frame(PING, b"", ACK, 8)) == count
 
 
-def test_x6_health_of_the_server_is_served(cluster):
+def test_health_of_the_server_is_served(cluster):
     health = HealthStub(cluster.nodes[0].channel)
     assert health.Check(HealthCheckRequest(), timeout=CALL_SECONDS).status == HealthCheckResponse.SERVING
     assert refusal(health.Check, HealthCheckRequest(service="other"), timeout=CALL_SECONDS)[0] == "NOT_FOUND"
 
 
 @pytest.mark.parametrize("size_bytes", [1_572_864, 2_097_100])
-def test_x4_request_above_the_limit_is_refused(store, size_bytes):
+def test_request_above_the_limit_is_refused(store, size_bytes):
     assert refusal(store.put, b"a", b"1" * size_bytes) == ("INVALID_ARGUMENT", "etcdserver: request is too large")
 
 
-def test_x4_request_of_more_than_two_mebibytes_is_not_read(store):
+def test_request_of_more_than_two_mebibytes_is_not_read(store):
     assert refusal(store.put, b"a", b"1" * 2_097_152)[0] == "RESOURCE_EXHAUSTED"
 
 
-def test_x5_node_without_a_leader_refuses_calls_that_ask_for_one(tmp_path, free_port):
+def test_node_without_a_leader_refuses_calls_that_ask_for_one(tmp_path, free_port):
     with served_cluster(tmp_path, free_port, 2) as two:
         node = two.nodes[0]
         kv, request = KVStub(node.channel), pb.RangeRequest(key=b"a", serializable=True)
@@ -93,7 +93,7 @@ def test_x5_node_without_a_leader_refuses_calls_that_ask_for_one(tmp_path, free_
         assert (status.leader, list(status.errors)) == (0, [NO_LEADER[1]])
 
 
-def test_x5_idle_streams_that_need_a_leader_end_without_one(tmp_path, free_port):
+def test_idle_streams_that_need_a_leader_end_without_one(tmp_path, free_port):
     with served_cluster(tmp_path, free_port, 2) as cluster, ExitStack() as parts:
         node, other = cluster.nodes
         Store(node.channel).put(b"office/1")
@@ -109,7 +109,7 @@ def test_x5_idle_streams_that_need_a_leader_end_without_one(tmp_path, free_port)
         assert refusal(next, keepalives) == refusal(next, leaders) == NO_LEADER
 
 
-def test_x4_long_transactions_are_refused_as_long_puts_are(tmp_path, free_port):
+def test_long_transactions_are_refused_as_long_puts_are(tmp_path, free_port):
     with served_cluster(tmp_path, free_port, 1, max_request_bytes=1_000) as cluster:
         kv = KVStub(cluster.nodes[0].channel)
         put = pb.PutRequest(key=b"a", value=b"1" * 2_000)

@@ -35,7 +35,7 @@ def sync(watcher):
     return responses[:-1]
 
 
-def test_w1_each_create_has_one_answer_in_order_and_before_its_events(store, watcher):
+def test_each_create_has_one_answer_in_order_and_before_its_events(store, watcher):
     first = store.put(b"a").header.revision
     for key in (b"a", b"b", b"c"):
         watcher.ask(create_request=pb.WatchCreateRequest(key=key, start_revision=first))
@@ -47,14 +47,14 @@ def test_w1_each_create_has_one_answer_in_order_and_before_its_events(store, wat
         assert of_watch == [True, False]
 
 
-def test_w2_server_numbers_watches_and_takes_given_ids(watcher):
+def test_server_numbers_watches_and_takes_given_ids(watcher):
     assert [watcher.create(b"a", watch_id=each).watch_id for each in (0, 1, 0, 7, 0)] == [0, 1, 2, 7, 3]
     watcher.ask(cancel_request=pb.WatchCancelRequest(watch_id=3))
     assert watcher.next().canceled
     assert watcher.create(b"a").watch_id == 4
 
 
-def test_w3_watch_begins_with_its_revision(store, watcher):
+def test_watch_begins_with_its_revision(store, watcher):
     first = store.put(b"a", b"1").header.revision
     second = store.put(b"a", b"2").header.revision
     # The last one has events at once.
@@ -69,14 +69,14 @@ def test_w3_watch_begins_with_its_revision(store, watcher):
     assert list(found.values()) == [[first + 2, first + 3], [first + 1, first + 2, first + 3], [first + 3]]
 
 
-def test_w4_empty_key_is_the_first_one(store, watcher):
+def test_empty_key_is_the_first_one(store, watcher):
     watcher.create(b"", b"\x00")
     revision = store.put(b"\x00").header.revision
     store.put(b"\xff\xff")
     assert seen(watcher.events(2)) == [("PUT", b"\x00", revision), ("PUT", b"\xff\xff", revision + 1)]
 
 
-def test_w5_watch_of_removed_history_ends_and_names_what_is_left(store, watcher):
+def test_watch_of_removed_history_ends_and_names_what_is_left(store, watcher):
     first = store.put(b"a").header.revision
     compacted = store.put(b"a").header.revision
     store.put(b"a")
@@ -99,14 +99,14 @@ def test_w5_watch_of_removed_history_ends_and_names_what_is_left(store, watcher)
         ({"key": b"b", "start_revision": -1}, COMPACTED),
     ],
 )
-def test_w6_refusal_is_created_and_canceled_at_once(watcher, fields, reason):
+def test_refusal_is_created_and_canceled_at_once(watcher, fields, reason):
     watcher.create(b"a", watch_id=5)
     answer = watcher.create(**fields)
     assert (answer.created, answer.canceled, answer.watch_id, answer.cancel_reason) == (True, True, -1, reason)
     assert watcher.create(b"a").watch_id == 0
 
 
-def test_w7_put_has_the_whole_pair_and_delete_the_key_alone(store, watcher):
+def test_put_has_the_whole_pair_and_delete_the_key_alone(store, watcher):
     watcher.create(b"a")
     first = store.put(b"a", b"1").header.revision
     store.put(b"a", b"2")
@@ -120,7 +120,7 @@ def test_w7_put_has_the_whole_pair_and_delete_the_key_alone(store, watcher):
 
 @pytest.mark.parametrize("value", [b"short", b"long" * 1000], ids=["short", "long"])
 @pytest.mark.parametrize("is_live", [True, False], ids=["live", "from the past"])
-def test_w8_previous_pair_is_on_every_event_but_creations(store, watcher, value, is_live):
+def test_previous_pair_is_on_every_event_but_creations(store, watcher, value, is_live):
     start = store.revision + 1
     if is_live:
         watcher.create(b"a", prev_kv=True)
@@ -138,7 +138,7 @@ def test_w8_previous_pair_is_on_every_event_but_creations(store, watcher, value,
     assert [each.HasField("prev_kv") for each in watcher.events(2)] == [False, True]
 
 
-def test_w9_all_events_of_a_revision_are_in_one_response(store, watcher):
+def test_all_events_of_a_revision_are_in_one_response(store, watcher):
     watcher.create(*ALL)
     store.put(b"c")
     long = b"x" * 20_000
@@ -152,7 +152,7 @@ def test_w9_all_events_of_a_revision_are_in_one_response(store, watcher):
     assert seen(watcher.next().events) == second + third
 
 
-def test_w9_long_history_comes_whole_and_in_order(store, watcher):
+def test_long_history_comes_whole_and_in_order(store, watcher):
     start = store.revision + 1
     for round_number in range(20):
         store.txn(success=[op_put(b"%d" % number, b"%d" % round_number) for number in range(128)])
@@ -169,7 +169,7 @@ def test_w9_long_history_comes_whole_and_in_order(store, watcher):
     assert sum(map(len, of_responses)) == 1_120
 
 
-def test_w10_header_has_the_revision_of_live_events_and_else_the_current_one(store, watcher):
+def test_header_has_the_revision_of_live_events_and_else_the_current_one(store, watcher):
     watcher.create(b"a")
     first = store.put(b"a").header.revision
     store.put(b"b")
@@ -181,20 +181,20 @@ def test_w10_header_has_the_revision_of_live_events_and_else_the_current_one(sto
     assert (len(past.events), past.header.revision) == (2, last)
 
 
-def test_w10_header_is_below_the_events_still_to_come(store, watcher):
+def test_header_is_below_the_events_still_to_come(store, watcher):
     revisions = [store.put(b"a", b"x" * PART_BYTES).header.revision for _ in range(3)]
     last = store.put(b"b").header.revision
     watcher.create(b"a", start_revision=revisions[0])
     assert [watcher.next().header.revision for _ in revisions] == [*revisions[:-1], last]
 
 
-def test_w10_created_header_is_below_the_start(store, watcher):
+def test_created_header_is_below_the_start(store, watcher):
     last = store.put(b"b").header.revision
     headers = [watcher.create(b"never put", start_revision=each).header for each in (0, last + 5, last, 1)]
     assert [each.revision for each in headers] == [last, last, last - 1, 1]
 
 
-def test_w11_fragments_of_many_events_are_below_the_limit(store, watcher):
+def test_fragments_of_many_events_are_below_the_limit(store, watcher):
     for first in range(0, 1_200, 100):
         store.txn(success=[op_put(b"k%d" % number, b"x" * 3_000) for number in range(first, first + 100)])
     watcher.create(b"k", b"l", prev_kv=True, fragment=True)
@@ -208,7 +208,7 @@ def test_w11_fragments_of_many_events_are_below_the_limit(store, watcher):
 
 
 @pytest.mark.parametrize("takes_fragments", [True, False])
-def test_w11_long_response_is_split_only_if_asked_for(store, watcher, takes_fragments):
+def test_long_response_is_split_only_if_asked_for(store, watcher, takes_fragments):
     start = store.revision + 1
     for key in (b"a", b"b", b"c"):
         store.put(key, b"x" * 1_000_000)
@@ -221,7 +221,7 @@ def test_w11_long_response_is_split_only_if_asked_for(store, watcher, takes_frag
     assert all(each.ByteSize() < 2 << 20 for each in responses) == takes_fragments
 
 
-def test_w12_filters_drop_events(store, watcher):
+def test_filters_drop_events(store, watcher):
     no_puts = watcher.create(b"a", filters=["NOPUT"]).watch_id
     no_deletes = watcher.create(b"a", filters=["NODELETE"]).watch_id
     watcher.create(b"a", filters=["NOPUT", "NODELETE"])
@@ -234,7 +234,7 @@ def test_w12_filters_drop_events(store, watcher):
     ]
 
 
-def test_w13_cancelled_watch_says_so_and_nothing_more(store, watcher):
+def test_cancelled_watch_says_so_and_nothing_more(store, watcher):
     watcher.create(b"a")
     watcher.create(b"a")
     watcher.ask(cancel_request=pb.WatchCancelRequest(watch_id=9))
@@ -245,7 +245,7 @@ def test_w13_cancelled_watch_says_so_and_nothing_more(store, watcher):
     assert [each.watch_id for each in sync(watcher)] == [1]
 
 
-def test_w14_quiet_watch_is_told_of_its_progress(store, cluster, watcher):
+def test_quiet_watch_is_told_of_its_progress(store, cluster, watcher):
     watches = cluster.nodes[0].node.watches
     usual, watches.progress_seconds = watches.progress_seconds, 0.01
     try:
@@ -260,7 +260,7 @@ def test_w14_quiet_watch_is_told_of_its_progress(store, cluster, watcher):
         watches.progress_seconds = usual
 
 
-def test_w15_progress_is_told_of_the_whole_stream_on_request(store, stores, watcher):
+def test_progress_is_told_of_the_whole_stream_on_request(store, stores, watcher):
     watcher.create(b"a")
     for number in range(10):
         revision = stores[number % 3].put(b"b").header.revision
@@ -270,14 +270,14 @@ def test_w15_progress_is_told_of_the_whole_stream_on_request(store, stores, watc
         assert progress.header.revision >= revision
 
 
-def test_w15_progress_comes_behind_all_events_that_it_promises(store, watcher):
+def test_progress_comes_behind_all_events_that_it_promises(store, watcher):
     start = store.revision + 1
     store.put_many(b"a", 2_500)
     watcher.create(b"a", start_revision=start)
     assert sum(len(each.events) for each in sync(watcher)) == 2_500
 
 
-def test_c3_compaction_leaves_a_watch_alone_that_is_caught_up(store, watcher):
+def test_compaction_leaves_a_watch_alone_that_is_caught_up(store, watcher):
     watcher.create(b"a")
     revision = store.put(b"b").header.revision
     store.compact(revision)
@@ -285,14 +285,14 @@ def test_c3_compaction_leaves_a_watch_alone_that_is_caught_up(store, watcher):
     assert [event.kv.value for event in watcher.next().events] == [b"1"]
 
 
-def test_w16_stream_goes_on_when_the_client_asks_for_nothing_more(store, watcher):
+def test_stream_goes_on_when_the_client_asks_for_nothing_more(store, watcher):
     watcher.create(b"a")
     watcher.end_requests()
     revision = store.put(b"a").header.revision
     assert seen(watcher.events(1)) == [("PUT", b"a", revision)]
 
 
-def test_w17_streams_go_on_when_the_leader_changes(store, cluster):
+def test_streams_go_on_when_the_leader_changes(store, cluster):
     with ExitStack() as parts:
         streams = [parts.enter_context(Watcher(each.channel, hasleader="true")) for each in cluster.nodes]
         start = store.revision + 1

@@ -49,7 +49,7 @@ def token_of(node, name):
     return "Bearer " + AuthServiceStub(node.channel).Authenticate(request, timeout=10).token
 
 
-def test_w6_watch_of_keys_that_the_caller_may_not_read_is_refused(node, root, parts):
+def test_watch_of_keys_that_the_caller_may_not_read_is_refused(node, root, parts):
     alice = parts.enter_context(Watcher(node.channel, authorization=token_of(node, "alice")))
     answers = [alice.create(b"a"), alice.create(b"b"), alice.create(b"a", b"c")]
     assert [(each.created, each.canceled, each.cancel_reason) for each in answers] == [
