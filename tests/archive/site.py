@@ -12,9 +12,9 @@ from typing import NamedTuple, Self
 import pytest
 
 from meteora.archive.archiver import Archiver
-from meteora.archive.bases import Witness, take
+from meteora.archive.bases import BackupValidator, take
 from meteora.archive.choice import Place, Target, place_of
-from meteora.archive.layout import Backup, Base, Line, lines_of
+from meteora.archive.layout import ArchiveTimeline, Backup, Base, timelines_of
 from meteora.archive.location import Location, location_of
 from meteora.archive.moment import moment_of
 from meteora.cli import run
@@ -48,7 +48,7 @@ def archived_keys(location: Location, revision: float, warn: Callable[[str], obj
         return [(key, value, *version[:3], version.lease) for key, version, value in moment.pairs()]
 
 
-class Lenient(Witness):
+class Lenient(BackupValidator):
     """Admits any backup."""
 
 
@@ -78,8 +78,8 @@ class Site:
         return location_of(self.url)
 
     @property
-    def line(self) -> Line:
-        return lines_of(self.location)[-1]
+    def timeline(self) -> ArchiveTimeline:
+        return timelines_of(self.location)[-1]
 
     @property
     def revision(self) -> int:
@@ -103,7 +103,7 @@ class Site:
 
         def has_base() -> bool:
             term = archiver._recording
-            return task.done() or bool(term and term.is_connected and term.line.listed_again().bases)
+            return task.done() or bool(term and term.is_connected and term.timeline.listed_again().bases)
 
         with LoopThread() as thread:
             task = thread.run(start())
@@ -115,23 +115,23 @@ class Site:
 
     def archived(self, revision: int) -> int:
         """Wait until a revision is in a file of changes, and return it."""
-        wait_until(lambda: self.line.recorded_revision >= revision, f"revision {revision} is archived")
+        wait_until(lambda: self.timeline.recorded_revision >= revision, f"revision {revision} is archived")
         return revision
 
     def wait_for_leases(self, leases: set[int]) -> None:
         def are_listed() -> bool:
-            with moment_of(Place(self.line), lambda _: False, pytest.fail) as moment:
-                return bool(moment.line.changes) and moment._leases == leases
+            with moment_of(Place(self.timeline), lambda _: False, pytest.fail) as moment:
+                return bool(moment.timeline.changes) and moment._leases == leases
 
         wait_until(are_listed, "the leases are archived")
 
     def name_with(self, revision: int) -> str:
         """Return the name of the file that has a revision."""
-        line = self.line
+        line = self.timeline
         return next(line.name(each) for each in line.changes if each.after < revision <= each.revision)
 
     def take_base(self) -> Base:
-        return take(self.client, self.line, Backup(time.time_ns()), Lenient(), with_keys=True)
+        return take(self.client, self.timeline, Backup(time.time_ns()), Lenient(), with_keys=True)
 
     @contextmanager
     def put_back_later(self) -> Iterator[None]:

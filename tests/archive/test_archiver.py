@@ -15,7 +15,7 @@ import pytest
 
 from meteora.archive import archiver, recording
 from meteora.archive.archiver import Archiver
-from meteora.archive.layout import Changes, Gap, lines_of
+from meteora.archive.layout import Changes, Gap, timelines_of
 from meteora.archive.location import Directory
 from meteora.client import Client
 from meteora.errors import ArchiveUnavailable
@@ -53,7 +53,7 @@ def test_restart_continues_without_a_base(site: Site) -> None:
     unseen = site.client.put("unseen", "")
     with site.archiving():
         site.write_files(2)
-    assert len(site.line.bases) == 1
+    assert len(site.timeline.bases) == 1
     assert archived_keys(site.location, unseen) == keys_of(site.client, unseen)
 
 
@@ -81,9 +81,9 @@ def test_full_disk_delays_and_loses_nothing(site: Site) -> None:
 def test_old_line_makes_room_for_a_new_one(site: Site) -> None:
     with site.archiving():
         site.put("key")
-        old = site.root / site.line.name(site.line.bases[0])
+        old = site.root / site.timeline.name(site.timeline.bases[0])
         site.take_base()
-    site.location.put(site.line.claim_name, site.line.claim._replace(keep_ms=1).encode())
+    site.location.put(site.timeline.claim_name, site.timeline.claim._replace(keep_ms=1).encode())
 
     class Disk(FullDisk):
         def delete(self, name: str) -> None:
@@ -102,7 +102,7 @@ def test_compaction_leaves_a_gap_and_a_new_base(site: Site) -> None:
     lost = site.client.put("key", "lost")
     site.client.compact(site.client.put("key", "after"))
     with site.archiving():
-        wait_until(lambda: len(site.line.bases) == 2, "there is a new base")
+        wait_until(lambda: len(site.timeline.bases) == 2, "there is a new base")
         site.put("other")
     listed = site.command("archive", site.url, "--verify")
     assert (listed.status, f"gap: the cluster compacted revision {lost} " in listed.output) == (0, True)
@@ -116,7 +116,7 @@ def test_missing_file_brings_a_new_base(site: Site) -> None:
         revisions = site.write_files(3)
     (site.root / site.name_with(revisions[1])).unlink()
     with site.archiving():
-        wait_until(lambda: len(site.line.bases) == 2, "there is a new base")
+        wait_until(lambda: len(site.timeline.bases) == 2, "there is a new base")
     assert archived_keys(site.location, revisions[2]) == keys_of(site.client)
 
 
@@ -125,19 +125,19 @@ def test_restart_replaces_what_verify_finds_damaged(site: Site, folder: str) -> 
     with site.archiving():
         revision = site.put("key")
         site.client.add_role("reader")
-        wait_until(lambda: site.line.users, "the users are archived")
-    for path in (site.root / site.line.folder / folder).iterdir():
+        wait_until(lambda: site.timeline.users, "the users are archived")
+    for path in (site.root / site.timeline.folder / folder).iterdir():
         path.write_bytes(path.read_bytes()[:-1])
     assert site.command("archive", site.url, "--verify").status == 1
     with site.archiving():
-        wait_until(lambda: len(site.line.bases) == 2, "there is a new base")
+        wait_until(lambda: len(site.timeline.bases) == 2, "there is a new base")
     assert archived_keys(site.location, revision) == keys_of(site.client)
 
 
 def test_gap_without_a_base_fails_the_check(site: Site) -> None:
     with site.archiving():
         revision = site.put("key")
-    site.location.put(site.line.name(Gap(revision, revision + 5, site.line.unix_ms)))
+    site.location.put(site.timeline.name(Gap(revision, revision + 5, site.timeline.unix_ms)))
     result = site.command("archive", site.url, "--verify")
     assert (result.status, "can't be restored" in result.output) == (1, True)
 
@@ -151,7 +151,7 @@ def test_location_that_refuses_deletes_gets_its_bases(site: Site) -> None:
         site.put("key")
         wait_until(lambda: copy.progress.failures, "a delete fails")
         revision = site.put("key")
-        wait_until(lambda: site.line.bases[-1].revision == revision, "there is a new base")
+        wait_until(lambda: site.timeline.bases[-1].revision == revision, "there is a new base")
 
 
 def test_archiver_waits_for_an_archive_that_has_vanished(site: Site) -> None:
@@ -194,7 +194,7 @@ def test_archive_of_release_0_5_0_is_continued(site: Site) -> None:
             process.terminate()
     with site.archiving():
         revisions += site.write_files(3)
-    assert (site.line.breaks, len(site.line.bases)) == (0, 1)
+    assert (site.timeline.breaks, len(site.timeline.bases)) == (0, 1)
     for revision in revisions:
         assert archived_keys(site.location, revision) == keys_of(site.client, revision)
     subprocess.run([*old, "--verify"], env=environment, check=True)
@@ -203,12 +203,12 @@ def test_archive_of_release_0_5_0_is_continued(site: Site) -> None:
 def test_one_copy_writes_and_the_other_takes_over(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(archiver, "STALL_SECONDS", 2.0)
     with site.archiving() as first:
-        claim = site.line.claim
+        claim = site.timeline.claim
         with site.archiving():
-            wait_until(lambda: site.line.claim != claim, "the second copy has claimed the line")
+            wait_until(lambda: site.timeline.claim != claim, "the second copy has claimed the line")
             revisions = site.write_files(5)
             wait_until(lambda: first.progress.role == "standby", "the first copy stands by")
-            assert len({each.writer for each in site.line.changes if each.revision > each.after}) == 1
+            assert len({each.writer for each in site.timeline.changes if each.revision > each.after}) == 1
         revisions += site.write_files(1)
     assert archived_keys(site.location, revisions[-1]) == keys_of(site.client)
 
@@ -226,7 +226,7 @@ def test_slow_copies_stop_deposing_each_other(site: Site, monkeypatch: pytest.Mo
 
     def has_one_writer() -> bool:
         site.client.put("k/busy", "")
-        files = sorted(site.line.changes, key=lambda each: each.revision)[-6:]
+        files = sorted(site.timeline.changes, key=lambda each: each.revision)[-6:]
         return len(files) == 6 and len({each.writer for each in files}) == 1
 
     with site.archiving(location=SlowDisk(site.root)), site.archiving(location=SlowDisk(site.root)):
@@ -246,7 +246,7 @@ def test_standby_takes_over_an_idle_cluster(site: Site, monkeypatch: pytest.Monk
 def test_late_file_of_a_deposed_writer_is_harmless(site: Site) -> None:
     with site.archiving():
         revisions = site.write_files(4)
-    line = site.line
+    line = site.timeline
     files = [each for each in line.changes if each.revision > revisions[0]]
     late = Changes(1, files[0].first, files[-2].last, files[0].after, files[-2].revision, files[-2].unix_ms)
     site.location.put(line.name(late), b"".join((site.root / line.name(each)).read_bytes() for each in files[:-1]))
@@ -264,7 +264,7 @@ def test_restored_cluster_begins_a_new_line(site: Site, source: str) -> None:
         old = site.put("key", "old")
     with site.restored(*([backup] if source == "backup" else [])) as client, site.archiving(client=client):
         site.archived(client.put("key", "new"))
-    assert len(lines_of(site.location)) == 2
+    assert len(timelines_of(site.location)) == 2
     assert site.read("get", "key").output == "new"
     assert site.read("get", "key", "--revision", old).output == "old"
     assert [line.split()[-1] for line in site.read("history", "key").output.splitlines()] == ["new", "old"]
@@ -359,5 +359,7 @@ def test_running_archiver_follows_a_recovery(site: Site, free_port: Callable[[],
             result = site.command("recover", "--force-new-cluster", "--yes", "-d", first.config.data_directory)
             assert result.status == 0, result.errors
             nodes.enter_context(served_node(first.thread, first.config))
-            wait_until(lambda: len(lines_of(site.location)) == 2 and bool(site.line.bases), "a new line has a base")
+            wait_until(
+                lambda: len(timelines_of(site.location)) == 2 and bool(site.timeline.bases), "a new line has a base"
+            )
             site.put("key", "new")

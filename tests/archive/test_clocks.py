@@ -9,7 +9,7 @@ import pytest
 from meteora.archive import recording
 from meteora.archive.blocks import Block, Facts
 from meteora.archive.claim import Claim, Claimant, decode_claim, now_ms
-from meteora.archive.layout import Base, Changes, Line, UsersFile
+from meteora.archive.layout import ArchiveTimeline, Base, Changes, UsersFile
 from meteora.archive.location import Directory
 from meteora.archive.times import Stamp, choose_revision, revision_at
 from meteora.archive.upkeep import Upkeep
@@ -24,7 +24,7 @@ YEAR_MS = 365 * 24 * HOUR_MS
 
 @pytest.mark.parametrize("seed", range(24))
 def test_times_outside_a_wrong_stretch_are_exact(tmp_path: Path, seed: int) -> None:
-    chance, line = random.Random(seed), Line(Directory(tmp_path), 1, {})
+    chance, line = random.Random(seed), ArchiveTimeline(Directory(tmp_path), 1, {})
     true = {revision: now_ms() - (41 - revision) * 24 * HOUR_MS for revision in range(1, 41)}
     wrong = range(begin := chance.randrange(4, 30), begin + chance.randrange(1, 8))
     offset = chance.choice((-1, 1)) * chance.choice((YEAR_MS // 4, YEAR_MS))
@@ -69,14 +69,14 @@ def test_writer_corrects_a_last_time_that_is_ahead(site: Site, monkeypatch: pyte
     monkeypatch.setattr(recording, "RENEW_SECONDS", 0.05)
     with site.archiving():
         pass
-    (base,) = site.line.bases
+    (base,) = site.timeline.bases
     shift(site, base, YEAR_MS)
     with site.archiving():
-        wait_until(lambda: revision_at(site.line, now_ms()) == base.revision, "the present has its revision")
-        newest = max(site.line.changes)
+        wait_until(lambda: revision_at(site.timeline, now_ms()) == base.revision, "the present has its revision")
+        newest = max(site.timeline.changes)
         site.grant(600)
-        wait_until(lambda: max(site.line.changes) > newest, "another file follows the correction")
-    assert revision_at(site.line, now_ms()) == base.revision
+        wait_until(lambda: max(site.timeline.changes) > newest, "another file follows the correction")
+    assert revision_at(site.timeline, now_ms()) == base.revision
 
 
 @pytest.mark.parametrize("is_old", [False, True])
@@ -86,14 +86,14 @@ def test_base_that_is_ahead_hides_no_lease(site: Site, is_old: bool) -> None:
         base = site.take_base()
         site.wait_for_leases({later := site.grant(600)})
     with site.archiving():
-        wait_until(lambda: len({each.writer for each in site.line.changes}) == 2, "the first files can be merged")
+        wait_until(lambda: len({each.writer for each in site.timeline.changes}) == 2, "the first files can be merged")
     shift(site, base, YEAR_MS)
     if is_old:
         upkeep = Upkeep(lambda: None)
-        upkeep.merge(site.line)
-        upkeep.remove_copies(site.line)
-        upkeep.trim(site.line, Claim(b"", now_ms() + HOUR_MS, now_ms() + HOUR_MS, 1))
-    site.location.delete(site.line.name(max(site.line.changes)))
+        upkeep.merge(site.timeline)
+        upkeep.remove_copies(site.timeline)
+        upkeep.trim(site.timeline, Claim(b"", now_ms() + HOUR_MS, now_ms() + HOUR_MS, 1))
+    site.location.delete(site.timeline.name(max(site.timeline.changes)))
     with site.restored() as client:
         assert [each.lease_id for each in client.leases()] == [later]
 
@@ -103,7 +103,7 @@ def test_base_replaces_a_lost_list_of_its_revision(site: Site, is_missing: bool)
     with site.archiving():
         site.wait_for_leases(set())
         site.wait_for_leases({lease := site.grant(600)})
-    name = site.line.name(max(site.line.changes))
+    name = site.timeline.name(max(site.timeline.changes))
     site.location.delete(name) if is_missing else site.location.put(name, b"damaged")
     site.take_base()
     with site.restored() as client:
@@ -115,10 +115,10 @@ def test_base_that_is_ahead_hides_no_users_of_its_version(site: Site) -> None:
         site.client.add_user("lost", "a password")
         with site.archiving():
             pass
-    shift(site, *site.line.bases, YEAR_MS)
+    shift(site, *site.timeline.bases, YEAR_MS)
     site.client.add_user("other", "a password")
     with site.archiving():
-        wait_until(lambda: len(site.line.users) == 2, "the other users are archived")
+        wait_until(lambda: len(site.timeline.users) == 2, "the other users are archived")
     with site.restored() as client:
         assert client.users() == ("other",)
 
@@ -126,10 +126,10 @@ def test_base_that_is_ahead_hides_no_users_of_its_version(site: Site) -> None:
 def test_users_that_are_ahead_hide_no_later_ones(site: Site) -> None:
     with site.archiving():
         site.client.add_user("first", "a password")
-        wait_until(lambda: site.line.users, "the first user is archived")
+        wait_until(lambda: site.timeline.users, "the first user is archived")
         site.client.add_user("second", "a password")
-        wait_until(lambda: len(site.line.users) == 2, "the second user is archived")
-    shift(site, site.line.users[0], YEAR_MS)
+        wait_until(lambda: len(site.timeline.users) == 2, "the second user is archived")
+    shift(site, site.timeline.users[0], YEAR_MS)
     with site.restored("--from-archive", site.url, "--at", time_of(now_ms())) as client:
         assert client.users() == ("first", "second")
 
@@ -140,12 +140,12 @@ def test_lists_of_leases_go_although_no_key_changes(site: Site) -> None:
     old = site.take_base()
     wait_until(lambda: now_ms() > old.unix_ms, "the clock has moved on")
     site.take_base()
-    Upkeep(lambda: None).trim(site.line, Claim(b"", old.unix_ms + HOUR_MS, old.running_ms + HOUR_MS, HOUR_MS))
-    assert site.line.changes == []
+    Upkeep(lambda: None).trim(site.timeline, Claim(b"", old.unix_ms + HOUR_MS, old.running_ms + HOUR_MS, HOUR_MS))
+    assert site.timeline.changes == []
 
 
 def shift(site: Site, base: Base | UsersFile, offset_ms: int) -> None:
-    line = site.line
+    line = site.timeline
     (site.root / line.name(base)).rename(site.root / line.name(base._replace(unix_ms=base.unix_ms + offset_ms)))
 
 
@@ -157,8 +157,8 @@ def test_retention_needs_two_clocks(site: Site, base_ms: int, wall_ms: int, runn
     with site.archiving():
         site.put("key")
     shift(site, site.take_base(), base_ms)
-    Upkeep(lambda: None).trim(site.line, Claim(b"", now_ms() + wall_ms, now_ms() + running_ms, HOUR_MS // 2))
-    assert len(site.line.bases) == bases
+    Upkeep(lambda: None).trim(site.timeline, Claim(b"", now_ms() + wall_ms, now_ms() + running_ms, HOUR_MS // 2))
+    assert len(site.timeline.bases) == bases
 
 
 def test_running_time_goes_on_from_the_archive() -> None:

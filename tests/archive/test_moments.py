@@ -41,7 +41,7 @@ def test_restored_node_serves_the_moment(site: Site) -> None:
 def test_time_selects_no_later_write(site: Site) -> None:
     with site.archiving():
         site.put("key", "old")
-        between_ms = site.line.unix_ms + 1
+        between_ms = site.timeline.unix_ms + 1
         wait_until(lambda: time.time() * 1000 > between_ms + 1, "the clock has moved on")
         site.put("key", "new")
     assert site.read("get", "key", "--at", time_of(between_ms)).output == "old"
@@ -61,8 +61,8 @@ def test_time_before_the_first_base_of_a_line_is_refused(site: Site) -> None:
     with site.restored() as client:
         client.put("key", "new")
         with site.archiving(client=client):
-            (base,) = site.line.bases
-    with pytest.raises(ArchiveRefused, match=site.line.folder):
+            (base,) = site.timeline.bases
+    with pytest.raises(ArchiveRefused, match=site.timeline.folder):
         place_of(site.location, Target(unix_ms=base.unix_ms - 1), pytest.fail)
 
 
@@ -72,7 +72,7 @@ def test_time_between_two_lines_gets_a_warning(site: Site) -> None:
     with site.restored() as client, site.archiving(client=client):
         pass
     warnings: list[str] = []
-    place_of(site.location, Target(unix_ms=site.line.first_ms - 1), warnings.append)
+    place_of(site.location, Target(unix_ms=site.timeline.first_ms - 1), warnings.append)
     assert ["between two timelines" in each for each in warnings] == [True]
 
 
@@ -139,7 +139,7 @@ def test_restore_says_whether_auth_is_enabled(site: Site, auth: str) -> None:
         site.client.close()
         site.client = Client(site.node.config.kv_address, username="root", password="a password", timeout_seconds=30)
     with site.archiving():
-        backup = site.root / site.line.name(Backup(site.line.bases[0].backup))
+        backup = site.root / site.timeline.name(Backup(site.timeline.bases[0].backup))
     assert f"; auth is {auth}" in site.read("restore", "-d", site.folder / "of archive").output
     assert f"; auth is {auth}" in site.command("restore", backup, "-d", site.folder / "of backup").output
 
@@ -154,8 +154,8 @@ def test_users_are_those_of_the_moment(site: Site) -> None:
         before = site.put("key")
         site.put("key")
         site.client.add_user("alice", "her password")
-        wait_until(lambda: len(site.line.users) == 2, "the users are archived")
-    assert len(site.line.bases) == 1
+        wait_until(lambda: len(site.timeline.users) == 2, "the users are archived")
+    assert len(site.timeline.bases) == 1
     with site.restored(username="alice", password="her password") as client:
         assert client.roles_of("alice") == ()
     with site.restored(
@@ -171,7 +171,7 @@ def test_restore_warns_of_users_that_were_archived_later(site: Site) -> None:
     revision = site.client.put("key", "1")
     site.client.put("key", "2")
     with site.archiving():
-        wait_until(lambda: site.line.users, "the users are archived")
+        wait_until(lambda: site.timeline.users, "the users are archived")
     assert "lacks a change of users" in site.read("restore", "--revision", revision, "-d", site.folder / "new").errors
 
 
@@ -185,11 +185,11 @@ def test_restore_does_not_warn_of_a_later_login(site: Site) -> None:
         site.client.close()
         site.client = Client(site.node.config.kv_address, username="root", password="password", timeout_seconds=30)
         with site.archiving():
-            wait_until(lambda: len(site.line.users) >= number, "the token is archived")
+            wait_until(lambda: len(site.timeline.users) >= number, "the token is archived")
 
     archive_login(1)
     archive_login(2)
-    restored = site.read("restore", "--at", time_of(site.line.users[0].unix_ms + 1), "-d", site.folder / "new")
+    restored = site.read("restore", "--at", time_of(site.timeline.users[0].unix_ms + 1), "-d", site.folder / "new")
     assert (restored.status, restored.errors) == (0, "")
 
 
@@ -224,7 +224,7 @@ def test_earlier_base_replaces_a_damaged_one(site: Site) -> None:
         site.write_files(2)
         base = site.take_base()
         revision = site.write_files(2)[-1]
-    path = site.root / site.line.name(Backup(base.backup))
+    path = site.root / site.timeline.name(Backup(base.backup))
     path.write_bytes(path.read_bytes()[:-40])
     warnings: list[str] = []
     assert archived_keys(site.location, revision, warnings.append) == keys_of(site.client)
@@ -240,7 +240,7 @@ def test_stored_sample_with_a_break_is_read(site: Site, tmp_path: Path) -> None:
     with tarfile.open(ROOT / "tests" / "data" / "archive-with-a-break.tar.xz") as tar:
         extract(tar, tmp_path)
     assert site.read("get", "schema").output == "other"
-    assert (site.line.breaks, site.line.claim.keep_ms) == (1, 7 * 86_400_000)
+    assert (site.timeline.breaks, site.timeline.claim.keep_ms) == (1, 7 * 86_400_000)
 
 
 def test_stored_sample_is_restored(site: Site, tmp_path: Path) -> None:

@@ -51,7 +51,7 @@ def archive_at_the_earlier_time(site: Site) -> None:
     """Make an archive with only a base, dated `BEFORE_MS`."""
     with site.archiving():
         pass
-    line = site.line
+    line = site.timeline
     for file in (*line.changes, *line.gaps, *line.bases):
         site.location.delete(line.name(file))
     site.location.put(line.name(line.bases[0]._replace(unix_ms=BEFORE_MS)))
@@ -130,7 +130,7 @@ def test_restore_warns(site: Site, candidates) -> None:
 
 
 def test_times_of_a_prompt_archiver_stay_certain(site: Site, candidates) -> None:
-    line = site.line
+    line = site.timeline
     for file in line.changes:
         (site.root / line.name(file)).rename(site.root / line.name(file._replace(writer=BEFORE_MS * 1_000_000)))
     status, _, errors = site.read("get", "quiet/key", "--at", AT)
@@ -141,7 +141,7 @@ def test_times_of_a_prompt_archiver_stay_certain(site: Site, candidates) -> None
 def test_read_warns_if_the_archiver_had_stopped(site: Site, renewed_ms: int, warns: bool) -> None:
     revision = site.client.put("key", "old")
     archive_at_the_earlier_time(site)
-    site.location.put(site.line.claim_name, site.line.claim._replace(unix_ms=renewed_ms).encode())
+    site.location.put(site.timeline.claim_name, site.timeline.claim._replace(unix_ms=renewed_ms).encode())
     status, output, errors = site.read("get", "key", "--at", "10h ago")
     assert (status, output, "warning:" in errors, f"using revision {revision} " in errors) == (0, "old", warns, warns)
 
@@ -202,7 +202,7 @@ def archiver_that_is(state: str, site: Site) -> Iterator[None]:
         with site.archiving():
             site.archived(site.revision)
     elif state == "starting":
-        disk = HangingDisk(site.root, site.line.claim_name)
+        disk = HangingDisk(site.root, site.timeline.claim_name)
         disk.works.clear()
         with site.archiving(location=disk):
             try:

@@ -8,9 +8,9 @@ from meteora.archive import archiver, continuity
 from meteora.archive.bases import take
 from meteora.archive.choice import Target
 from meteora.archive.claim import Claim, now_ms
-from meteora.archive.layout import Backup, lines_of
+from meteora.archive.layout import Backup, timelines_of
 from meteora.archive.location import Directory
-from meteora.archive.recording import TermWitness
+from meteora.archive.recording import TermValidator
 from meteora.archive.undo import ArchiveUndo
 from meteora.archive.upkeep import Upkeep
 from meteora.client import Client
@@ -31,7 +31,7 @@ def upgrade(client: Client, schema: str) -> int:
 def test_disk_that_was_put_back_begins_a_timeline(site: Site, upgrades: int) -> None:
     with site.put_back_later(), site.archiving():
         site.archived(upgrade(site.client, "lost"))
-    lost = f"{site.url}/{site.line.folder}"
+    lost = f"{site.url}/{site.timeline.folder}"
     for _ in range(upgrades):
         upgrade(site.client, "other")
     with site.archiving():
@@ -47,7 +47,7 @@ def test_running_archiver_checks_each_connection(site: Site) -> None:
         with site.put_back_later():
             site.put("key", "lost")
         site.client.put("key", "other")
-        wait_until(lambda: site.line.breaks and site.line.bases, "a new timeline has a base")
+        wait_until(lambda: site.timeline.breaks and site.timeline.bases, "a new timeline has a base")
         site.put("later")
     assert archived_keys(site.location, float("inf")) == keys_of(site.client)
 
@@ -63,7 +63,7 @@ def test_base_of_a_new_timeline_waits_for_no_pause_after_a_failure(site: Site, m
 
     monkeypatch.setattr(archiver, "RETRY_SECONDS", 3_600)
     with site.archiving(location=Faltering(site.root)):
-        assert site.line.bases
+        assert site.timeline.bases
     assert not failures
 
 
@@ -72,7 +72,7 @@ def test_each_new_timeline_ends_the_pause(site: Site) -> None:
         with site.put_back_later():
             site.put("key", "lost")
             signals = []
-            running._line_began.set = lambda: signals.append("set")
+            running._timeline_began.set = lambda: signals.append("set")
         site.client.put("key", "other")
         wait_until(lambda: signals, "the upkeep is told")
 
@@ -80,18 +80,18 @@ def test_each_new_timeline_ends_the_pause(site: Site) -> None:
 def test_lost_user_is_a_break(site: Site) -> None:
     with site.put_back_later(), site.archiving():
         site.client.add_role("lost")
-        wait_until(lambda: site.line.users, "the users are archived")
+        wait_until(lambda: site.timeline.users, "the users are archived")
     with site.archiving():
-        assert site.line.breaks == 1
+        assert site.timeline.breaks == 1
 
 
 def test_other_users_of_the_same_version_are_archived(site: Site) -> None:
     with site.put_back_later(), site.archiving():
         site.client.add_user("lost", "a password")
-        wait_until(lambda: site.line.users, "the users are archived")
+        wait_until(lambda: site.timeline.users, "the users are archived")
     site.client.add_user("other", "a password")
     with site.archiving():
-        wait_until(lambda: len(site.line.users) == 2, "the other users are archived")
+        wait_until(lambda: len(site.timeline.users) == 2, "the other users are archived")
     with site.restored() as client:
         assert client.users() == ("other",)
 
@@ -102,11 +102,11 @@ def test_equal_events_before_a_gap_prove_nothing(site: Site, monkeypatch: pytest
     with site.put_back_later():
         site.client.compact(upgrade(site.client, "lost"))
         with site.archiving():
-            wait_until(lambda: len(site.line.bases) == 2, "there is a new base")
+            wait_until(lambda: len(site.timeline.bases) == 2, "there is a new base")
     upgrade(site.client, "other")
     monkeypatch.setattr(continuity, "JITTER_MS", 0)
     with site.archiving():
-        assert site.line.breaks
+        assert site.timeline.breaks
 
 
 def test_undo_across_a_gap_warns(site: Site) -> None:
@@ -123,20 +123,20 @@ def test_undo_finds_a_break_by_itself(site: Site, upgrades: int) -> None:
         revision = site.archived(upgrade(site.client, "lost"))
     for _ in range(upgrades):
         upgrade(site.client, "other")
-    with pytest.raises(ArchiveRefused, match=site.line.folder):
+    with pytest.raises(ArchiveRefused, match=site.timeline.folder):
         ArchiveUndo(site.client, site.location, pytest.fail).plan(b"", Target(revision))
 
 
 def test_reader_names_an_idle_cluster_that_may_still_run(site: Site) -> None:
     with site.archiving():
-        folder = site.line.folder
+        folder = site.timeline.folder
         with site.restored() as client, site.archiving(client=client):
             assert folder in site.read("export").errors
 
 
 def test_reader_names_a_cluster_whose_archiver_was_down_during_a_drill(site: Site) -> None:
     with site.archiving():
-        production = site.line
+        production = site.timeline
     site.location.put(production.claim_name, Claim(b"down", now_ms() - 3_600_000).encode())
     with site.restored() as client, site.archiving(client=client):
         assert f"/{production.folder}" in site.read("export").errors
@@ -149,7 +149,7 @@ def test_compacted_difference_shows_in_the_times(site: Site, monkeypatch: pytest
     with monkeypatch.context() as patch:
         patch.setattr(continuity, "JITTER_MS", 0)
         with site.archiving():
-            assert site.line.breaks
+            assert site.timeline.breaks
 
 
 @pytest.mark.parametrize("is_delete", [False, True])
@@ -159,22 +159,22 @@ def test_cluster_that_has_compacted_all_goes_on(site: Site, is_delete: bool) -> 
         site.client.compact(site.archived(site.client.delete("key")) if is_delete else revision)
     with site.archiving():
         site.put("later")
-    assert (site.line.breaks, len(site.line.bases)) == (0, 1)
+    assert (site.timeline.breaks, len(site.timeline.bases)) == (0, 1)
 
 
 def test_base_needs_the_connection_of_its_term(site: Site) -> None:
     with site.archiving() as copy:
-        witness, line = TermWitness(copy._recording, lambda: None), site.line
+        validator, line = TermValidator(copy._recording, lambda: None), site.timeline
     with pytest.raises(ChangeRefused):
-        take(site.client, line, Backup(1), witness, with_keys=True)
+        take(site.client, line, Backup(1), validator, with_keys=True)
     with pytest.raises(ChangeRefused):
-        witness.note_end(site.client.put("unseen", ""))
+        validator.note_end(site.client.put("unseen", ""))
 
 
 def test_undo_asks_before_it_uses_a_lost_history(site: Site) -> None:
     with site.put_back_later(), site.archiving():
         revision = site.put("key", "lost")
-    folder, undo = site.line.folder, ("undo", "--prefix", "key", "--to", revision, "--yes")
+    folder, undo = site.timeline.folder, ("undo", "--prefix", "key", "--to", revision, "--yes")
     with site.archiving():
         assert f"/{folder}" in site.read(*undo).errors
     site.url += f"/{folder}"
@@ -195,11 +195,11 @@ def drill(site: Site) -> Iterator[int]:
 
 def put_in_production(site: Site, key: str) -> None:
     revision = site.client.put(key, "")
-    wait_until(lambda: lines_of(site.location)[0].recorded_revision >= revision, "production's write is archived")
+    wait_until(lambda: timelines_of(site.location)[0].recorded_revision >= revision, "production's write is archived")
 
 
 def test_readers_ask_which_timeline_is_meant(site: Site, drill: int) -> None:
-    folders = [each.folder for each in lines_of(site.location)]
+    folders = [each.folder for each in timelines_of(site.location)]
     for command in (("get", "key"), ("export",), ("history", "key"), ("restore", "-d", site.folder / "new")):
         result = site.read(*command)
         assert (result.status, [f"/{each}" in result.errors for each in folders]) == (1, [True, True])
@@ -234,7 +234,7 @@ def test_drill_removes_nothing_that_its_source_keeps(site: Site, days: int, is_l
     with site.archiving():
         site.put("key")
     with site.restored() as client, site.archiving(client=client):
-        source, own = lines_of(site.location)
+        source, own = timelines_of(site.location)
     later_ms = now_ms() + days * 86_400_000
     if is_live:
         site.location.put(source.claim_name, Claim(b"idle", later_ms, later_ms, WEEK_SECONDS * 1000).encode())

@@ -110,7 +110,7 @@ def test_time_after_the_end_of_the_archive_is_refused(site: Site, archiving: Exi
     site.client.put("k/a", "wanted")
     undoing = ArchiveUndo(site.client, site.location, pytest.fail)
     with pytest.raises(ArchiveRefused, match=f"--to {revision}"):
-        undoing.plan(b"k/", Target(unix_ms=site.line.unix_ms + 60_000))
+        undoing.plan(b"k/", Target(unix_ms=site.timeline.unix_ms + 60_000))
 
 
 def test_limit_of_an_undo_holds(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -202,7 +202,7 @@ class Served:
         settings = NodeSettings(
             node_id=1,
             instance_id=1,
-            session_id=1,
+            run_id=1,
             tick_seconds=0.1,
             election_ticks=10,
             heartbeat_ticks=1,

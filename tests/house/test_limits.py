@@ -119,7 +119,7 @@ ROWS: Final[dict[str, list[str]]] = {
     "headers": [size(headers.MAX_HEADERS_BYTES)],
     "time": [f"{DEFAULTS.request_timeout_seconds:g} s"],
     "frames that are read from a connection in one time slice": [number(turns.TURN_FRAMES), size(turns.TURN_BYTES)],
-    "writes in flight from one node": [size(writes.MAX_HANDED_ON_BYTES)],
+    "writes in flight from one node": [size(writes.MAX_IN_FLIGHT_BYTES)],
     "calls on one connection": [number(server.MAX_STREAMS)],
     "calls that are cancelled without an answer, and empty frames": [number(server.MAX_RESETS), "ten seconds"],
     "unread data on one connection": [size(connection.CONNECTION_WINDOW_BYTES), size(stream.STREAM_WINDOW_BYTES)],

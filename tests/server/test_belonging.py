@@ -14,7 +14,7 @@ from meteora.offline.restore import restore_backup
 from meteora.offline.verify import verify
 from meteora.pb import peer_pb2, raft_pb2
 from meteora.raft import Configuration
-from meteora.server.start.witnesses import wait_for_confirmation
+from meteora.server.start.confirmation import wait_for_confirmation
 from meteora.state.database import StateDatabase
 from meteora.state.installation import current_state_path
 from meteora.state.records import MEMBERSHIP_KEY

@@ -8,7 +8,7 @@ from meteora.errors import RequestError
 from meteora.node.lease import leases
 from meteora.node.loop import MainLoop
 from meteora.node.requests.barriers import Barriers
-from meteora.node.requests.writes import MAX_HANDED_ON_BYTES, PendingWrites
+from meteora.node.requests.writes import MAX_IN_FLIGHT_BYTES, PendingWrites
 from meteora.raft import Settings
 from meteora.raft.progress import Progress
 from meteora.state.command import CommandKind
@@ -90,8 +90,8 @@ async def timeouts_build_no_backlog(cluster: Cluster) -> None:
     leader, _, _ = await begin_slow(cluster)
     for _ in range(8):
         with suppress(RequestError):
-            await write(cluster, leader, MAX_HANDED_ON_BYTES // 4, 0.2)
-    assert leader._core.role._uncommitted_bytes < 1.1 * MAX_HANDED_ON_BYTES
+            await write(cluster, leader, MAX_IN_FLIGHT_BYTES // 4, 0.2)
+    assert leader._core.role._uncommitted_bytes < 1.1 * MAX_IN_FLIGHT_BYTES
 
 
 async def late_renewal_waits_for_no_slow_write(cluster: Cluster) -> None:
@@ -116,13 +116,13 @@ def _forgets_its_probe(progress: Progress, count: int, size_bytes: int) -> None:
 
 def _frees_the_window(writes: PendingWrites, write) -> None:
     _forget(writes, write)
-    writes._handed_on_bytes = 0
+    writes._in_flight_bytes = 0
 
 
 _MISTAKES: dict[str, tuple[Story, Mutant]] = {
     "resends every late write": (
         slow_writes_cross_each_link_once,
-        instead(PendingWrites, "has_in_flight", PendingWrites.hand_on_again),
+        instead(PendingWrites, "has_in_flight", PendingWrites.resend),
     ),
     "resends no dropped write": (
         dropped_writes_are_resent_beside_others,

@@ -13,10 +13,10 @@ from typing import Final
 from meteora.archive import bases
 from meteora.archive.claim import RENEW_SECONDS, Claim, Claimant
 from meteora.archive.continuity import Interrupted
-from meteora.archive.layout import Backup, Changes, Line, ensure_related, line_of, lines_of, parse
+from meteora.archive.layout import ArchiveTimeline, Backup, Changes, ensure_related, parse, timeline_of, timelines_of
 from meteora.archive.location import Location
 from meteora.archive.progress import Progress
-from meteora.archive.recording import Deposed, Recording, TermWitness
+from meteora.archive.recording import Deposed, Recording, TermValidator
 from meteora.archive.upkeep import Upkeep
 from meteora.client import Client
 from meteora.client.core.etcd_methods import REVISION_TIMES
@@ -78,7 +78,7 @@ class Archiver:
         """The last term."""
         self._has_seen_files = False
         self._term_began = asyncio.Event()
-        self._line_began = asyncio.Event()
+        self._timeline_began = asyncio.Event()
         self._users_version = 0
         self._patience = 1
         """Multiples of `STALL_SECONDS` without a new file before the next takeover."""
@@ -89,7 +89,9 @@ class Archiver:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._repeat(self._term, "archiving has failed", RETRY_SECONDS, asyncio.Event()))
                 # No moment of a new line can be restored until its first base.
-                await self._repeat(self._keep_up, "the archive's upkeep has failed", ROUND_SECONDS, self._line_began)
+                await self._repeat(
+                    self._keep_up, "the archive's upkeep has failed", ROUND_SECONDS, self._timeline_began
+                )
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None
         finally:
@@ -125,14 +127,14 @@ class Archiver:
         calls = self._client._calls  # noqa: SLF001  all terms and the bases must know the same members
         store = EtcdStore(calls.target, calls.login, routes=calls.routes)
         try:
-            line = await self._line_of(store)
-            has_written = self._recording is not None and self._recording.line.cluster_id == line.cluster_id
-            if has_written and line.sizes and line.claim.copy not in (b"", self._claimant.copy):
-                await self._stand_by(store, line)
-                before, line = line, await self._line_of(store)
-                if line.id != before.id:
+            timeline = await self._timeline_of(store)
+            has_written = self._recording is not None and self._recording.timeline.cluster_id == timeline.cluster_id
+            if has_written and timeline.sizes and timeline.claim.copy not in (b"", self._claimant.copy):
+                await self._stand_by(store, timeline)
+                before, timeline = timeline, await self._timeline_of(store)
+                if timeline.id != before.id:
                     return
-            recording = Recording(store, line, self.progress, self._claimant)
+            recording = Recording(store, timeline, self.progress, self._claimant)
             await recording.run(lambda: self._begin_upkeep(recording))
         except Deposed:
             self.progress.role = "standby"
@@ -141,55 +143,55 @@ class Archiver:
 
     def _begin_upkeep(self, recording: Recording) -> None:
         """The upkeep begins before the claim, for which a full disk has no space."""
-        if self._recording is None or self._recording.line.id != recording.line.id:
-            self._line_began.set()
+        if self._recording is None or self._recording.timeline.id != recording.timeline.id:
+            self._timeline_began.set()
         self._recording, self.progress.role = recording, "writer"
         self._term_began.set()
 
-    async def _line_of(self, store: EtcdStore) -> Line:
+    async def _timeline_of(self, store: EtcdStore) -> ArchiveTimeline:
         """Return the cluster's line, which may be empty. Raise `ArchiveRefused` if the archive is another's."""
         await store.revision()
         # This fails on an etcd, and below the feature level that has times.
         await store.ask(REVISION_TIMES, maintenance_pb2.RevisionTimesReq())
-        lines = await asyncio.to_thread(self._lines)
-        ensure_related(lines, store.cluster_id)
-        if not lines:
+        timelines = await asyncio.to_thread(self._timelines)
+        ensure_related(timelines, store.cluster_id)
+        if not timelines:
             self._failures.warning("a new archive begins", "", remedy="if this location had one, mount its disk")
-        return line_of(self._location, lines, store.cluster_id)
+        return timeline_of(self._location, timelines, store.cluster_id)
 
-    def _lines(self) -> list[Line]:
+    def _timelines(self) -> list[ArchiveTimeline]:
         """Return all lines, with their claims read. Blocks."""
-        had_files, lines = self._has_seen_files, lines_of(self._location)
-        has_files = any(each.bases or each.gaps for each in lines)
+        had_files, timelines = self._has_seen_files, timelines_of(self._location)
+        has_files = any(each.bases or each.gaps for each in timelines)
         if had_files and not has_files:
             self.progress.lose_present()
             raise ArchiveUnavailable(
                 "the archive has vanished: mount its disk again, or restart the archiver to begin a new archive"
             )
         self._has_seen_files |= has_files
-        self._claimant.resume(max((each.running_ms for each in lines), default=0))
-        return lines
+        self._claimant.resume(max((each.running_ms for each in timelines), default=0))
+        return timelines
 
-    def _lacks_base(self, line: Line) -> bool:
+    def _lacks_base(self, timeline: ArchiveTimeline) -> bool:
         """Return whether a line lacks a base, and let the lag show that."""
-        if lacks_base := self._upkeep.lacks_base(line):
+        if lacks_base := self._upkeep.lacks_base(timeline):
             self.progress.lose_present()
         return lacks_base
 
-    async def _stand_by(self, store: EtcdStore, line: Line) -> None:
+    async def _stand_by(self, store: EtcdStore, timeline: ArchiveTimeline) -> None:
         """Return when the archive lacks a revision and gets no file, or when the writer does not renew its claim."""
         progress = self.progress
-        progress.role, progress.revision = "standby", line.recorded_revision
-        _log.info("another copy writes the archive", timeline=line.folder)
-        newest = line.name(max(line.changes)) if line.changes else ""
+        progress.role, progress.revision = "standby", timeline.recorded_revision
+        _log.info("another copy writes the archive", timeline=timeline.folder)
+        newest = timeline.name(max(timeline.changes)) if timeline.changes else ""
         claim, check_at, lacks_base, stalls = Claim(), 0.0, True, 0
         while True:
             if lacks_base or time.monotonic() >= check_at:
-                lacks_base = self._lacks_base(await asyncio.to_thread(line.listed_again))
+                lacks_base = self._lacks_base(await asyncio.to_thread(timeline.listed_again))
             if not lacks_base:
                 progress.regain_present()
             if time.monotonic() >= check_at:
-                before, claim = claim, await asyncio.to_thread(line.read_claim)
+                before, claim = claim, await asyncio.to_thread(timeline.read_claim)
                 if claim == before:
                     return
                 check_at = time.monotonic() + 2 * RENEW_SECONDS
@@ -201,7 +203,7 @@ class Archiver:
                 continue
             wanted = progress.revision + 1
             await asyncio.sleep(STALL_SECONDS)
-            newest = await self._note_files(line, newest)
+            newest = await self._note_files(timeline, newest)
             if not stalls and progress.revision >= revision:
                 self._patience = 1
             stalls = stalls + 1 if progress.revision < wanted else 0
@@ -209,11 +211,11 @@ class Archiver:
                 self._patience = min(2 * self._patience, MAX_PATIENCE)
                 return
 
-    async def _note_files(self, line: Line, newest: str) -> str:
+    async def _note_files(self, timeline: ArchiveTimeline, newest: str) -> str:
         """Note the writer's files after the name `newest`. Return the last name."""
-        names = await asyncio.to_thread(self._location.sizes, f"{line.folder}/changes", newest)
+        names = await asyncio.to_thread(self._location.sizes, f"{timeline.folder}/changes", newest)
         for file in filter(None, (parse(Changes, name) for name in sorted(names))):
-            newest = line.name(file)
+            newest = timeline.name(file)
             self.progress.stored(max(self.progress.revision, file.revision), file.unix_ms)
         return newest
 
@@ -237,29 +239,29 @@ class Archiver:
 
     def _round(self, term: Recording) -> None:
         """Remove files first, because the disk may be full. Then take what is due, and merge. Blocks."""
-        lines, upkeep, now = self._lines(), self._upkeep, self._claimant.claim()
-        line = next((each for each in lines if each.id == term.line.id), term.line)
+        timelines, upkeep, now = self._timelines(), self._upkeep, self._claimant.claim()
+        timeline = next((each for each in timelines if each.id == term.timeline.id), term.timeline)
         with self._duty("merged files can't be removed"):
-            upkeep.remove_copies(line)
-        for each in lines:
+            upkeep.remove_copies(timeline)
+        for each in timelines:
             with self._duty("old files can't be removed"):
-                if each is line:
-                    upkeep.trim(line, now)
+                if each is timeline:
+                    upkeep.trim(timeline, now)
                 else:
-                    upkeep.retire(each, line, now)
+                    upkeep.retire(each, timeline, now)
         if not term.is_connected:
             return  # The next term brings the next round.
-        line = line.listed_again()
+        timeline = timeline.listed_again()
         try:
-            self._secure_present(line, term)
+            self._secure_present(timeline, term)
         finally:
             with self._duty("files can't be merged"):
-                upkeep.merge(line)
-        if not upkeep.lacks_base(line):
+                upkeep.merge(timeline)
+        if not upkeep.lacks_base(timeline):
             with self._duty("files can't be checked"):
-                upkeep.audit(line, now)
-            if upkeep.lacks_base(line):
-                self._secure_present(line.listed_again(), term)
+                upkeep.audit(timeline, now)
+            if upkeep.lacks_base(timeline):
+                self._secure_present(timeline.listed_again(), term)
 
     @contextmanager
     def _duty(self, failure: str) -> Iterator[None]:
@@ -269,18 +271,18 @@ class Archiver:
         except ArchiveUnavailable as error:
             self._report(failure, error)
 
-    def _secure_present(self, line: Line, term: Recording) -> None:
+    def _secure_present(self, timeline: ArchiveTimeline, term: Recording) -> None:
         """Take a base, or store the users, if that is due."""
-        now, lacks_base = self._claimant.claim(), self._lacks_base(line)
-        with_keys = lacks_base or self._upkeep.is_base_due(line, now)
+        now, lacks_base = self._claimant.claim(), self._lacks_base(timeline)
+        with_keys = lacks_base or self._upkeep.is_base_due(timeline, now)
         version = self._client.users_status().revision
-        if version > line.users_version:
+        if version > timeline.users_version:
             self.progress.lose_present()
         elif not lacks_base and term.is_connected:
             self.progress.regain_present()
-        if with_keys or version > line.users_version or term.doubts_users:
-            backup, witness = Backup(self._claimant.running_ns()), TermWitness(term, self._ensure_running)
-            base = bases.take(self._client, line, backup, witness, with_keys=with_keys)
+        if with_keys or version > timeline.users_version or term.doubts_users:
+            backup, validator = Backup(self._claimant.running_ns()), TermValidator(term, self._ensure_running)
+            base = bases.take(self._client, timeline, backup, validator, with_keys=with_keys)
             _log.info("took a base" if with_keys else "archived the users", revision=base.revision)
         if with_keys:
             self._upkeep.note_fresh(now)

@@ -10,7 +10,7 @@ from contextlib import closing, suppress
 from typing import Protocol
 
 from meteora.archive.claim import now_ms
-from meteora.archive.layout import Backup, Base, Line, UsersFile
+from meteora.archive.layout import ArchiveTimeline, Backup, Base, UsersFile
 from meteora.archive.location import Chunks
 from meteora.client import Client
 from meteora.client.core.etcd_methods import REVISION_TIMES
@@ -22,7 +22,7 @@ from meteora.state.records import APPLIED_KEY, decode_revisions
 from meteora.state.users import USERS_PREFIX, Users
 
 
-class Witness(Protocol):
+class BackupValidator(Protocol):
     """Says whether a backup belongs into a line. Each method raises an error if not, or if the archiver must stop."""
 
     def note_beginning(self) -> None:
@@ -35,18 +35,20 @@ class Witness(Protocol):
         """All parts have arrived, and nothing of them is in the archive yet."""
 
 
-def take(client: Client, line: Line, backup: Backup, witness: Witness, *, with_keys: bool) -> Base:
+def take(
+    client: Client, timeline: ArchiveTimeline, backup: Backup, validator: BackupValidator, *, with_keys: bool
+) -> Base:
     """Store the users if they have changed, and a base if `with_keys`. Return the moment of both."""
-    location = line.location
+    location = timeline.location
     with closing(client.backup()) as parts:
-        download = _Download((part.data for part in parts), witness)
+        download = _Download((part.data for part in parts), validator)
         # The node has chosen the instant before it sends the header.
         header, taken_ms = download.header, now_ms()
-        witness.note_beginning()
-        if int(header.cluster_id, 16) != line.cluster_id:
-            raise ChangeRefused(f"cluster {header.cluster_id} has replaced {line.cluster_id:016x}")
+        validator.note_beginning()
+        if int(header.cluster_id, 16) != timeline.cluster_id:
+            raise ChangeRefused(f"cluster {header.cluster_id} has replaced {timeline.cluster_id:016x}")
         if with_keys:
-            location.write(line.name(backup), download)
+            location.write(timeline.name(backup), download)
         else:
             deque(download, maxlen=0)
     # This host's clock may be behind the cluster's, and no moment may have a later write.
@@ -54,33 +56,33 @@ def take(client: Client, line: Line, backup: Backup, witness: Witness, *, with_k
     (written_ms,) = client._calls.ask(REVISION_TIMES, request).unix_ms  # noqa: SLF001  no public method has it
     base = Base(download.revision, max(taken_ms, written_ms), *backup)
     version = users_version(download.users.items())
-    if version > line.users_version or _has_other_users(line, download.users):
+    if version > timeline.users_version or _has_other_users(timeline, download.users):
         writer = BackupWriter()
         content = writer.begin(header) + writer.add(download.users.items()) + writer.end(0, 0)
-        location.put(line.name(_users_file(line, version, base)), content)
+        location.put(timeline.name(_users_file(timeline, version, base)), content)
     if with_keys:
-        location.put(line.name(base))
+        location.put(timeline.name(base))
     return base
 
 
-def _users_file(line: Line, version: int, moment: Base) -> UsersFile:
+def _users_file(timeline: ArchiveTimeline, version: int, moment: Base) -> UsersFile:
     """Return the name for new users. It sorts after the others of their version, whatever the clock has said."""
-    others: list[Base | UsersFile] = [*line.bases, *line.users] if version == line.users_version else []
+    others: list[Base | UsersFile] = [*timeline.bases, *timeline.users] if version == timeline.users_version else []
     unix_ms = max([moment.unix_ms, *(each.unix_ms + 1 for each in others if each.revision == moment.revision)])
-    return UsersFile(version, line.users_version, moment.revision, unix_ms)
+    return UsersFile(version, timeline.users_version, moment.revision, unix_ms)
 
 
-def _has_other_users(line: Line, users: dict[bytes, bytes]) -> bool:
+def _has_other_users(timeline: ArchiveTimeline, users: dict[bytes, bytes]) -> bool:
     with suppress(ArchiveDamaged):
-        return any(dict(records_of(line, each)) != users for each in line.users[-1:])
+        return any(dict(records_of(timeline, each)) != users for each in timeline.users[-1:])
     return False
 
 
 class _Download:
     """Yields the bytes of a backup while it checks them. It has their `revision` and `users` at the end."""
 
-    def __init__(self, parts: Iterable[bytes], witness: Witness) -> None:
-        self._witness = witness
+    def __init__(self, parts: Iterable[bytes], validator: BackupValidator) -> None:
+        self._validator = validator
         self._read: deque[bytes] = deque()
         self._reader = BackupReader(io.BufferedReader(Chunks(map(self._keep, parts))))
         self.header = self._reader.header
@@ -88,7 +90,7 @@ class _Download:
         self.users: dict[bytes, bytes] = {}
 
     def _keep(self, part: bytes) -> bytes:
-        self._witness.note_part()
+        self._validator.note_part()
         self._read.append(part)
         return part
 
@@ -103,7 +105,7 @@ class _Download:
         if revisions is None or UNCONVERTED_KEY in self.users:
             raise ChangeRefused("the cluster is still converting the keys of an earlier release")
         self.revision = revisions.latest
-        self._witness.note_end(self.revision)
+        self._validator.note_end(self.revision)
         yield from self._read
 
 
@@ -112,17 +114,17 @@ def users_version(records: Iterable[Pair]) -> int:
     return Users().load(records).revision
 
 
-def records_of(line: Line, file: Base | UsersFile) -> Iterator[Pair]:
+def records_of(timeline: ArchiveTimeline, file: Base | UsersFile) -> Iterator[Pair]:
     """Yield the records of a file. They are valid only if this ends without `ArchiveDamaged`."""
-    name = line.name(Backup(file.backup) if isinstance(file, Base) else file)
-    with line.location.open(name) as source:
+    name = timeline.name(Backup(file.backup) if isinstance(file, Base) else file)
+    with timeline.location.open(name) as source:
         try:
             yield from BackupReader(source).records()
         except BackupDamaged as error:
             raise ArchiveDamaged(f"{name} is damaged: {error}") from None
 
 
-def verify(line: Line, file: Base | UsersFile) -> None:
+def verify(timeline: ArchiveTimeline, file: Base | UsersFile) -> None:
     """Raise `ArchiveDamaged` unless a file is whole."""
-    for _ in records_of(line, file):
+    for _ in records_of(timeline, file):
         pass

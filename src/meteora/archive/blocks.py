@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from zlib_ng.zlib_ng import crc32
 
-from meteora.archive.layout import Changes, Line
+from meteora.archive.layout import ArchiveTimeline, Changes
 from meteora.errors import ArchiveDamaged, ArchiveUnavailable
 from meteora.pb.etcd import kv_pb2, rpc_pb2
 
@@ -62,12 +62,12 @@ class Block(NamedTuple):
         return b"".join((_HEAD.pack(len(facts), len(self.encoded_events), checksum), facts, self.encoded_events))
 
 
-def read_blocks(line: Line, file: Changes) -> Iterator[Block]:
+def read_blocks(timeline: ArchiveTimeline, file: Changes) -> Iterator[Block]:
     """Yield the blocks of a file, each after its check; blocks. Raises `ArchiveDamaged` or `ArchiveUnavailable`."""
-    name, revision = line.name(file), file.after
-    left_bytes = line.sizes[name]
+    name, revision = timeline.name(file), file.after
+    left_bytes = timeline.sizes[name]
     try:
-        with line.location.open(name) as source:
+        with timeline.location.open(name) as source:
             for _ in range(file.first, file.last + 1):
                 facts_bytes, events_bytes, checksum = _HEAD.unpack(source.read(_HEAD.size))
                 left_bytes -= _HEAD.size + facts_bytes + events_bytes

@@ -89,7 +89,7 @@ class Bucket(Location):
         try:
             yield
         except (BaseError, OSError) as error:
-            reason = _first_line(error)
+            reason = _first_timeline(error)
             if re.search("content-md5|x-amz-checksum", reason, re.IGNORECASE):
                 reason += ". A bucket with Object Lock needs AWS_CHECKSUM_ALGORITHM=sha256"
             raise ArchiveUnavailable(f"{self._url}/{name}: {reason}") from error
@@ -109,12 +109,12 @@ def _store_at(url: str, **defaults: str) -> ObjectStore:
             },
         )
     except (BaseError, ValueError) as error:
-        raise ConfigurationError(f"{url} can't be used: {_first_line(error)}") from None
+        raise ConfigurationError(f"{url} can't be used: {_first_timeline(error)}") from None
     finally:
         for name in added:
             del os.environ[name]
 
 
-def _first_line(error: Exception) -> str:
+def _first_timeline(error: Exception) -> str:
     """Return the library's message without its debug output."""
     return str(error).partition("\n\nDebug source")[0]

@@ -8,7 +8,7 @@ from itertools import combinations
 from math import inf
 from typing import NamedTuple
 
-from meteora.archive.layout import Line, ensure_related, existing_lines, line_of, moment_text
+from meteora.archive.layout import ArchiveTimeline, ensure_related, existing_timelines, moment_text, timeline_of
 from meteora.archive.location import Location
 from meteora.archive.times import revision_at
 from meteora.errors import ArchiveRefused
@@ -25,7 +25,7 @@ class Target(NamedTuple):
 class Place(NamedTuple):
     """A moment of a line. The time only tells apart the leases and users of one revision."""
 
-    line: Line
+    timeline: ArchiveTimeline
     revision: float = inf
     unix_ms: float = inf
 
@@ -36,27 +36,27 @@ class Place(NamedTuple):
 
 def place_of(location: Location, target: Target, warn: Warn) -> Place:
     """Return the place of a moment."""
-    lines = existing_lines(location)
-    place = _only(_places(lines, target), lines)
-    newer = lines[lines.index(place.line) + 1 :]
-    if newer and max(place.line.unix_ms, place.line.claim.unix_ms) < target.unix_ms < newer[0].first_ms:
+    timelines = existing_timelines(location)
+    place = _only(_places(timelines, target), timelines)
+    newer = timelines[timelines.index(place.timeline) + 1 :]
+    if newer and max(place.timeline.unix_ms, place.timeline.claim.unix_ms) < target.unix_ms < newer[0].first_ms:
         warn(
-            f"this time is between two timelines: using the end of {place.line.folder}, although the cluster may "
+            f"this time is between two timelines: using the end of {place.timeline.folder}, although the cluster may "
             "have been restored by then"
         )
     for other in newer:
         if target.revision == inf and other.first_ms <= target.unix_ms:
-            if other.follows(place.line) and target.unix_ms < inf:
+            if other.follows(place.timeline) and target.unix_ms < inf:
                 raise ArchiveRefused(
                     f"the newer timeline {other.folder} has this time, but no base for it: choose a time that "
-                    f"`meteora archive --list` shows, or add /{place.line.folder} to the location for the state before"
+                    f"`meteora archive --list` shows, or add /{place.timeline.folder} to the location for the state before"
                 )
-            warn(f"the newer timeline {other.folder} has no base for this moment: using {place.line.folder}")
-    for other in lines[: lines.index(place.line)] if target.revision == inf else ():
+            warn(f"the newer timeline {other.folder} has no base for this moment: using {place.timeline.folder}")
+    for other in timelines[: timelines.index(place.timeline)] if target.revision == inf else ():
         # A cluster may run although its archiver does not.
-        if other.cluster_id != place.line.cluster_id and other.bases:
+        if other.cluster_id != place.timeline.cluster_id and other.bases:
             warn(
-                f"using timeline {place.line.folder}, of a restored cluster. If that was a drill, add "
+                f"using timeline {place.timeline.folder}, of a restored cluster. If that was a drill, add "
                 f"/{other.folder} to the location"
             )
     return place
@@ -64,63 +64,68 @@ def place_of(location: Location, target: Target, warn: Warn) -> Place:
 
 def own_place_of(location: Location, target: Target, cluster_id: int, revision: int, warn: Warn) -> Place:
     """Return the place of a moment in the past of a cluster, which is at `revision` now."""
-    lines = existing_lines(location)
-    ensure_related(lines, cluster_id)
+    timelines = existing_timelines(location)
+    ensure_related(timelines, cluster_id)
     if location.timeline:
-        return _only(_places(lines, target), lines)
-    own, latest = [each for each in lines if each.cluster_id == cluster_id], line_of(location, lines, cluster_id)
+        return _only(_places(timelines, target), timelines)
+    own, latest = (
+        [each for each in timelines if each.cluster_id == cluster_id],
+        timeline_of(location, timelines, cluster_id),
+    )
     if places := _places(own, target):
-        if places[0].line is not latest:
+        if places[0].timeline is not latest:
             raise question("the cluster may have lost this moment at a break", own)
         if any(gap.after >= places[0].revision for gap in latest.gaps):
             warn("a gap follows this moment: if the cluster's disks were put back then, it is of the lost history")
         return _only(places, own)
     # A restored cluster begins above the revisions of its source. So a line with higher ones is no source of this one.
-    sources = [each for each in lines if each not in own and each.first_revision < (latest.first_revision or revision)]
+    sources = [
+        each for each in timelines if each not in own and each.first_revision < (latest.first_revision or revision)
+    ]
     place = _only([place for each in sources for place in _places([each], target)], own + sources)
-    if own and not latest.follows(place.line):
-        raise question("only a cluster that ran beside this one has this moment", [place.line])
-    warn(f"this moment is of cluster {place.line.cluster_id:016x}: check that this cluster was restored from that")
+    if own and not latest.follows(place.timeline):
+        raise question("only a cluster that ran beside this one has this moment", [place.timeline])
+    warn(f"this moment is of cluster {place.timeline.cluster_id:016x}: check that this cluster was restored from that")
     return place
 
 
-def successive_lines(location: Location) -> list[Line]:
+def successive_timelines(location: Location) -> list[ArchiveTimeline]:
     """Return all lines, if each follows those before it."""
-    lines = [each for each in existing_lines(location) if each.revision]
-    if not all(later.follows(earlier) for earlier, later in combinations(lines, 2)):
-        raise question("the archive has timelines that overlap", lines)
-    return lines
+    timelines = [each for each in existing_timelines(location) if each.revision]
+    if not all(later.follows(earlier) for earlier, later in combinations(timelines, 2)):
+        raise question("the archive has timelines that overlap", timelines)
+    return timelines
 
 
-def _places(lines: list[Line], target: Target) -> list[Place]:
+def _places(timelines: list[ArchiveTimeline], target: Target) -> list[Place]:
     """Return the moment in each line that has it, newest first. A time is in no line that such a line follows."""
     places: list[Place] = []
-    for line in reversed(lines):
-        if not line.bases or (target.revision == inf and any(each.line.follows(line) for each in places)):
+    for timeline in reversed(timelines):
+        if not timeline.bases or (target.revision == inf and any(each.timeline.follows(timeline) for each in places)):
             continue
-        revision = target.revision if target.unix_ms == inf else revision_at(line, target.unix_ms)
-        if line.bases[0].revision <= revision and not line.revision < target.revision < inf:
-            places.append(Place(line, revision, target.unix_ms))
+        revision = target.revision if target.unix_ms == inf else revision_at(timeline, target.unix_ms)
+        if timeline.bases[0].revision <= revision and not timeline.revision < target.revision < inf:
+            places.append(Place(timeline, revision, target.unix_ms))
     return places
 
 
-def _only(places: list[Place], lines: list[Line]) -> Place:
+def _only(places: list[Place], timelines: list[ArchiveTimeline]) -> Place:
     if len(places) == 1:
         return places[0]
     if places:
-        raise question("several timelines have this moment", [each.line for each in reversed(places)])
-    if spans := [_span(each) for each in lines if each.bases]:
+        raise question("several timelines have this moment", [each.timeline for each in reversed(places)])
+    if spans := [_span(each) for each in timelines if each.bases]:
         raise ArchiveRefused(f"the archive lacks this moment: it reaches {', and '.join(spans)}")
     raise ArchiveRefused("the archive has no complete base of the cluster: wait until `meteora archive` has taken one")
 
 
-def question(reason: str, lines: list[Line]) -> ArchiveRefused:
+def question(reason: str, timelines: list[ArchiveTimeline]) -> ArchiveRefused:
     """Return the error that asks the user for one of these lines."""
-    choices = "".join(f"\n  /{each.folder}: cluster {each.cluster_id:016x}, {_span(each)}" for each in lines)
+    choices = "".join(f"\n  /{each.folder}: cluster {each.cluster_id:016x}, {_span(each)}" for each in timelines)
     return ArchiveRefused(f"{reason}. Add the timeline that you mean to the location:{choices}")
 
 
-def _span(line: Line) -> str:
-    if not line.bases:
+def _span(timeline: ArchiveTimeline) -> str:
+    if not timeline.bases:
         return "without a base"
-    return f"from {moment_text(*line.bases[0][:2])} to {moment_text(line.revision, line.unix_ms)}"
+    return f"from {moment_text(*timeline.bases[0][:2])} to {moment_text(timeline.revision, timeline.unix_ms)}"

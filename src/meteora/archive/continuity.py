@@ -11,7 +11,7 @@ from contextlib import closing, suppress
 from typing import Final
 
 from meteora.archive.blocks import Block, read_blocks
-from meteora.archive.layout import Changes, Line
+from meteora.archive.layout import ArchiveTimeline, Changes
 from meteora.archive.times import JITTER_MS
 from meteora.client.core.etcd_methods import RANGE, REVISION_TIMES
 from meteora.client.core.methods import AUTH_STATUS
@@ -39,9 +39,9 @@ class Interrupted(Exception):
 class CheckedFeed(Feed):
     """The revisions after the end of a line, from one connection."""
 
-    def __init__(self, store: EtcdStore, line: Line, check_seconds: float) -> None:
-        super().__init__(store, line.recorded_revision, check_seconds)
-        self._line = line
+    def __init__(self, store: EtcdStore, timeline: ArchiveTimeline, check_seconds: float) -> None:
+        super().__init__(store, timeline.recorded_revision, check_seconds)
+        self._timeline = timeline
         self._has_connected = False
 
     async def connect(self) -> None:
@@ -49,58 +49,60 @@ class CheckedFeed(Feed):
         if self._has_connected:
             raise Interrupted
         self._has_connected = True
-        await _ensure_not_behind(self._source, self._line)
+        await _ensure_not_behind(self._source, self._timeline)
         # The watch comes first. If the disks change after the comparison, it has ended.
         await super().connect()
-        await ensure_same_history(self._source, self._line)
+        await ensure_same_history(self._source, self._timeline)
 
 
-async def _ensure_not_behind(store: EtcdStore, line: Line) -> None:
-    if (revision := await store.revision()) < line.revision:
-        raise Broken(f"the cluster has gone back from revision {line.revision} to {revision}")
-    if (await store.ask(AUTH_STATUS, common_pb2.Null())).revision < line.users_version:
+async def _ensure_not_behind(store: EtcdStore, timeline: ArchiveTimeline) -> None:
+    if (revision := await store.revision()) < timeline.revision:
+        raise Broken(f"the cluster has gone back from revision {timeline.revision} to {revision}")
+    if (await store.ask(AUTH_STATUS, common_pb2.Null())).revision < timeline.users_version:
         raise Broken("the cluster has gone back to earlier users")
 
 
-async def ensure_same_history(store: EtcdStore, line: Line) -> None:
+async def ensure_same_history(store: EtcdStore, timeline: ArchiveTimeline) -> None:
     """Compare a cluster that is not behind a line. Raises `Broken`, `HistoryGone` or `Interrupted`."""
-    files = [each for each in line.changes if each.after < each.revision]
-    archived = {each.revision: each.unix_ms for each in line.bases} | {each.revision: each.unix_ms for each in files}
-    unbroken = _start_of_last_run(line)
+    files = [each for each in timeline.changes if each.after < each.revision]
+    archived = {each.revision: each.unix_ms for each in timeline.bases} | {
+        each.revision: each.unix_ms for each in files
+    }
+    unbroken = _start_of_last_run(timeline)
     revisions = sorted(each for each in archived if each >= unbroken)[-TIMED_REVISIONS:]
     reply = await store.ask(REVISION_TIMES, maintenance_pb2.RevisionTimesReq(revisions=revisions))
     kept = {revision: unix_ms for revision, unix_ms in zip(revisions, reply.unix_ms, strict=True) if unix_ms}
     # This raises `HistoryGone` if nothing is left to compare.
-    await store.ask(RANGE, rpc_pb2.RangeRequest(key=ALL, revision=line.recorded_revision, count_only=True))
+    await store.ask(RANGE, rpc_pb2.RangeRequest(key=ALL, revision=timeline.recorded_revision, count_only=True))
     if not kept:
         return
-    if min(kept.values()) > line.unix_ms + JITTER_MS:
+    if min(kept.values()) > timeline.unix_ms + JITTER_MS:
         raise Broken(f"the cluster has made its revision {min(kept)} after the end of the timeline")
     agreed = [each for each, unix_ms in kept.items() if abs(unix_ms - archived[each]) <= JITTER_MS]
     early = [each for each in agreed if archived[each] <= archived[revisions[-1]] - COMPARED_MS]
     first = max(early, default=min(kept))
     if files := [each for each in files if each.revision >= first]:
         try:
-            await _compare(store, line, files, max(first - 1, files[0].after))
+            await _compare(store, timeline, files, max(first - 1, files[0].after))
         except HistoryGone:
             raise Interrupted from None
 
 
-def _start_of_last_run(line: Line) -> int:
+def _start_of_last_run(timeline: ArchiveTimeline) -> int:
     """Return the revision after which the line has all events. Equal ones before a hole say nothing of its end."""
-    start = line.revision
-    for file in reversed(line.changes):
+    start = timeline.revision
+    for file in reversed(timeline.changes):
         if file.revision >= start:
             start = min(start, file.after)
     return start
 
 
-async def _compare(store: EtcdStore, line: Line, files: list[Changes], after: int) -> None:
+async def _compare(store: EtcdStore, timeline: ArchiveTimeline, files: list[Changes], after: int) -> None:
     """Raise `Broken` unless the cluster has the events of these files that follow a revision."""
     live: deque[kv_pb2.Event] = deque()
     with closing(Feed(store, after)) as feed:
         for file in files:
-            for block in await asyncio.to_thread(_whole_blocks, line, file):
+            for block in await asyncio.to_thread(_whole_blocks, timeline, file):
                 after, last = max(after, block.facts.after), block.facts.revision
                 if last <= after:
                     continue
@@ -117,12 +119,12 @@ async def _compare(store: EtcdStore, line: Line, files: list[Changes], after: in
                 after = last
 
 
-def _whole_blocks(line: Line, file: Changes) -> list[Block]:
+def _whole_blocks(timeline: ArchiveTimeline, file: Changes) -> list[Block]:
     """Return the blocks before any damage: no reader gets past that, so it can't join two histories."""
     blocks: list[Block] = []
     with suppress(ArchiveDamaged):
-        blocks.extend(read_blocks(line, file))
+        blocks.extend(read_blocks(timeline, file))
         return blocks
-    if file not in line.listed_again().changes:
+    if file not in timeline.listed_again().changes:
         raise Interrupted  # Another copy has merged it.
     return blocks

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from meteora.archive import bases
 from meteora.archive.blocks import read_blocks
-from meteora.archive.layout import Backup, Base, Changes, Line, UsersFile
+from meteora.archive.layout import ArchiveTimeline, Backup, Base, Changes, UsersFile
 from meteora.archive.location import missing
 from meteora.errors import ArchiveDamaged
 
@@ -22,12 +22,12 @@ class Span(NamedTuple):
 class Coverage:
     """The result for one line. With `reads_files` it checks their content, and otherwise only their names."""
 
-    def __init__(self, line: Line, *, reads_files: bool, has_ended: bool = False) -> None:
+    def __init__(self, timeline: ArchiveTimeline, *, reads_files: bool, has_ended: bool = False) -> None:
         """A line that has ended needs no base for its last revision."""
         self._has_ended = has_ended
         self._reads_files = reads_files
         self._whole: set[Base | Changes | UsersFile] = set()
-        self.line = line
+        self.timeline = timeline
         self.problems: list[str] = []
         self.spans: list[Span] = []
         self._survey()
@@ -35,19 +35,19 @@ class Coverage:
         earlier: set[str] = set()
         while self.problems and not earlier.issuperset(self.problems):
             earlier.update(self.problems)
-            self.line, self.problems, self.spans = line.listed_again(), [], []
+            self.timeline, self.problems, self.spans = timeline.listed_again(), [], []
             self._survey()
 
     def _survey(self) -> None:
-        line = self.line
-        usable = [each for each in line.bases if self._is_whole(each)]
-        if not line.bases:
-            self.problems += [] if self._has_ended else [f"{line.folder} has no complete base"]
+        timeline = self.timeline
+        usable = [each for each in timeline.bases if self._is_whole(each)]
+        if not timeline.bases:
+            self.problems += [] if self._has_ended else [f"{timeline.folder} has no complete base"]
             return
-        for file in line.users:
+        for file in timeline.users:
             self._is_whole(file)
         # Older files are those of a removal that is under way.
-        needed = [each for each in line.changes if not line.bases[0].includes(each)]
+        needed = [each for each in timeline.changes if not timeline.bases[0].includes(each)]
         self.problems += self._holes(needed)
         readable = [self._readable(each) for each in needed]
         for base in usable:
@@ -55,31 +55,31 @@ class Coverage:
                 self.spans.append(_span_from(base, readable))
             elif (span := _span_from(base, readable))[1:] > self.spans[-1][1:]:
                 self.spans[-1] = span._replace(base=self.spans[-1].base)
-        if not self._has_ended and not (self.spans and self.spans[-1].revision >= line.revision):
+        if not self._has_ended and not (self.spans and self.spans[-1].revision >= timeline.revision):
             self.problems.append(
-                f"the last moment of {line.folder} can't be restored: restart the archiver, which takes a new base"
+                f"the last moment of {timeline.folder} can't be restored: restart the archiver, which takes a new base"
             )
 
     def _holes(self, files: list[Changes]) -> Iterator[str]:
-        line, revision = self.line, self.line.bases[0].revision
-        for after, end in [*((each.after, each.revision) for each in files), (line.recorded_revision, 0)]:
-            if after > revision and not line.is_gap(revision):
-                yield str(line.hole(revision, after))
+        timeline, revision = self.timeline, self.timeline.bases[0].revision
+        for after, end in [*((each.after, each.revision) for each in files), (timeline.recorded_revision, 0)]:
+            if after > revision and not timeline.is_gap(revision):
+                yield str(timeline.hole(revision, after))
             revision = max(revision, end)
         for one, other in pairwise(sorted(files)):
             if one.writer == other.writer and one.last + 1 < other.first and one.revision == other.after:
-                yield f"the file after {line.name(one)} is missing, with a list of leases"
-        for earlier, later in pairwise(line.users):
+                yield f"the file after {timeline.name(one)} is missing, with a list of leases"
+        for earlier, later in pairwise(timeline.users):
             if later.previous > earlier.version:
-                yield f"the file after {line.name(earlier)} is missing"
+                yield f"the file after {timeline.name(earlier)} is missing"
 
     def _is_whole(self, file: Base | UsersFile) -> bool:
         try:
             if self._reads_files and file not in self._whole:
-                bases.verify(self.line, file)
+                bases.verify(self.timeline, file)
                 self._whole.add(file)
-            elif isinstance(file, Base) and Backup(file.backup) not in self.line.backups:
-                raise missing(self.line.name(Backup(file.backup)))
+            elif isinstance(file, Base) and Backup(file.backup) not in self.timeline.backups:
+                raise missing(self.timeline.name(Backup(file.backup)))
         except ArchiveDamaged as error:
             self.problems.append(str(error))
             return False
@@ -91,7 +91,7 @@ class Coverage:
             return file
         part = file._replace(revision=file.after, unix_ms=0)
         try:
-            for facts, _ in read_blocks(self.line, file):
+            for facts, _ in read_blocks(self.timeline, file):
                 part = part._replace(revision=facts.revision, unix_ms=facts.unix_ms)
             self._whole.add(file)
         except ArchiveDamaged as error:

@@ -4,8 +4,8 @@ from collections.abc import Iterator
 from math import inf
 
 from meteora.archive.blocks import read_blocks
-from meteora.archive.choice import successive_lines
-from meteora.archive.layout import Changes, Line
+from meteora.archive.choice import successive_timelines
+from meteora.archive.layout import ArchiveTimeline, Changes
 from meteora.archive.location import Location
 from meteora.archive.moment import Wants
 from meteora.client.past import PastChange, past_change
@@ -17,19 +17,19 @@ from meteora.pb.etcd import kv_pb2
 
 def history_of(location: Location, wants: Wants, warn: Warn) -> Iterator[PastChange]:
     """Yield the changes of the wanted keys in all lines. Warn of each place where changes are lacking."""
-    lines = successive_lines(location)
-    for line in reversed(lines):
-        for number, change in enumerate(_of_line(line, wants, warn)):
-            if number == 0 and line is not lines[-1]:
+    timelines = successive_timelines(location)
+    for timeline in reversed(timelines):
+        for number, change in enumerate(_of_timeline(timeline, wants, warn)):
+            if number == 0 and timeline is not timelines[-1]:
                 warn(
-                    f"the changes up to revision {change.revision} are of the earlier timeline {line.folder}: a "
+                    f"the changes up to revision {change.revision} are of the earlier timeline {timeline.folder}: a "
                     "restore may have taken them back"
                 )
             yield past_change(change)
 
 
-def _of_line(line: Line, wants: Wants, warn: Warn) -> Iterator[history_pb2.Change]:
-    files, last, failed_at = _by_end(line), line.recorded_revision, inf
+def _of_timeline(timeline: ArchiveTimeline, wants: Wants, warn: Warn) -> Iterator[history_pb2.Change]:
+    files, last, failed_at = _by_end(timeline), timeline.recorded_revision, inf
     while files:
         file = files.pop()
         if file.after >= min(last, file.revision):
@@ -37,25 +37,25 @@ def _of_line(line: Line, wants: Wants, warn: Warn) -> Iterator[history_pb2.Chang
         changes: list[history_pb2.Change] = []
         try:
             if file.revision < last and failed_at != last:
-                raise line.hole(file.revision, last)
-            for block in read_blocks(line, file):
+                raise timeline.hole(file.revision, last)
+            for block in read_blocks(timeline, file):
                 events = (each for each in block.events() if each.kv.mod_revision <= last and wants(each.kv.key))
                 changes += (_change(each, block.facts.time_of(each.kv.mod_revision)) for each in events)
         except ArchiveDamaged as error:
             if failed_at != last:
                 # A merge may have removed a listed file.
-                line, failed_at = line.listed_again(), last
-                files = _by_end(line)
+                timeline, failed_at = timeline.listed_again(), last
+                files = _by_end(timeline)
                 continue
             warn(str(error))
         if file.revision < last:
-            warn(str(line.hole(file.revision, last)))
+            warn(str(timeline.hole(file.revision, last)))
         yield from reversed(changes)
         last = file.after
 
 
-def _by_end(line: Line) -> list[Changes]:
-    return sorted(line.changes, key=lambda each: each.revision)
+def _by_end(timeline: ArchiveTimeline) -> list[Changes]:
+    return sorted(timeline.changes, key=lambda each: each.revision)
 
 
 def _change(event: kv_pb2.Event, unix_ms: int) -> history_pb2.Change:

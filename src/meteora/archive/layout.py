@@ -18,7 +18,7 @@ from meteora.state.renewal import are_related
 
 FORMAT_VERSION: Final = 1
 
-_LINE: Final = re.compile(r"v(\d+)-([0-9a-f]{16})(?=/)", re.ASCII)
+_TIMELINE: Final = re.compile(r"v(\d+)-([0-9a-f]{16})(?=/)", re.ASCII)
 
 
 class Changes(NamedTuple):
@@ -105,21 +105,21 @@ def moment_text(revision: int, unix_ms: int) -> str:
     return f"revision {revision} of {time_text(time) if time else 'an unknown time'}"
 
 
-class Line:
+class ArchiveTimeline:
     """One listing of a timeline: the files of one cluster, from one break of its history to the next."""
 
-    def __init__(self, location: Location, line_id: int, sizes: Mapping[str, int]) -> None:
+    def __init__(self, location: Location, timeline_id: int, sizes: Mapping[str, int]) -> None:
         """`sizes` is a listing that includes the line."""
         self.location = location
-        self.id = line_id
-        self.folder = f"v{FORMAT_VERSION}-{line_id:016x}"
+        self.id = timeline_id
+        self.folder = f"v{FORMAT_VERSION}-{timeline_id:016x}"
         self.claim_name = f"{self.folder}/writer"
         self.sizes = {name: size for name, size in sizes.items() if name.startswith(f"{self.folder}/")}
         self.bases, self.backups = self._all(Base), self._all(Backup)
         self.users, self.gaps = self._all(UsersFile), self._all(Gap)
         self.users_version = self.users[-1].version if self.users else 0
         self.breaks = max((each.number for each in self._all(Break)), default=0)
-        self.cluster_id = line_id ^ self.breaks
+        self.cluster_id = timeline_id ^ self.breaks
         self.changes: list[Changes] = []
         """In the order of their revisions, without those that are `merged`."""
         self.merged: list[Changes] = []
@@ -154,21 +154,21 @@ class Line:
         """The latest running time that the line has; blocks."""
         return max([self.claim.running_ms, *(each.running_ms for each in self.bases[-1:])])
 
-    def follows(self, earlier: "Line") -> bool:
-        """Return whether this line began after the last sign of life of one that `lines_of` puts before it; blocks."""
+    def follows(self, earlier: "ArchiveTimeline") -> bool:
+        """Return whether this line began after the last sign of life of one that `timelines_of` puts before it; blocks."""
         return self.first_ms > max(earlier.unix_ms, earlier.claim.unix_ms)
 
     def record_break(self) -> None:
         """Begin the cluster's next line; blocks."""
-        following = Line(self.location, self.cluster_id ^ (self.breaks + 1), {})
+        following = ArchiveTimeline(self.location, self.cluster_id ^ (self.breaks + 1), {})
         self.location.put(following.name(Break(self.breaks + 1)))
 
     def _all(self, kind: type[_File]) -> list[_File]:
         return sorted(filter(None, (parse(kind, name) for name in self.sizes)))
 
-    def listed_again(self) -> "Line":
+    def listed_again(self) -> "ArchiveTimeline":
         """Return a new listing; blocks."""
-        return Line(self.location, self.id, self.location.sizes(self.folder))
+        return ArchiveTimeline(self.location, self.id, self.location.sizes(self.folder))
 
     def name(self, file: File) -> str:
         """Return the name of a file. The names of one writer's changes sort as their numbers do."""
@@ -188,35 +188,40 @@ class Line:
         return any(gap.after <= revision < gap.revision for gap in self.gaps)
 
 
-def lines_of(location: Location) -> list[Line]:
+def timelines_of(location: Location) -> list[ArchiveTimeline]:
     """Return all lines, each after those that it may come from; blocks. Raises `ArchiveRefused`."""
     sizes = location.sizes(location.timeline)
-    found = {(int(match[1]), int(match[2], 16)) for name in sizes if (match := _LINE.match(name))}
+    found = {(int(match[1]), int(match[2], 16)) for name in sizes if (match := _TIMELINE.match(name))}
     if newer := [version for version, _ in found if version != FORMAT_VERSION]:
         raise ArchiveRefused(f"the archive has format {max(newer)}: use the release that wrote it, or a later one")
-    lines = [Line(location, line_id, sizes) for _, line_id in found]
+    timelines = [ArchiveTimeline(location, timeline_id, sizes) for _, timeline_id in found]
     # A restore raises the revision, whatever the clocks say. A break does not.
-    latest = {line.cluster_id: line.revision for line in sorted(lines, key=lambda line: line.revision)}
-    return sorted(lines, key=lambda line: (latest[line.cluster_id], line.cluster_id, line.breaks))
+    latest = {
+        timeline.cluster_id: timeline.revision for timeline in sorted(timelines, key=lambda timeline: timeline.revision)
+    }
+    return sorted(timelines, key=lambda timeline: (latest[timeline.cluster_id], timeline.cluster_id, timeline.breaks))
 
 
-def line_of(location: Location, lines: list[Line], cluster_id: int) -> Line:
+def timeline_of(location: Location, timelines: list[ArchiveTimeline], cluster_id: int) -> ArchiveTimeline:
     """Return the latest line of a cluster, which may be empty."""
-    return next((each for each in reversed(lines) if each.cluster_id == cluster_id), Line(location, cluster_id, {}))
+    return next(
+        (each for each in reversed(timelines) if each.cluster_id == cluster_id),
+        ArchiveTimeline(location, cluster_id, {}),
+    )
 
 
-def existing_lines(location: Location) -> list[Line]:
-    """Do as `lines_of`, and raise `ArchiveRefused` if there are none."""
-    if lines := lines_of(location):
-        return lines
+def existing_timelines(location: Location) -> list[ArchiveTimeline]:
+    """Do as `timelines_of`, and raise `ArchiveRefused` if there are none."""
+    if timelines := timelines_of(location):
+        return timelines
     raise ArchiveRefused("there is no archive at this location: name the one that `meteora archive` was given")
 
 
-def ensure_related(lines: list[Line], cluster_id: int) -> None:
+def ensure_related(timelines: list[ArchiveTimeline], cluster_id: int) -> None:
     """Raise `ArchiveRefused` unless all lines are of this cluster, or of clusters with the same origin."""
-    for line in lines:
-        if not are_related(line.cluster_id, cluster_id):
+    for timeline in timelines:
+        if not are_related(timeline.cluster_id, cluster_id):
             raise ArchiveRefused(
-                f"the archive is of cluster {line.cluster_id:016x}, and cluster {cluster_id:016x} was not restored or "
+                f"the archive is of cluster {timeline.cluster_id:016x}, and cluster {cluster_id:016x} was not restored or "
                 "recovered from that: choose another location"
             )

@@ -14,7 +14,7 @@ from meteora.archive.bases import records_of, users_version
 from meteora.archive.blocks import Block, read_blocks
 from meteora.archive.choice import Place
 from meteora.archive.claim import now_ms
-from meteora.archive.layout import Base, Changes, Line, moment_text
+from meteora.archive.layout import ArchiveTimeline, Base, Changes, moment_text
 from meteora.archive.times import JITTER_MS
 from meteora.errors import ArchiveDamaged
 from meteora.migrate.etcd_store import Warn
@@ -52,7 +52,7 @@ Wants = Callable[[bytes], bool]
 """Returns whether the caller needs a key."""
 
 
-def blocks_after(line: Line, base: Base) -> Iterator[tuple[Changes, Block]]:
+def blocks_after(timeline: ArchiveTimeline, base: Base) -> Iterator[tuple[Changes, Block]]:
     """Yield the blocks that lead from a base to the end of its line; some may overlap. Raises `ArchiveDamaged`.
 
     A merge may have removed a listed file. So an error counts only if a new listing gets no further.
@@ -60,27 +60,27 @@ def blocks_after(line: Line, base: Base) -> Iterator[tuple[Changes, Block]]:
     revision, failed_at = base.revision, None
     while True:
         try:
-            for file in line.changes:
+            for file in timeline.changes:
                 if file.after > revision:
-                    raise line.hole(revision, file.after)
-                for block in () if file.revision < revision else _blocks_of(line, file, base):
+                    raise timeline.hole(revision, file.after)
+                for block in () if file.revision < revision else _blocks_of(timeline, file, base):
                     if block.facts.revision >= revision:
                         yield file, block
                         revision = block.facts.revision
-            if revision < line.revision:
-                raise line.hole(revision, line.revision)
+            if revision < timeline.revision:
+                raise timeline.hole(revision, timeline.revision)
         except ArchiveDamaged:
             if failed_at == revision:
                 raise
-            line, failed_at = line.listed_again(), revision
+            timeline, failed_at = timeline.listed_again(), revision
         else:
             return
 
 
-def _blocks_of(line: Line, file: Changes, base: Base) -> Iterator[Block]:
+def _blocks_of(timeline: ArchiveTimeline, file: Changes, base: Base) -> Iterator[Block]:
     """Yield the blocks of a file. Damage counts only if the base does not include the file."""
     with suppress(ArchiveDamaged) if base.includes(file) else nullcontext():
-        yield from read_blocks(line, file)
+        yield from read_blocks(timeline, file)
 
 
 @contextmanager
@@ -90,7 +90,7 @@ def moment_of(place: Place, wants: Wants, warn: Warn, folder: Path | None = None
     An earlier base takes the place of a damaged one. Raises an `ArchiveError` or a `StorageError`.
     """
     # A base of the same revision has the right keys, whatever its time.
-    bases = [each for each in place.line.bases if each.revision <= place.revision]
+    bases = [each for each in place.timeline.bases if each.revision <= place.revision]
     usable = sorted(bases, key=lambda each: place.includes(each.revision, each.unix_ms))
     with scratch_directory() if folder is None else nullcontext(folder) as scratch:
         path = scratch / "moment"
@@ -114,7 +114,7 @@ class Moment:
 
     def __init__(self, database: Rocks, place: Place, base: Base, wants: Wants) -> None:
         """Use `moment_of`."""
-        self.line = place.line
+        self.timeline = place.timeline
         self.revision, self.unix_ms = base.revision, base.unix_ms
         self._database = database
         self._base = base
@@ -124,10 +124,10 @@ class Moment:
         self._leases: set[int] = set()
         """The leases of the last list. The database has the seconds of each lease that was ever named."""
         write_all(database, self._of_base())
-        self._level = decode_level(Path(self.line.name(base)), database.get(LEVEL_KEY))
+        self._level = decode_level(Path(self.timeline.name(base)), database.get(LEVEL_KEY))
 
     def _of_base(self) -> Iterator[Pair]:
-        for record_key, record in records_of(self.line, self._base):
+        for record_key, record in records_of(self.timeline, self._base):
             kind = record_key[:1]
             if kind == USERS_PREFIX:
                 self._users.append((record_key, record))
@@ -152,7 +152,7 @@ class Moment:
     def _of_blocks(self, place: Place) -> Iterator[Write]:
         writer, of_base = 0, frozenset(self._leases)
         try:
-            for file, block in blocks_after(self.line, self._base):
+            for file, block in blocks_after(self.timeline, self._base):
                 facts = block.facts
                 last = int(min(facts.revision, place.revision))
                 if last > self.revision:
@@ -199,7 +199,7 @@ class Moment:
     def state(self, warn: Warn) -> Iterator[Pair]:
         """Yield the records of a node's state, in their order. Call this once."""
         database = self._database
-        index, term = decode_position(Path(self.line.name(self._base)), database.get(APPLIED_KEY))
+        index, term = decode_position(Path(self.timeline.name(self._base)), database.get(APPLIED_KEY))
         applied = encode_position(index, term, self._level, Revisions(self.revision, self.revision))
         # Events do not name their requests. Without sessions, the cluster answers a retry as of unknown outcome.
         write_all(database, [(APPLIED_KEY, applied), (SESSIONS_DROPPED_KEY, b""), *self._latest_users(warn)])
@@ -232,27 +232,27 @@ class Moment:
     def _latest_users(self, warn: Warn) -> list[Pair]:
         users = self._users
         version = users_version(users)
-        for file in self.line.users:
+        for file in self.timeline.users:
             if (file.version, file.revision, file.unix_ms) <= (version, *self._base[:2]):
                 continue
             if file.previous > version:
-                warn(f"the file before {self.line.name(file)} can't be used: check the users and roles")
+                warn(f"the file before {self.timeline.name(file)} can't be used: check the users and roles")
             if not self._place.includes(file.revision, file.unix_ms):
                 if file.revision > self._place.revision or file.unix_ms <= now_ms() + JITTER_MS:
                     self._warn_of_users_after(version, warn)
                     break
-                warn(f"the time of {self.line.name(file)} is in the future: check the users and roles")
+                warn(f"the time of {self.timeline.name(file)} is in the future: check the users and roles")
                 version = file.version
                 continue
             try:
-                users, version = list(records_of(self.line, file)), file.version
+                users, version = list(records_of(self.timeline, file)), file.version
             except ArchiveDamaged as error:
                 warn(f"{error}: check the users and roles")
         return users
 
     def _warn_of_users_after(self, version: int, warn: Warn) -> None:
         """After an outage, a change may be much older than its file. A login makes a file, too, but no version."""
-        later = (each for each in self.line.users if not self._place.includes(each.revision, each.unix_ms))
+        later = (each for each in self.timeline.users if not self._place.includes(each.revision, each.unix_ms))
         if file := next((each for each in later if each.version > version), None):
             warn(
                 "this restore lacks a change of users, roles or auth that was made by "

@@ -11,7 +11,7 @@ from math import inf
 from typing import Final
 
 from meteora.archive.claim import RENEW_SECONDS, now_ms
-from meteora.archive.layout import Base, Line, moment_text
+from meteora.archive.layout import ArchiveTimeline, Base, moment_text
 from meteora.archive.moment import Moment, blocks_after
 from meteora.client.core.precision import SAME_MARK_MS, Match, match_of
 from meteora.errors import ArchiveDamaged
@@ -41,7 +41,7 @@ def _times_after(moment: Moment) -> Iterator[tuple[int, int, int]]:
     """Yield later revisions, each with its time and the start of its writer. Later damage does not fail a read."""
     last = moment.revision
     with suppress(ArchiveDamaged):
-        for file, block in blocks_after(moment.line, Base(moment.revision, moment.unix_ms, 0)):
+        for file, block in blocks_after(moment.timeline, Base(moment.revision, moment.unix_ms, 0)):
             for revision, unix_ms in block.facts.times:
                 if revision > last:
                     yield (last := revision), unix_ms, min(file.writer // 1_000_000, now_ms())
@@ -49,19 +49,19 @@ def _times_after(moment: Moment) -> Iterator[tuple[int, int, int]]:
 
 def warn_if_uncertain(moment: Moment, unix_ms: float, warn: Warn) -> None:
     """Warn if the time that has selected a moment may mean a later revision."""
-    line = moment.line
-    if line.unix_ms + STOPPED_MS < unix_ms < inf and line.claim.unix_ms + STOPPED_MS < unix_ms:
+    timeline = moment.timeline
+    if timeline.unix_ms + STOPPED_MS < unix_ms < inf and timeline.claim.unix_ms + STOPPED_MS < unix_ms:
         used = moment_text(moment.revision, moment.unix_ms)
         warn(f"archiving had stopped before the requested time: using {used}, so later writes may be missing")
     elif not (match := match_in(moment, unix_ms)).is_certain:
         warn(match.warning())
 
 
-def uncertain_events(line: Line, match: Match) -> Iterator[kv_pb2.Event]:
+def uncertain_events(timeline: ArchiveTimeline, match: Match) -> Iterator[kv_pb2.Event]:
     """Yield the events that may be on either side of the requested time. Raises `ArchiveDamaged`."""
     if match.is_certain:
         return
-    for _, block in blocks_after(line, Base(match.revision, match.unix_ms, 0)):
+    for _, block in blocks_after(timeline, Base(match.revision, match.unix_ms, 0)):
         yield from (each for each in block.events() if match.revision < each.kv.mod_revision <= match.last_revision)
         if block.facts.revision >= match.last_revision:
             return

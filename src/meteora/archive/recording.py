@@ -16,7 +16,7 @@ from typing import Final
 from meteora.archive.blocks import Block, Facts, Numbers
 from meteora.archive.claim import RENEW_SECONDS, Claimant, now_ms
 from meteora.archive.continuity import TIMED_REVISIONS, Broken, CheckedFeed, Interrupted
-from meteora.archive.layout import Changes, Gap, Line
+from meteora.archive.layout import ArchiveTimeline, Changes, Gap
 from meteora.archive.leases import ArchivedLeases
 from meteora.archive.progress import Progress
 from meteora.archive.times import JITTER_MS
@@ -60,28 +60,28 @@ def _writer_after(earlier: int) -> int:
 class Recording:
     """One term of this process as the writer of a line."""
 
-    def __init__(self, store: EtcdStore, line: Line, progress: Progress, claimant: Claimant) -> None:
+    def __init__(self, store: EtcdStore, timeline: ArchiveTimeline, progress: Progress, claimant: Claimant) -> None:
         self._store = store
-        self.line = line
+        self.timeline = timeline
         self._progress = progress
         self._leases = ArchivedLeases(store)
-        self._writer = _writer_after(max((each.writer for each in line.changes), default=0))
+        self._writer = _writer_after(max((each.writer for each in timeline.changes), default=0))
         self._claimant = claimant
         self._blocks = 0
         self._renew_at = 0.0
         self._due_at = 0.0
         """The time of the next block. It counts from the end of the last one's events, not of its requests."""
-        self._revision = line.recorded_revision
+        self._revision = timeline.recorded_revision
         """The last revision that is in a block."""
-        self._unix_ms = line.unix_ms
+        self._unix_ms = timeline.unix_ms
         """The time that the archive has for it."""
         self._has_delayed_time = False
         """Whether the last block needs a new writer, whose start tells readers that earlier times are uncertain."""
-        self.stored_revision = progress.revision = line.recorded_revision
+        self.stored_revision = progress.revision = timeline.recorded_revision
         """The last revision that is in a file, or in a gap."""
         self.is_connected = False
         """Whether the term has a connection to a cluster that continues the line."""
-        self.doubts_users = any(each.revision >= line.revision for each in line.users)
+        self.doubts_users = any(each.revision >= timeline.revision for each in timeline.users)
         """Whether the last users have yet to be compared: no later revision shows that the cluster still has them."""
         self.is_over = threading.Event()
 
@@ -91,7 +91,7 @@ class Recording:
         Raises `Deposed`, `Interrupted`, or any `MeteoraError`.
         """
         try:
-            with closing(CheckedFeed(self._store, self.line, QUIET_SECONDS)) as feed:
+            with closing(CheckedFeed(self._store, self.timeline, QUIET_SECONDS)) as feed:
                 if self._revision:
                     with suppress(HistoryGone):
                         await feed.connect()
@@ -104,7 +104,7 @@ class Recording:
         except Broken as reason:
             self._progress.lose_present()
             on_checked()
-            await asyncio.to_thread(self.line.record_break)
+            await asyncio.to_thread(self.timeline.record_break)
             _log.warning("the cluster may have lost archived writes: a new timeline begins", reason=str(reason))
         finally:
             self.is_connected = False
@@ -112,7 +112,7 @@ class Recording:
 
     async def _record(self, feed: Feed) -> None:
         """Make the next block while the last one is being stored. Return if the cluster has compacted it."""
-        _log.info("archiving", timeline=self.line.folder, after=self._revision)
+        _log.info("archiving", timeline=self.timeline.folder, after=self._revision)
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._leases.keep_listing())
@@ -220,25 +220,25 @@ class Recording:
 
     def _put(self, file: Changes | Gap, content: bytes) -> None:
         self._check_claim()
-        self.line.location.put(self.line.name(file), content)
+        self.timeline.location.put(self.timeline.name(file), content)
         self.stored_revision = max(self.stored_revision, file.revision)
 
     def _check_claim(self) -> None:
         """Raise `Deposed` if the claim is another writer's. Renew it if that is due."""
-        if self.line.read_claim().copy != self._claimant.copy:
+        if self.timeline.read_claim().copy != self._claimant.copy:
             raise Deposed
         if time.monotonic() >= self._renew_at:
             self._renew()
 
     def _renew(self) -> None:
         self._renew_at = time.monotonic() + RENEW_SECONDS
-        self.line.location.put(self.line.claim_name, self._claimant.claim().encode())
+        self.timeline.location.put(self.timeline.claim_name, self._claimant.claim().encode())
 
 
-class TermWitness:
+class TermValidator:
     """Admits a backup only if it begins during a term's connection, and that term records up to its revision.
 
-    A backup has a connection of its own, which nobody has checked. See `bases.Witness`.
+    A backup has a connection of its own, which nobody has checked. See `bases.BackupValidator`.
     """
 
     def __init__(self, term: Recording, check: Callable[[], object]) -> None:
@@ -248,16 +248,16 @@ class TermWitness:
         self._earliest = term.stored_revision
 
     def note_beginning(self) -> None:
-        """See `bases.Witness`."""
+        """See `bases.BackupValidator`."""
         if not self._term.is_connected:
             raise ChangeRefused("the recording was interrupted at the beginning of a backup")
 
     def note_part(self) -> None:
-        """See `bases.Witness`."""
+        """See `bases.BackupValidator`."""
         self._check()
 
     def note_end(self, revision: int) -> None:
-        """See `bases.Witness`."""
+        """See `bases.BackupValidator`."""
         while self._term.stored_revision < revision and not self._term.is_over.wait(0.05):
             self._check()
         if not self._earliest <= revision <= self._term.stored_revision:

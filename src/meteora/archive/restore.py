@@ -28,7 +28,7 @@ def restore_archive(
         with moment_of(place, lambda _: True, warn, folder) as moment:
             warn_if_uncertain(moment, target.unix_ms, warn)
             reached.extend((moment.revision, moment.unix_ms))
-            yield Saved(moment.state(warn), place.line.cluster_id, moment.unix_ms / 1000)
+            yield Saved(moment.state(warn), place.timeline.cluster_id, moment.unix_ms / 1000)
 
     first_revision, is_auth_enabled = restore_records(load, root, **node)
     return reached[0], reached[1], first_revision, is_auth_enabled

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from meteora.archive.blocks import read_blocks
 from meteora.archive.claim import now_ms
-from meteora.archive.layout import Line
+from meteora.archive.layout import ArchiveTimeline
 from meteora.errors import ArchiveDamaged, ArchiveRefused
 
 JITTER_MS: Final = 2_000
@@ -30,28 +30,28 @@ class Stamp(NamedTuple):
     unix_ms: float
 
 
-def revision_at(line: Line, unix_ms: float) -> int:
+def revision_at(timeline: ArchiveTimeline, unix_ms: float) -> int:
     """Return the latest revision at a time; 0 if the line begins later. Raises `ArchiveRefused`."""
     try:
-        stamps = list(_stamps_of_changes(line, unix_ms))
+        stamps = list(_stamps_of_changes(timeline, unix_ms))
     except ArchiveDamaged:
-        return revision_at(line.listed_again(), unix_ms)
+        return revision_at(timeline.listed_again(), unix_ms)
     # The changes date a revision better than a base does, whose time may be that of another host.
-    revisions, dated = [each.revision for each in line.bases], set[int]()
-    for file in line.changes:
+    revisions, dated = [each.revision for each in timeline.bases], set[int]()
+    for file in timeline.changes:
         dated.update(revisions[bisect_right(revisions, file.after) : bisect_right(revisions, file.revision)])
-    earliest = {each.revision: each.unix_ms for each in reversed(line.bases) if each.revision not in dated}
+    earliest = {each.revision: each.unix_ms for each in reversed(timeline.bases) if each.revision not in dated}
     stamps = [*map(Stamp._make, earliest.items()), *stamps]
     return choose_revision(sorted(stamps, key=lambda each: each.revision), unix_ms, now_ms())
 
 
-def _stamps_of_changes(line: Line, unix_ms: float) -> Iterator[Stamp]:
+def _stamps_of_changes(timeline: ArchiveTimeline, unix_ms: float) -> Iterator[Stamp]:
     """Yield all stamps of the files in which the clock may pass a time, and one of each other file.
 
     A name has the highest time of its file. Raises `ArchiveDamaged` if a merge has removed a file.
     """
     last = Stamp(0, -inf)
-    for file, next_ms in zip(line.changes, [*(each.unix_ms for each in line.changes[1:]), inf], strict=False):
+    for file, next_ms in zip(timeline.changes, [*(each.unix_ms for each in timeline.changes[1:]), inf], strict=False):
         steps_back = file.unix_ms < last.unix_ms - JITTER_MS or next_ms < file.unix_ms - JITTER_MS
         stamps = [Stamp(file.revision, file.unix_ms)] if file.after < file.revision else []
         is_near = min(last.unix_ms, file.unix_ms) <= unix_ms < max(file.unix_ms, next_ms)
@@ -59,10 +59,10 @@ def _stamps_of_changes(line: Line, unix_ms: float) -> Iterator[Stamp]:
         if steps_back or is_near or may_correct_base or next_ms == inf:
             read: list[Stamp] = []
             try:
-                read.extend(Stamp(*each) for block in read_blocks(line, file) for each in block.facts.times)
+                read.extend(Stamp(*each) for block in read_blocks(timeline, file) for each in block.facts.times)
                 stamps = read
             except ArchiveDamaged:
-                if file not in line.listed_again().changes:
+                if file not in timeline.listed_again().changes:
                     raise
                 stamps = read + stamps
         for stamp in stamps:

@@ -13,7 +13,7 @@ from typing import NamedTuple, TypeVar
 
 from meteora.archive.choice import Place, Target, own_place_of, question
 from meteora.archive.continuity import Broken, Interrupted, ensure_same_history
-from meteora.archive.layout import Base, Line, moment_text
+from meteora.archive.layout import ArchiveTimeline, Base, moment_text
 from meteora.archive.location import Location
 from meteora.archive.moment import blocks_after, moment_of
 from meteora.archive.precision import match_in, uncertain_events
@@ -89,8 +89,8 @@ class ArchiveUndo:
     async def _of_prefix(self, prefix: bytes, target: Target) -> UndoPlan:
         place = await self._place_of(target)
         with moment_of(place, lambda key: key.startswith(prefix), self._warn) as moment:
-            await self._begin(place.line, prefix_range(prefix)[0])
-            is_after_end = moment.revision >= place.line.revision and moment.unix_ms < target.unix_ms < inf
+            await self._begin(place.timeline, prefix_range(prefix)[0])
+            is_after_end = moment.revision >= place.timeline.revision and moment.unix_ms < target.unix_ms < inf
             if is_after_end and moment.revision < self._planned_at:
                 raise ArchiveRefused(
                     f"the archive has nothing from {moment_text(moment.revision, moment.unix_ms)} up to this time, and "
@@ -99,7 +99,7 @@ class ArchiveUndo:
             with closing(moment.pairs()) as earlier:
                 plan = await self._plan(self._joined(prefix, earlier), key_text(prefix), moment.revision)
             match = match_in(moment, target.unix_ms)
-        for event in uncertain_events(place.line, match):
+        for event in uncertain_events(place.timeline, match):
             if event.kv.key.startswith(prefix) and await self._alters_plan(event):
                 raise ArchiveRefused(match.refusal("meteora history --from-archive"))
         return plan
@@ -115,15 +115,15 @@ class ArchiveUndo:
         return alters_plan(value, next(iter(present.kvs), None))
 
     async def _of_revision(self, revision: int) -> UndoPlan:
-        line = (await self._place_of(Target(revision))).line
-        if revision == line.bases[0].revision:
+        timeline = (await self._place_of(Target(revision))).timeline
+        if revision == timeline.bases[0].revision:
             raise ArchiveRefused(
-                f"the archive lacks this moment: {line.folder} has no state before revision {revision}"
+                f"the archive lacks this moment: {timeline.folder} has no state before revision {revision}"
             )
-        events, changed, archived = self._read_from(line, revision)
-        with moment_of(Place(line, revision - 1), events.__contains__, self._warn) as moment:
+        events, changed, archived = self._read_from(timeline, revision)
+        with moment_of(Place(timeline, revision - 1), events.__contains__, self._warn) as moment:
             earlier = {pair.key: pair for pair in moment.pairs()}
-        await self._begin(line, min(events))
+        await self._begin(timeline, min(events))
         deleted = {key for key, is_deleted in events.items() if is_deleted}
         changed |= await self._changed_after(archived, deleted - changed)
 
@@ -136,12 +136,12 @@ class ArchiveUndo:
 
         return await self._plan(compared(), None, revision - 1)
 
-    def _read_from(self, line: Line, revision: int) -> tuple[dict[bytes, bool], set[bytes], int]:
+    def _read_from(self, timeline: ArchiveTimeline, revision: int) -> tuple[dict[bytes, bool], set[bytes], int]:
         """Return whether a revision deletes each of its keys, those that later ones change, and the last one read."""
         events: dict[bytes, bool] = {}
         changed, last = set(), revision - 1
         try:
-            for _, block in blocks_after(line, Base(revision - 1, 0, 0)):
+            for _, block in blocks_after(timeline, Base(revision - 1, 0, 0)):
                 for event in block.events():
                     if event.kv.mod_revision == revision:
                         events[event.kv.key] = event.type == kv_pb2.Event.DELETE
@@ -161,24 +161,24 @@ class ArchiveUndo:
         self._cluster_id = header.cluster_id
         return own_place_of(self._location, target, header.cluster_id, header.revision, self._warn)
 
-    async def _ensure_continued(self, line: Line) -> None:
+    async def _ensure_continued(self, timeline: ArchiveTimeline) -> None:
         """Look for a break that no archiver has found yet, as far as the history and the user's rights allow."""
-        if self._planned_at < line.revision:
-            raise question("the cluster has lost revisions of its timeline", [line])
+        if self._planned_at < timeline.revision:
+            raise question("the cluster has lost revisions of its timeline", [timeline])
         try:
             with suppress(HistoryGone, Interrupted, PermissionDenied):
-                await ensure_same_history(self._store, line)
+                await ensure_same_history(self._store, timeline)
         except Broken as reason:
-            raise question(str(reason), [line]) from None
+            raise question(str(reason), [timeline]) from None
 
-    async def _begin(self, line: Line, key: bytes) -> None:
+    async def _begin(self, timeline: ArchiveTimeline, key: bytes) -> None:
         """Choose the revision of the plan. `key` is one that the user has to be allowed to read."""
         header = (await self._store.ask(RANGE, rpc_pb2.RangeRequest(key=key, count_only=True))).header
         if header.cluster_id != self._cluster_id:
             raise ArchiveRefused(f"cluster {header.cluster_id:016x} has replaced {self._cluster_id:016x}")
         self._planned_at = header.revision
-        if line.cluster_id == self._cluster_id and not self._location.timeline:
-            await self._ensure_continued(line)
+        if timeline.cluster_id == self._cluster_id and not self._location.timeline:
+            await self._ensure_continued(timeline)
 
     async def _changed_after(self, revision: int, keys: set[bytes]) -> set[bytes]:
         """Return those of the keys that the cluster's history has changes of after a revision."""

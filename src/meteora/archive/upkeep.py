@@ -18,7 +18,7 @@ from typing import Final
 from meteora.archive import bases
 from meteora.archive.blocks import read_blocks
 from meteora.archive.claim import Claim
-from meteora.archive.layout import Backup, Base, Break, Changes, File, Line, UsersFile
+from meteora.archive.layout import ArchiveTimeline, Backup, Base, Break, Changes, File, UsersFile
 from meteora.errors import ArchiveDamaged
 from meteora.observability.logs import get_logger
 
@@ -51,37 +51,39 @@ class Upkeep:
         """Bases that retention has read since the last base or audit. It may fail to delete in every round."""
         self._audit_at_ms = 0
 
-    def lacks_base(self, line: Line) -> bool:
+    def lacks_base(self, timeline: ArchiveTimeline) -> bool:
         """Return whether no base leads to the latest revision and users."""
-        if not (usable := self._usable_bases(line)):
+        if not (usable := self._usable_bases(timeline)):
             return True
         revision = usable[-1].revision
-        for file in line.changes:
+        for file in timeline.changes:
             if file in self._damaged and not usable[-1].includes(file):
                 return True
             if file.after <= revision:
                 revision = max(revision, file.revision)
-        return revision < line.revision or not self._damaged.isdisjoint(_users_after(line, usable[-1]))
+        return revision < timeline.revision or not self._damaged.isdisjoint(_users_after(timeline, usable[-1]))
 
-    def is_base_due(self, line: Line, now: Claim) -> bool:
+    def is_base_due(self, timeline: ArchiveTimeline, now: Claim) -> bool:
         """Return whether the last base is old, and the cluster has changed since."""
-        base = max(line.bases, key=lambda each: (each.revision, each.backup))
-        later_bytes = sum(line.sizes[line.name(each)] for each in line.changes if not base.includes(each))
-        is_busy = later_bytes > line.sizes.get(line.name(Backup(base.backup)), 0)
+        base = max(timeline.bases, key=lambda each: (each.revision, each.backup))
+        later_bytes = sum(timeline.sizes[timeline.name(each)] for each in timeline.changes if not base.includes(each))
+        is_busy = later_bytes > timeline.sizes.get(timeline.name(Backup(base.backup)), 0)
         due_ms = min(BUSY_BASE_MS if is_busy else BASE_MS, now.keep_ms / 2)
         return later_bytes > 0 and now.running_ms - base.running_ms >= due_ms
 
-    def _usable_bases(self, line: Line) -> list[Base]:
-        return [each for each in line.bases if each not in self._damaged and Backup(each.backup) in line.backups]
+    def _usable_bases(self, timeline: ArchiveTimeline) -> list[Base]:
+        return [
+            each for each in timeline.bases if each not in self._damaged and Backup(each.backup) in timeline.backups
+        ]
 
-    def audit(self, line: Line, now: Claim) -> None:
+    def audit(self, timeline: ArchiveTimeline, now: Claim) -> None:
         """Read the files that the present needs, unless this process has read or replaced them within a day."""
-        if now.running_ms < self._audit_at_ms or self.lacks_base(line):
+        if now.running_ms < self._audit_at_ms or self.lacks_base(timeline):
             return
-        base = self._usable_bases(line)[-1]
-        files: list[Base | UsersFile | Changes] = [base, *_users_after(line, base)]
-        for file in files + [each for each in line.changes if not base.includes(each)]:
-            self._is_whole(line, file)
+        base = self._usable_bases(timeline)[-1]
+        files: list[Base | UsersFile | Changes] = [base, *_users_after(timeline, base)]
+        for file in files + [each for each in timeline.changes if not base.includes(each)]:
+            self._is_whole(timeline, file)
         self.note_fresh(now)
 
     def note_fresh(self, now: Claim) -> None:
@@ -89,32 +91,32 @@ class Upkeep:
         self._audit_at_ms = now.running_ms + BASE_MS
         self._whole.clear()
 
-    def remove_copies(self, line: Line) -> None:
+    def remove_copies(self, timeline: ArchiveTimeline) -> None:
         """Remove partial and merged files."""
-        line.location.remove_partial_files()
-        self._delete(line, line.merged)
+        timeline.location.remove_partial_files()
+        self._delete(timeline, timeline.merged)
 
-    def trim(self, line: Line, now: Claim) -> None:
+    def trim(self, timeline: ArchiveTimeline, now: Claim) -> None:
         """Remove the files before the base of the first kept moment."""
-        if (first := self._first_kept(line, now)) is None:
+        if (first := self._first_kept(timeline, now)) is None:
             return
-        has_later_base = any(each > first and each.backup > first.backup for each in line.bases)
-        needed = {each.backup for each in line.bases if each >= first}
+        has_later_base = any(each > first and each.backup > first.backup for each in timeline.bases)
+        needed = {each.backup for each in timeline.bases if each >= first}
         old: list[File] = [
-            *(each for each in line.bases if each < first),
+            *(each for each in timeline.bases if each < first),
             *(
                 each
-                for each in line.changes
+                for each in timeline.changes
                 if first.includes(each) and (each.after < first.revision or has_later_base)
             ),
-            *[each for each in line.users if (each.revision, each.unix_ms) <= first[:2]][:-1],
-            *(each for each in line.gaps if each.revision < first.revision),
-            *(each for each in line.backups if each.began_ns < first.backup and each.began_ns not in needed),
+            *[each for each in timeline.users if (each.revision, each.unix_ms) <= first[:2]][:-1],
+            *(each for each in timeline.gaps if each.revision < first.revision),
+            *(each for each in timeline.backups if each.began_ns < first.backup and each.began_ns not in needed),
         ]
-        if old and self._replaces(line, first):
-            self._delete(line, old)
+        if old and self._replaces(timeline, first):
+            self._delete(timeline, old)
 
-    def retire(self, other: Line, own: Line, now: Claim) -> None:
+    def retire(self, other: ArchiveTimeline, own: ArchiveTimeline, now: Claim) -> None:
         """Trim the line of another cluster or history. Remove it if it has no kept moment, and `own` has them all."""
         now = now._replace(keep_ms=max(now.keep_ms, other.claim.keep_ms))
         first = self._first_kept(own, now)
@@ -126,40 +128,42 @@ class Upkeep:
         other.location.delete(other.claim_name)
         self._delete(other, [Break(other.breaks)])
 
-    def _first_kept(self, line: Line, now: Claim) -> Base | None:
+    def _first_kept(self, timeline: ArchiveTimeline, now: Claim) -> Base | None:
         """Return the base of the first kept moment; None if all are later."""
-        old = (each for each in self._usable_bases(line) if _age_ms(each.unix_ms, each.running_ms, now) >= now.keep_ms)
+        old = (
+            each for each in self._usable_bases(timeline) if _age_ms(each.unix_ms, each.running_ms, now) >= now.keep_ms
+        )
         return max(old, default=None)
 
-    def _replaces(self, line: Line, base: Base) -> bool:
-        if base not in self._whole and self._is_whole(line, base):
+    def _replaces(self, timeline: ArchiveTimeline, base: Base) -> bool:
+        if base not in self._whole and self._is_whole(timeline, base):
             self._whole.add(base)
         return base in self._whole
 
-    def _is_whole(self, line: Line, file: Base | UsersFile | Changes) -> bool:
+    def _is_whole(self, timeline: ArchiveTimeline, file: Base | UsersFile | Changes) -> bool:
         try:
-            for _ in read_blocks(line, file) if isinstance(file, Changes) else bases.records_of(line, file):
+            for _ in read_blocks(timeline, file) if isinstance(file, Changes) else bases.records_of(timeline, file):
                 self._check()
         except ArchiveDamaged as error:
             self._note_damage(file, error)
             return False
         return True
 
-    def _delete(self, line: Line, files: Sequence[File]) -> None:
+    def _delete(self, timeline: ArchiveTimeline, files: Sequence[File]) -> None:
         for file in files:
             self._check()
-            line.location.delete(line.name(file))
+            timeline.location.delete(timeline.name(file))
 
-    def merge(self, line: Line) -> None:
+    def merge(self, timeline: ArchiveTimeline) -> None:
         """Join small files of changes. The newest file stays, because other copies list the names after it."""
-        files = sorted(line.changes)
+        files = sorted(timeline.changes)
         for span in SPANS:
-            for group in self._groups(line, files, span):
-                self._join(line, group)
+            for group in self._groups(timeline, files, span):
+                self._join(timeline, group)
                 files = [each for each in files if not group[0] <= each <= group[-1]]
 
-    def _groups(self, line: Line, files: list[Changes], span: int) -> Iterator[list[Changes]]:
-        revisions = [base.revision for base in line.bases]
+    def _groups(self, timeline: ArchiveTimeline, files: list[Changes], span: int) -> Iterator[list[Changes]]:
+        revisions = [base.revision for base in timeline.bases]
 
         def part_of(file: Changes) -> tuple[int, ...]:
             is_list_of_base = file.after == file.revision and file.revision in revisions
@@ -167,11 +171,11 @@ class Upkeep:
 
         for group in [list(each) for _, each in groupby(files, part_of)][:-1]:
             is_whole = all(one.last + 1 == other.first for one, other in pairwise(group))
-            is_small = sum(line.sizes[line.name(each)] for each in group) <= MERGED_BYTES
+            is_small = sum(timeline.sizes[timeline.name(each)] for each in group) <= MERGED_BYTES
             if len(group) > 1 and is_whole and is_small and self._damaged.isdisjoint(group):
                 yield group
 
-    def _join(self, line: Line, group: list[Changes]) -> None:
+    def _join(self, timeline: ArchiveTimeline, group: list[Changes]) -> None:
         file, last = group[0], group[-1]
         merged = file._replace(last=last.last, revision=last.revision, unix_ms=max(each.unix_ms for each in group))
 
@@ -179,10 +183,10 @@ class Upkeep:
             nonlocal file
             for file in group:
                 self._check()
-                yield from (block.encode() for block in read_blocks(line, file))
+                yield from (block.encode() for block in read_blocks(timeline, file))
 
         try:
-            line.location.write(line.name(merged), blocks())
+            timeline.location.write(timeline.name(merged), blocks())
         except ArchiveDamaged as error:
             self._note_damage(file, error)
 
@@ -196,6 +200,6 @@ def _age_ms(unix_ms: int, running_ms: int, now: Claim) -> int:
     return min(abs(now.unix_ms - unix_ms), now.running_ms - running_ms)
 
 
-def _users_after(line: Line, base: Base) -> list[UsersFile]:
+def _users_after(timeline: ArchiveTimeline, base: Base) -> list[UsersFile]:
     """Return the file of the latest users, unless the base has them."""
-    return [each for each in line.users[-1:] if (each.revision, each.unix_ms) > base[:2]]
+    return [each for each in timeline.users[-1:] if (each.revision, each.unix_ms) > base[:2]]

@@ -88,11 +88,11 @@ async def _until_signal(archiver: "Archiver") -> None:
 
 def _show(location: str, *, reads_files: bool) -> int:
     from meteora.archive.coverage import Coverage  # noqa: PLC0415  likewise
-    from meteora.archive.layout import existing_lines  # noqa: PLC0415  likewise
+    from meteora.archive.layout import existing_timelines  # noqa: PLC0415  likewise
     from meteora.archive.location import location_of  # noqa: PLC0415  likewise
 
     problems: list[str] = []
-    lines = existing_lines(location_of(location))
+    lines = existing_timelines(location_of(location))
     for number, listed in enumerate(lines, start=1):
         has_ended = any(each.follows(listed) for each in lines[number:])
         coverage = Coverage(listed, reads_files=reads_files, has_ended=has_ended)
@@ -110,17 +110,17 @@ def _show(location: str, *, reads_files: bool) -> int:
 def _write_timeline(coverage: "Coverage", *, is_alone: bool) -> None:
     from meteora.archive.layout import moment_text  # noqa: PLC0415  likewise
 
-    line = coverage.line
-    cluster, files, size_bytes = f"{line.cluster_id:016x}", len(line.sizes), sum(line.sizes.values())
+    timeline = coverage.timeline
+    cluster, files, size_bytes = f"{timeline.cluster_id:016x}", len(timeline.sizes), sum(timeline.sizes.values())
     write_result(
         f"cluster {cluster}: {files:,} files, {size_bytes:,} bytes",
-        timeline=line.folder,
+        timeline=timeline.folder,
         cluster_id=cluster,
         files=files,
         size_bytes=size_bytes,
     )
     if not is_alone:
-        write_line(f"  timeline {line.folder}{', after a break' if line.breaks else ''}")
+        write_line(f"  timeline {timeline.folder}{', after a break' if timeline.breaks else ''}")
     for base, revision, unix_ms in coverage.spans:
         write_result(
             f"  from {moment_text(base.revision, base.unix_ms)} to {moment_text(revision, unix_ms)}",

@@ -33,7 +33,7 @@ class Lifecycle:
         self._tick_waiters: dict[asyncio.Future[None], None] = {}
         """In the order of their calls, so that a simulation is the same each time."""
 
-    def ensure_goes_on(self, *, may_be_applied: bool = False) -> None:
+    def ensure_running(self, *, may_be_applied: bool = False) -> None:
         """Raise `NotApplied` if the node has stopped; `OutcomeUnknown` for a write that may have been sent before."""
         if self.is_over:
             raise (OutcomeUnknown if may_be_applied else NotApplied)("the node is stopping: try another one")

@@ -49,7 +49,7 @@ from meteora.node.requests.reads import ReadRounds
 from meteora.node.requests.rights import Rights
 from meteora.node.requests.writes import PendingWrites
 from meteora.node.settings import NodeSettings
-from meteora.node.watch.precedence import Precedence
+from meteora.node.watch.backpressure import WatchBackpressure
 from meteora.node.watch.watches import Watches
 from meteora.raft import Entry, EntryKind, Fetch, HardState, Message, MessageKind, Persist, RawNode, Ready
 from meteora.raft.errors import Compacted, ProposalDropped
@@ -99,7 +99,7 @@ class MainLoop:
     leadership: Leadership
     leases: Leases
     watches: Watches
-    precedence: Precedence
+    backpressure: WatchBackpressure
     feature_level: FeatureLevel
     snapshot_sending: SnapshotSending
     snapshot_taking: SnapshotTaking
@@ -169,7 +169,7 @@ class MainLoop:
         self._answer_reads()
         if self.leadership.has_new_leader():
             # The last leader may have lost its requests. Asking the new one at once saves the wait.
-            self.writes.hand_on_again(math.inf)
+            self.writes.resend(math.inf)
             self.barriers.in_flight.clear()
             self.reads.ask_again(math.inf)
             self.lifecycle.wake()
@@ -194,7 +194,7 @@ class MainLoop:
         self.rights.check_leadership()
         if not self.log_write.is_under_way and not is_stalled:
             self.leases.propose()
-            if not self.precedence.holds_writes:
+            if not self.backpressure.holds_writes:
                 self._propose()
         if self.reads.wants_round and self.raw.leader_id:
             self.raw.read_index(self.reads.begin_round(self._loop.time()))
@@ -390,7 +390,7 @@ class MainLoop:
     def _applied(self, entries: Sequence[Entry], results: Sequence[Applied]) -> None:
         self.writes.applied(results)
         if self.barriers.in_flight and (lost_until := self.barriers.applied(results)) is not None:
-            self.writes.hand_on_again(lost_until)
+            self.writes.resend(lost_until)
         self.feature_level.note_applied()
         for entry in entries:
             self.changes.applied(entry.index, entry.term)

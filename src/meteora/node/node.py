@@ -131,9 +131,9 @@ class Node:
 
     def _build_requests(self) -> None:
         settings = self.settings
-        self._writes = PendingWrites(self._loop, settings.session_id)
-        self._barriers = Barriers(settings.session_id)
-        self._reads = ReadRounds(self._loop, settings.node_id, settings.session_id, self._state_machine.reader.running)
+        self._writes = PendingWrites(self._loop, settings.run_id)
+        self._barriers = Barriers(settings.run_id)
+        self._reads = ReadRounds(self._loop, settings.node_id, settings.run_id, self._state_machine.reader.running)
         self.stale_reads = StaleReads(self._reads, self._state_machine, self._lifecycle, clock=settings.clock)
         self.staleness = self.stale_reads.staleness
         self.rights = Rights(self._raw, self._state_machine, self._lifecycle, self._reads, self._writes)
@@ -160,7 +160,7 @@ class Node:
             self._lifecycle,
             ask_leader=lambda deadline: self.get(_NO_KEY, deadline),
             random_below=settings.random_below,
-            seed=settings.session_id,
+            seed=settings.run_id,
             election_seconds=settings.election_seconds,
             progress_seconds=settings.watch_progress_seconds,
         )
@@ -195,7 +195,7 @@ class Node:
             state_machine=self._state_machine,
             lifecycle=self._lifecycle,
             watches=self.watches,
-            precedence=self.watches.precedence,
+            backpressure=self.watches.backpressure,
             writes=self._writes,
             barriers=self._barriers,
             reads=self._reads,
@@ -349,7 +349,7 @@ class Node:
         transaction: Transaction | None = None,
         client: Client = None,
     ) -> asyncio.Future[WriteResult | None]:
-        self._lifecycle.ensure_goes_on()
+        self._lifecycle.ensure_running()
         result = self._writes.add_own(kind, key, value, deadline, transaction, client=client)
         self._lifecycle.wake()
         return result
@@ -361,7 +361,7 @@ class Node:
         if this node has not seen that (see `WriteResult`). Raises `Overloaded`, `NotApplied` or `OutcomeUnknown`, at
         once or from the future. A caller that has gone may cancel the future.
         """
-        self._lifecycle.ensure_goes_on(may_be_applied=command.retry)
+        self._lifecycle.ensure_running(may_be_applied=command.retry)
         result = self._writes.add(command, deadline, client)
         self._lifecycle.wake()
         return result
@@ -380,7 +380,7 @@ class Node:
 
         Raises `Overloaded` or `NotApplied`, at once or from the future.
         """
-        self._lifecycle.ensure_goes_on()
+        self._lifecycle.ensure_running()
         result = self._reads.add(key, deadline, client=client)
         self._lifecycle.wake()
         return result
@@ -393,7 +393,7 @@ class Node:
         The query may take long: other reads don't wait for it. Raises its `RequestError`, as `get` does, and
         `ChangeRefused` if the keys of this node have no revisions.
         """
-        self._lifecycle.ensure_goes_on()
+        self._lifecycle.ensure_running()
         result = self._reads.add_query(query, deadline, serializable=serializable, client=client)
         self._lifecycle.wake()
         return result
@@ -419,7 +419,7 @@ class Node:
         await self.get(_NO_KEY, deadline)
 
     def _confirm_leader(self, deadline: float) -> asyncio.Future[int]:
-        self._lifecycle.ensure_goes_on()
+        self._lifecycle.ensure_running()
         self._lifecycle.wake()
         return self._reads.add_confirmation(deadline)
 
@@ -473,7 +473,7 @@ class Node:
     def has_other_process(self, node_id: int, instance_id: int, run_id: int) -> bool:
         """Return whether a member runs as another process than `run_id`, which claims to be that member."""
         if (node_id, instance_id) == (self.node_id, self.settings.instance_id):
-            return run_id not in (0, self.settings.session_id)
+            return run_id not in (0, self.settings.run_id)
         return self._membership.has_other_process(node_id, instance_id, run_id)
 
     def status(self) -> Status:

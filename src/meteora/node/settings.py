@@ -18,7 +18,7 @@ class NodeSettings:
     node_id: int
     instance_id: int
     """The id of this node's data directory."""
-    session_id: int
+    run_id: int
     """A random number other than 0 that names this run of the node."""
     tick_seconds: float
     election_ticks: int

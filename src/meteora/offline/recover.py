@@ -24,7 +24,7 @@ from typing import NamedTuple
 
 from meteora.errors import SALVAGE_ADVICE, DataDirectoryError
 from meteora.node.cluster.members import Member, Members
-from meteora.node.disk.belonging import ensure_own_state, note_witnesses
+from meteora.node.disk.belonging import ensure_own_state, note_unconfirmed_members
 from meteora.node.disk.new_history import begin_history, first_revision
 from meteora.node.disk.recovery import members_at_end, replay
 from meteora.offline.stopped_member import refuse_aside, refuse_lost_log
@@ -102,7 +102,7 @@ class NewCluster:
             identity.diverged,
             given_up,
             identity.recovering,
-            bool(self._directory.witnesses),
+            bool(self._directory.unconfirmed_members),
         )
 
     @property
@@ -176,7 +176,7 @@ def opened(root: Path, bump_revision: int | None = None) -> Iterator[NewCluster]
         parts.callback(log.close)
         ensure_own_state(directory, log, state_machine)
         if not identity.recovering:
-            note_witnesses(directory, log, state_machine.membership)
+            note_unconfirmed_members(directory, log, state_machine.membership)
         replay(log, state_machine)
         yield NewCluster(directory, identity, log, state_machine, bump_revision)
 

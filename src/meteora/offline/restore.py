@@ -104,7 +104,7 @@ def restore_backup(
     `bump_revision` is `Bump.distance`. Raises `DataDirectoryError` if there is anything in the directory,
     `ConfigurationError`, `BackupDamaged`, `DiskFull` or `DiskFailure`; then all is as it was.
     """
-    with _workshop(root) as work:
+    with _staging_directory(root) as work:
         reader = BackupReader(file)
         tables = _write_tables(work, _followed(reader, tell))
         read = _read(reader, tables.noticed)
@@ -128,7 +128,7 @@ def restore_etcd_snapshot(
     checks_hash: bool = True,
 ) -> tuple[Contents, int]:
     """Do as `restore_backup`, with a snapshot of etcd. Return its contents, and the first revision."""
-    with _workshop(root) as work:
+    with _staging_directory(root) as work:
         with seekable(file, work) as source:
             conversion = Conversion(Bolt(source), tell, checks_hash=checks_hash)
             with closing(conversion.records(work / "scratch")) as records:
@@ -181,7 +181,7 @@ def restore_records(
 
     Return the first revision, and whether auth is enabled.
     """
-    with _workshop(root) as work:
+    with _staging_directory(root) as work:
         make_empty(scratch := work / "scratch")
         with load(scratch) as saved:
             tables = _write_tables(work, saved.records)
@@ -195,7 +195,7 @@ def restore_records(
 
 
 @contextmanager
-def _workshop(name: Path) -> Iterator[Path]:
+def _staging_directory(name: Path) -> Iterator[Path]:
     """Do as `_new_store`, in a data directory. An empty member/ gets the store, because it may be the only volume."""
     with directory_errors(name):
         is_nested = contents(name) == [name / MEMBER] and (name / MEMBER).is_dir() and not contents(name / MEMBER)

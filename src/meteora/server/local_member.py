@@ -33,9 +33,9 @@ from meteora.server.membership.records import member_of
 from meteora.server.membership.shutdown import leave_or_transfer
 from meteora.server.requests.gate import Gate
 from meteora.server.start.checks import confirm_membership, ensure_no_copy, ensure_only_cluster
+from meteora.server.start.confirmation import wait_for_confirmation
 from meteora.server.start.host import Host
 from meteora.server.start.steps import Start
-from meteora.server.start.witnesses import wait_for_confirmation
 from meteora.transport.interface import Identity, Transport
 
 READ_BYTES: Final = 128 << 20
@@ -110,13 +110,15 @@ class LocalMember:
         return NodeSettings(
             node_id=config.node_id,
             instance_id=self.identity.instance_id,
-            session_id=self.identity.run_id,
+            run_id=self.identity.run_id,
             tick_seconds=config.timing.tick_seconds,
             election_ticks=config.timing.election_ticks,
             heartbeat_ticks=config.timing.heartbeat_ticks,
             snapshot_catchup_entries=config.snapshot_catchup_entries,
             is_founder=is_founder,
-            note_caught_up=partial(self._note_caught_up, directory.witnesses) if directory.is_catching_up else None,
+            note_caught_up=partial(self._note_caught_up, directory.unconfirmed_members)
+            if directory.is_catching_up
+            else None,
             is_id_given=is_id_given,
             known_promises=self._promise_notes.noted,
             lease_reads=config.lease_reads,
@@ -132,9 +134,11 @@ class LocalMember:
             disk_space=self._disk.space,
         )
 
-    async def _note_caught_up(self, witnesses: set[int]) -> bool:
+    async def _note_caught_up(self, unconfirmed_members: set[int]) -> bool:
         ask = asking_by(self._host.dialler)
-        if witnesses and not await wait_for_confirmation(self.node, self.identity.cluster_id, witnesses, ask):
+        if unconfirmed_members and not await wait_for_confirmation(
+            self.node, self.identity.cluster_id, unconfirmed_members, ask
+        ):
             return False
         members = self.node.members
         await self._flush_state()

@@ -196,7 +196,7 @@ class DataDirectory:
         return next((is_replica for is_replica, role in _FORMER_ROLES.items() if role == content), None)
 
     @property
-    def witnesses(self) -> set[int]:
+    def unconfirmed_members(self) -> set[int]:
         """The instance ids of the members in a state that the peers have yet to confirm."""
         return {int(each, 16) for each in re.findall(rb"witness ([0-9a-f]{16})", self._read_catching_up())}
 
@@ -204,7 +204,7 @@ class DataDirectory:
         """Note, durably, that the node is a new member. Call this before `set_cluster`."""
         self._write_catching_up(_FORMER_ROLES[replaces_replica])
 
-    def note_witnesses(self, instance_ids: Iterable[int]) -> None:
+    def note_unconfirmed_members(self, instance_ids: Iterable[int]) -> None:
         """Note, durably, that the node is a new member, whose state the peers have yet to confirm."""
         self._write_catching_up(b"".join(b"witness %016x\n" % each for each in sorted(instance_ids)))
 

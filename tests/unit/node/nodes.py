@@ -208,7 +208,7 @@ async def running(
         settings = NodeSettings(
             node_id=node_id,
             instance_id=instance_id or 10 * node_id,
-            session_id=next(_sessions),
+            run_id=next(_sessions),
             tick_seconds=TICK_SECONDS,
             election_ticks=ELECTION_TICKS,
             heartbeat_ticks=1,

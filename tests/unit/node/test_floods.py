@@ -21,7 +21,7 @@ BATCH_BYTES, HANDED_ON_BYTES, LARGE = 10_000, 40_000, bytes(4_000)
 @pytest.fixture(autouse=True)
 def short_entries(monkeypatch):
     monkeypatch.setattr(writes, "MAX_BATCH_BYTES", BATCH_BYTES)
-    monkeypatch.setattr(writes, "MAX_HANDED_ON_BYTES", HANDED_ON_BYTES)
+    monkeypatch.setattr(writes, "MAX_IN_FLIGHT_BYTES", HANDED_ON_BYTES)
 
 
 @asynccontextmanager
@@ -55,10 +55,10 @@ def test_follower_forwards_a_few_entries_while_none_is_applied(tmp_path):
             for _ in range(30):
                 follower._lifecycle.wake()
                 await asyncio.sleep(0)
-            assert follower._writes._handed_on_bytes < HANDED_ON_BYTES + BATCH_BYTES
+            assert follower._writes._in_flight_bytes < HANDED_ON_BYTES + BATCH_BYTES
             trio.network.cut_off.clear()
             await asyncio.gather(*flood)
-            assert follower._writes._handed_on_bytes == 0
+            assert follower._writes._in_flight_bytes == 0
 
     asyncio.run(story())
 

@@ -10,7 +10,7 @@ from meteora.errors import NotRead
 from meteora.features import OWN_RELEASE, SUPPORTED_LEVEL
 from meteora.node import loop, upkeep
 from meteora.node.lease.leases import GONE, UNDECIDED
-from meteora.node.watch import precedence, watches
+from meteora.node.watch import backpressure, watches
 from meteora.state.keyspace import reader
 from meteora.state.keyspace.dry_run import would_do
 from meteora.state.keyspace.events import Selection
@@ -317,7 +317,7 @@ def test_watch_catches_up_beside_writers_that_never_pause(tmp_path, monkeypatch)
     monkeypatch.setattr(watches, "PAGE_BYTES", 100_000)
     monkeypatch.setattr(watches, "PART_BYTES", 100_000)
     for name in ("PROMPT_SECONDS", "HOLD_SECONDS", "GAP_SECONDS"):
-        monkeypatch.setattr(precedence, name, 30)
+        monkeypatch.setattr(backpressure, name, 30)
 
     async def story():
         async with with_many_keys(tmp_path, 0) as one:

@@ -8,7 +8,7 @@ import pytest
 
 from meteora.features import OWN_RELEASE, SUPPORTED_LEVEL
 from meteora.node import loop
-from meteora.node.requests.writes import ENTRY_COST_BYTES, MAX_HANDED_ON_BYTES
+from meteora.node.requests.writes import ENTRY_COST_BYTES, MAX_IN_FLIGHT_BYTES
 from meteora.state.alarms import AlarmChange
 from meteora.state.command import Command, CommandKind
 from meteora.state.keyspace.copying import CopiedKeys, CopiedRevisions
@@ -166,7 +166,7 @@ def test_entries_on_their_way_are_bounded(tmp_path):
             entries = 0
             while node._writes.has_queued:
                 entries += len(node._writes.take_batches(0.0, 1))
-            assert entries <= MAX_HANDED_ON_BYTES // ENTRY_COST_BYTES
+            assert entries <= MAX_IN_FLIGHT_BYTES // ENTRY_COST_BYTES
 
     asyncio.run(story())
 

@@ -117,12 +117,12 @@ class MembershipChanges:
         A caller that decides on a change then, and calls `make` without another `await` between, decides on the current
         members. Raises `NotApplied` after the deadline, or if this node doesn't lead.
         """
-        self._lifecycle.ensure_goes_on()
+        self._lifecycle.ensure_running()
         while self._raw.has_pending_change:
             if self._loop.time() >= deadline:
                 raise NotApplied("another membership change is still under way: try again later")
             await self._lifecycle.next_tick()
-            self._lifecycle.ensure_goes_on()
+            self._lifecycle.ensure_running()
         if not self._raw.leads:
             raise NotApplied("the change was not made: only the leader changes the membership")
 
@@ -222,7 +222,7 @@ class MembershipChanges:
 
     def _applied_here(self, deadline: float) -> asyncio.Future[None]:
         """Return a future that is done when the newest entry is applied. It raises as `PendingChanges.add` says."""
-        self._lifecycle.ensure_goes_on()
+        self._lifecycle.ensure_running()
         status = self._raw.status()
         result = self._pending.add(status.last_index, status.term, deadline)
         self._lifecycle.wake()

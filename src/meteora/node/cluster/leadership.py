@@ -155,7 +155,7 @@ class Leadership:
         This is one attempt, for an election timeout, because writes wait during it. Raises `NotApplied` if this node
         doesn't lead, `OutcomeUnknown` if `successor` has not taken over in time: it may still do so.
         """
-        self._lifecycle.ensure_goes_on()
+        self._lifecycle.ensure_running()
         if not self._raw.leads:
             raise NotApplied(f"node {self._node_id} doesn't lead; nothing was changed, try again")
         self._transfer(successor)

@@ -68,7 +68,7 @@ class Opening:
     async def wait(self, deadline: float) -> None:
         """Wait until the node is open. Raises `NotApplied` at the deadline, or if the node stops."""
         while not self.is_open:
-            self._lifecycle.ensure_goes_on()
+            self._lifecycle.ensure_running()
             if asyncio.get_running_loop().time() >= deadline:
                 raise NotApplied("the node is a new member, and has not caught up: nothing was done, try another one")
             await self._lifecycle.next_tick()

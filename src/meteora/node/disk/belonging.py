@@ -6,7 +6,7 @@ those of its members. So a state that names this directory's instance is of its 
 
 Only a new member has a state that does not. It flushes a state that names it before it opens, and notes that in its
 directory. A start that finds such a state notes it, too. From then on, each state beside a cut log must name it.
-Until then, log and state alone may not tell, and the peers decide (`meteora.server.start.witnesses`).
+Until then, log and state alone may not tell, and the peers decide (`meteora.server.start.confirmation`).
 
 Earlier releases write no such note, and their crash can leave an open member's admission in the log alone. Releases up
 to 0.4.0 also mark no new member, and write no `promises`. A start makes that file, and first marks the member as new if
@@ -51,7 +51,7 @@ def ensure_own_state(directory: DataDirectory, log: RaftLog, state_machine: Stat
         raise Corruption(f"{path}: {FOREIGN}. {CORRUPTION_ADVICE}")
 
 
-def note_witnesses(directory: DataDirectory, log: RaftLog, stored: bytes) -> None:
+def note_unconfirmed_members(directory: DataDirectory, log: RaftLog, stored: bytes) -> None:
     """Keep the member closed if only its peers can confirm the state. Blocks. Raises `DataDirectoryError`.
 
     `stored` is the record of the members on disk. Call this before the replay, which adds true members to any state.
@@ -59,8 +59,10 @@ def note_witnesses(directory: DataDirectory, log: RaftLog, stored: bytes) -> Non
     """
     assert directory.identity is not None
     members = Members.decode(stored)
-    if log.first_index() > 1 and not _has_instance(members, directory.identity) and not directory.witnesses:
-        directory.note_witnesses(member.instance_id for member in members.by_id.values() if member.instance_id)
+    if log.first_index() > 1 and not _has_instance(members, directory.identity) and not directory.unconfirmed_members:
+        directory.note_unconfirmed_members(
+            member.instance_id for member in members.by_id.values() if member.instance_id
+        )
 
 
 def mark_directory(directory: DataDirectory, stored: bytes, replayed: bytes) -> None:

@@ -37,13 +37,13 @@ class ReadRounds:
     """
 
     def __init__(
-        self, loop: asyncio.AbstractEventLoop, node_id: int, instance_id: int, running: Collection[PendingRead]
+        self, loop: asyncio.AbstractEventLoop, node_id: int, run_id: int, running: Collection[PendingRead]
     ) -> None:
-        """`instance_id` is new at every start, so that no context is ever used twice. `running` is the reader's."""
+        """`run_id` is new at every start, so that no context is ever used twice. `running` is the reader's."""
         self._running = running
         self._loop = loop
         self._node_id = node_id
-        self._instance_id = instance_id
+        self._run_id = run_id
         self.rounds = 0
         """How many were asked for."""
         self._waiting: list[PendingRead] = []
@@ -146,7 +146,7 @@ class ReadRounds:
     def begin_round(self, now: float) -> bytes:
         """All that wait are in this round: the context to ask the leader with."""
         self.rounds += 1
-        context = _CONTEXT.pack(self._node_id, self._instance_id, self.rounds)
+        context = _CONTEXT.pack(self._node_id, self._run_id, self.rounds)
         self._asked[context], self._waiting = self._waiting, []
         self._asked_at = now
         self._is_answer_due = True

@@ -69,18 +69,18 @@ class Rights:
 
         Return whether the keys have all such changes, too.
         """
-        self._lifecycle.ensure_goes_on()
+        self._lifecycle.ensure_running()
         self._lifecycle.wake()
         index = await self._reads.add_confirmation(deadline, client)
         if not self._are_applied(index):
-            self._lifecycle.ensure_goes_on()
+            self._lifecycle.ensure_running()
             self._lifecycle.wake()
             await self._reads.add(b"", deadline, client=client)
         return self._state_machine.applied_index >= index
 
     async def confirm_lease(self, lease: int, deadline: float, client: Client) -> None:
         """Wait as `confirm` does, and until the state has every key that an acknowledged write attached to a lease."""
-        self._lifecycle.ensure_goes_on()
+        self._lifecycle.ensure_running()
         self._lifecycle.wake()
         read = self._reads.add(b"", deadline, client=client)
         try:
@@ -103,7 +103,7 @@ class Rights:
         A leader needs no round for that: if it was deposed, its renewals have no effect.
         """
         while self._raw.leads and not self._knows_its_term():
-            self._lifecycle.ensure_goes_on()
+            self._lifecycle.ensure_running()
             if self._loop.time() >= deadline:
                 raise NotApplied("the leader has not caught up in time: try again")
             await self._lifecycle.next_tick()

@@ -99,7 +99,7 @@ class StaleReads:
 
         `deadline` is in the event loop's time. Raises `Overloaded`, or `NotApplied` if this node has stopped.
         """
-        self._lifecycle.ensure_goes_on()
+        self._lifecycle.ensure_running()
         if self._loop.time() >= self._probe_at and not self.staleness.is_probing:
             self._probe_at = self._loop.time() + BUSY_PROBE_SECONDS
             self._probe()

@@ -7,7 +7,7 @@ the loss (`meteora.node.requests.barriers`). The state machine applies it once.
 
 A write without an answer was certainly not applied if it was never handed on. Else its outcome is unknown.
 
-The log and the links to the peers keep the order of their entries. So a node hands on only `MAX_HANDED_ON_BYTES` at a
+The log and the links to the peers keep the order of their entries. So a node hands on only `MAX_IN_FLIGHT_BYTES` at a
 time. The other writes stay in the queue, where clients take turns. A write whose caller has gone counts until it is
 applied or lost, so that timeouts can't build a backlog on a slow link.
 
@@ -36,7 +36,7 @@ MAX_PENDING_BYTES = 64 << 20
 MAX_BATCH_BYTES = 1 << 20
 """Bytes of commands that are handed on at once. One message carries them, and applying them holds up the loop."""
 
-MAX_HANDED_ON_BYTES = 4 * MAX_BATCH_BYTES
+MAX_IN_FLIGHT_BYTES = 4 * MAX_BATCH_BYTES
 """Bytes on their way from which no further entry follows. Four entries keep all busy: the link to the leader, its disk,
 the links to the followers, and their disks."""
 
@@ -62,12 +62,12 @@ class PendingWrite:
         "command",
         "cost_bytes",
         "deadline",
-        "handed_on_at",
         "has_missed_entry",
         "is_numbered",
         "is_queued",
         "result",
         "retries",
+        "sent_at",
         "size_bytes",
     )
 
@@ -91,7 +91,7 @@ class PendingWrite:
         self.result = result
         self.retries: list[asyncio.Future[WriteResult | None]] | None = None
         """The futures of callers that sent the same write again."""
-        self.handed_on_at: float | None = None
+        self.sent_at: float | None = None
         """When the write last left the queue, in the event loop's time; None if never."""
         self.is_queued = True
         self.has_missed_entry = False
@@ -104,7 +104,7 @@ class PendingWrite:
 
     def is_in_flight_since(self, time: float) -> bool:
         """Return whether the write left the queue at this time or before, and has not returned to it."""
-        return not self.is_queued and self.handed_on_at is not None and self.handed_on_at <= time
+        return not self.is_queued and self.sent_at is not None and self.sent_at <= time
 
     def answer(self, result: WriteResult | None) -> None:
         """Give all callers the result."""
@@ -133,10 +133,10 @@ class PendingWrite:
 class PendingWrites:
     """All writes of this node that wait for an answer."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, session_id: int) -> None:
-        """`session_id` names this node's own session, for callers that have none; new at every start, never 0."""
+    def __init__(self, loop: asyncio.AbstractEventLoop, run_id: int) -> None:
+        """`run_id` names this node's own session, for callers that have none; new at every start, never 0."""
         self._loop = loop
-        self._session_id = session_id
+        self._run_id = run_id
         self._last_sequence = 0
         self._first_outstanding = 1
         """Of this node's own session: no write below is pending."""
@@ -148,7 +148,7 @@ class PendingWrites:
         """Writes in flight that no caller waits for, by client id and sequence."""
         self._queue = FairQueue(_claim_of)
         """A write that was answered meanwhile stays until its turn, or until the next `expire`."""
-        self._count = self._bytes = self._handed_on_bytes = 0
+        self._count = self._bytes = self._in_flight_bytes = 0
         self._held_writes = Holdings(lambda: [(write.client, 1) for write in self.pending()])
         self._held_bytes = Holdings(lambda: [(write.client, write.size_bytes) for write in self.pending()])
         self.refusal = ""
@@ -162,7 +162,7 @@ class PendingWrites:
     @property
     def has_queued(self) -> bool:
         """Whether any write may wait to be handed on, and the writes on their way leave space for it."""
-        return self._queue.count > 0 and self._handed_on_bytes < MAX_HANDED_ON_BYTES
+        return self._queue.count > 0 and self._in_flight_bytes < MAX_IN_FLIGHT_BYTES
 
     def add_own(
         self,
@@ -175,7 +175,7 @@ class PendingWrites:
         client: Client = None,
     ) -> asyncio.Future[WriteResult | None]:
         """Queue a write without a request id: it gets one of this node. Else as `add`."""
-        command: Command = _new(Command, (kind, self._session_id, 0, 0, False, key, value, False, transaction))
+        command: Command = _new(Command, (kind, self._run_id, 0, 0, False, key, value, False, transaction))
         write = self._queued(command, deadline, client)
         write.is_numbered = False
         return write.result
@@ -247,7 +247,7 @@ class PendingWrites:
         size_bytes = taken = 0
         is_entry_closed = True
         is_overtaken = False
-        if self._bytes - self._handed_on_bytes > MAX_BATCH_BYTES:
+        if self._bytes - self._in_flight_bytes > MAX_BATCH_BYTES:
             self._queue.arrange()
         for write in self._queue.in_order():
             if write.result.done() and not write.is_awaited:
@@ -265,8 +265,8 @@ class PendingWrites:
                 break
             taken += 1
             size_bytes += write.size_bytes
-            write.is_queued, write.handed_on_at = False, now
-            self._handed_on_bytes += write.cost_bytes
+            write.is_queued, write.sent_at = False, now
+            self._in_flight_bytes += write.cost_bytes
             if begins_entry:
                 batches.append([])
             batches[-1].append(write.command)
@@ -291,15 +291,15 @@ class PendingWrites:
 
     def applied(self, results: Iterable[Applied]) -> None:
         """Answer those of the applied writes that callers of this node wait for."""
-        own, others, session_id = self._own, self._others, self._session_id
+        own, others, run_id = self._own, self._others, self._run_id
         abandoned = self._abandoned
         if not (own or others or abandoned):
             return
         for client_id, sequence, outcome, result in results:
-            write = own.pop(sequence, None) if client_id == session_id else others.pop((client_id, sequence), None)
+            write = own.pop(sequence, None) if client_id == run_id else others.pop((client_id, sequence), None)
             if write is None:
                 if abandoned and (write := abandoned.pop((client_id, sequence), None)):
-                    self._handed_on_bytes -= write.cost_bytes
+                    self._in_flight_bytes -= write.cost_bytes
                 continue
             self._release(write)
             if outcome is Outcome.EXPIRED:
@@ -327,16 +327,16 @@ class PendingWrites:
         writes = chain(self._own.values(), self._others.values(), self._abandoned.values())
         return any(write.is_in_flight_since(since) for write in writes)
 
-    def hand_on_again(self, not_since: float) -> None:
+    def resend(self, not_since: float) -> None:
         """Treat the unapplied writes that were sent at `not_since` or before as lost, and queue them first."""
         for key in [key for key, write in self._abandoned.items() if write.is_in_flight_since(not_since)]:
-            self._handed_on_bytes -= self._abandoned.pop(key).cost_bytes
+            self._in_flight_bytes -= self._abandoned.pop(key).cost_bytes
         late = []
         for write in self.pending():
             if write.is_in_flight_since(not_since):
                 write.mark_retried()
                 write.is_queued = True
-                self._handed_on_bytes -= write.cost_bytes
+                self._in_flight_bytes -= write.cost_bytes
                 late.append(write)
         if late:
             self._queue.add_first(late)
@@ -383,7 +383,7 @@ class PendingWrites:
             return
         self._release(write)
         if not write.is_queued:
-            self._handed_on_bytes += write.cost_bytes
+            self._in_flight_bytes += write.cost_bytes
             if earlier := self._abandoned.get((client_id, sequence)):
                 write.cost_bytes += earlier.cost_bytes
             self._abandoned[client_id, sequence] = write
@@ -392,7 +392,7 @@ class PendingWrites:
         self._count -= 1
         self._bytes -= write.size_bytes
         if not write.is_queued:
-            self._handed_on_bytes -= write.cost_bytes
+            self._in_flight_bytes -= write.cost_bytes
 
 
 def _claim_of(write: PendingWrite) -> tuple[Client, int]:
@@ -405,7 +405,7 @@ def _is_same(command: Command, other: Command) -> bool:
 
 
 def _final_error(write: PendingWrite, why: str) -> RequestError:
-    return unanswered(why, may_be_applied=write.handed_on_at is not None or write.command.retry)
+    return unanswered(why, may_be_applied=write.sent_at is not None or write.command.retry)
 
 
 def unanswered(why: str, *, may_be_applied: bool) -> RequestError:

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from enum import Enum
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from meteora.node.watch.precedence import LastPage
+from meteora.node.watch.backpressure import LastPage
 from meteora.state.keyspace.events import EncodedEvents, Selection
 
 if TYPE_CHECKING:

@@ -29,7 +29,7 @@ from typing import Final
 
 from meteora.errors import Overloaded, RequestError
 from meteora.node.lifecycle import Lifecycle
-from meteora.node.watch.precedence import LastPage, Precedence
+from meteora.node.watch.backpressure import LastPage, WatchBackpressure
 from meteora.node.watch.stream import (
     ITEM_BYTES,
     MAX_STREAM_BYTES,
@@ -177,7 +177,7 @@ class Watches:
         self._is_reading = False
         self._next_convoy = 0
         """The number of the convoy that takes newcomers, until its first page."""
-        self.precedence = Precedence(lifecycle.wake)
+        self.backpressure = WatchBackpressure(lifecycle.wake)
         self._full: dict[WatchStream, None] = {}
         """Streams to which events were added beyond a bound in this turn of the event loop."""
         self._asking: dict[WatchStream, bool] = {}
@@ -459,7 +459,7 @@ class Watches:
         streams = {watch.stream: None for watch in starts}
         # All streams together must be able to queue the page.
         max_bytes = max(min(PAGE_BYTES, MAX_QUEUED_BYTES // 2 // len(streams), MAX_STREAM_BYTES // 2), PART_BYTES)
-        self.precedence.begin_page([stream.last_page for stream in streams], self.revision)
+        self.backpressure.begin_page([stream.last_page for stream in streams], self.revision)
         far = {
             watch: start for watch, start in starts.items() if watch.is_new and start + NEAR_REVISIONS <= self.revision
         }
@@ -472,7 +472,7 @@ class Watches:
                 self._assign(watch)
             last_page = LastPage(self._loop.time(), self.revision, watch.next_revision - start)
             watch.stream.last_page = last_page if self._is_behind(watch) else None
-        self.precedence.end_page(is_behind=any(stream.behind for stream in streams))
+        self.backpressure.end_page(is_behind=any(stream.behind for stream in streams))
         for stream in streams:
             self._answer_progress(stream)
             if stream.behind and stream.is_read:

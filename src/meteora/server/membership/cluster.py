@@ -44,7 +44,7 @@ class Cluster:
     def introduction(self, request: peer_pb2.MeetReq, instance_id: int) -> peer_pb2.MeetReply:
         """Say which member this node is; to another member also where it reaches the rest, and that one's promises."""
         reply = peer_pb2.MeetReply(cluster_id=self.cluster_id, instance_id=instance_id, node_id=self._node.node_id)
-        reply.run_id = self._node.settings.session_id
+        reply.run_id = self._node.settings.run_id
         if request.is_swapping and self._origin is not None:
             reply.origin.CopyFrom(self._origin)
         if not request.cluster_id and self._bootstrap is not None:

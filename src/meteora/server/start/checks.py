@@ -67,7 +67,7 @@ async def ensure_only_cluster(config: NodeConfig, directory: DataDirectory, node
         return  # The caller reports that failure, and --auto-replace may repair it.
     # A node may have joined meanwhile, and a removed one may not know it yet.
     known = node.members.instance_ids - {instance_id}
-    own_run = node.settings.session_id  # An address may lead to this very process.
+    own_run = node.settings.run_id  # An address may lead to this very process.
     found = [
         place
         for place, reply in replies.items()
@@ -104,7 +104,7 @@ async def confirm_membership(
     """
     dialler, must_be_added = host.dialler, config.initial_cluster_state is not None
     request = join_request(config, node.settings.instance_id, host.release, needs_announcement=must_be_added)
-    request.run_id = node.settings.session_id
+    request.run_id = node.settings.run_id
     is_unknown = config.peers_to_ask and not node.members.by_id
     if is_unknown and not await ask_until_heard(dialler, node, config.peers_to_ask, request):
         node.removal.note(Removal.WHILE_RUNNING if has_just_joined else Removal.WHILE_DOWN)

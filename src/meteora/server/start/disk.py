@@ -9,7 +9,7 @@ from typing import TypeVar, TypeVarTuple
 
 from meteora.config import NodeConfig
 from meteora.errors import DataDirectoryError
-from meteora.node.disk.belonging import ensure_own_state, mark_directory, note_witnesses
+from meteora.node.disk.belonging import ensure_own_state, mark_directory, note_unconfirmed_members
 from meteora.node.disk.recovery import replay
 from meteora.node.disk.snapshots import Snapshots
 from meteora.observability.logs import get_logger
@@ -72,7 +72,7 @@ class NodeDisk:
         log = parts.enter_context(self.opened_log(state_machine.applied_index))
         await self.run(ensure_own_state, self.directory, log, state_machine)
         stored_members = state_machine.membership
-        await self.run(note_witnesses, self.directory, log, stored_members)
+        await self.run(note_unconfirmed_members, self.directory, log, stored_members)
         replayed = await self.run(replay, log, state_machine)
         await self.run(mark_directory, self.directory, stored_members, state_machine.membership)
         log.release(state_machine.applied_index)

@@ -56,7 +56,7 @@ LONE_PAUSE_SECONDS: Final = 0.5
 PATIENCE_SECONDS: Final = 2.0
 """For all voters to answer, before a majority goes on without the rest."""
 
-WITNESS_SECONDS: Final = 20.0
+CROSS_CHECK_SECONDS: Final = 20.0
 """The same while only this node has its last revisions: a silent voter has them too, and may show damage in them."""
 
 FAREWELL_SECONDS: Final = 10.0
@@ -176,7 +176,7 @@ class Move:
                 replies = await ask_all(self._dialler, {*agreement.addresses, *hints}, agreement.revisions)
             obstacle = next((f"{each}. Start etcd again for that" for each in (*obstacles, *reach.obstacles)), "")
             waited_seconds = time.monotonic() - began_at
-            is_patient = waited_seconds < (WITNESS_SECONDS if agreement.is_ahead_of(replies) else PATIENCE_SECONDS)
+            is_patient = waited_seconds < (CROSS_CHECK_SECONDS if agreement.is_ahead_of(replies) else PATIENCE_SECONDS)
             try:
                 step = agreement.decide(replies, is_patient=is_patient, obstacle=obstacle)
             except DataDirectoryError as refusal:

@@ -94,28 +94,28 @@ def move_log_back(directory: DataDirectory) -> None:
     """
     path = directory.raft_path
     if not is_database(path):
-        workshop = path / _WORKSHOP
+        staging = path / _WORKSHOP
         _remove_database(path)
         try:
-            _copy_back(path, workshop)
+            _copy_back(path, staging)
         except StorageError:
-            remove(workshop)
+            remove(staging)
             raise
         with disk_errors(path):
-            files = sorted(workshop.iterdir(), key=lambda file: file.name == "CURRENT")
+            files = sorted(staging.iterdir(), key=lambda file: file.name == "CURRENT")
             for file in files:
                 move(file, path / file.name)
-        remove(workshop)
+        remove(staging)
     _remove_segments(SegmentFolder(path))
     directory.note_earlier_format()
 
 
-def _copy_back(path: Path, workshop: Path) -> None:
+def _copy_back(path: Path, staging: Path) -> None:
     """Make a database with all that the segments have."""
     segments = Segments(SegmentFolder(path, read_only=True), opening=0)
     try:
         segments.load(read_watermark(path / "watermark"))
-        database = Rocks(workshop, RAFT_LOG)
+        database = Rocks(staging, RAFT_LOG)
         try:
             for key, record in _records(path, segments):
                 batch = WriteBatch()

@@ -7,7 +7,7 @@ from meteora.errors import NO_ROOM, NoRoom, NotApplied, OutcomeUnknown, Overload
 from meteora.node.requests import writes as module
 from meteora.node.requests.writes import (
     MAX_BATCH_BYTES,
-    MAX_HANDED_ON_BYTES,
+    MAX_IN_FLIGHT_BYTES,
     MAX_PENDING_BYTES,
     MAX_PENDING_WRITES,
     PendingWrites,
@@ -85,7 +85,7 @@ def test_what_was_handed_on_and_not_applied_is_handed_on_again_as_a_retry() -> N
     def story(writes: PendingWrites) -> None:
         writes.add(put(1), DEADLINE)
         batch(writes, now=1.0)
-        writes.hand_on_again(not_since=1.0)
+        writes.resend(not_since=1.0)
         assert batch(writes) == [put(1, retry=True)]
 
     with_writes(story)
@@ -95,7 +95,7 @@ def test_what_was_handed_on_lately_is_not_handed_on_again() -> None:
     def story(writes: PendingWrites) -> None:
         writes.add(put(1), DEADLINE)
         batch(writes, now=1.0)
-        writes.hand_on_again(not_since=0.9)
+        writes.resend(not_since=0.9)
         assert not writes.has_queued
 
     with_writes(story)
@@ -104,13 +104,13 @@ def test_what_was_handed_on_lately_is_not_handed_on_again() -> None:
 @pytest.mark.parametrize("is_lost", [False, True])
 def test_abandoned_write_fills_the_window_until_it_ends(is_lost: bool) -> None:
     def story(writes: PendingWrites) -> None:
-        writes.add(put(1, bytes(MAX_HANDED_ON_BYTES)), 2.0)
+        writes.add(put(1, bytes(MAX_IN_FLIGHT_BYTES)), 2.0)
         batch(writes, now=1.0)
         writes.expire(2.0, "late")
         writes.add(put(2), DEADLINE)
         assert (writes.has_queued, writes.has_in_flight(1.0)) == (False, True)
         if is_lost:
-            writes.hand_on_again(1.0)
+            writes.resend(1.0)
         else:
             writes.applied(applied(1))
         assert (writes.has_queued, batch(writes)) == (True, [put(2)])
@@ -121,7 +121,7 @@ def test_abandoned_write_fills_the_window_until_it_ends(is_lost: bool) -> None:
 def test_what_was_never_handed_on_is_no_retry() -> None:
     def story(writes: PendingWrites) -> None:
         writes.add(put(1), DEADLINE)
-        writes.hand_on_again(not_since=5.0)
+        writes.resend(not_since=5.0)
         assert batch(writes) == [put(1)]
 
     with_writes(story)
@@ -131,8 +131,8 @@ def test_what_waits_to_be_handed_on_again_is_queued_once() -> None:
     def story(writes: PendingWrites) -> None:
         writes.add(put(1), DEADLINE)
         batch(writes, now=1.0)
-        writes.hand_on_again(not_since=1.0)
-        writes.hand_on_again(not_since=1.0)
+        writes.resend(not_since=1.0)
+        writes.resend(not_since=1.0)
         assert len(batch(writes)) == 1
 
     with_writes(story)
@@ -387,7 +387,7 @@ def _answered_before_its_turn(writes: PendingWrites) -> None:
     """Put 1 is applied while it waits to be handed on again."""
     writes.add(put(1), DEADLINE)
     batch(writes, now=1.0)
-    writes.hand_on_again(not_since=1.0)
+    writes.resend(not_since=1.0)
     writes.applied(applied(1))
 
 
@@ -452,7 +452,7 @@ def test_what_is_handed_on_again_goes_before_what_came_later() -> None:
             writes.add(put(sequence), DEADLINE)
         batch(writes, now=1.0)
         writes.add(put(3), DEADLINE)
-        writes.hand_on_again(not_since=1.0)
+        writes.resend(not_since=1.0)
         assert [each.sequence for each in batch(writes)] == [1, 2, 3]
 
     with_writes(story)
@@ -577,7 +577,7 @@ def test_small_writes_share_entries_beside_writes_that_go_alone() -> None:
     "end",
     [
         lambda writes: writes.applied(applied(1, client_id=SESSION)),
-        lambda writes: writes.hand_on_again(not_since=1.0),
+        lambda writes: writes.resend(not_since=1.0),
     ],
     ids=["applied", "lost"],
 )
@@ -644,7 +644,7 @@ def test_cancelled_write_frees_the_sessions_window(monkeypatch: pytest.MonkeyPat
     def story(writes: PendingWrites) -> None:
         lost = writes.add_own(CommandKind.PUT, b"lost", b"", DEADLINE)
         batch(writes)
-        writes.hand_on_again(not_since=1.0)
+        writes.resend(not_since=1.0)
         lost.cancel()
         writes.add_own(CommandKind.PUT, b"next", b"", DEADLINE)
         assert keys_of(batch(writes)) == [b"next"]

@@ -435,9 +435,9 @@ def test_a_full_entry_of_large_objects_is_told_live(run):
 
 @pytest.mark.parametrize(("prompt_seconds", "is_held"), [(600, True), (0, False)])
 def test_writes_wait_for_a_prompt_client_only(run, monkeypatch, prompt_seconds, is_held):
-    monkeypatch.setattr("meteora.node.watch.precedence.PROMPT_SECONDS", prompt_seconds)
-    monkeypatch.setattr("meteora.node.watch.precedence.HOLD_SECONDS", 600)
-    monkeypatch.setattr("meteora.node.watch.precedence.GAP_SECONDS", 600)
+    monkeypatch.setattr("meteora.node.watch.backpressure.PROMPT_SECONDS", prompt_seconds)
+    monkeypatch.setattr("meteora.node.watch.backpressure.HOLD_SECONDS", 600)
+    monkeypatch.setattr("meteora.node.watch.backpressure.GAP_SECONDS", 600)
     monkeypatch.setattr(events, "PAGE_CHANGES", 10)
     monkeypatch.setattr(events, "REST_CHANGES", 1)
 
@@ -448,7 +448,7 @@ def test_writes_wait_for_a_prompt_client_only(run, monkeypatch, prompt_seconds, 
         await stream.next()
         node.apply(*[put(b"a", b"")] * 100)
         await stream.next()
-        assert node.watches.precedence.holds_writes == is_held
+        assert node.watches.backpressure.holds_writes == is_held
 
     run(test)
 

@@ -10,7 +10,7 @@ from meteora.errors import StateDiverged
 from meteora.node.cluster.members import Member, Members
 from meteora.pb.peer_pb2 import MeetReply
 from meteora.raft import Configuration
-from meteora.server.start.witnesses import is_confirmed
+from meteora.server.start.confirmation import is_confirmed
 from meteora.storage.data_directory import DataDirectory
 
 SAMPLE = Path(__file__).parents[3] / "data" / "catching-up"
@@ -67,10 +67,10 @@ def directory(tmp_path):
 
 
 def test_stored_witnesses_are_read(directory):
-    assert directory.witnesses == {11, 2**63 - 1}
+    assert directory.unconfirmed_members == {11, 2**63 - 1}
 
 
 def test_recovered_node_has_no_witnesses(directory):
     directory.begin_recovery(8, 34)
     directory.end_recovery()
-    assert not directory.witnesses
+    assert not directory.unconfirmed_members

@@ -26,7 +26,7 @@ class LastPage(NamedTuple):
     sent_revisions: int
 
 
-class Precedence:
+class WatchBackpressure:
     """Decides whether writes wait. Times are the event loop's, in seconds."""
 
     def __init__(self, wake: Callable[[], object]) -> None:
