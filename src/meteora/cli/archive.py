@@ -92,11 +92,11 @@ def _show(location: str, *, reads_files: bool) -> int:
     from meteora.archive.location import location_of  # noqa: PLC0415  likewise
 
     problems: list[str] = []
-    lines = existing_timelines(location_of(location))
-    for number, listed in enumerate(lines, start=1):
-        has_ended = any(each.follows(listed) for each in lines[number:])
+    timelines = existing_timelines(location_of(location))
+    for number, listed in enumerate(timelines, start=1):
+        has_ended = any(each.follows(listed) for each in timelines[number:])
         coverage = Coverage(listed, reads_files=reads_files, has_ended=has_ended)
-        _write_timeline(coverage, is_alone=len(lines) == 1)
+        _write_timeline(coverage, is_alone=len(timelines) == 1)
         problems += coverage.problems
     for problem in problems:
         write_result(f"problem: {problem}", problem=problem)
@@ -124,10 +124,10 @@ def _write_timeline(coverage: "Coverage", *, is_alone: bool) -> None:
     for base, revision, unix_ms in coverage.spans:
         write_result(
             f"  from {moment_text(base.revision, base.unix_ms)} to {moment_text(revision, unix_ms)}",
-            timeline=line.folder,
+            timeline=timeline.folder,
             first={"revision": base.revision, "unix_ms": base.unix_ms},
             last={"revision": revision, "unix_ms": unix_ms},
-            ends_at_gap=line.is_gap(revision),
+            ends_at_gap=timeline.is_gap(revision),
         )
-        if line.is_gap(revision):
+        if timeline.is_gap(revision):
             write_line(f"  gap: the cluster compacted revision {revision + 1} before it was archived")
