@@ -3,7 +3,7 @@
 #   docker run --rm --pull never -p 127.0.0.1:5000:5000 -v meteora:/var/lib/meteora meteorakvs/meteora
 # The tag is local: on the public registry, that name belongs to another project.
 # Every option of `meteora start` can be set as METEORA_ and its long name: -e METEORA_ID=2.
-# With --entrypoint etcd, the node takes etcd's flags and variables. So does /usr/local/bin/etcd, as in etcd's image.
+# With --entrypoint etcd, the node accepts etcd's flags and variables. So does /usr/local/bin/etcd, as in etcd's image.
 # The node writes only to its volume, so --read-only works.
 
 ARG PYTHON_TAG=3.13.11-slim-trixie
@@ -52,7 +52,7 @@ VOLUME /var/lib/meteora
 EXPOSE 5000 7000
 # At SIGTERM a node transfers leadership, finishes its open requests, and stops.
 STOPSIGNAL SIGTERM
-# The check asks /readyz at the metrics address, which needs no certificate. Without that address, it uses the KV port.
+# The check requests /readyz at the metrics address, which needs no certificate. Without that address, it uses the KV port.
 # The retries outlast a file system that is frozen for a minute: Swarm replaces an unhealthy container.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=60s --retries=9 \
     CMD ["python", "-c", "import http.client, os; \

@@ -1,4 +1,4 @@
-# Three or five nodes on one host, and an archiver (docs/deployment/docker.md). Your choices go into .env in this folder.
+# Three or five nodes on one host, and an archiver (docs/deployment/docker.md). Put settings in .env in this folder.
 # The data survives `down`. `down --volumes` deletes it, and the backups, too.
 name: meteora
 
@@ -20,9 +20,9 @@ x-node: &node
   stop_grace_period: 30s
 
 x-environment: &environment
-  # The list names all nodes. Otherwise the first three would found an empty cluster after losing their volumes.
+  # The list names all nodes. Otherwise the first three would bootstrap an empty cluster after losing their volumes.
   METEORA_INITIAL_CLUSTER: meteora-1:7000,meteora-2:7000,meteora-3:7000${METEORA_FIVE_NODES:+,meteora-4:7000,meteora-5:7000}
-  # A node whose volume is lost or damaged replaces its old instance.
+  # A node whose volume is lost or corrupt replaces its old instance.
   METEORA_AUTO_REPLACE: "true"
   METEORA_HISTORY: 24h
 
@@ -39,7 +39,7 @@ x-client: &client
   # The image's check is for nodes.
   healthcheck: {disable: true}
 
-# Nothing protects the KV ports, so only this host can reach them. The Raft ports stay within the network.
+# The KV ports have no authentication, so they are published only to this host. The Raft ports are not published.
 services:
   meteora-1:
     <<: *node
@@ -104,7 +104,7 @@ services:
     profiles: [tools]
     command: [status]
 
-  # `meteora restore` beside the data of node 1, for volumes.sh.
+  # `meteora restore` with the volume of node 1, for volumes.sh.
   restore:
     <<: *client
     profiles: [tools]

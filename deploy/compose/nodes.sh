@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The other scripts read this one. It sets `nodes`, and fails if .env lacks a node that has data.
+# The other scripts source this one. It sets `nodes`, and fails if .env lacks a node that has data.
 
 # in_volume NODE COMMANDS: runs shell commands in the node's data directory.
 in_volume() {

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Applies a new image or setting to one node at a time, and stops at the first node that does not get healthy.
+# Applies a new image or setting to one node at a time, and stops at the first node that does not become healthy.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
 # shellcheck source-path=SCRIPTDIR
@@ -11,7 +11,7 @@ for node in $nodes; do
     if grep -qx "$node healthy" <<< "$states"; then healthy+=("$node"); else others+=("$node"); fi
 done
 
-# No healthy node stops while another one is missing. The missing ones start together: they may need a majority.
+# Never stop a healthy node while another is down. Unhealthy nodes start together, because they may need a quorum.
 if ((${#others[@]})); then
     docker compose up --wait "${others[@]}"
 fi

@@ -25,7 +25,7 @@ ensure_nodes() {
     done
 }
 
-# keep NODE COMMAND: copies or moves the node's files aside. Beside that directory, a node founds no empty cluster.
+# keep NODE COMMAND: copies or moves the node's files aside. That directory prevents bootstrapping an empty cluster.
 keep() {
     in_volume "$1" "
         mkdir -p $aside

@@ -45,8 +45,8 @@ spec:
               image: registry.invalid/meteora
               workingDir: /backups
               command: ["/bin/sh", "-ec"]
-              # Expired backups go first, so that a full volume recovers. The newest one that verifies stays; if none
-              # does, all stay.
+              # Delete expired backups first, so that a full volume recovers. Keep the newest valid backup, or all of
+              # them if none is valid.
               args:
                 - |
                   tls=/etc/meteora/tls

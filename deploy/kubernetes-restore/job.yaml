@@ -32,7 +32,7 @@ spec:
             - /bin/sh
             - -ec
             - |
-              # Beside this folder, a node founds no empty cluster: also if the task fails.
+              # This folder keeps the node from bootstrapping an empty cluster, even if the task fails.
               [ "$0" = inspect ] || aside=$(mktemp -d ".before-$(date -u +%Y%m%dT%H%M%SZ)-XXX")
               # Copies or moves the node's files there.
               keep() {

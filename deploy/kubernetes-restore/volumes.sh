@@ -10,7 +10,7 @@ usage='usage: volumes.sh -n NAMESPACE TASK
   restore-file FILE [OPTION...]  start a new cluster from a file on the claim meteora-backups
 The options are those of meteora recover and meteora restore.'
 
-# The time that inspect gives a volume to be mounted.
+# Seconds that inspect waits for a volume to mount.
 mount_seconds=${MOUNT_SECONDS:-180}
 
 fail() {
@@ -57,7 +57,7 @@ prepare() {
     with_volume=$(echo "$claims" | sed -n 's/^data-\(meteora-[0-9]*\)$/\1/p')
 }
 
-# The pod of a Job keeps its claim in use, even after its end.
+# The pod of a Job keeps its claim in use, even after it completes.
 delete_job() {
     kubectl delete job/meteora-restore --ignore-not-found --cascade=foreground > /dev/null
 }
@@ -150,7 +150,7 @@ case $task in
         shift
         prepare
         echo "$with_volume" | grep -qxF -e "$survivor" || fail "$survivor has no volume: name a pod that inspect lists"
-        # The other pods would not ask it, and would found an empty cluster.
+        # The other pods would not contact it, and would bootstrap an empty cluster.
         [ "${survivor##*-}" -lt "$count" ] || fail "the set is configured for $count pods, without $survivor:" \
             "see \"Recover from quorum loss\" in docs/deployment/kubernetes.md"
         new_cluster "$survivor" recover "$@"

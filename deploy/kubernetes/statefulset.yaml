@@ -6,13 +6,13 @@ metadata:
     app.kubernetes.io/name: meteora
 spec:
   serviceName: meteora-peers
-  # All pods start together, because the first one founds the cluster only after all others have answered.
+  # All pods start together, because the first one bootstraps the cluster only after all others have answered.
   podManagementPolicy: Parallel
-  # Pods get a new template by upgrade.sh, which evicts them one after another. Before Kubernetes 1.37 the controller
-  # itself would restart a pod while one of a lower number is down, and so could take away the majority.
+  # upgrade.sh applies a new template by evicting one pod at a time. Before Kubernetes 1.37, the controller would
+  # restart a pod while one with a lower ordinal is down, which could cause quorum loss.
   updateStrategy:
     type: OnDelete
-    # Clears the defaults of `RollingUpdate` in an existing set. Kubernetes rejects them beside `OnDelete`.
+    # Clears the defaults of `RollingUpdate` in an existing set. Kubernetes rejects them with `OnDelete`.
     rollingUpdate: null
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: Retain
@@ -38,8 +38,7 @@ spec:
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile:
           type: RuntimeDefault
-      # Two nodes on one machine would be lost together, and with them the majority. A pod that finds no machine of its own
-      # stays pending.
+      # Losing a machine with two nodes would cause quorum loss. A pod without a machine of its own stays pending.
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -58,7 +57,7 @@ spec:
       containers:
         - name: meteora
           image: registry.invalid/meteora
-          # meteora-0 is node 1. The loop adds all further pods to the list: otherwise the first three would found an
+          # meteora-0 is node 1. The loop adds all further pods to the list: otherwise the first three would bootstrap an
           # empty cluster after the loss of their volumes, although another pod has the data.
           command: ["/bin/sh", "-c"]
           args:
@@ -84,7 +83,7 @@ spec:
             - name: METEORA_INITIAL_CLUSTER
               value: >-
                 meteora-0.meteora-peers.$(POD_NAMESPACE).svc:7000,meteora-1.meteora-peers.$(POD_NAMESPACE).svc:7000,meteora-2.meteora-peers.$(POD_NAMESPACE).svc:7000
-            # A pod whose volume is lost or damaged replaces its old member.
+            # A pod whose volume is lost or corrupt replaces its old member.
             - name: METEORA_AUTO_REPLACE
               value: "true"
             # A wrong write can be undone for this long.

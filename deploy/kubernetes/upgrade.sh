@@ -2,8 +2,8 @@
 # Restarts the pods that run an earlier template than the StatefulSet has, after `kubectl set image` or `kubectl apply`.
 # Options are kubectl's: deploy/kubernetes/upgrade.sh -n meteora
 #
-# Pods are evicted: a deletion would not ask the PodDisruptionBudget. The budget admits the eviction of a ready pod only
-# while all pods are ready, so a majority stays. This script can be interrupted and run again.
+# Pods are evicted, because deletion bypasses the PodDisruptionBudget. The budget allows evicting a ready pod only while
+# all pods are ready, which preserves the quorum. This script can be interrupted and run again.
 set -eu
 
 set_fields='{.metadata.generation} {.status.observedGeneration} {.spec.replicas} {.status.updateRevision}'
@@ -24,7 +24,7 @@ $state
 STATE
     pods=$(kubectl "$@" get pods -l app.kubernetes.io/name=meteora \
         -o "jsonpath={range .items[*]}$pod_fields{\"\\n\"}{end}")
-    # The budget counts pods, so it protects the majority only if each voter has one.
+    # The budget counts pods, so it protects the quorum only if each voter has one.
     ready_pod=$(echo "$pods" | awk -F, '!$3 && $4 == "True" { print $1; exit }')
     if [ -n "$ready_pod" ] && [ "$checked_replicas" != "$replicas" ]; then
         voters=$(kubectl "$@" exec "${ready_pod##*/}" -c meteora -- python -c "$print_metrics" |
@@ -39,7 +39,7 @@ STATE
         fi
         checked_replicas=$replicas
     fi
-    # The controller names the revision of a new template a moment after the template has changed.
+    # The controller publishes the revision of a new template a moment after the template has changed.
     if [ "$generation" = "$observed" ]; then
         ready=$(echo "$pods" | awk -F, -v revision="$revision" '$2 == revision && !$3 && $4 == "True"' | wc -l)
         if [ "$progress" != "$ready" ]; then

@@ -8,10 +8,10 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
+          summary: "{{ $labels.instance }} is down"
           runbook: docs/operations/alerts.md#meteoranodedown
       - alert: MeteoraNodesAbsent
-        # With service discovery, a pod that is deleted or pending is no target, and so is never down.
+        # With service discovery, a pod that is deleted or pending is not a target, and so is never down.
         expr: absent(up{job="meteora"})
         for: 1m
         labels:
@@ -26,7 +26,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "no majority of the voters answers: nothing can be written"
+          summary: "quorum loss: at least half of the voters are down, so writes fail"
           runbook: docs/operations/alerts.md#meteoramajorityatrisk
       - alert: MeteoraNoLeader
         expr: meteora_server_has_leader == 0
@@ -34,7 +34,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} knows no leader: it serves neither writes nor linearizable reads"
+          summary: "{{ $labels.instance }} has no leader: it serves neither writes nor linearizable reads"
           runbook: docs/operations/alerts.md#meteoranoleader
       - alert: MeteoraLeaderChangesOften
         expr: increase(meteora_server_leader_changes_seen_total[15m]) > 4
@@ -48,14 +48,14 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} has seen a member whose state is not what it should be: look at meteora status"
+          summary: "{{ $labels.instance }} has seen a member whose state has diverged: run meteora status"
           runbook: docs/operations/alerts.md#meteorastatesdiffer
       - alert: MeteoraPutsRefused
         expr: max without (instance) (meteora_server_alarm) > 0
         labels:
           severity: critical
         annotations:
-          summary: "member {{ $labels.member }} is short of disk space ({{ $labels.kind }}): puts are refused until there is some"
+          summary: "member {{ $labels.member }} is short of disk space ({{ $labels.kind }}): puts are rejected until space is freed"
           runbook: docs/operations/alerts.md#meteoraputsrefused
       - alert: MeteoraBackupMissing
         # A node forgets its last backup when it restarts; the range remembers it. A new cluster has a day for its first
@@ -74,7 +74,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "the archive lacks more than a minute of writes, or a base: see the archiver's log"
+          summary: "the archive lacks more than a minute of writes, or a base backup: see the archiver's log"
           runbook: docs/operations/alerts.md#meteoraarchivelags
       - alert: MeteoraArchiverDown
         # The range remembers archivers that service discovery has dropped.
@@ -83,7 +83,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "no archiver answers: the archive gets a gap when the cluster compacts its history"
+          summary: "all archivers are down: the archive gets a gap when the cluster compacts its history"
           runbook: docs/operations/alerts.md#meteoraarchiverdown
       - alert: MeteoraArchiveFails
         expr: increase(meteora_archive_failures_total[10m]) > 0
@@ -91,7 +91,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "the archiver at {{ $labels.instance }} fails again and again: see its log"
+          summary: "the archiver at {{ $labels.instance }} fails repeatedly: see its log"
           runbook: docs/operations/alerts.md#meteoraarchivefails
       - alert: MeteoraQuotaNear
         expr: meteora_kv_stored_bytes > 0.8 * meteora_server_quota_backend_bytes and meteora_server_quota_backend_bytes > 0
@@ -99,7 +99,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "the data of {{ $labels.instance }} take more than four fifths of their quota"
+          summary: "the data of {{ $labels.instance }} exceeds 80 % of its quota"
           runbook: docs/operations/alerts.md#meteoraquotanear
       - alert: MeteoraDiskNearlyFull
         expr: meteora_disk_free_bytes < 2 * meteora_disk_min_free_bytes
@@ -115,7 +115,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} turns clients away on its {{ $labels.port }} port: there are too many"
+          summary: "{{ $labels.instance }} is overloaded and rejects clients on its {{ $labels.port }} port"
           runbook: docs/operations/alerts.md#meteoraclientsturnedaway
       - alert: MeteoraSlowDisk
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(meteora_disk_wal_fsync_duration_seconds_bucket[5m]))) > 0.1
@@ -123,7 +123,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "one in a hundred writes to the log of {{ $labels.instance }} takes longer than 0.1 s"
+          summary: "the 99th percentile of log write latency on {{ $labels.instance }} exceeds 0.1 s"
           runbook: docs/operations/alerts.md#meteoraslowdisk
       - alert: MeteoraBackgroundErrors
         expr: increase(meteora_disk_background_errors_total[15m]) > 0
@@ -154,7 +154,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "writes at {{ $labels.instance }} are refused or given up"
+          summary: "writes at {{ $labels.instance }} are failing or timing out"
           runbook: docs/operations/alerts.md#meteorawritesfail
       - alert: MeteoraRequestsFail
         # A wait for a lock, an election or an event may end at its deadline.
@@ -163,7 +163,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "more than one in a hundred requests to {{ $labels.instance }} fails"
+          summary: "more than 1 % of requests to {{ $labels.instance }} fail"
           runbook: docs/operations/alerts.md#meteorarequestsfail
       - alert: MeteoraFewFileHandlesLeft
         expr: process_open_fds{job="meteora"} / process_max_fds{job="meteora"} > 0.8
@@ -171,14 +171,14 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} has used four fifths of its file handles"
+          summary: "{{ $labels.instance }} uses over 80 % of its file descriptors"
           runbook: docs/operations/alerts.md#meteorafewfilehandlesleft
       - alert: MeteoraLoginsFail
         expr: sum by (instance) (increase(meteora_auth_logins_total{result!="succeeded"}[10m])) > 50
         labels:
           severity: warning
         annotations:
-          summary: "more than 50 logins at {{ $labels.instance }} have failed within 10 minutes: a program with an old password, or somebody who guesses; the log has names and addresses"
+          summary: "more than 50 logins at {{ $labels.instance }} have failed within 10 minutes: a program with an old password, or password guessing; the log has names and addresses"
           runbook: docs/operations/alerts.md#meteoraloginsfail
       - alert: MeteoraCertificateNotReloaded
         expr: increase(meteora_tls_failed_reloads_total[15m]) > 0
@@ -192,5 +192,5 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "a certificate of the {{ $labels.port }} port of {{ $labels.instance }} has expired, or does within 14 days: replace the file, it is re-read"
+          summary: "a certificate of the {{ $labels.port }} port of {{ $labels.instance }} has expired, or expires within 14 days: replace the file, and the node reloads it"
           runbook: docs/operations/alerts.md#meteoracertificateexpires

@@ -1,4 +1,4 @@
-# As prometheus.yml, for a Prometheus on Kubernetes. It must run in the namespace `monitoring`, which the NetworkPolicy
+# Like prometheus.yml, for a Prometheus on Kubernetes. It must run in the namespace `monitoring`, which the NetworkPolicy
 # admits, and be allowed to list and watch the pods of the namespace `meteora`.
 global:
   scrape_interval: 15s
@@ -17,7 +17,7 @@ scrape_configs:
       - source_labels: [__meta_kubernetes_pod_label_app_kubernetes_io_name, __meta_kubernetes_pod_container_port_name]
         regex: (meteora|meteora-archive);metrics
         action: keep
-      # The rules need these two names of jobs.
+      # The rules need these two job names.
       - source_labels: [__meta_kubernetes_pod_label_app_kubernetes_io_name]
         target_label: job
       # A pod keeps its name across restarts, but not its address.

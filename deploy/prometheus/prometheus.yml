@@ -1,5 +1,5 @@
-# How Prometheus finds the nodes: the KV port of each. Over TLS, add `scheme: https` and a `tls_config`; or ask at the
-# address that each was given by --metrics-address, which takes neither.
+# Scrapes each node's KV port. With TLS, add `scheme: https` and a `tls_config`, or scrape each node's
+# --metrics-address, which needs neither.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s

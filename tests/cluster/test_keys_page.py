@@ -300,7 +300,7 @@ def test_an_undo_names_the_other_keys_of_its_revision(page: Page, root: Client) 
     root.transaction(*(Put(f"together/{name}", "") for name in "abc"))
     page.go("#key=together/a")
     page.unfold("Undo")
-    assert page.texts("details .hint")[0] == "To take back this revision, also for 2 other keys:"
+    assert page.texts("details .hint")[0] == "To undo this revision, also for 2 other keys:"
     run_in_bash(page.texts(".command")[1])
     assert root.keys("together/") == ["together/b", "together/c"]
 
@@ -348,4 +348,4 @@ def test_an_ended_login_leaves_no_key_on_the_page(page: Page, root: Client) -> N
     page.go("#prefix=shop/")
     root.change_password("alice", "secret")
     page.click("#reload")
-    assert (page.texts("#refusal"), page.texts(".panel .row, .head")) == (["The login has ended."], [])
+    assert (page.texts("#refusal"), page.texts(".panel .row, .head")) == (["Your session has expired."], [])

@@ -176,7 +176,7 @@ def test_the_page_says_that_its_own_node_is_gone_and_goes_on_when_it_is_back(
     browser.open(page_of(three, 3))
     browser.wait_until("document.querySelector('#live').textContent === 'Live'")
     three.node(3).kill()
-    browser.wait_until(at_once("document.querySelector('#live').textContent.includes('has not answered since')"))
+    browser.wait_until(at_once("document.querySelector('#live').textContent.includes('has not responded since')"))
     # Its last status is still there, but marked as old.
     assert browser.evaluate(MEMBERS) == "1,2,3"
     assert browser.evaluate("document.querySelector('#main').className") == "old"

@@ -27,10 +27,10 @@ if _version_not_supported:
 
 
 class AuthServiceStub:
-    """Callers state their token in the metadata `authorization: Bearer TOKEN`. With auth disabled, everybody may call
-    everything. With auth enabled, all of these methods but Authenticate and AuthStatus need the role root, but each user
-    may read its own data and roles. Rejected calls have the status UNAUTHENTICATED (no token, or an expired one: log in
-    again) or PERMISSION_DENIED.
+    """Callers send their token in the metadata `authorization: Bearer TOKEN`. With auth disabled, all calls are allowed.
+    With auth enabled, all methods except Authenticate and AuthStatus require the root role, but users may read their own
+    record and roles. Rejected calls fail with UNAUTHENTICATED (missing or expired token: log in again) or
+    PERMISSION_DENIED.
     """
 
     def __init__(self, channel):
@@ -127,14 +127,14 @@ class AuthServiceStub:
 
 
 class AuthServiceServicer:
-    """Callers state their token in the metadata `authorization: Bearer TOKEN`. With auth disabled, everybody may call
-    everything. With auth enabled, all of these methods but Authenticate and AuthStatus need the role root, but each user
-    may read its own data and roles. Rejected calls have the status UNAUTHENTICATED (no token, or an expired one: log in
-    again) or PERMISSION_DENIED.
+    """Callers send their token in the metadata `authorization: Bearer TOKEN`. With auth disabled, all calls are allowed.
+    With auth enabled, all methods except Authenticate and AuthStatus require the root role, but users may read their own
+    record and roles. Rejected calls fail with UNAUTHENTICATED (missing or expired token: log in again) or
+    PERMISSION_DENIED.
     """
 
     def Authenticate(self, request, context):
-        """A token for a name and a password.
+        """Exchanges a user name and password for a token.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -147,14 +147,14 @@ class AuthServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def AuthEnable(self, request, context):
-        """From now on who is not logged in may do nothing. There must be a user root, with a password and the role root.
+        """Enables authentication. Requires a user named root with a password and the root role.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def AuthDisable(self, request, context):
-        """Everybody may do everything again. Users and roles are kept.
+        """Disables authentication. Users and roles are kept.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -179,14 +179,14 @@ class AuthServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def UserDelete(self, request, context):
-        """Its tokens end with it.
+        """Also invalidates the user's tokens.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def UserChangePassword(self, request, context):
-        """All tokens of the user end.
+        """Also invalidates the user's tokens.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -223,7 +223,7 @@ class AuthServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def RoleDelete(self, request, context):
-        """Users with the role lose it.
+        """Also revokes the role from all users.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -236,7 +236,7 @@ class AuthServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def RoleRevokePermission(self, request, context):
-        """Of the range that was granted, exactly as it was.
+        """The range must match the granted range exactly.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -339,10 +339,10 @@ def add_AuthServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class AuthService:
-    """Callers state their token in the metadata `authorization: Bearer TOKEN`. With auth disabled, everybody may call
-    everything. With auth enabled, all of these methods but Authenticate and AuthStatus need the role root, but each user
-    may read its own data and roles. Rejected calls have the status UNAUTHENTICATED (no token, or an expired one: log in
-    again) or PERMISSION_DENIED.
+    """Callers send their token in the metadata `authorization: Bearer TOKEN`. With auth disabled, all calls are allowed.
+    With auth enabled, all methods except Authenticate and AuthStatus require the root role, but users may read their own
+    record and roles. Rejected calls fail with UNAUTHENTICATED (missing or expired token: log in again) or
+    PERMISSION_DENIED.
     """
 
     @staticmethod

@@ -26,7 +26,7 @@ if _version_not_supported:
 
 
 class HistoryServiceStub:
-    """All methods are linearizable, and answer OUT_OF_RANGE if the history that they need is compacted.
+    """All methods are linearizable, and fail with OUT_OF_RANGE if the history that they need is compacted.
     """
 
     def __init__(self, channel):
@@ -58,25 +58,26 @@ class HistoryServiceStub:
 
 
 class HistoryServiceServicer:
-    """All methods are linearizable, and answer OUT_OF_RANGE if the history that they need is compacted.
+    """All methods are linearizable, and fail with OUT_OF_RANGE if the history that they need is compacted.
     """
 
     def History(self, request, context):
-        """A page of the changes of a key or a range, newest first. The caller needs read access to the range.
+        """Returns a page of changes to a key or a range, newest first. The caller needs read access to the range.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def PlanUndo(self, request, context):
-        """What Undo would change. The caller needs the same rights as for Undo. INVALID_ARGUMENT if that exceeds its limit.
+        """Returns the changes that Undo would make, and requires the same permissions. Fails with INVALID_ARGUMENT if the
+        plan exceeds the limit of Undo.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Undo(self, request, context):
-        """Carries out a plan as one new revision, or changes nothing. The caller needs read access to the prefix and to the
+        """Applies a plan as one new revision, or changes nothing. The caller needs read access to the prefix and to the
         keys of the plan, and write access to those that change.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -84,8 +85,8 @@ class HistoryServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def Revert(self, request_iterator, context):
-        """Does as Undo with a plan that the caller has made, such as from an archive. It has the same limit, and needs the
-        same rights. RESOURCE_EXHAUSTED while this node serves another such call of this user, or too many of others.
+        """Like Undo, but with a plan that the caller built, for example from an archive. The limit and permissions are the
+        same. Fails with RESOURCE_EXHAUSTED while this node serves another Revert for this user, or too many in total.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -123,7 +124,7 @@ def add_HistoryServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class HistoryService:
-    """All methods are linearizable, and answer OUT_OF_RANGE if the history that they need is compacted.
+    """All methods are linearizable, and fail with OUT_OF_RANGE if the history that they need is compacted.
     """
 
     @staticmethod

@@ -50,15 +50,15 @@ class InspectionServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def Usage(self, request, context):
-        """Keys and bytes by prefix. The caller needs read access to the prefix. The node reads page by page, beside its other
-        work, and sends the totals so far after each page. Only the last message has rows.
+        """Counts keys and bytes by prefix. Requires read access to the prefix. The node scans in the background, and sends
+        running totals after each page. Only the last message has rows.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Top(self, request, context):
-        """Counts the requests that this node answers in the next moments. Needs the role root.
+        """Counts the requests that this node serves during a sampling interval. Requires the root role.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -60,15 +60,15 @@ class KvServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def Get(self, request, context):
-        """The value of a key, linearizable: at least as new as every write acknowledged before the call. With
-        GetReq.serializable it is what the node that is asked has, and may be old; the reply says how old.
+        """Returns the value of a key. The read is linearizable: it reflects every write acknowledged before the call. With
+        GetReq.serializable, the node returns its local value, which may be stale, and reports the staleness.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Put(self, request, context):
-        """Sets a key. OK means: on the disks of a majority, and applied.
+        """Sets a key. OK means that the write is durable on a quorum, and applied.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -82,10 +82,9 @@ class KvServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def Batch(self, request, context):
-        """Many operations in one message, at most 1024 of them. It saves the cost of a call for each, and means nothing else:
-        each stands for itself and is answered, or fails, as its own method would. They are neither atomic nor in any
-        order: a get sees all that was acknowledged before the call, and may or may not see what the same batch writes.
-        The reply comes once the last of them is done, so what must not wait for others belongs into a call of its own.
+        """Runs up to 1024 independent operations, to save per-call overhead. Each succeeds or fails as a separate call would.
+        A batch is neither atomic nor ordered: a get sees all writes acknowledged before the call, and may or may not see
+        writes in the same batch. The reply waits for the slowest operation, so send urgent operations separately.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

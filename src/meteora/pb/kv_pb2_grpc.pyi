@@ -32,36 +32,34 @@ class KvServiceStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> KvServiceAsyncStub: ...
     Get: _grpc.UnaryUnaryMultiCallable[_kv_pb2.GetReq, _kv_pb2.GetReply]
-    """The value of a key, linearizable: at least as new as every write acknowledged before the call. With
-    GetReq.serializable it is what the node that is asked has, and may be old; the reply says how old.
+    """Returns the value of a key. The read is linearizable: it reflects every write acknowledged before the call. With
+    GetReq.serializable, the node returns its local value, which may be stale, and reports the staleness.
     """
     Put: _grpc.UnaryUnaryMultiCallable[_kv_pb2.PutReq, _kv_pb2.PutReply]
-    """Sets a key. OK means: on the disks of a majority, and applied."""
+    """Sets a key. OK means that the write is durable on a quorum, and applied."""
     Delete: _grpc.UnaryUnaryMultiCallable[_kv_pb2.DeleteReq, _kv_pb2.DeleteReply]
     """Removes a key. Removing an absent key is OK."""
     Batch: _grpc.UnaryUnaryMultiCallable[_kv_pb2.BatchReq, _kv_pb2.BatchReply]
-    """Many operations in one message, at most 1024 of them. It saves the cost of a call for each, and means nothing else:
-    each stands for itself and is answered, or fails, as its own method would. They are neither atomic nor in any
-    order: a get sees all that was acknowledged before the call, and may or may not see what the same batch writes.
-    The reply comes once the last of them is done, so what must not wait for others belongs into a call of its own.
+    """Runs up to 1024 independent operations, to save per-call overhead. Each succeeds or fails as a separate call would.
+    A batch is neither atomic nor ordered: a get sees all writes acknowledged before the call, and may or may not see
+    writes in the same batch. The reply waits for the slowest operation, so send urgent operations separately.
     """
 
 @_typing.type_check_only
 class KvServiceAsyncStub(KvServiceStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     Get: _aio.UnaryUnaryMultiCallable[_kv_pb2.GetReq, _kv_pb2.GetReply]  # type: ignore[assignment]
-    """The value of a key, linearizable: at least as new as every write acknowledged before the call. With
-    GetReq.serializable it is what the node that is asked has, and may be old; the reply says how old.
+    """Returns the value of a key. The read is linearizable: it reflects every write acknowledged before the call. With
+    GetReq.serializable, the node returns its local value, which may be stale, and reports the staleness.
     """
     Put: _aio.UnaryUnaryMultiCallable[_kv_pb2.PutReq, _kv_pb2.PutReply]  # type: ignore[assignment]
-    """Sets a key. OK means: on the disks of a majority, and applied."""
+    """Sets a key. OK means that the write is durable on a quorum, and applied."""
     Delete: _aio.UnaryUnaryMultiCallable[_kv_pb2.DeleteReq, _kv_pb2.DeleteReply]  # type: ignore[assignment]
     """Removes a key. Removing an absent key is OK."""
     Batch: _aio.UnaryUnaryMultiCallable[_kv_pb2.BatchReq, _kv_pb2.BatchReply]  # type: ignore[assignment]
-    """Many operations in one message, at most 1024 of them. It saves the cost of a call for each, and means nothing else:
-    each stands for itself and is answered, or fails, as its own method would. They are neither atomic nor in any
-    order: a get sees all that was acknowledged before the call, and may or may not see what the same batch writes.
-    The reply comes once the last of them is done, so what must not wait for others belongs into a call of its own.
+    """Runs up to 1024 independent operations, to save per-call overhead. Each succeeds or fails as a separate call would.
+    A batch is neither atomic nor ordered: a get sees all writes acknowledged before the call, and may or may not see
+    writes in the same batch. The reply waits for the slowest operation, so send urgent operations separately.
     """
 
 class KvServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -71,8 +69,8 @@ class KvServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _kv_pb2.GetReq,
         context: _ServicerContext,
     ) -> _typing.Union[_kv_pb2.GetReply, _abc.Awaitable[_kv_pb2.GetReply]]:
-        """The value of a key, linearizable: at least as new as every write acknowledged before the call. With
-        GetReq.serializable it is what the node that is asked has, and may be old; the reply says how old.
+        """Returns the value of a key. The read is linearizable: it reflects every write acknowledged before the call. With
+        GetReq.serializable, the node returns its local value, which may be stale, and reports the staleness.
         """
 
     @_abc_1.abstractmethod
@@ -81,7 +79,7 @@ class KvServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _kv_pb2.PutReq,
         context: _ServicerContext,
     ) -> _typing.Union[_kv_pb2.PutReply, _abc.Awaitable[_kv_pb2.PutReply]]:
-        """Sets a key. OK means: on the disks of a majority, and applied."""
+        """Sets a key. OK means that the write is durable on a quorum, and applied."""
 
     @_abc_1.abstractmethod
     def Delete(
@@ -97,10 +95,9 @@ class KvServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _kv_pb2.BatchReq,
         context: _ServicerContext,
     ) -> _typing.Union[_kv_pb2.BatchReply, _abc.Awaitable[_kv_pb2.BatchReply]]:
-        """Many operations in one message, at most 1024 of them. It saves the cost of a call for each, and means nothing else:
-        each stands for itself and is answered, or fails, as its own method would. They are neither atomic nor in any
-        order: a get sees all that was acknowledged before the call, and may or may not see what the same batch writes.
-        The reply comes once the last of them is done, so what must not wait for others belongs into a call of its own.
+        """Runs up to 1024 independent operations, to save per-call overhead. Each succeeds or fails as a separate call would.
+        A batch is neither atomic nor ordered: a get sees all writes acknowledged before the call, and may or may not see
+        writes in the same batch. The reply waits for the slowest operation, so send urgent operations separately.
         """
 
 def add_KvServiceServicer_to_server(servicer: KvServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -55,23 +55,24 @@ class MaintenanceServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def Backup(self, request, context):
-        """The state at one index as a backup file, to be written down byte for byte as it comes. It is whole only if the call
-        ends with OK. RESOURCE_EXHAUSTED while this node is busy with another backup or export.
+        """Streams a backup file of the state at one index. The file is complete only if the call ends with OK. Fails with
+        RESOURCE_EXHAUSTED while this node runs another backup or export.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Export(self, request, context):
-        """All keys that begin with a prefix, in their order, with their values, as they were at one index. Ends as Backup does.
+        """Streams all keys with a prefix and their values, sorted by key, as of one index. The statuses are those of Backup.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RevisionTimes(self, request, context):
-        """The times of revisions, and the revision at a time: exact to a second plus 0.2 % of their age, or twice that after a
-        change of leader. A revision's time is never before its write, and the revision at a time has no later write.
+        """Maps revisions to times, and a time to a revision. The error is at most one second plus 0.2 % of the age, or twice
+        that after a leader change. A revision's time is never before its write, and the revision at a time includes no
+        later write.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -70,48 +70,47 @@ class PeerServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def Exchange(self, request_iterator, context):
-        """One long-lived stream from each node to each of its peers, carrying batches one way. The first batch
-        introduces the sender; a receiver that refuses it ends the stream with FAILED_PRECONDITION and the reason.
-        The way back carries one Welcome, so that the sender knows it was let in. If that says so, the sender puts
-        Raft messages into packed batches, which are not protobuf: see docs/internals/peer-protocol.md.
+        """A long-lived, one-way stream of batches from each node to each peer. The first batch identifies the sender. The
+        receiver either rejects it with FAILED_PRECONDITION and a reason, or accepts it with a single Welcome. If the
+        Welcome allows it, the sender uses packed batches, which are not protobuf: see docs/internals/peer-protocol.md.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SendSnapshot(self, request_iterator, context):
-        """Carries a snapshot of the state to a peer that lacks entries which the sender no longer has. It begins with an
-        offer; the receiver says from where on it wants the snapshot, and gets parts from there on; it answers each with
-        what it wants next, and ends the stream when it has everything.
+        """Sends a snapshot to a peer that needs entries which the sender has compacted. The sender starts with an offer. The
+        receiver responds to the offer and to each chunk with the next position that it needs, and closes the stream when
+        the snapshot is complete.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Join(self, request, context):
-        """Asks any member to add the caller as a learner. The member passes it on to the leader.
+        """Asks any member to add the caller as a learner. The member forwards the request to the leader.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Meet(self, request, context):
-        """Asks a node who it is: which cluster it is in, if any, and which data directory it has. One that is in none, and was
-        started with another --initial-cluster, refuses with FAILED_PRECONDITION.
+        """Returns a node's identity: its cluster, if any, and its instance id. A node that has no cluster and was started
+        with a different --initial-cluster fails with FAILED_PRECONDITION.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Leases(self, request, context):
-        """Asks the leader about leases: all that wait on the caller, in one message.
+        """Sends the caller's pending lease renewals and TTL queries to the leader in one message.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def UsersTurn(self, request, context):
-        """Waits for the caller's turn to change users and roles, or ends it. Releases up to 0.6.0 lack this method.
+        """Acquires or releases the caller's slot for changing users and roles. Releases up to 0.6.0 lack this method.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -34,51 +34,49 @@ class PeerServiceStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> PeerServiceAsyncStub: ...
     Exchange: _grpc.StreamStreamMultiCallable[_peer_pb2.Batch, _peer_pb2.Welcome]
-    """One long-lived stream from each node to each of its peers, carrying batches one way. The first batch
-    introduces the sender; a receiver that refuses it ends the stream with FAILED_PRECONDITION and the reason.
-    The way back carries one Welcome, so that the sender knows it was let in. If that says so, the sender puts
-    Raft messages into packed batches, which are not protobuf: see docs/internals/peer-protocol.md.
+    """A long-lived, one-way stream of batches from each node to each peer. The first batch identifies the sender. The
+    receiver either rejects it with FAILED_PRECONDITION and a reason, or accepts it with a single Welcome. If the
+    Welcome allows it, the sender uses packed batches, which are not protobuf: see docs/internals/peer-protocol.md.
     """
     SendSnapshot: _grpc.StreamStreamMultiCallable[_peer_pb2.SnapshotPart, _peer_pb2.SnapshotWanted]
-    """Carries a snapshot of the state to a peer that lacks entries which the sender no longer has. It begins with an
-    offer; the receiver says from where on it wants the snapshot, and gets parts from there on; it answers each with
-    what it wants next, and ends the stream when it has everything.
+    """Sends a snapshot to a peer that needs entries which the sender has compacted. The sender starts with an offer. The
+    receiver responds to the offer and to each chunk with the next position that it needs, and closes the stream when
+    the snapshot is complete.
     """
     Join: _grpc.UnaryUnaryMultiCallable[_peer_pb2.JoinReq, _peer_pb2.JoinReply]
-    """Asks any member to add the caller as a learner. The member passes it on to the leader."""
+    """Asks any member to add the caller as a learner. The member forwards the request to the leader."""
     Meet: _grpc.UnaryUnaryMultiCallable[_peer_pb2.MeetReq, _peer_pb2.MeetReply]
-    """Asks a node who it is: which cluster it is in, if any, and which data directory it has. One that is in none, and was
-    started with another --initial-cluster, refuses with FAILED_PRECONDITION.
+    """Returns a node's identity: its cluster, if any, and its instance id. A node that has no cluster and was started
+    with a different --initial-cluster fails with FAILED_PRECONDITION.
     """
     Leases: _grpc.UnaryUnaryMultiCallable[_peer_pb2.LeasesReq, _peer_pb2.LeasesReply]
-    """Asks the leader about leases: all that wait on the caller, in one message."""
+    """Sends the caller's pending lease renewals and TTL queries to the leader in one message."""
     UsersTurn: _grpc.UnaryUnaryMultiCallable[_peer_pb2.UsersTurnReq, _peer_pb2.UsersTurnReply]
-    """Waits for the caller's turn to change users and roles, or ends it. Releases up to 0.6.0 lack this method."""
+    """Acquires or releases the caller's slot for changing users and roles. Releases up to 0.6.0 lack this method."""
 
 @_typing.type_check_only
 class PeerServiceAsyncStub(PeerServiceStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     Exchange: _aio.StreamStreamMultiCallable[_peer_pb2.Batch, _peer_pb2.Welcome]  # type: ignore[assignment]
-    """One long-lived stream from each node to each of its peers, carrying batches one way. The first batch
-    introduces the sender; a receiver that refuses it ends the stream with FAILED_PRECONDITION and the reason.
-    The way back carries one Welcome, so that the sender knows it was let in. If that says so, the sender puts
-    Raft messages into packed batches, which are not protobuf: see docs/internals/peer-protocol.md.
+    """A long-lived, one-way stream of batches from each node to each peer. The first batch identifies the sender. The
+    receiver either rejects it with FAILED_PRECONDITION and a reason, or accepts it with a single Welcome. If the
+    Welcome allows it, the sender uses packed batches, which are not protobuf: see docs/internals/peer-protocol.md.
     """
     SendSnapshot: _aio.StreamStreamMultiCallable[_peer_pb2.SnapshotPart, _peer_pb2.SnapshotWanted]  # type: ignore[assignment]
-    """Carries a snapshot of the state to a peer that lacks entries which the sender no longer has. It begins with an
-    offer; the receiver says from where on it wants the snapshot, and gets parts from there on; it answers each with
-    what it wants next, and ends the stream when it has everything.
+    """Sends a snapshot to a peer that needs entries which the sender has compacted. The sender starts with an offer. The
+    receiver responds to the offer and to each chunk with the next position that it needs, and closes the stream when
+    the snapshot is complete.
     """
     Join: _aio.UnaryUnaryMultiCallable[_peer_pb2.JoinReq, _peer_pb2.JoinReply]  # type: ignore[assignment]
-    """Asks any member to add the caller as a learner. The member passes it on to the leader."""
+    """Asks any member to add the caller as a learner. The member forwards the request to the leader."""
     Meet: _aio.UnaryUnaryMultiCallable[_peer_pb2.MeetReq, _peer_pb2.MeetReply]  # type: ignore[assignment]
-    """Asks a node who it is: which cluster it is in, if any, and which data directory it has. One that is in none, and was
-    started with another --initial-cluster, refuses with FAILED_PRECONDITION.
+    """Returns a node's identity: its cluster, if any, and its instance id. A node that has no cluster and was started
+    with a different --initial-cluster fails with FAILED_PRECONDITION.
     """
     Leases: _aio.UnaryUnaryMultiCallable[_peer_pb2.LeasesReq, _peer_pb2.LeasesReply]  # type: ignore[assignment]
-    """Asks the leader about leases: all that wait on the caller, in one message."""
+    """Sends the caller's pending lease renewals and TTL queries to the leader in one message."""
     UsersTurn: _aio.UnaryUnaryMultiCallable[_peer_pb2.UsersTurnReq, _peer_pb2.UsersTurnReply]  # type: ignore[assignment]
-    """Waits for the caller's turn to change users and roles, or ends it. Releases up to 0.6.0 lack this method."""
+    """Acquires or releases the caller's slot for changing users and roles. Releases up to 0.6.0 lack this method."""
 
 class PeerServiceServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -87,10 +85,9 @@ class PeerServiceServicer(metaclass=_abc_1.ABCMeta):
         request_iterator: _MaybeAsyncIterator[_peer_pb2.Batch],
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_peer_pb2.Welcome], _abc.AsyncIterator[_peer_pb2.Welcome]]:
-        """One long-lived stream from each node to each of its peers, carrying batches one way. The first batch
-        introduces the sender; a receiver that refuses it ends the stream with FAILED_PRECONDITION and the reason.
-        The way back carries one Welcome, so that the sender knows it was let in. If that says so, the sender puts
-        Raft messages into packed batches, which are not protobuf: see docs/internals/peer-protocol.md.
+        """A long-lived, one-way stream of batches from each node to each peer. The first batch identifies the sender. The
+        receiver either rejects it with FAILED_PRECONDITION and a reason, or accepts it with a single Welcome. If the
+        Welcome allows it, the sender uses packed batches, which are not protobuf: see docs/internals/peer-protocol.md.
         """
 
     @_abc_1.abstractmethod
@@ -99,9 +96,9 @@ class PeerServiceServicer(metaclass=_abc_1.ABCMeta):
         request_iterator: _MaybeAsyncIterator[_peer_pb2.SnapshotPart],
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_peer_pb2.SnapshotWanted], _abc.AsyncIterator[_peer_pb2.SnapshotWanted]]:
-        """Carries a snapshot of the state to a peer that lacks entries which the sender no longer has. It begins with an
-        offer; the receiver says from where on it wants the snapshot, and gets parts from there on; it answers each with
-        what it wants next, and ends the stream when it has everything.
+        """Sends a snapshot to a peer that needs entries which the sender has compacted. The sender starts with an offer. The
+        receiver responds to the offer and to each chunk with the next position that it needs, and closes the stream when
+        the snapshot is complete.
         """
 
     @_abc_1.abstractmethod
@@ -110,7 +107,7 @@ class PeerServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _peer_pb2.JoinReq,
         context: _ServicerContext,
     ) -> _typing.Union[_peer_pb2.JoinReply, _abc.Awaitable[_peer_pb2.JoinReply]]:
-        """Asks any member to add the caller as a learner. The member passes it on to the leader."""
+        """Asks any member to add the caller as a learner. The member forwards the request to the leader."""
 
     @_abc_1.abstractmethod
     def Meet(
@@ -118,8 +115,8 @@ class PeerServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _peer_pb2.MeetReq,
         context: _ServicerContext,
     ) -> _typing.Union[_peer_pb2.MeetReply, _abc.Awaitable[_peer_pb2.MeetReply]]:
-        """Asks a node who it is: which cluster it is in, if any, and which data directory it has. One that is in none, and was
-        started with another --initial-cluster, refuses with FAILED_PRECONDITION.
+        """Returns a node's identity: its cluster, if any, and its instance id. A node that has no cluster and was started
+        with a different --initial-cluster fails with FAILED_PRECONDITION.
         """
 
     @_abc_1.abstractmethod
@@ -128,7 +125,7 @@ class PeerServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _peer_pb2.LeasesReq,
         context: _ServicerContext,
     ) -> _typing.Union[_peer_pb2.LeasesReply, _abc.Awaitable[_peer_pb2.LeasesReply]]:
-        """Asks the leader about leases: all that wait on the caller, in one message."""
+        """Sends the caller's pending lease renewals and TTL queries to the leader in one message."""
 
     @_abc_1.abstractmethod
     def UsersTurn(
@@ -136,6 +133,6 @@ class PeerServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _peer_pb2.UsersTurnReq,
         context: _ServicerContext,
     ) -> _typing.Union[_peer_pb2.UsersTurnReply, _abc.Awaitable[_peer_pb2.UsersTurnReply]]:
-        """Waits for the caller's turn to change users and roles, or ends it. Releases up to 0.6.0 lack this method."""
+        """Acquires or releases the caller's slot for changing users and roles. Releases up to 0.6.0 lack this method."""
 
 def add_PeerServiceServicer_to_server(servicer: PeerServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

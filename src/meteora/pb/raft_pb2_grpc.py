@@ -61,29 +61,29 @@ class RaftServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def Status(self, request, context):
-        """The members and the leader as this node knows them; needs no quorum.
+        """Returns this node's view of the members and the leader. Requires no quorum.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ChangeConfig(self, request, context):
-        """Adds, promotes or removes one member. Any node takes it and passes it on to the leader.
+        """Adds, promotes or removes one member. Followers forward the request to the leader.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def NodeStatus(self, request, context):
-        """Where this node stands: its own view, which a cut-off node may hold for a while after the others moved on.
+        """Returns this node's local status, which may be stale if the node is partitioned.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def TransferLeadership(self, request, context):
-        """Lets another voter lead. Any node takes it and passes it on to the leader. OK means: that node leads, or did
-        already. FAILED_PRECONDITION, with the reason, if it is no voter or is not heard from.
+        """Transfers leadership to a voter. Followers forward the request to the leader. OK means that the target is now the
+        leader. Fails with FAILED_PRECONDITION if the target is not a voter or is inactive.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

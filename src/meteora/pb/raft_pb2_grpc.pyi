@@ -33,28 +33,28 @@ class RaftServiceStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> RaftServiceAsyncStub: ...
     Status: _grpc.UnaryUnaryMultiCallable[_common_pb2.Null, _raft_pb2.StatusReply]
-    """The members and the leader as this node knows them; needs no quorum."""
+    """Returns this node's view of the members and the leader. Requires no quorum."""
     ChangeConfig: _grpc.UnaryUnaryMultiCallable[_raft_pb2.ConfChange, _raft_pb2.ChangeReply]
-    """Adds, promotes or removes one member. Any node takes it and passes it on to the leader."""
+    """Adds, promotes or removes one member. Followers forward the request to the leader."""
     NodeStatus: _grpc.UnaryUnaryMultiCallable[_common_pb2.Null, _raft_pb2.NodeStatusReply]
-    """Where this node stands: its own view, which a cut-off node may hold for a while after the others moved on."""
+    """Returns this node's local status, which may be stale if the node is partitioned."""
     TransferLeadership: _grpc.UnaryUnaryMultiCallable[_raft_pb2.TransferReq, _raft_pb2.ChangeReply]
-    """Lets another voter lead. Any node takes it and passes it on to the leader. OK means: that node leads, or did
-    already. FAILED_PRECONDITION, with the reason, if it is no voter or is not heard from.
+    """Transfers leadership to a voter. Followers forward the request to the leader. OK means that the target is now the
+    leader. Fails with FAILED_PRECONDITION if the target is not a voter or is inactive.
     """
 
 @_typing.type_check_only
 class RaftServiceAsyncStub(RaftServiceStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     Status: _aio.UnaryUnaryMultiCallable[_common_pb2.Null, _raft_pb2.StatusReply]  # type: ignore[assignment]
-    """The members and the leader as this node knows them; needs no quorum."""
+    """Returns this node's view of the members and the leader. Requires no quorum."""
     ChangeConfig: _aio.UnaryUnaryMultiCallable[_raft_pb2.ConfChange, _raft_pb2.ChangeReply]  # type: ignore[assignment]
-    """Adds, promotes or removes one member. Any node takes it and passes it on to the leader."""
+    """Adds, promotes or removes one member. Followers forward the request to the leader."""
     NodeStatus: _aio.UnaryUnaryMultiCallable[_common_pb2.Null, _raft_pb2.NodeStatusReply]  # type: ignore[assignment]
-    """Where this node stands: its own view, which a cut-off node may hold for a while after the others moved on."""
+    """Returns this node's local status, which may be stale if the node is partitioned."""
     TransferLeadership: _aio.UnaryUnaryMultiCallable[_raft_pb2.TransferReq, _raft_pb2.ChangeReply]  # type: ignore[assignment]
-    """Lets another voter lead. Any node takes it and passes it on to the leader. OK means: that node leads, or did
-    already. FAILED_PRECONDITION, with the reason, if it is no voter or is not heard from.
+    """Transfers leadership to a voter. Followers forward the request to the leader. OK means that the target is now the
+    leader. Fails with FAILED_PRECONDITION if the target is not a voter or is inactive.
     """
 
 class RaftServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -64,7 +64,7 @@ class RaftServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _common_pb2.Null,
         context: _ServicerContext,
     ) -> _typing.Union[_raft_pb2.StatusReply, _abc.Awaitable[_raft_pb2.StatusReply]]:
-        """The members and the leader as this node knows them; needs no quorum."""
+        """Returns this node's view of the members and the leader. Requires no quorum."""
 
     @_abc_1.abstractmethod
     def ChangeConfig(
@@ -72,7 +72,7 @@ class RaftServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _raft_pb2.ConfChange,
         context: _ServicerContext,
     ) -> _typing.Union[_raft_pb2.ChangeReply, _abc.Awaitable[_raft_pb2.ChangeReply]]:
-        """Adds, promotes or removes one member. Any node takes it and passes it on to the leader."""
+        """Adds, promotes or removes one member. Followers forward the request to the leader."""
 
     @_abc_1.abstractmethod
     def NodeStatus(
@@ -80,7 +80,7 @@ class RaftServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _common_pb2.Null,
         context: _ServicerContext,
     ) -> _typing.Union[_raft_pb2.NodeStatusReply, _abc.Awaitable[_raft_pb2.NodeStatusReply]]:
-        """Where this node stands: its own view, which a cut-off node may hold for a while after the others moved on."""
+        """Returns this node's local status, which may be stale if the node is partitioned."""
 
     @_abc_1.abstractmethod
     def TransferLeadership(
@@ -88,8 +88,8 @@ class RaftServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _raft_pb2.TransferReq,
         context: _ServicerContext,
     ) -> _typing.Union[_raft_pb2.ChangeReply, _abc.Awaitable[_raft_pb2.ChangeReply]]:
-        """Lets another voter lead. Any node takes it and passes it on to the leader. OK means: that node leads, or did
-        already. FAILED_PRECONDITION, with the reason, if it is no voter or is not heard from.
+        """Transfers leadership to a voter. Followers forward the request to the leader. OK means that the target is now the
+        leader. Fails with FAILED_PRECONDITION if the target is not a voter or is inactive.
         """
 
 def add_RaftServiceServicer_to_server(servicer: RaftServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -45,9 +45,9 @@ class CopyServiceServicer:
     """Missing associated documentation comment in .proto file."""
 
     def Copy(self, request, context):
-        """Makes an empty cluster a copy of another store with revisions, such as an etcd: first all its keys as they are at one
-        revision, then the events of each later one. Revisions mean the same in both. FAILED_PRECONDITION if the cluster does
-        not stand where these keys or events go on.
+        """Copies another store, such as etcd, into an empty cluster: first all keys at one revision, then the events of each
+        later revision. Revision numbers are preserved. Fails with FAILED_PRECONDITION if the keys or events do not
+        continue from the cluster's current state.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -26,7 +26,7 @@ if _version_not_supported:
 
 
 class ElectionStub:
-    """One leader among those who campaign under a name.
+    """Elects one leader among the candidates for a name.
     """
 
     def __init__(self, channel):
@@ -63,7 +63,7 @@ class ElectionStub:
 
 
 class ElectionServicer:
-    """One leader among those who campaign under a name.
+    """Elects one leader among the candidates for a name.
     """
 
     def Campaign(self, request, context):
@@ -133,7 +133,7 @@ def add_ElectionServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Election:
-    """One leader among those who campaign under a name.
+    """Elects one leader among the candidates for a name.
     """
 
     @staticmethod

@@ -27,7 +27,7 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class ElectionStub:
-    """One leader among those who campaign under a name."""
+    """Elects one leader among the candidates for a name."""
 
     @_typing.overload
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
@@ -41,7 +41,7 @@ class ElectionStub:
 
 @_typing.type_check_only
 class ElectionAsyncStub(ElectionStub):
-    """One leader among those who campaign under a name."""
+    """Elects one leader among the candidates for a name."""
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     Campaign: _aio.UnaryUnaryMultiCallable[_election_pb2.CampaignRequest, _election_pb2.CampaignResponse]  # type: ignore[assignment]
@@ -51,7 +51,7 @@ class ElectionAsyncStub(ElectionStub):
     Resign: _aio.UnaryUnaryMultiCallable[_election_pb2.ResignRequest, _election_pb2.ResignResponse]  # type: ignore[assignment]
 
 class ElectionServicer(metaclass=_abc_1.ABCMeta):
-    """One leader among those who campaign under a name."""
+    """Elects one leader among the candidates for a name."""
 
     @_abc_1.abstractmethod
     def Campaign(

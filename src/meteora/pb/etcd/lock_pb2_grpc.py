@@ -26,7 +26,7 @@ if _version_not_supported:
 
 
 class LockStub:
-    """Locks that end with a lease.
+    """Locks that are released when their lease expires.
     """
 
     def __init__(self, channel):
@@ -48,7 +48,7 @@ class LockStub:
 
 
 class LockServicer:
-    """Locks that end with a lease.
+    """Locks that are released when their lease expires.
     """
 
     def Lock(self, request, context):
@@ -85,7 +85,7 @@ def add_LockServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Lock:
-    """Locks that end with a lease.
+    """Locks that are released when their lease expires.
     """
 
     @staticmethod

@@ -27,7 +27,7 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class LockStub:
-    """Locks that end with a lease."""
+    """Locks that are released when their lease expires."""
 
     @_typing.overload
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
@@ -38,14 +38,14 @@ class LockStub:
 
 @_typing.type_check_only
 class LockAsyncStub(LockStub):
-    """Locks that end with a lease."""
+    """Locks that are released when their lease expires."""
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     Lock: _aio.UnaryUnaryMultiCallable[_lock_pb2.LockRequest, _lock_pb2.LockResponse]  # type: ignore[assignment]
     Unlock: _aio.UnaryUnaryMultiCallable[_lock_pb2.UnlockRequest, _lock_pb2.UnlockResponse]  # type: ignore[assignment]
 
 class LockServicer(metaclass=_abc_1.ABCMeta):
-    """Locks that end with a lease."""
+    """Locks that are released when their lease expires."""
 
     @_abc_1.abstractmethod
     def Lock(

@@ -30,9 +30,9 @@ class RoundServiceStub:
     """Lets programs that change the same keys share a commit. They get a ticket one after another. Each sees the
     transactions before its own, and builds on their writes. The node then proposes all of them together, in that order.
 
-    A round promises nothing: it is in the memory of one node, and any of its transactions may fail. So each transaction
-    must compare all that it relies on. All methods need read and write access to the whole prefix, and end with
-    the statuses of etcd's API.
+    A round gives no guarantees: it exists only in one node's memory, and any of its transactions may fail. Each
+    transaction must therefore compare every key that it depends on. All methods require read and write access to the
+    whole prefix, and return the statuses of etcd's API.
     """
 
     def __init__(self, channel):
@@ -62,27 +62,27 @@ class RoundServiceServicer:
     """Lets programs that change the same keys share a commit. They get a ticket one after another. Each sees the
     transactions before its own, and builds on their writes. The node then proposes all of them together, in that order.
 
-    A round promises nothing: it is in the memory of one node, and any of its transactions may fail. So each transaction
-    must compare all that it relies on. All methods need read and write access to the whole prefix, and end with
-    the statuses of etcd's API.
+    A round gives no guarantees: it exists only in one node's memory, and any of its transactions may fail. Each
+    transaction must therefore compare every key that it depends on. All methods require read and write access to the
+    whole prefix, and return the statuses of etcd's API.
     """
 
     def Enter(self, request, context):
-        """Waits for the ticket of a prefix. The node takes it back after 0.2 s.
+        """Waits for the ticket of a prefix. The node revokes it after 0.2 s.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Commit(self, request, context):
-        """As etcdserverpb.KV.Txn, and passes the ticket on. The rest of the round sees the transaction before it is applied.
+        """Runs etcdserverpb.KV.Txn, and releases the ticket. The rest of the round sees the transaction before it is applied.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Leave(self, request, context):
-        """Passes the ticket on without a transaction.
+        """Releases the ticket without a transaction.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -118,9 +118,9 @@ class RoundService:
     """Lets programs that change the same keys share a commit. They get a ticket one after another. Each sees the
     transactions before its own, and builds on their writes. The node then proposes all of them together, in that order.
 
-    A round promises nothing: it is in the memory of one node, and any of its transactions may fail. So each transaction
-    must compare all that it relies on. All methods need read and write access to the whole prefix, and end with
-    the statuses of etcd's API.
+    A round gives no guarantees: it exists only in one node's memory, and any of its transactions may fail. Each
+    transaction must therefore compare every key that it depends on. All methods require read and write access to the
+    whole prefix, and return the statuses of etcd's API.
     """
 
     @staticmethod

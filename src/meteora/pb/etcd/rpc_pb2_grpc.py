@@ -391,7 +391,7 @@ class Watch:
 
 
 class LeaseStub:
-    """Keys that end with their owner.
+    """Grants and renews leases, whose keys are deleted on expiry.
     """
 
     def __init__(self, channel):
@@ -428,7 +428,7 @@ class LeaseStub:
 
 
 class LeaseServicer:
-    """Keys that end with their owner.
+    """Grants and renews leases, whose keys are deleted on expiry.
     """
 
     def LeaseGrant(self, request, context):
@@ -498,7 +498,7 @@ def add_LeaseServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Lease:
-    """Keys that end with their owner.
+    """Grants and renews leases, whose keys are deleted on expiry.
     """
 
     @staticmethod

@@ -128,7 +128,7 @@ class WatchServicer(metaclass=_abc_1.ABCMeta):
 def add_WatchServicer_to_server(servicer: WatchServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 
 class LeaseStub:
-    """Keys that end with their owner."""
+    """Grants and renews leases, whose keys are deleted on expiry."""
 
     @_typing.overload
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
@@ -142,7 +142,7 @@ class LeaseStub:
 
 @_typing.type_check_only
 class LeaseAsyncStub(LeaseStub):
-    """Keys that end with their owner."""
+    """Grants and renews leases, whose keys are deleted on expiry."""
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     LeaseGrant: _aio.UnaryUnaryMultiCallable[_rpc_pb2.LeaseGrantRequest, _rpc_pb2.LeaseGrantResponse]  # type: ignore[assignment]
@@ -152,7 +152,7 @@ class LeaseAsyncStub(LeaseStub):
     LeaseLeases: _aio.UnaryUnaryMultiCallable[_rpc_pb2.LeaseLeasesRequest, _rpc_pb2.LeaseLeasesResponse]  # type: ignore[assignment]
 
 class LeaseServicer(metaclass=_abc_1.ABCMeta):
-    """Keys that end with their owner."""
+    """Grants and renews leases, whose keys are deleted on expiry."""
 
     @_abc_1.abstractmethod
     def LeaseGrant(

@@ -1,4 +1,4 @@
-// Keys and values as people read and type them. Bytes are strings with one character for each, as `atob` returns them.
+// Display and parsing of keys and values. Bytes are strings with one character per byte, as `atob` returns them.
 "use strict";
 
 const UTF8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
@@ -17,7 +17,7 @@ function decoded(bytes) {
   }
 }
 
-// Return a key with \xNN for bytes that are no visible characters. So no key can pass for another, or reverse its line.
+// Escape a key's unprintable bytes as \xNN, so that it cannot imitate another key or reverse the text direction.
 function keyText(key) {
   return key.replace(/[\xc0-\xdf][\x80-\xbf]|[\xe0-\xef][\x80-\xbf]{2}|[\xf0-\xf7][\x80-\xbf]{3}|[^ -~]|\\/g, (bytes) => {
     if (bytes === "\\") return "\\\\";

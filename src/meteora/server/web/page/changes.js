@@ -1,12 +1,12 @@
-// One change of a key: what it has changed, and the commands that undo it. The page itself never runs them.
+// The diff and undo commands for one change to a key. The page never runs the commands.
 "use strict";
 
 const CONTEXT_LINES = 2, CONTEXT_CHARACTERS = 60;
 const CHANGED_LINES = 200, CHANGED_CHARACTERS = 500;
-// Bytes of two values that the page compares before the viewer asks for it.
+// Maximum combined size of two values whose diff opens automatically.
 const UNASKED_BYTES = 256 * 1024;
 
-// What has changed
+// Diffs
 
 // Return the lines of two values in one form: formatted JSON if that differs, else text, else rows of bytes.
 function comparedLines(before, after) {
@@ -59,8 +59,8 @@ function differenceElement(before, after) {
 
 // Undo
 
-// Return bytes as one word of a command. Bytes that are no visible ASCII need the $'…' of bash and zsh.
-// So do ' and \: shells differ in which of them end a quote, and fish would run the rest of such a key.
+// Quote bytes as one shell word. Bytes outside printable ASCII need the $'…' of bash and zsh. So do ' and \: shells
+// differ in which of them end a quote, and fish would run the rest of such a key.
 function shellWord(bytes) {
   if (/^[\w./:-]+$/.test(bytes)) return bytes;
   if (!/[^ -~]|['\\]/.test(bytes)) return `'${bytes}'`;
@@ -75,7 +75,7 @@ function undoCommand(...words) {
   return element("code", ["meteora", "undo", ...words, "-a", address, ...user].map(shellWord).join(" "), "command");
 }
 
-// Return the commands that take back a key's change, each after a note that says what else it does.
+// Return the commands that undo a key's change, each after a note that says what else it does.
 async function undoElements(store, key, revision) {
   const whole = undoCommand(`${revision}`), steps = await store.undoPlan(revision);
   if (steps === null) return [note("You may not undo this revision. With another user, run:"), whole];
@@ -84,7 +84,7 @@ async function undoElements(store, key, revision) {
   }
   const isPossible = steps.length > 0 && steps.every((step) => step.action !== "CHANGED");
   const others = steps.filter((step) => step.key !== key && step.action !== "LEASED").length;
-  const offers = isPossible ? [note(`To take back this revision${others ? `, also for ${plural(others, "other key")}` : ""}:`), whole] : [];
+  const offers = isPossible ? [note(`To undo this revision${others ? `, also for ${plural(others, "other key")}` : ""}:`), whole] : [];
   // No argument of a command can have a NUL.
   if ((!isPossible || others) && !key.includes("\0")) {
     const effect = "To return this key, and all keys that begin with it, to their state before this revision:";
@@ -95,7 +95,7 @@ async function undoElements(store, key, revision) {
   return [...offers, note(`The command lists its changes, and asks before it makes them.${tls}`)];
 }
 
-// Return a part that calls `draw` for its elements when it is first opened.
+// Return a collapsed section that calls `draw` for its elements when it is first opened.
 function folded(store, title, draw) {
   const made = box("details", "", element("summary", title));
   made.addEventListener("toggle", () => busy(store, made, async () => made.append(...(await draw()))), { once: true });

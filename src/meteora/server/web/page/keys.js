@@ -1,4 +1,4 @@
-// The views of keys and locks. The address has their state: #prefix=P&key=K, that with &deleted, or #locks.
+// The views of keys and locks. The URL fragment holds their state: #prefix=P&key=K, that with &deleted, or #locks.
 "use strict";
 
 const PAGE_ROWS = 100, PAGE_VERSIONS = 10, PAGE_LOCKS = 20;
@@ -64,7 +64,7 @@ function valueElement(value) {
 
 // Loading
 
-// Replace a part of the page by what `draw` adds to it.
+// Clear a section of the page, and fill it with `draw`.
 function fill(id, draw) {
   readers.get(id)?.close();
   const store = new Store(), part = box("div", "panel");
@@ -79,7 +79,7 @@ async function busy(store, part, work) {
     await work();
   } catch (error) {
     if (store.isClosed) return;
-    if (error.needsLogin) return askForLogin(login.user === null ? "" : "The login has ended.");
+    if (error.needsLogin) return askForLogin(login.user === null ? "" : "Your session has expired.");
     part.append(Object.assign(element("p", errorText(error), "error"), { role: "alert" }));
     if (!(error instanceof Refusal)) reportError(error);
   } finally {
@@ -188,9 +188,9 @@ async function drawKey(key, store, part) {
   if (isEmpty) part.append(note("The history has no earlier version."));
 }
 
-// Without a chosen key: the lock that the prefix is the queue of, or a hint.
+// With no key selected, show the lock whose queue is at the prefix, or a hint.
 async function drawOverview(prefix, store, part) {
-  if (listsDeleted) return part.append(note("Choose a key to see its last value, and how to bring it back."));
+  if (listsDeleted) return part.append(note("Choose a key to see its last value, and how to restore it."));
   const first = await firstChild.then(({ value }) => value, () => null);
   if (first?.key && `${lockOf(first)}/` === prefix) return part.append(await lockElement(store, lockOf(first)));
   part.append(note("Choose a key to see its value and its history."));

@@ -1,15 +1,15 @@
-// The status page: asks /status.json every two seconds and shows the answer. What nodes say becomes text, never HTML.
+// The status page, which polls /status.json every two seconds. Data from nodes is rendered as text, never as HTML.
 "use strict";
 
-const ASK_EVERY_MS = 2000;
-const GIVE_UP_MS = 5000;
+const POLL_INTERVAL_MS = 2000;
+const TIMEOUT_MS = 5000;
 const SVG = "http://www.w3.org/2000/svg";
 // The numbers of a sample, in the order in which they are sent.
 const AT = 0, REQUESTS = 1, WRITES = 2, REQUEST_P50 = 3, REQUEST_P99 = 4, DISK_P99 = 5;
 const PLOTS = [
   { title: "Throughput", unit: "per second", series: [["requests here", REQUESTS], ["writes applied", WRITES]] },
-  { title: "Request time", unit: "ms", series: [["median", REQUEST_P50], ["99 %", REQUEST_P99]] },
-  { title: "Write to the log", unit: "ms", series: [["99 %", DISK_P99]] },
+  { title: "Request latency", unit: "ms", series: [["median", REQUEST_P50], ["99 %", REQUEST_P99]] },
+  { title: "Log write latency", unit: "ms", series: [["99 %", DISK_P99]] },
 ];
 const CLASSES = ["first", "second"];
 
@@ -17,10 +17,10 @@ const PLOT_MINUTES = 5;
 let heardAt = null;
 let shownVersion = null;
 let wake = () => {};
-// What is on the page, by the part of it.
+// The displayed data, by section.
 const shown = {};
 
-// What has not changed is left alone: so it can be selected and keeps the focus, and screen readers don't say it again.
+// Skip unchanged text, so that it keeps its selection and focus, and screen readers don't repeat it.
 function setText(node, text) {
   if (node.textContent !== text) node.textContent = text;
 }
@@ -38,7 +38,7 @@ function short(value) {
   return value >= 100 ? value.toFixed(0) : value >= 10 ? value.toFixed(1) : value.toFixed(value ? 2 : 0);
 }
 
-// Where the page of a member is, as this browser reaches it: one that listens everywhere is on this page's host.
+// Return the URL of a member's page. A wildcard address is replaced by this page's host.
 function pageOf(address) {
   const port = address.slice(address.lastIndexOf(":") + 1), host = address.slice(0, address.lastIndexOf(":"));
   const nowhere = ["0.0.0.0", "[::]", "::", ""].includes(host);
@@ -91,7 +91,7 @@ function showStore(store) {
 
 function makeRow(id) {
   const row = element("tr"), name = element("th");
-  // Said outright, because a phone's layout takes what a table is from it.
+  // Roles are explicit, because the mobile layout removes the implicit table semantics.
   row.role = "row";
   row.dataset.node = id;
   name.scope = "row";
@@ -138,7 +138,7 @@ function showMembers(status) {
   if (isNew("members", status.members.map((each) => each.id))) body.replaceChildren(...wanted);
 }
 
-// The least round number that is not below.
+// Round up to a convenient axis limit.
 function roundUp(value) {
   const power = 10 ** Math.floor(Math.log10(value));
   return power * [1, 1.5, 2, 3, 4, 5, 6, 8, 10].find((each) => each * power >= value * 0.999);
@@ -151,7 +151,7 @@ function line(samples, which, top, now, seconds) {
     const value = sample[which];
     if (value === null) { isDrawing = false; continue; }
     path += `${isDrawing ? "L" : "M"}${x(sample[AT])} ${(98 - 96 * value / top).toFixed(2)}`;
-    // One alone is a dot.
+    // Draw an isolated sample as a dot.
     if (!isDrawing) path += "h0.3";
     isDrawing = true;
   }
@@ -194,7 +194,7 @@ function makePlot(plot) {
 function showPlots(status) {
   const plots = byId("plots");
   if (!plots.children.length) plots.append(...PLOTS.map(makePlot));
-  // As far back as there is something, in whole minutes.
+  // Cover the available samples, in whole minutes.
   const age = status.samples.length ? status.now - status.samples[0][AT] - status.sample_seconds : 0;
   const seconds = 60 * Math.min(Math.max(Math.ceil(age / 60), 1), PLOT_MINUTES);
   PLOTS.forEach((plot, at) => drawPlot(plots.children[at], plot, status.samples, status.now, seconds));
@@ -212,7 +212,7 @@ function showEvents(events) {
 }
 
 function show(status) {
-  // What it says may have another form by now.
+  // Another version may use a different JSON format.
   if (shownVersion !== null && status.version !== shownVersion) return location.reload();
   shownVersion = status.version;
   showPlace(status);
@@ -229,42 +229,42 @@ function showTitle(isWrong) {
   document.title = `Meteora ${byId("node").textContent}${isWrong ? " (!)" : ""}`;
 }
 
-// What was heard last stays, and is seen to be old.
+// Show the connection state. After a failed poll, the last data remains and is marked as stale.
 function showLive(status) {
   const isHeard = status !== null, isLive = isHeard && status.has_majority;
-  const lost = heardAt === null ? "does not answer" : `has not answered since ${moment(heardAt / 1000).slice(11)}`;
+  const lost = heardAt === null ? "is not responding" : `has not responded since ${moment(heardAt / 1000).slice(11)}`;
   byId("live").className = isLive ? "" : "lost";
   byId("main").classList.toggle("old", !isHeard);
-  setText(byId("live"), isLive ? "Live" : isHeard ? "No leader with a majority" : `This node ${lost}; asking again`);
+  setText(byId("live"), isLive ? "Live" : isHeard ? "No leader with a quorum" : `This node ${lost}; retrying`);
   if (!isHeard) showTitle(true);
 }
 
-async function heard() {
+async function fetchStatus() {
   try {
-    const response = await fetch("/status.json", { cache: "no-store", signal: AbortSignal.timeout(GIVE_UP_MS) });
+    const response = await fetch("/status.json", { cache: "no-store", signal: AbortSignal.timeout(TIMEOUT_MS) });
     return response.ok ? await response.json() : null;
   } catch {
     return null;
   }
 }
 
-async function ask() {
-  const status = await heard();
+async function poll() {
+  const status = await fetchStatus();
   if (status !== null) heardAt = Date.now();
   showLive(status);
   if (status !== null) show(status);
 }
 
-// One question at a time, and none while nobody sees the page.
-async function askForEver() {
+// Send one request at a time, and none while the page is hidden.
+async function pollForever() {
   for (;;) {
-    if (!document.hidden) await ask().catch(reportError);
+    if (!document.hidden) await poll().catch(reportError);
     await new Promise((resolve) => {
       wake = resolve;
-      setTimeout(resolve, ASK_EVERY_MS);
+      setTimeout(resolve, POLL_INTERVAL_MS);
     });
   }
 }
 
 document.addEventListener("visibilitychange", () => wake());
-askForEver();
+pollForever();

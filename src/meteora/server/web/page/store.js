@@ -1,4 +1,4 @@
-// Reads of the store by the node's ordinary API, with the viewer's login. Nothing here writes a key.
+// Reads the store through the node's ordinary API, with the viewer's login. Nothing here writes a key.
 // Keys and values are bytes (bytes.js); revisions and lease ids are BigInts.
 "use strict";
 
@@ -12,7 +12,7 @@ const QUEUE_KEYS = 100;
 const LEASES_AT_ONCE = 20;
 // Pages of the history after which a search waits for the viewer.
 const SEARCHED_PAGES = 5;
-// The item of a generator that has more, but must not go on by itself.
+// A marker that a generator yields when it has more items, but the user must request them.
 const PAUSE = Symbol("pause");
 const HISTORY = "/meteora.history.HistoryService/History";
 
@@ -80,7 +80,7 @@ function folderOf(key, prefix) {
   return slash < 0 ? null : key.slice(0, slash + 1);
 }
 
-// The reads of one view. `close` ends those that are under way.
+// The reads of one view. `close` aborts those in flight.
 class Store {
   #aborter = new AbortController();
   #readable = null;
@@ -94,7 +94,7 @@ class Store {
       headers: { "content-type": "application/json", ...(login.token && { authorization: `Bearer ${login.token}` }) },
       body: JSON.stringify(request, (_, value) => (typeof value === "bigint" ? `${value}` : value)),
       signal: this.#aborter.signal,
-    }).catch(() => { throw new Refusal("this node does not answer"); });
+    }).catch(() => { throw new Refusal("this node is not responding"); });
     if (response.ok) return response.json();
     const { message = `HTTP status ${response.status}` } = await response.json().catch(() => ({}));
     throw new Refusal(message, response.status);
@@ -236,7 +236,7 @@ class Store {
     return Number(reply.unixMs?.[0] ?? 0) / 1000;
   }
 
-  // Return the seconds that a lease has left, and those that it was granted; null if it has ended or is hidden.
+  // Return the seconds that a lease has left, and those that it was granted; null if it has expired or is hidden.
   async lease(id, { withKeys = false } = {}) {
     const reply = await this.call("/v3/lease/timetolive", { ID: id, keys: withKeys }).catch((error) => {
       if (!error.isDenied) throw error;

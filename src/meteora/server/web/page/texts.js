@@ -1,4 +1,4 @@
-// The layout of JSON, and the differences between two texts. Nothing here touches the page.
+// JSON formatting and text diffs. Nothing here touches the page.
 "use strict";
 
 // A longer or deeper value stays as it is stored: each level indents all lines within it.
@@ -7,7 +7,7 @@ const JSON_TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[{}[\],:]|[^\s{}[\]
 // Removed and added lines after which a comparison gives up. Its work grows with their square.
 const DIFFERING_LINES = 1000;
 
-// Return an object or array of JSON with a line for each item; null for any other text.
+// Format a JSON object or array with one item per line; null for any other text.
 // Only white space changes. `JSON.stringify` would round numbers, reorder and drop keys, and rewrite escapes.
 function formattedJson(text) {
   if (text.length > JSON_CHARACTERS || !/^\s*[[{]/.test(text)) return null;
