@@ -16,7 +16,7 @@ DEADLINE = 100.0
 
 def with_rounds(story: Callable[[ReadRounds], None]) -> None:
     async def run() -> None:
-        story(ReadRounds(asyncio.get_running_loop(), node_id=1, instance_id=5, running=[]))
+        story(ReadRounds(asyncio.get_running_loop(), node_id=1, run_id=5, running=[]))
 
     asyncio.run(run())
 
@@ -173,7 +173,7 @@ def test_answer_confirms_the_reads_of_earlier_rounds_too() -> None:
 def test_answer_to_another_run_of_the_node_confirms_nothing() -> None:
     async def run() -> None:
         loop = asyncio.get_running_loop()
-        before, rounds = (ReadRounds(loop, node_id=1, instance_id=instance, running=[]) for instance in (4, 5))
+        before, rounds = (ReadRounds(loop, node_id=1, run_id=instance, running=[]) for instance in (4, 5))
         for each in (before, rounds):
             each.add(b"a", DEADLINE)
         late = before.begin_round(now=1.0)
@@ -348,7 +348,7 @@ def test_long_keys_are_bounded_until_they_are_answered(monkeypatch: pytest.Monke
     monkeypatch.setattr(module, "MAX_LONG_KEYS_BYTES", 2 * 2000)
 
     async def story() -> None:
-        rounds = ReadRounds(asyncio.get_running_loop(), node_id=1, instance_id=5, running=[])
+        rounds = ReadRounds(asyncio.get_running_loop(), node_id=1, run_id=5, running=[])
         first, _ = rounds.add(bytes(2000), DEADLINE), rounds.add(bytes(2000), DEADLINE)
         with pytest.raises(Overloaded, match="reads with 4000 bytes of long keys are pending: try again later"):
             rounds.add(bytes(2000), DEADLINE)
