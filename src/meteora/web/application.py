@@ -66,7 +66,9 @@ class WebApplication:
     def too_long(self, method: str, target: str) -> Response:
         """Return the response to a request whose body is longer."""
         limit = self.body_bytes(method, target)
-        return self._refusal(method, path_of(target)) or text_response(413, f"a body has at most {limit} bytes here")
+        return self._refusal(method, path_of(target)) or text_response(
+            413, f"request body is too large: the limit is {limit} bytes"
+        )
 
     def take_in(self, count: int) -> bool:
         """Reserve memory for `count` bytes of a body, and return whether there is enough. `let_go` frees it."""
@@ -98,7 +100,7 @@ class WebApplication:
             return text_response(503, "the request was cancelled by the server")
         except Exception:  # noqa: BLE001  the client gets a response to any error
             _log.exception("request failed", method=request.method, path=request.path)
-            return text_response(500, "internal error: see the log of the node")
+            return text_response(500, "internal error: see the node's log")
         finally:
             self._answered[is_call] -= 1
 

@@ -91,7 +91,9 @@ class Http2Gateway:
                     if len(body) % BODY_STEP_BYTES < len(data):
                         timeout.reschedule(asyncio.get_running_loop().time() + BODY_SECONDS)
         except TimeoutError:
-            raise _Refused(text_response(408, f"the body did not come within {BODY_SECONDS:g} s")) from None
+            raise _Refused(
+                text_response(408, f"timed out after {BODY_SECONDS:g} s while reading the request body")
+            ) from None
         finally:
             application.let_go(len(body))
         return bytes(body)
@@ -125,7 +127,7 @@ async def _drained(stream: ServerStream) -> None:
             with suppress(TimeoutError):
                 async with asyncio.timeout(WRITE_SECONDS):
                     return await stream.drained()
-        raise StreamEnded("the client does not read", 0)
+        raise StreamEnded("the client reads too slowly", 0)
     finally:
         if stream.ending is not None:
             stream.on_ended = None

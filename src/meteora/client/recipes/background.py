@@ -148,7 +148,9 @@ class _Task(Generic[T]):
         """Start the task."""
         self._loop.start()
         if not self._loop.can_wait:
-            raise RuntimeError("the client's own thread can't wait for the client, as in a `__del__` method")
+            raise RuntimeError(
+                "can't make a blocking call from the client's background thread, for example in a `__del__` method"
+            )
         self._loop.call(lambda: self._create(work))
 
     def _create(self, work: Callable[[], Coroutine[Any, Any, T]]) -> None:

@@ -182,7 +182,7 @@ class Shared(_Lasting[AsyncShared], SharedMapping, Generic[Parsed_co]):
         nothing but `state`. If it raises, nothing changes. At the deadline, raises `NotApplied` or `OutcomeUnknown`.
         """
         if _running_for.get() is self._background:
-            raise RuntimeError("a function of `shared.run` can't wait for its own client: use only its `state`")
+            raise RuntimeError("a function passed to `shared.run` can't wait for its own client: use only its `state`")
         shared, call = self._here(), SharedCall(function, args, kwargs)
         call.context.run(_running_for.set, self._background)
         # If the client is closed, only the call knows whether its writes were sent.

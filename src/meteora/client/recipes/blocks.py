@@ -33,7 +33,7 @@ class Hint:
             raise AttributeError(f"{name!r} exists only inside a block: write `{self.statement}:`{self.alternative}")
 
         def _refuse(self, *_: object) -> NoReturn:
-            raise TypeError(f"this needs a block: write `{self.statement}:`{self.alternative}")
+            raise TypeError(f"this object is a context manager: write `{self.statement}:`{self.alternative}")
 
         __await__ = __iter__ = __aiter__ = __getitem__ = _refuse
 
@@ -70,7 +70,7 @@ class _AsyncBlock(Hint, _AsyncGeneratorContextManager[T]):
 
 def warn_after_block(name: str) -> None:
     """Warn of a read of a mirror or shared state that no longer follows the store."""
-    warn(f"the block of this {name} has ended, so its values may be old: read it in the block, or use it without one")
+    warn(f"the block of this {name} has ended, so it may be stale: read it inside the block, or don't use `with`")
 
 
 def block_ended(name: str) -> NotApplied:

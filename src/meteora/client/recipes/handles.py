@@ -11,7 +11,7 @@ from meteora.client.recipes.residents import F, residents_of
 
 T = TypeVar("T")
 
-IN_BLOCK: Final = "this object is in a `with` block already: ask the client for another one"
+IN_BLOCK: Final = "this object is already in use by a `with` block: get a new one from the client"
 
 
 class Source(NamedTuple, Generic[T]):

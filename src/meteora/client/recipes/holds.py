@@ -126,7 +126,7 @@ class Holds(Generic[B]):
             message = f"lock {self._name} was never taken: use it in a `with` block, or call `acquire`"
             warnings.warn(message, ResourceWarning, stacklevel=2, source=self)
         elif any(each.way is not Way.ACQUIRE and each.is_held for each in self._open):
-            log_warning("a dropped block releases its lock", lock=self._name, remedy="use `with` or `acquire`")
+            log_warning("releasing lock of garbage-collected handle", lock=self._name, remedy="use `with` or `acquire`")
 
     def begin(self, way: Way, caller: object, frame: FrameType) -> Hold:
         """Return a new hold. Raise `LockBusy` if the caller would wait for itself, as a reader can behind a writer."""
@@ -142,7 +142,7 @@ class Holds(Generic[B]):
         if len(own) >= self._kind.limit:
             message = f"{own[0]}, which is this task or thread: locks are not reentrant"
             if self._kind.is_semaphore and way is Way.ACQUIRE and not self._waits_for_own:
-                message += ". If others release the places, set `wait_seconds`, which can be `math.inf`"
+                message += ". If other threads or tasks release the slots, set `wait_seconds`, which can be `math.inf`"
             raise LockBusy(message)
         return Hold(way, caller, _generators(frame)[0], _wrapper(frame), weakref.ref(self))
 
@@ -175,7 +175,7 @@ class Holds(Generic[B]):
         opened = list(self._open.copy())
         if len(opened) != 1 or opened[0].way is not Way.ENTER or opened[0].wrapper not in {None, _wrapper(frame)}:
             return []
-        log_warning("`release` ends a lock that another caller has entered", lock=self._name, remedy="use `acquire`")
+        log_warning("releasing a lock that another caller has entered", lock=self._name, remedy="use `acquire`")
         return opened
 
     def to_exit(self, caller: object, frame: FrameType, entered: Hold | None) -> list[Hold]:

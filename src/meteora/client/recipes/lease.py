@@ -147,7 +147,7 @@ class HeldLease(AsyncLease):
             raise self._lost()
 
     def _lost(self) -> LeaseLost:
-        silence = f"{self.ttl_seconds} s without contact: no node answered, or this process stood still"
+        silence = f"{self.ttl_seconds} s without contact: no node answered, or this process was paused"
         why = self._why_lost or self._refusal or silence if self._home.is_here else FORKED
         if self.lock_name:
             return LockLost(f"lock {self.lock_name} is lost: {why}", self.lease_id)
@@ -388,7 +388,7 @@ class HeldLease(AsyncLease):
 
         response = await self.calls.call(LEASE_KEEP_ALIVE, request, self.seconds_left)
         if not response.TTL:
-            self.lose("the cluster has ended it")
+            self.lose("it has expired or was revoked")
         elif self.seconds_left:
             self._extend(sent_at, response.TTL)
 
@@ -451,7 +451,7 @@ async def grant(calls: AsyncCalls, ttl_seconds: float) -> HeldLease:
         lease = HeldLease(calls, response.ID, response.TTL, sent_at)
         if lease.seconds_left:
             return lease
-    raise NotApplied(f"the cluster answers too slowly for a lease of {ttl_seconds:g} s: choose a longer time to live")
+    raise NotApplied(f"the cluster responds too slowly for a lease of {ttl_seconds:g} s: choose a longer time to live")
 
 
 def ungranted(calls: AsyncCalls, ttl_seconds: float) -> HeldLease | None:

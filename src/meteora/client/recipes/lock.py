@@ -254,7 +254,7 @@ class _Applicant:
         request = rpc_pb2.TxnRequest(compare=[lock.held.to_message()], success=[self._read_last(lock.fence - 1)])
         response = await self._calls.ask(READ_TRANSACTION, request)
         if not response.succeeded:
-            raise LeaseLost(f"the place in the queue of lock {self._name} is lost")
+            raise LeaseLost(f"this client's key is no longer in the queue of lock {self._name}")
         return self._blockers_in(response), response.header.revision
 
     def _read_last(self, max_created: int = 0) -> rpc_pb2.RequestOp:

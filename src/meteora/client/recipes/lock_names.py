@@ -21,8 +21,8 @@ class LockNames:
             longer, shorter = (name, other) if len(name) > len(other) else (other, name)
             if longer.startswith(f"{shorter}/"):
                 raise ValueError(
-                    f"locks {shorter} and {longer} exclude each other, because the keys under {shorter}/ are the queue"
-                    f" of lock {shorter}: give one of them another name"
+                    f"locks {shorter} and {longer} conflict, because the keys under {shorter}/ are the queue of lock "
+                    f"{shorter}: rename one of them"
                 )
         self._used[name] += 1
         try:

@@ -160,7 +160,7 @@ class AsyncMirror(LiveMapping, Generic[Parsed_co]):
         checked_wait(wait_seconds)
         if not isinstance(revision, int) or isinstance(revision, Count | bool) or revision < 0:
             if isawaitable(revision):
-                raise TypeError("the write has not been made: pass what `await` returns for it")
+                raise TypeError("the write was not awaited: `await` it and pass the result")
             revision = 0
         if revision and revision <= self._revision:
             return self.now

@@ -129,12 +129,12 @@ class Monitor:
         if self._calls.lease_clock() - self._checked_at > STALLED_SECONDS:
             cause = "the event loop has not run: with AsyncClient, await the mirror at each use"
         elif self._parser.busy_seconds > STALLED_SECONDS:
-            cause = "`parse` has not returned: it must be short"
+            cause = "`parse` has not returned: it must be fast"
         else:
             return
         if cause not in self._logged:
             self._logged.add(cause)
-            log_warning("settings may be old", prefix=self._prefix, cause=cause)
+            log_warning("settings may be stale", prefix=self._prefix, cause=cause)
 
     def _note_running(self) -> None:
         now = self._calls.lease_clock()

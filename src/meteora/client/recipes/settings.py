@@ -57,7 +57,7 @@ class Settings:
             raise TypeError(f"parse is {parse!r}: expected a function without `async` or `yield`")
         self.has_function = parse is not None
         self.valid: tuple[object] | None = None
-        self.error: BaseException = AttributeError("there are no settings without a function: pass one as `parse`")
+        self.error: BaseException = AttributeError("`settings` is not available: pass a function as `parse`")
         self._prefix = key_text(prefix)
         self._parse = parse
         self._decode = decode
@@ -192,7 +192,10 @@ class Parser:
                 self._wait_for(version.number, READ_SECONDS - self.busy_seconds)
         if settings.valid is None and self._version is not None:
             if threading.get_ident() in self._parsing_since:
-                raise RuntimeError("there are no settings until `parse` returns: it can't read them, not even by a log")
+                raise RuntimeError(
+                    "there are no settings until `parse` returns: don't read them from `parse`, or from a log filter "
+                    "or handler that it triggers"
+                )
             # The cause may have passed, such as an unfinished import.
             self._parse(self._version, _interrupts_caller)
         if settings.valid is None:

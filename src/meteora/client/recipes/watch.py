@@ -171,7 +171,7 @@ class ChangeStream(AsyncChanges):
         cluster_id = response.header.cluster_id or self._cluster_id  # etcd's gRPC proxy may leave it out.
         if self._cluster_id and cluster_id != self._cluster_id:
             self.close()
-            raise self._missing("another cluster is there")
+            raise self._missing("the cluster was replaced")
         self._cluster_id = cluster_id
         events = self._events_of(response)
         if self._is_etcd:
@@ -206,7 +206,7 @@ class ChangeStream(AsyncChanges):
         self.close()
         if response.compact_revision:
             advice = "" if self._is_etcd else f". {HISTORY_ADVICE}"
-            raise self._missing(f"the cluster keeps those from {response.compact_revision} on{advice}")
+            raise self._missing(f"the cluster's history starts at revision {response.compact_revision}{advice}")
         words = response.cancel_reason.partition("desc = ")[2] or response.cancel_reason
         failure = failure_of_status(StatusCode.INVALID_ARGUMENT, words, None)
         if failure.error is PermissionDenied and self._is_etcd and not self._was_denied:
