@@ -1,14 +1,13 @@
-"""Plain HTTP on a port that also speaks gRPC: requests, responses, and the routes between them.
+"""Plain HTTP on a port that also serves gRPC: requests, responses and routing.
 
-`messages` has the types of requests and responses. `application` finds the handler of a request, and keeps the rules
-that hold for all. `over_http2` passes on requests that arrive by HTTP/2, and `meteora.http1` those by HTTP/1.1.
+`messages` defines the request and response types. `application` routes requests to handlers and enforces the shared
+limits. `over_http2` adapts HTTP/2 requests, and `meteora.http1` adapts HTTP/1.1 requests.
 
 Rules:
 
-- A handler gets a whole request, and does not know the version of HTTP.
-- Each kind of memory that a client can occupy has a limit, which is a constant with a name. A client that reads too
-  slowly is disconnected.
-- GET and HEAD change nothing: a browser sends them for any page that asks it to.
+- A handler receives a complete request and is independent of the HTTP version.
+- All memory that a client can consume is bounded by named limits. A client that reads too slowly is disconnected.
+- GET and HEAD have no side effects, because any web page can make a browser send them.
 """
 
 from meteora.web.application import Handler, WebApplication

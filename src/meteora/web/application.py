@@ -1,7 +1,7 @@
-"""The routes of a port, from paths and methods to handlers.
+"""HTTP routing from paths and methods to handlers.
 
-Rule: each request gets a response, whatever its handler does. The log has the details of an internal error; the client
-learns only that there was one.
+Rule: every request gets a response, even if its handler fails. The details of an internal error are logged, but not
+sent to the client.
 """
 
 import asyncio
@@ -15,70 +15,71 @@ from meteora.web.origins import Origins
 Handler = Callable[[Request], Awaitable[Response]]
 
 MAX_REQUESTS: Final = 1024
-"""Requests in progress on all connections: this many calls (POST), and this many reads. They have separate limits,
-because a node on which calls wait for a leader would otherwise fail its probes."""
+"""Maximum concurrent requests across all connections, counted separately for POST and for other methods. Otherwise POST
+requests that are waiting for a leader could make the node fail its health probes.
+"""
 
 MAX_BODIES_BYTES: Final = 64 << 20
-"""Bytes of all incomplete requests. The application rejects a request that would exceed them."""
+"""Maximum total bytes of partially received request bodies. A request that would exceed this is rejected."""
 
 _log = get_logger("web")
 
 
 class WebApplication:
-    """The HTTP service of one port. `max_body_bytes` is the longest body of a request."""
+    """The HTTP service on one port. `max_body_bytes` is the maximum request body size."""
 
     def __init__(self, max_body_bytes: int, origins: Iterable[str] = ()) -> None:
-        """`origins`: other sites' pages that may use this port."""
+        """Create an application without routes. `origins` lists the allowed CORS origins."""
         self.max_body_bytes = max_body_bytes
         self.origins = Origins(origins)
         self.bodies_bytes = 0
-        """Bytes of incomplete requests."""
+        """Total bytes of partially received request bodies."""
         self._handlers: dict[str, dict[str, Handler]] = {}
         """Handlers by path and method."""
         self._streams: set[str] = set()
-        """Paths whose responses go on until the client disconnects."""
+        """Paths whose responses stream until the client disconnects."""
         self._answered = [0, 0]
-        """Requests in progress: reads, and calls."""
+        """The number of requests in progress: non-POST at index 0, and POST at index 1."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_stopping = False
 
     def add(self, method: str, path: str, handler: Handler, *, is_stream: bool = False) -> None:
-        """Register a handler. One for GET answers HEAD as well.
+        """Register a handler. A GET handler also serves HEAD.
 
-        `is_stream`: the response goes on until the client disconnects, so a client that ends its half of the connection
-        has gone.
+        `is_stream` means that the response streams until the client disconnects. A half-closed connection then counts
+        as a disconnect.
         """
         self._handlers.setdefault(path, {})[method] = handler
         if is_stream:
             self._streams.add(path)
 
     def is_stream(self, target: str) -> bool:
-        """Return whether the response for a target goes on until the client disconnects."""
+        """Return whether the response for `target` streams until the client disconnects."""
         return path_of(target) in self._streams
 
     def body_bytes(self, method: str, target: str) -> int:
-        """Return the longest body that a request may have.
+        """Return the maximum body size for a request, or 0 if the request has no handler.
 
-        A body of GET is read and has no effect, because Patroni asks for the version with one.
+        A GET body is read and ignored, because Patroni sends one with its version request.
         """
         return 0 if self._refusal(method, path_of(target)) else self.max_body_bytes
 
     def too_long(self, method: str, target: str) -> Response:
-        """Return the response to a request whose body is longer."""
+        """Return the response to a request whose body exceeds `body_bytes`."""
         limit = self.body_bytes(method, target)
         return self._refusal(method, path_of(target)) or text_response(
             413, f"request body is too large: the limit is {limit} bytes"
         )
 
     def take_in(self, count: int) -> bool:
-        """Reserve memory for `count` bytes of a body, and return whether there is enough. `let_go` frees it."""
+        """Reserve `count` bytes for a request body, and return whether they fit. `let_go` releases them."""
         if self.bodies_bytes + count > MAX_BODIES_BYTES:
             return False
         self.bodies_bytes += count
         return True
 
     def let_go(self, count: int) -> None:
-        """Free the memory of `count` bytes, whose request is complete or was dropped."""
+        """Release `count` reserved bytes once their request is fully received or dropped."""
         self.bodies_bytes -= count
 
     async def respond(self, request: Request) -> Response:
@@ -105,7 +106,7 @@ class WebApplication:
             self._answered[is_call] -= 1
 
     def _find(self, request: Request, count: int) -> Handler:
-        """Return the handler of a request, or one that rejects it, with `count` requests in progress."""
+        """Return the request's handler, or one that rejects it. `count` is checked against `MAX_REQUESTS`."""
         if self._is_stopping:
             return _constant(text_response(503, "the server is stopping"))
         if count > MAX_REQUESTS:
@@ -116,7 +117,7 @@ class WebApplication:
         return _constant(refusal) if refusal else self._handlers[request.path][_asked(request.method)]
 
     def _refusal(self, method: str, path: str) -> Response | None:
-        """Return the response to a request that has no handler; None if it has one."""
+        """Return a 404 or 405 response if the request has no handler, and None otherwise."""
         handlers = self._handlers.get(path)
         if handlers is None:
             return text_response(404, "there is no such page")
@@ -128,7 +129,7 @@ class WebApplication:
     # Tasks
 
     def run(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Run the task that answers one request. The caller cancels it if the client disconnects."""
+        """Start the task that serves one request. The caller cancels it if the client disconnects."""
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._ended)
@@ -144,13 +145,13 @@ class WebApplication:
         self._is_stopping = True
 
     async def wait_for_end(self) -> None:
-        """Wait until all requests have ended. Call it after all connections have ended."""
+        """Wait until all request tasks have finished. Call this after all connections are closed."""
         while self._tasks:
             await asyncio.wait(self._tasks)
 
 
 def crowded() -> Response:
-    """Return the response to a request whose body exceeds the memory for incomplete requests."""
+    """Return the 503 response for a request whose body would exceed the shared `MAX_BODIES_BYTES` budget."""
     return text_response(503, "too many incomplete requests: try again later")
 
 

@@ -1,4 +1,4 @@
-"""Requests and responses, the same for all versions of HTTP."""
+"""Request and response types, independent of the HTTP version."""
 
 import re
 from collections.abc import AsyncGenerator
@@ -10,22 +10,22 @@ from urllib.parse import parse_qs
 from meteora.tls import PeerCertificate
 
 Headers = list[tuple[bytes, bytes]]
-"""Pairs of a name in lower case and a value."""
+"""(name, value) pairs with lowercase names."""
 
 BODY_SECONDS: Final = 30.0
 BODY_STEP_BYTES: Final = 256 << 10
-"""Seconds for each so many bytes of a request's body to arrive. A trickle can't keep a connection for long."""
+"""Bytes of a request body that must arrive every `BODY_SECONDS`, so that a slow client can't tie up a connection."""
 
 WRITE_SECONDS: Final = 30.0
 """Seconds for a client to read each `BODY_STEP_BYTES` of a response."""
 
 MAX_QUERY_FIELDS: Final = 64
-"""Fields in the query of one request; no page of a node has a tenth of them."""
+"""Maximum fields in a query string, far more than any endpoint needs."""
 
 PLAIN: Final = b"text/plain; charset=utf-8"
 
 _WITHOUT_CONTENT: Final = frozenset([204, 304])
-"""Statuses of responses that never have a body (RFC 9110, sections 15.3.5 and 15.4.5)."""
+"""Status codes whose responses never have a body (RFC 9110, sections 15.3.5 and 15.4.5)."""
 
 _ABSOLUTE: Final = re.compile("https?://([^/?#]*)(.*)", re.IGNORECASE | re.DOTALL)
 
@@ -42,16 +42,16 @@ class Request:
     peer: tuple[str, int] | None = None
     """Host and port of the client."""
     certificate: PeerCertificate | None = None
-    """The client's verified certificate; None if it has shown none, or there is no TLS."""
+    """The verified client certificate, or None if the client presented none or TLS is off."""
 
     @property
     def path(self) -> str:
-        """Return the target without its query, as the client sent it."""
+        """The target's path, without the query string and without percent-decoding."""
         return path_of(self.target)
 
     @property
     def query(self) -> dict[str, list[str]]:
-        """Return the values under each name; none if the query is malformed."""
+        """The query parameters by name. Empty if the query string can't be parsed or has too many fields."""
         try:
             query = split_target(self.target)[1].partition("?")[2]
             return parse_qs(query, keep_blank_values=True, max_num_fields=MAX_QUERY_FIELDS)
@@ -71,16 +71,16 @@ class Response:
     headers: Headers = field(default_factory=list)
     body: bytes = b""
     stream: AsyncGenerator[bytes, None] | None = None
-    """The rest of the body in pieces, which are sent as soon as they are ready. Its length is not known ahead."""
+    """The rest of the body as chunks, each sent as soon as it is ready. The total length is not known in advance."""
 
     async def close(self) -> None:
-        """End the stream, whether or not the client has got all of it."""
+        """Close the body stream, whether or not the client has received all of it."""
         if self.stream is not None:
             await self.stream.aclose()
 
     def head(self) -> Headers:
-        """Return all headers but those about the connection."""
-        # Without this header, a browser may guess that a response is a page or a script.
+        """Return all response headers except the connection-specific ones."""
+        # Without this header, a browser may interpret a response as HTML or as a script.
         safe = (b"x-content-type-options", b"nosniff")
         headers = [(b"date", formatdate(usegmt=True).encode()), safe, *self.headers]
         if self.status not in _WITHOUT_CONTENT and self.stream is None:
@@ -89,20 +89,20 @@ class Response:
 
 
 def text_response(status: int, text: str, *headers: tuple[bytes, bytes]) -> Response:
-    """Return a response with a message for people."""
+    """Return a plain-text response with a human-readable message."""
     return Response(status, [(b"content-type", PLAIN), (b"cache-control", b"no-store"), *headers], f"{text}\n".encode())
 
 
 def path_of(target: str) -> str:
-    """Return the path in the target of a request, as it was sent."""
+    """Return the path of a request target, without percent-decoding."""
     return split_target(target)[1].partition("?")[0]
 
 
 def split_target(target: str) -> tuple[str | None, str]:
-    """Return the host that the target of a request names, None if it names none, and the path with the query.
+    """Split a request target into its host (None if absent) and its path with the query string.
 
-    Only `http://host/path` names a host. `//host/path` is a path, as proxies read it: it must not get past a proxy that
-    protects `/path`.
+    Only the absolute form, such as `http://host/path`, has a host. `//host/path` is treated as a path, as proxies do,
+    so that it can't bypass a proxy that protects `/path`.
     """
     absolute = _ABSOLUTE.fullmatch(target)
     if absolute is None:

@@ -1,11 +1,11 @@
-"""Pages of other sites: those that `--cors` allows, and detection of the others.
+"""Cross-origin requests: CORS for the origins that `--cors` allows, and detection of all others.
 
-A browser lets a page read a response only if the response names the origin of that page. Before a request that no form
-could send, it asks by OPTIONS whether it may (the CORS protocol, fetch.spec.whatwg.org).
+A browser lets a page read a cross-origin response only if the response allows the page's origin. Before a request that
+an HTML form could not send, it sends an OPTIONS preflight request (the CORS protocol, fetch.spec.whatwg.org).
 
-A browser names the page's origin whenever it sends a POST; other programs name none. The page of another site has
-another origin than the host of the request. By DNS rebinding, a site can make its own name lead to this node, and then
-both are the same. So for browsers the host must be an address or localhost, which no site can redirect.
+Browsers send an `Origin` header with every POST, while other clients don't. In a cross-origin request, `Origin` differs
+from `Host`. With DNS rebinding, however, a site can point its own name at this node, and the two then match. For
+browsers, the host must therefore be an IP address or localhost, which no site can rebind.
 """
 
 from collections.abc import Iterable
@@ -18,14 +18,14 @@ from meteora.web.messages import Headers, Request, Response
 ANY: Final = b"*"
 
 _SECONDS: Final = b"600"
-"""Time for which a browser remembers the answer to OPTIONS."""
+"""Seconds for which a browser may cache a preflight response."""
 
 
 class Origins:
-    """Origins of pages that may use a node."""
+    """The allowed CORS origins."""
 
     def __init__(self, names: Iterable[str] = ()) -> None:
-        """`names`: origins as browsers write them, `https://example.org:8443`; or `*` for all pages."""
+        """Allow the origins in `names`, such as `https://example.org:8443`, or `*` for any origin."""
         self._names = frozenset(name.lower().encode() for name in names)
 
     def allow(self, request: Request) -> bool:
@@ -39,7 +39,7 @@ class Origins:
         return [(b"access-control-allow-origin", origin), (b"vary", b"origin")] if origin is not None else []
 
     def preflight(self, request: Request) -> Response:
-        """Return the response to OPTIONS: the page may send the request that it has announced."""
+        """Return a preflight response that allows GET, HEAD, POST and the requested headers."""
         asked = request.header(b"access-control-request-headers") or b"authorization, content-type"
         allowed = [
             (b"access-control-allow-methods", b"GET, HEAD, POST"),
@@ -53,7 +53,7 @@ _NO_ORIGINS: Final = Origins()
 
 
 def is_foreign_page(request: Request, allowed: Origins = _NO_ORIGINS) -> bool:
-    """Return whether the page of another site sent the request, and its origin is not allowed."""
+    """Return whether a browser may have sent the request from another origin that is not allowed."""
     if allowed.allow(request):
         return False
     origin = request.header(b"origin")

@@ -1,4 +1,4 @@
-"""Requests that arrive by HTTP/2."""
+"""Serving web requests over HTTP/2."""
 
 import asyncio
 from contextlib import suppress
@@ -13,7 +13,7 @@ _HOST: Final = b"host"
 
 
 class _Refused(Exception):
-    """The application rejects a request before its handler runs."""
+    """A request was rejected before its handler ran."""
 
     def __init__(self, response: Response) -> None:
         super().__init__()
@@ -21,13 +21,13 @@ class _Refused(Exception):
 
 
 class Http2Gateway:
-    """Passes streams of HTTP/2 to a web application."""
+    """An adapter that dispatches HTTP/2 streams to a web application."""
 
     def __init__(self, application: WebApplication) -> None:
         self._application = application
 
     def route(self, headers: Headers) -> Route:
-        """Return the route of a request by its headers, for an `Endpoint`."""
+        """Return the route that an `Endpoint` should use for a request with these headers."""
         asked, stated = _asked(headers), dict(headers).get(b"content-length", b"0")
         if stated.isdigit() and int(stated) > self._application.body_bytes(*asked):
             # Reject the request before the client sends its body.
@@ -51,14 +51,14 @@ class Http2Gateway:
                 if response.stream is not None and not stream.is_local_done:
                     async for piece in response.stream:
                         stream.send(piece)
-                        del piece  # An idle stream must not keep it.
+                        del piece  # Don't keep the chunk in memory while the stream is idle.
                         await _drained(stream)
                     stream.send(b"", is_end=True)
                     await _drained(stream)
             finally:
                 await response.close()
         except StreamEnded:
-            pass  # The client has gone.
+            pass  # The client disconnected or reads too slowly.
 
     async def _request(self, headers: Headers, stream: ServerStream) -> Request:
         fields = dict(headers)
@@ -77,7 +77,10 @@ class Http2Gateway:
         )
 
     async def _body(self, stream: ServerStream, method: str, target: str) -> bytes:
-        """Return the body. Raise `_Refused` if it is too long or does not arrive in time, and `StreamEnded`."""
+        """Read the request body.
+
+        Raise `_Refused` if it exceeds a size limit or times out, and `StreamEnded` if the stream is aborted.
+        """
         application, body = self._application, bytearray()
         max_bytes = application.body_bytes(method, target)
         try:
@@ -106,7 +109,7 @@ def _asked(headers: Headers) -> tuple[str, str]:
 
 
 def _answer(stream: ServerStream, response: Response, *, is_head: bool) -> None:
-    """Send a response, or queue the part that the client can't take yet."""
+    """Send a response's headers and `body`. The stream queues any data that flow control holds back."""
     head = [(b":status", b"%d" % response.status), *response.head()]
     is_short = is_head or not (response.body or response.stream)
     stream.send_headers(encode_headers(head), is_end=is_short)
@@ -119,7 +122,7 @@ def _refuse(stream: ServerStream, reason: str) -> None:
 
 
 async def _drained(stream: ServerStream) -> None:
-    """Wait until a response is sent. Raise `StreamEnded`, also if the client reads too slowly."""
+    """Wait until queued data is sent. Raise `StreamEnded` if the stream is aborted or the client reads too slowly."""
     try:
         before = float("inf")
         while (unsent_bytes := stream.queued_bytes) <= before - BODY_STEP_BYTES:
@@ -136,5 +139,5 @@ async def _drained(stream: ServerStream) -> None:
 def _let_go(stream: ServerStream, _: "asyncio.Task[None]") -> None:
     stream.on_ended = None
     if not stream.is_local_done and stream.ending is None:
-        # The task was cancelled, or the client did not read: the response has no end that could be sent.
+        # The task was cancelled or the client stopped reading, so the response can't be completed.
         stream.abandon()

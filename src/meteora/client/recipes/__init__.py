@@ -1,1 +1,1 @@
-"""Watches, leases, locks and what is built on them, on asyncio. `blocking` runs them in a thread."""
+"""Watches, leases, locks and higher-level recipes, written for asyncio. `blocking` runs them in a thread."""

@@ -1,6 +1,6 @@
-"""Deadlines by the lease clock, which goes on while the machine is suspended. The event loop's timers do not.
+"""Deadlines on the lease clock, which, unlike event loop timers, keeps running while the machine is suspended.
 
-One timer polls the clock for all leases of a client.
+One timer polls the clock for all of a client's leases on an event loop.
 """
 
 import asyncio
@@ -19,7 +19,7 @@ class Alarms:
         self._timer: asyncio.TimerHandle | None = None
 
     def set(self, callback: Callable[[], object], deadline: float, clock: Callable[[], float]) -> None:
-        """Call `callback` once, at most `CHECK_SECONDS` before `deadline`. This replaces its earlier deadline."""
+        """Schedule `callback` to run once, up to `CHECK_SECONDS` before `deadline`, replacing its old deadline."""
         self._deadlines[callback] = deadline
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(CHECK_SECONDS, self._check, clock)

@@ -1,9 +1,9 @@
-"""Keys on asyncio that exist for as long as a process does: the entries of a registry of services, for example.
+"""Ephemeral keys that exist as long as their process does, such as service registry entries.
 
-A task of its own keeps the key, and never disturbs the block. It puts the key again
+A background task maintains the key and never interrupts the `with` block. It puts the key again:
 
-- with another lease, if the cluster did not hear from this process for too long,
-- if another client has deleted the key, or put it without a lease: it would outlive this process.
+- with a new lease, if the lease was lost;
+- if another client deleted the key, or overwrote it without a lease so that it would outlive this process.
 """
 
 import asyncio
@@ -26,19 +26,19 @@ from meteora.client.recipes.watch import watching
 from meteora.errors import NotApplied, PermissionDenied, RequestError
 
 REFUSED_SECONDS: Final = 2.0
-"""Seconds before another attempt after a refusal, such as a missing permission."""
+"""Seconds before a retry after a non-transient error, such as a missing permission."""
 
 
 class AsyncAnnouncement(ABC):
-    """A key that is there for as long as its block runs."""
+    """An ephemeral key that exists for the duration of an `async with` block."""
 
     @abstractmethod
     async def set(self, value: bytes | str) -> None:
-        """Give the key another value. It still ends with the block."""
+        """Update the key's value. The key is still deleted when the block exits."""
 
 
 class _Keeper(AsyncAnnouncement):
-    """The keeper of one key."""
+    """The implementation of `AsyncAnnouncement`, which keeps one key alive."""
 
     def __init__(self, calls: AsyncCalls, key: bytes | str, value: bytes | str, ttl_seconds: float) -> None:
         self._calls = calls
@@ -48,13 +48,13 @@ class _Keeper(AsyncAnnouncement):
         self._lease: HeldLease | None = None
         self._is_put = asyncio.Event()
         self._putting = asyncio.Lock()
-        """Held during a put, so that the latest value is the last one."""
+        """Serializes puts, so that the newest value is written last."""
 
     async def set(self, value: bytes | str) -> None:
-        """As `AsyncAnnouncement` has it."""
+        """See `AsyncAnnouncement.set`."""
         self._value = as_bytes(value)
         if self._lease is not None:
-            # Without the lease, the task puts the key again anyway, and with this value.
+            # If the lease is lost, the background task puts the key again with the new value.
             with suppress(LeaseLost):
                 await self._put(self._lease)
 
@@ -64,7 +64,7 @@ class _Keeper(AsyncAnnouncement):
             return revision_of(await self._calls.write(TRANSACTION, request), [])
 
     async def keep(self) -> None:
-        """Keep the key until this task is cancelled. Raises the cluster's error if the first put fails."""
+        """Keep the key alive until this task is cancelled. Raise the request error if the first put fails."""
         while True:
             try:
                 lease = await grant(self._calls, self._ttl_seconds)
@@ -79,7 +79,7 @@ class _Keeper(AsyncAnnouncement):
                     await self._calls.pool.pause(RETRY_SECONDS if isinstance(error, TRANSIENT) else REFUSED_SECONDS)
 
     async def _keep_with(self, lease: HeldLease) -> None:
-        """Keep the key with a lease, until that is lost."""
+        """Keep the key attached to `lease` until the lease is lost."""
         self._lease = lease
         revision = await self._put(lease)
         self._is_put.set()
@@ -92,11 +92,11 @@ class _Keeper(AsyncAnnouncement):
             except HistoryGone:
                 revision = await self._put(lease)
             except PermissionDenied:
-                # A user who may only write can't watch the key. It must stay nevertheless.
+                # A user with write-only permission can't watch the key, but the key must stay alive.
                 await self._calls.pool.pause(REFUSED_SECONDS)
 
     async def until_put(self) -> None:
-        """Wait until the key is there."""
+        """Wait until the first put has succeeded."""
         await self._is_put.wait()
 
 
@@ -104,7 +104,7 @@ class _Keeper(AsyncAnnouncement):
 async def announcing(
     calls: AsyncCalls, key: bytes | str, value: bytes | str, ttl_seconds: float
 ) -> AsyncIterator[AsyncAnnouncement]:
-    """Keep a key for as long as a block runs."""
+    """Keep a key alive for the duration of the block."""
     announcement = _Keeper(calls, key, value, ttl_seconds)
     keeping = calls.pool.start(announcement.keep())
     putting = calls.pool.start(announcement.until_put())

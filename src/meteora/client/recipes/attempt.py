@@ -1,12 +1,13 @@
-"""One attempt at a job, and the keys that record it, on asyncio.
+"""One attempt at a job, and the keys that record it.
 
 Rules:
 
-- A count and a pause are put only while the job's key is unchanged. So one that is older than the key is void.
-- With a limit, an attempt is counted before its block, because the process may die of it. The count is taken back if
-  the block never begins.
-- A pause is a further claim, with a lease that nobody renews. So it needs no clock, and workers of release 0.4.0 keep
-  it, too.
+- The attempt count and the backoff are written only if the job's key is unchanged. A count or backoff that is older
+  than the key is therefore obsolete.
+- With `max_attempts`, an attempt is counted before its block runs, because the job may crash the process. The count is
+  rolled back if the block never starts.
+- A backoff is an extra claim whose lease is never renewed. It needs no clock, and workers of release 0.4.0 honor it
+  too.
 """
 
 import asyncio
@@ -30,13 +31,13 @@ from meteora.errors import NoRoom, OutcomeUnknown, RequestError
 from meteora.pb.etcd import rpc_pb2
 
 MAX_PAUSE_SECONDS: Final = 300
-"""The pause after a failure begins at two seconds, the shortest lease, and doubles up to this."""
+"""Maximum backoff in seconds. The backoff starts at two seconds, the minimum lease TTL, and doubles each time."""
 
 ATTEMPTS_SECONDS: Final = 7 * 24 * 3600
-"""Seconds for which the count of attempts is kept. A client that deletes a job by itself leaves the count behind."""
+"""TTL of the attempt count in seconds. A client that deletes a job directly leaves the count behind."""
 
 FREE_CANCELLATIONS: Final = 2
-"""Attempts after whose cancellation a job is free at once. A shutdown cancels it once, and a time limit each time."""
+"""Initial attempts that can be cancelled without a backoff. A shutdown cancels once; a timeout cancels each time."""
 
 
 class Attempt:
@@ -46,7 +47,7 @@ class Attempt:
         self, calls: AsyncCalls, prefix: bytes, job: AsyncJob, record: Entry | None, limit: int | None
     ) -> None:
         self.job = job
-        self.progress = job._progress  # noqa: SLF001  it is for this class
+        self.progress = job._progress  # noqa: SLF001  meant for this class
         self._calls = calls
         self._prefix = prefix
         self._limit = limit
@@ -55,12 +56,12 @@ class Attempt:
         earlier = record.json() if record is not None and record.revision >= job.item.revision else {}
         self._number = 1 + (earlier["attempts"] if earlier.get("created") == job.item.created else 0)
         self._refusals: int = earlier.get("refusals", 0)
-        """Blocks that a full store has ended. They prolong the pause, so that younger jobs get their turn."""
+        """Attempts that failed on a full store. They lengthen the backoff, so that newer jobs can run."""
         self._is_counted_ahead = False
         self.progress.record = Put(self._record_key, self._record(self._number - 1), job if record is None else None)
 
     async def begin(self) -> bool:
-        """Return whether the block can run. Set the job aside if it has no attempt left."""
+        """Return whether the block may run. Move the job to the dead-letter queue if it has no attempts left."""
         if self._limit is None:
             return True
         with suppress(Conflict), using_reserve():
@@ -72,13 +73,13 @@ class Attempt:
         return False
 
     async def take_back(self) -> None:
-        """Undo the count of `begin`. That works after the claim has ended, too, unless another worker has counted."""
+        """Roll back the count from `begin`, even if the claim is lost, unless another worker has overwritten it."""
         if not self._is_counted_ahead:
             return
         key, earlier = self._record_key, self._number - 1
         undo = Put(key, self._record(earlier), keep_lease=True) if earlier else Delete(key)
         is_own = rpc_pb2.Compare(key=key, target=rpc_pb2.Compare.VALUE, value=self._record(self._number))
-        # Without the claim, a count that is still on its way fails.
+        # Deleting the claim fences off a count update that is still in flight.
         release = Delete(self.job.key).to_message()
         request = rpc_pb2.TxnRequest(
             compare=[is_own, self.progress.unchanged.to_message()],
@@ -90,20 +91,20 @@ class Attempt:
         self._is_counted_ahead = False
 
     async def succeed(self) -> None:
-        """Delete the job, unless the block has done so, or another client has put it again."""
+        """Delete the job, unless the block already deleted it or another writer changed it."""
         progress, key = self.progress, self.job.item.key
         while revision := progress.revision:
             with suppress(Conflict):
                 await self.job.transaction(Delete(key), Delete(self._record_key), when=[progress.unchanged])
                 return
             if progress.revision == revision:
-                # The conflict has shown no unanswered put of this job.
+                # The conflict was not caused by an unacknowledged put from this job.
                 break
         with suppress(RequestError):
             await self._forget()
 
     async def fail(self, error: BaseException) -> None:
-        """Record the error that has ended the attempt. Raise nothing: the program gets that error."""
+        """Record a failed attempt. Suppress request errors, so that the application sees the original `error`."""
         is_cancelled = isinstance(error, asyncio.CancelledError)
         if self.progress.has_begun and (not self.job.seconds_left or (is_stop(error) and not is_cancelled)):
             return
@@ -128,7 +129,7 @@ class Attempt:
 
     async def _hold_back(self, error: BaseException) -> None:
         if isinstance(error, NoRoom):
-            # A full store is no fault of the job, and must not set a whole queue aside.
+            # A full store is not the job's fault, and must not send every job to the dead-letter queue.
             self._refusals += 1
             await self._count(self._number - 1)
             await self._pause(self._number - 1 + self._refusals)
@@ -151,7 +152,7 @@ class Attempt:
         try:
             await put()
         except OutcomeUnknown:
-            # The same number twice is harmless. To give up would cost the job its pause.
+            # The put is idempotent. Without a retry, the job would get no backoff.
             await put()
 
     async def _pause(self, failures: int) -> None:

@@ -1,11 +1,11 @@
-"""An event loop in a thread of its own, for the blocking client's watches, leases and locks.
+"""A background thread with an event loop, which runs the blocking client's watches, leases and locks.
 
 Rules:
 
-- A client has one such thread in each process. The thread starts on first use.
-- A signal handler can raise anywhere in a caller. So callers share no lock with the loop, and start a task only inside
-  the `try` that cancels it.
-- One task on the loop enters and leaves the context of a block, as asyncio requires.
+- A client has one such thread per process. The thread starts on first use.
+- A signal handler can raise at any point in a calling thread. Callers therefore share no lock with the loop, and start
+  a task only inside the `try` that cancels it.
+- The same task enters and exits an async context manager, as asyncio requires.
 """
 
 import asyncio
@@ -34,19 +34,19 @@ T = TypeVar("T")
 U = TypeVar("U")
 
 END_SECONDS: Final = 5.0
-"""Seconds for the thread to end after `close`."""
+"""Seconds to wait for the thread to exit after `close`."""
 
 
 class _BlockFailed(Exception):
-    """An error has ended the block. The thread of the block raises it, and the loop needs not know which it was."""
+    """A placeholder on the loop for an exception in the block. The calling thread raises the original."""
 
 
 class _BlockStopped(SystemExit):
-    """The same for an exit or an interrupt, which is no failure of a job."""
+    """Like `_BlockFailed`, but for an exit or interrupt, which is not a job failure."""
 
 
 class _BlockFoundNoRoom(_BlockFailed, NoRoom):
-    """The same for a full store, which costs a job no attempt."""
+    """Like `_BlockFailed`, but for a full store, which does not use up one of the job's attempts."""
 
 
 def _ending_of(error: BaseException) -> type[BaseException]:
@@ -56,23 +56,25 @@ def _ending_of(error: BaseException) -> type[BaseException]:
 
 
 class _Loop:
-    """The loop of one process, and its thread."""
+    """A client's event loop and its thread in one process."""
 
     def __init__(self, calls: Calls) -> None:
         self.calls = AsyncCalls(calls.target, calls.login, calls.timeout_seconds, calls.routes)
         self.ended = Flag()
         self.is_closed = False
         self.running: set[asyncio.Task[Any]] = set()
-        """The callers' tasks. A child process must not collect them: their cleanup uses the parent's descriptors."""
+        """The callers' tasks. A forked child must not garbage-collect them, because their cleanup uses the parent's
+        file descriptors.
+        """
         self._home = Home()
         self._stop = asyncio.Event()
         self._loops: list[asyncio.AbstractEventLoop] = []
-        """Callers may start several threads at once. The first loop stays, and the others end."""
+        """The started loops. If callers race to start the thread, the first loop wins and the others exit."""
         self._thread_id = 0
         self._joins: list[Callable[[float], object]] = []
 
     def start(self) -> None:
-        """Start the thread, unless it runs. Raise `NotApplied` if the client is closed, or the thread's error."""
+        """Start the thread if needed. Raise its startup error, or `NotApplied` if the client is closed."""
         if not self._loops and not self.is_closed:
             refuse_eventlet()
             started = Flag()
@@ -88,7 +90,7 @@ class _Loop:
     def _run(self, started: Flag, errors: list[Exception]) -> None:
         loop = None
         try:
-            # The program's own kind of loop, such as uvloop, may not work with gevent.
+            # The application's event loop implementation, such as uvloop, may not work with gevent.
             with asyncio.Runner(loop_factory=ClientLoop) as runner:
                 loop = runner.get_loop()
                 runner.run(self._serve(loop, started))
@@ -116,23 +118,23 @@ class _Loop:
 
     @property
     def can_wait(self) -> bool:
-        """Whether the caller can wait for the loop: a child process can't, nor the garbage collector in the loop."""
+        """Whether the caller can block on the loop. A forked child can't, nor can a finalizer on its thread."""
         return self._home.is_here and (self.ended.is_set() or self._thread_id != threading.get_ident())
 
     def call(self, callback: Callable[[], object]) -> None:
-        """Call `callback` on the loop, if that runs in this process."""
+        """Schedule `callback` on the loop, if the loop is running in this process."""
         if self._loops and self._home.is_here:
-            with suppress(RuntimeError):  # The loop has ended.
+            with suppress(RuntimeError):  # The loop is closed.
                 self._loops[0].call_soon_threadsafe(callback)
 
     def close(self, release_seconds: float = 0.0) -> None:
-        """End the thread, and the work in it. Wait `release_seconds` longer for its last requests."""
+        """Cancel all tasks and stop the thread. Allow an extra `release_seconds` for the final requests."""
         self.is_closed = True
         self.call(self._stop.set)
         seconds = min(release_seconds + END_SECONDS, threading.TIMEOUT_MAX)
         if self._loops and self.can_wait and self.ended.wait(seconds):
             for join in self._joins:
-                with suppress(RuntimeError):  # The garbage collector runs in that thread.
+                with suppress(RuntimeError):  # The garbage collector may call this from the thread being joined.
                     join(END_SECONDS)
 
 
@@ -162,7 +164,7 @@ class _Task(Generic[T]):
     def _note_end(self, task: "asyncio.Task[T]") -> None:
         self._loop.running.discard(task)
         if not task.cancelled():
-            task.exception()  # Or asyncio logs the error that an interrupted caller has left.
+            task.exception()  # Otherwise asyncio logs an exception that an interrupted caller never retrieved.
         self.done.set()
 
     def result(self) -> T:
@@ -172,13 +174,13 @@ class _Task(Generic[T]):
         return self._task.result()
 
     def cancel(self) -> None:
-        """Cancel the task if it runs, without waiting."""
+        """Cancel the task if it is still running, without waiting for it."""
         if not self.done.is_set():
             self._loop.call(lambda: self._task and self._task.cancel())
 
 
 class _Stay(_Task[None], Generic[T]):
-    """A task that stays in an asynchronous context while a thread is in its block."""
+    """A task that keeps an async context manager open while another thread runs the `with` block."""
 
     def __init__(self, loop: _Loop, context: Callable[[AsyncCalls], AbstractAsyncContextManager[T]]) -> None:
         super().__init__(loop)
@@ -186,11 +188,11 @@ class _Stay(_Task[None], Generic[T]):
         self._entered = Flag()
         self._left = asyncio.Event()
         self._ended = Flag()
-        """Set when the context ends. The program gets it, and may set it, too."""
+        """Set just before the context exits. The application receives this flag and can also set it."""
         self._ending: type[BaseException] | None = None
         self._value: T
         self.is_over = False
-        """Whether the block has ended, even if a signal handler has made the thread skip `leave`."""
+        """Whether the block has exited, even if a signal handler made the thread skip `leave`."""
 
     async def _hold(self) -> None:
         with suppress(_BlockFailed, _BlockStopped):
@@ -199,21 +201,24 @@ class _Stay(_Task[None], Generic[T]):
                 try:
                     await self._left.wait()
                 finally:
-                    # The block must learn it before the context releases its lock.
+                    # Notify the block before the context releases its lock.
                     self._ended.set()
                     warn_while_open(self._value, lambda: not (self._left.is_set() or self.is_over))
                 if self._ending is not None:
                     raise self._ending
 
     def enter(self) -> tuple[T, Flag]:
-        """Return the value of the context, and the flag of its end."""
+        """Enter the context. Return its value and a flag that is set when it exits."""
         self.start(self._hold)
         if not self._entered.wait(None, self.done, self._loop.ended):
             self.result()
         return self._value, self._ended
 
     def leave(self, error: BaseException | None) -> None:
-        """Leave the context, and raise its error. `error` has ended the block; an unknown outcome is never hidden."""
+        """Exit the context and propagate its exception. `error` is the block's exception, if any.
+
+        An `OutcomeUnknown` from the block is never masked.
+        """
         if error is not None:
             self._ending = _ending_of(error)
         self._loop.call(self._left.set)
@@ -231,23 +236,23 @@ class _Stay(_Task[None], Generic[T]):
 
 
 class Background:
-    """The loop of one blocking client."""
+    """The background event loop of one blocking client."""
 
     _is_exiting = staticmethod(sys.is_finalizing)
-    """At its exit, Python clears the names of modules, and then ends the blocks that were never left."""
+    """A class attribute, because at shutdown Python clears module globals before it finalizes open blocks."""
 
     def __init__(self, calls: Calls) -> None:
         loops = self._loops = PerProcess(lambda: _Loop(calls))
-        # For a client that nobody closes.
+        # Clean up if the client is never closed.
         weakref.finalize(self, lambda: loops.get().close())
 
     def close(self) -> None:
-        """End the thread, if there is one. Blocks that are still in a context learn that it has ended."""
+        """Stop the thread, if any. Blocks that are still open are notified that their context has exited."""
         loop = self._loops.get()
         loop.close(loop.calls.timeout_seconds)
 
     def run(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """Return what `work` returns."""
+        """Run `work` on the loop and return its result."""
         task: _Task[T] = _Task(self._loops.get())
         try:
             task.start(work)
@@ -263,9 +268,9 @@ class Background:
     def stay(
         self, context: Callable[[AsyncCalls], AbstractAsyncContextManager[T]], wrap: Callable[[T, Flag], U]
     ) -> Generator[U, None, None]:
-        """Yield once, for a block of the calling thread, while a task on the loop stays in `context`.
+        """Yield once for the calling thread's `with` block, while a task on the loop keeps `context` open.
 
-        `wrap` makes the block's value of the context's value, and of a flag that is set when the context ends.
+        `wrap` builds the yielded value from the context's value and a flag that is set when the context exits.
         """
         stay = _Stay(self._loops.get(), context)
         try:
@@ -284,5 +289,5 @@ class Background:
 
 
 def _closed() -> NotApplied:
-    """Return the error of work that the client can't do, or has cancelled, because it is closed."""
+    """Return the error for work that was rejected or cancelled because the client is closed."""
     return NotApplied(CLIENT_CLOSED.reason)

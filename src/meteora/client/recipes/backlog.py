@@ -1,12 +1,12 @@
-"""The wait for a free job of a queue, on asyncio.
+"""Waiting for a free job in a queue.
 
-All idle workers see a new job at once, and each claim costs writes, also one that fails. So they take turns, without
-any write:
+All idle workers see a new job at the same time, and even a failed claim costs writes. Workers avoid this thundering
+herd without any extra writes:
 
-- The tasks of one client wait in a line, and never want the same job first.
-- A client whose last claim has succeeded tries at once. So each success causes at most one claim in vain.
-- Any other client hesitates for a random time, and gives up the job if it sees a claim. Short times are exponentially
-  rare. So only one or two clients try before the first claim shows, however many wait.
+- The tasks of one client wait in FIFO order, and never pick the same job as their first candidate.
+- A client whose last claim succeeded tries immediately. Each success therefore causes at most one wasted claim.
+- Any other client waits for a random delay, and skips the job if it sees a claim. Short delays are exponentially rare,
+  so typically only one or two clients try before the first claim is visible.
 """
 
 import asyncio
@@ -25,17 +25,17 @@ from meteora.client.recipes.queue_state import Candidate, QueueState
 REMEMBERED_QUEUES: Final = 64
 
 CANDIDATES: Final = 8
-"""Free jobs that a client tries in one transaction, because other clients want the oldest one, too."""
+"""Maximum free jobs to try in one transaction, because other clients also compete for the oldest job."""
 
 CROWD: Final = 1_000
-"""Idle clients that the hesitation keeps apart. It lasts up to the logarithm of this times as long as a claim: 7."""
+"""Number of idle clients that the random delay is tuned for. The base delay is up to ln(1000), or 7, claim times."""
 
 MAX_BACKOFF: Final = 4
-"""The highest factor by which lost claims prolong the hesitation."""
+"""Maximum factor by which failed claims lengthen the random delay."""
 
 MIN_CLAIM_SECONDS: Final = 0.03
 MAX_CLAIM_SECONDS: Final = 0.25
-"""Bounds of the time that a client expects a claim to take."""
+"""Bounds on the estimated duration of a claim, in seconds."""
 
 
 class Backlog:
@@ -54,9 +54,10 @@ class Backlog:
         return list(islice((job for job in state.free() if job.key not in self._wanted), CANDIDATES))
 
     async def oldest(self, waits_until: float, losses: int) -> list[Candidate]:
-        """Return the oldest free jobs. Wait if there are none, and raise `TimeoutError` at that time of the clock.
+        """Return the oldest free jobs. If there are none, wait, and raise `TimeoutError` at `waits_until`.
 
-        After `losses` of all its candidates to other clients, a task hesitates even if jobs are free, and for longer.
+        `losses` counts the consecutive claims in which the task got none of its candidates. After a loss, the task
+        waits for a longer random delay, even if jobs are free.
         """
         while True:
             free, seconds = self._candidates(self.follower.state), waits_until - self._calls.clock()
@@ -72,11 +73,11 @@ class Backlog:
                     async with asyncio.timeout(None if seconds == inf else seconds), self._line:
                         await self._wait(backoff)
                 except TimeoutError:
-                    # Rounding may leave the clock just short of that time.
+                    # Rounding may leave the clock just short of the deadline.
                     waits_until = -inf
 
     async def _wait(self, backoff: int) -> None:
-        """Follow the queue until this client shall claim a job."""
+        """Watch the queue until this client should try to claim a job."""
         follower, clock, due_at = self.follower, self._calls.clock, inf
         while True:
             if not self._candidates(follower.state):
@@ -95,7 +96,7 @@ class Backlog:
 
     @contextmanager
     def claiming(self, job: Candidate) -> Iterator[None]:
-        """Keep other tasks from a job while a block claims it."""
+        """Hide a job from this client's other tasks while the block claims it."""
         began_at = self._calls.clock()
         self._wanted.add(job.key)
         try:
@@ -106,19 +107,19 @@ class Backlog:
             self.follower.wake()
 
     def note_claim(self, claim: Entry) -> None:
-        """Note the key of a task's claim before the watch shows it."""
+        """Record a successful claim without waiting for the watch to deliver it."""
         self._has_won = True
         if claim.revision > self.follower.revision:
             self.follower.state.add(claim)
 
     def note_loss(self, job: Candidate) -> None:
-        """Note that a task has got neither this job nor its other candidates."""
+        """Record that a task failed to claim this job and all its other candidates."""
         self._has_won = False
         self.follower.doubt(job)
 
 
 class _Backlogs(dict[bytes, Backlog]):
-    """The backlogs of one client and event loop by their prefixes, the least recently used first."""
+    """The backlogs of one client and event loop, keyed by prefix, least recently used first."""
 
 
 def backlog_of(calls: AsyncCalls, prefix: Prefix) -> Backlog:

@@ -1,7 +1,6 @@
-"""Methods of the blocking client for programs that coordinate their work.
+"""The blocking client's coordination methods.
 
-The client's background thread runs the asyncio client's watches, leases and locks. These are their blocking
-counterparts.
+They are blocking wrappers around the asyncio client's watches, leases and locks, which run in a background thread.
 """
 
 import inspect
@@ -38,7 +37,7 @@ T = TypeVar("T")
 
 
 class Changes(Iterator[Change]):
-    """The changes of some keys, in their order. None is left out: the iteration raises `HistoryGone` before that."""
+    """An ordered stream of changes to the watched keys. Iteration raises `HistoryGone` rather than skip a change."""
 
     def __init__(self, background: Background, changes: ChangeStream) -> None:
         self._background = background
@@ -47,7 +46,7 @@ class Changes(Iterator[Change]):
 
     @property
     def revision(self) -> int:
-        """The revision up to which all changes were returned. A later watch can go on `after` it."""
+        """The revision up to which all changes have been returned. Pass it as `after` to resume in a new watch."""
         return self._changes.revision
 
     def __iter__(self) -> Self:
@@ -62,7 +61,7 @@ class Changes(Iterator[Change]):
 
 
 class Announcement:
-    """A key that is there for as long as its block runs."""
+    """An ephemeral key that exists for the duration of a `with` block."""
 
     def __init__(self, background: Background, announcement: AsyncAnnouncement) -> None:
         self._background = background
@@ -70,13 +69,13 @@ class Announcement:
         self._home = Home()
 
     def set(self, value: bytes | str) -> None:
-        """Give the key another value. It still ends with the block."""
+        """Update the key's value. The key is still deleted when the block exits."""
         self._home.ensure_here("announcement")
         self._background.run(lambda: self._announcement.set(value))
 
 
 class Coordination:
-    """The part of a client for watches, leases and locks. It needs a cluster with revisions."""
+    """The client mixin for watches, leases and locks. It requires a cluster that supports revisions."""
 
     _make_calls = Calls
     _calls: Calls
@@ -86,7 +85,7 @@ class Coordination:
         return Background(self._calls)
 
     def close(self) -> None:
-        """End all connections. Requests in progress end with an error that says what is known of their outcome."""
+        """Close all connections. In-flight requests fail with an error that states whether their outcome is known."""
         self._background.close()
         self._calls.pool.close()
 
@@ -99,15 +98,15 @@ class Coordination:
         after: int | None = None,
         wait_seconds: float | None = None,
     ) -> Generator[Changes, None, None]:
-        """Watch a key, or all keys that begin with `prefix`, while a block runs.
+        """Watch a key, or all keys that start with `prefix`, for the duration of a `with` block.
 
             with client.watch(prefix="settings/", wait_seconds=60) as changes:
                 for change in changes:
                     print(change.key, change.entry)
 
-        The watch begins before the block, so the changes include the block's own writes; or it begins after a revision.
-        Each change comes once and in order, also after a lost connection. Raises `HistoryGone` rather than omit one.
-        The iteration ends after `wait_seconds` without a change, and can be begun again.
+        The watch starts after the revision `after`. The default is the current revision, so the changes include the
+        block's own writes. Each change is delivered once and in order, even across reconnects. Raises `HistoryGone`
+        rather than skip a change. Iteration stops after `wait_seconds` without a change, and can be resumed.
         """
         yield from self._background.stay(
             lambda calls: watching(calls, key, prefix, after, wait_seconds),
@@ -116,33 +115,33 @@ class Coordination:
 
     @block("client.lease(...) as lease")
     def lease(self, *, ttl_seconds: float = 10.0) -> Generator[Lease, None, None]:
-        """Hold a lease while a block runs. Keys that are put with it end with it.
+        """Hold a lease for the duration of a `with` block. Keys attached to the lease are deleted with it.
 
             with client.lease(ttl_seconds=5) as lease:
                 client.put("alive/host-3", "", lease=lease)
                 while not lease.lost.is_set():
                     ...
 
-        The cluster ends the lease after `ttl_seconds` without contact to this process. Before that, `lease.lost` is
-        set, and the block raises `LeaseLost` at its end.
+        The lease expires if this process can't renew it for `ttl_seconds`. The client sets `lease.lost` before the
+        expiry, and the block raises `LeaseLost` on exit.
         """
         yield from self._background.stay(lambda calls: leasing(calls, ttl_seconds), Lease)
 
     def mirror(self, prefix: bytes | str, *, parse: Callable[..., Parsed_co] | None = None) -> Mirror[Parsed_co]:
-        """Follow all keys that begin with `prefix`: a mapping of entries by the rest of their keys.
+        """Return a live local copy of the entries under `prefix`, as a mapping whose keys omit the prefix.
 
             with client.mirror("settings/") as settings:
                 print(settings["greeting"].text)
                 for state in settings.states():
                     configure(state)
 
-        The mirror is complete when the block begins; all threads can use it. During an outage it keeps the last state,
-        and `age_seconds` rises.
+        The mirror is fully loaded when the block starts, and is thread-safe. During an outage it keeps the last state,
+        and `age_seconds` increases.
 
-        Without a block, it can be a module's global. It then opens on first use in each process, and lasts until the
-        client is closed.
+        You can also use it as a module-level global, without `with`. It then opens on first use in each process, and
+        stays open until the client is closed.
 
-        With `parse`, `mirror.settings` is the last valid result of `parse(**values)`; the values are text.
+        With `parse`, `mirror.settings` is the last valid result of `parse(**values)`, where the values are strings.
         """
         return Mirror(self._background, mirror_source(state_prefix(prefix), parse))
 
@@ -153,7 +152,7 @@ class Coordination:
         timeout_seconds: float | None = None,
         parse: Callable[..., Parsed_co] | None = None,
     ) -> Shared[Parsed_co]:
-        """Share the JSON values under `prefix`: a mapping that plain functions change.
+        """Return the JSON values under `prefix` as a shared mapping that you update with plain functions.
 
             def deposit(state, name, amount):
                 state[name] = state.get(name, 0) + amount
@@ -162,8 +161,8 @@ class Coordination:
                 accounts.run(deposit, "ann", 5)
                 print(accounts["ann"])
 
-        Each `run` is atomic, durable and linearizable, and ends within `timeout_seconds`, by default the client's. All
-        threads can use it. It can be a module's global, as a mirror can.
+        Each `run` is atomic, durable and linearizable. It times out after `timeout_seconds`, which defaults to the
+        client's timeout. The mapping is thread-safe. Like a mirror, it can be a module-level global.
 
         With `parse`, `shared.settings` is the last valid result of `parse(**values)`.
         """
@@ -174,12 +173,12 @@ class Coordination:
     def announce(
         self, key: bytes | str, value: bytes | str = b"", *, ttl_seconds: float = 10.0
     ) -> Generator[Announcement, None, None]:
-        """Keep a key while a block runs, and for `ttl_seconds` at most after this process has died.
+        """Keep a key alive during a `with` block. If this process dies, the key expires after `ttl_seconds`.
 
             with client.announce("services/web/host-3", "10.0.0.3:80"):
                 serve()
 
-        A key that was lost, as by an outage, is put again. The block is never disturbed.
+        If the key is lost, for example in an outage, the client puts it again. The block is never interrupted.
         """
         yield from self._background.stay(
             lambda calls: announcing(calls, key, value, ttl_seconds),
@@ -195,14 +194,15 @@ class Coordination:
         wait_seconds: float | None = None,
         max_attempts: int | None = None,
     ) -> Generator[Job, None, None]:
-        """Wait for the oldest entry under `prefix` that no other client works on, and claim it while a block runs.
+        """Wait for the oldest free job under `prefix`, and claim it for the duration of a `with` block.
 
             with client.take("jobs/") as job:
                 job.put("results/" + job.item.text, work(job.item))
 
-        The entry is deleted if the block ends well. If the block raises, the job comes back after a pause that doubles
-        from 2 seconds to 5 minutes. After `max_attempts` it moves to `PREFIX.claims/#failed/`. A job is a lock, so what
-        it writes is applied only while it is held. Raises `TimeoutError` if no job is free within `wait_seconds`.
+        The job is deleted if the block exits normally. If the block raises, the job returns to the queue after a
+        backoff that doubles from 2 seconds up to 5 minutes. After `max_attempts` attempts, it moves to the dead-letter
+        queue `PREFIX.claims/#failed/`. A job is a lock, so writes through it are applied only while it is held. Raises
+        `TimeoutError` if no job is free within `wait_seconds`.
         """
         queue = queue_prefix(prefix)
         yield from self._background.stay(
@@ -213,21 +213,22 @@ class Coordination:
     def lock(
         self, name: str, *, value: bytes | str = b"", ttl_seconds: float = 10.0, wait_seconds: float | None = None
     ) -> LockHandle:
-        """Hold a lock while a block runs. No other client has it then.
+        """Hold an exclusive lock for the duration of a `with` block.
 
             with client.lock("locks/printer") as lock:
                 lock.check()
                 print_page(fence=lock.fence)
                 lock.put("printer/last", "page 7")
 
-        The lock's own `put`, `delete`, `update` and `transaction` are applied only while it is held. After
-        `ttl_seconds` without contact to this process, another client gets the lock. Before that, `lock.lost` is set,
-        and the block raises `LockLost` at its end. Others can read `value` with `leader`.
+        The lock's own `put`, `delete`, `update` and `transaction` are applied only while it is held. The lock expires
+        if this process can't renew it for `ttl_seconds`. The client sets `lock.lost` before the expiry, and the block
+        raises `LockLost` on exit. Other clients can read `value` with `leader`.
 
-        Waits until the lock is free; after `wait_seconds` it raises `LockBusy`, or `timeout_seconds` later if no node
-        answers. It does so at once if this thread has the lock. No name may contain another one, as `a/b` does `a`.
+        Waits until the lock is free, and raises `LockBusy` after `wait_seconds`. If no node responds, the call can take
+        `timeout_seconds` longer to fail. Locks are not reentrant: a thread that already holds the lock gets `LockBusy`
+        immediately. Lock names must not be nested, like `a` and `a/b`.
 
-        In place of a block, the result's `acquire` returns the lock, whose `release` gives it back.
+        To use the lock without `with`, call `acquire` on the result, and later `release` on the lock that it returns.
         """
         return self._lock(name, value, ttl_seconds, wait_seconds)
 
@@ -240,29 +241,29 @@ class Coordination:
         ttl_seconds: float = 10.0,
         wait_seconds: float | None = None,
     ) -> LockHandle:
-        """Hold one of `limit` places while a block runs: a lock that so many clients can have at a time.
+        """Hold one of a semaphore's `limit` slots for the duration of a `with` block.
 
             with client.semaphore("licences", 3) as place:
                 place.check()
                 render()
 
-        Clients get their places in order. All must name the same limit. All else is as with `lock`.
+        Clients are served in order, and must all pass the same limit. Otherwise this works like `lock`.
         """
         return self._lock(name, value, ttl_seconds, wait_seconds, kind=one_of(limit))
 
     def read_lock(
         self, name: str, *, value: bytes | str = b"", ttl_seconds: float = 10.0, wait_seconds: float | None = None
     ) -> LockHandle:
-        """Hold a lock together with other readers while a block runs. No client has its `write_lock` then.
+        """Hold a shared lock during a `with` block. It admits other readers and excludes `write_lock`.
 
-        Clients get the lock in order, so a reader waits for a writer that waits. All else is as with `lock`.
+        Clients are served in order, so a reader waits behind a waiting writer. Otherwise this works like `lock`.
         """
         return self._lock(name, value, ttl_seconds, wait_seconds, kind=READER)
 
     def write_lock(
         self, name: str, *, value: bytes | str = b"", ttl_seconds: float = 10.0, wait_seconds: float | None = None
     ) -> LockHandle:
-        """Hold a lock alone, without any `read_lock` of that name. This is `lock` by another name."""
+        """Hold an exclusive lock, which also excludes any `read_lock` of that name. This is an alias for `lock`."""
         return self.lock(name, value=value, ttl_seconds=ttl_seconds, wait_seconds=wait_seconds)
 
     def _lock(
@@ -312,7 +313,7 @@ class Coordination:
         ttl_seconds: float = 10.0,
         stop: Stop | None = None,
     ) -> T | None:
-        """Run `act` whenever this client is elected: one client at a time leads under a name.
+        """Campaign in the leader election `name`, and run `act` each time this client is elected.
 
             def schedule(term):
                 while not term.lost.wait(1):
@@ -320,10 +321,11 @@ class Coordination:
 
             client.lead("scheduler", schedule, value="host-3")
 
-        A term is a lock that is held. `act` runs in the calling thread, and has to return once `term.lost` is set. Then
-        it runs again after the next election. Returns what `act` returns if the term was not lost.
+        `term` is a held lock, so there is one leader at a time. `act` runs in the calling thread and must return once
+        `term.lost` is set. The client then campaigns again. If `act` returns while the term is still held, `lead`
+        returns its result.
 
-        The event `stop` ends the wait for an election, and the call returns None. It does not interrupt `act`.
+        Setting the `stop` event cancels the campaign, and the call returns None. It does not interrupt `act`.
         """
         if inspect.isgeneratorfunction(act) or inspect.isasyncgenfunction(act):
             raise TypeError("the function has a `yield`, so its body would run after its term")
@@ -336,12 +338,12 @@ class Coordination:
                 return None
             except LockLost as lost:
                 if term is None or lost.lease_id != term.lease_id:
-                    # It is another lock, within `act`.
+                    # The lost lock is a different one, acquired inside `act`.
                     raise
 
 
 def _acted(result: T) -> T:
-    """Return the result of a leader's function. Raise for a coroutine, which would run in all candidates at once."""
+    """Return the result of `act`. Reject a coroutine, which would run after the lock is released."""
     if inspect.iscoroutine(result):
         result.close()
         raise TypeError("the function has returned a coroutine, which would run after its term: use `AsyncClient`")

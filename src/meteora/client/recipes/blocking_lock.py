@@ -11,27 +11,27 @@ from meteora.client.recipes.lock import AsyncLock
 
 
 def warn_while_open(value: object, is_open: Callable[[], bool]) -> None:
-    """Log a thread's block that outlasts its context, if the context's value is a lease, a lock or a job."""
+    """Warn periodically while a thread's block outlives its context, if `value` is a lease, lock or job."""
     lease = value.lease if isinstance(value, AsyncLock) else value
     if isinstance(lease, HeldLease) and is_open():
         lease.warn_while(is_open)
 
 
 class Lease:
-    """A lease of the cluster. It ends, with its keys, when this process stops renewing it."""
+    """A lease. If this process stops renewing it, it expires and its keys are deleted."""
 
     def __init__(self, lease: AsyncLease, lost: threading.Event | None = None) -> None:
         self.lease_id = lease.lease_id
-        """The id that the cluster knows the lease by."""
+        """The lease's id in the cluster."""
         self.ttl_seconds = lease.ttl_seconds
-        """The time after the last renewal at which the cluster ends the lease."""
+        """Seconds from the last renewal until the lease expires."""
         self._home = Home()
         self._lost = lost or threading.Event()
         self._lease = lease
 
     @property
     def lost(self) -> threading.Event:
-        """Set when the lease is lost or revoked. Nothing can interrupt a thread, so the block must check this."""
+        """An event that is set when the lease is lost or revoked. Check it: the client can't interrupt a thread."""
         if self._home.is_here:
             return self._lost
         lost = threading.Event()
@@ -40,29 +40,29 @@ class Lease:
 
     @property
     def seconds_left(self) -> float:
-        """The time for which the lease is certain; 0 once it is lost."""
+        """Seconds for which the lease is guaranteed not to expire, or 0 once it is lost."""
         return self._lease.seconds_left
 
     def check(self) -> None:
-        """Raise the error of the loss if the lease is lost: for the last line before work outside the cluster."""
+        """Raise `LeaseLost` (`LockLost` for a lock) if the lease is lost. Call this just before external work."""
         self._lease.check()
 
 
 class Lock(FencedWriter, Lease):
-    """A lock that is held. Its writes are applied only while it is held.
+    """A held lock. Writes through it are applied only while it is held.
 
-    `fence` is its number, higher than that of each earlier holder: external resources can reject a lower one.
+    `fence` is the fencing token. It increases with each holder, so external resources can reject a former holder.
     """
 
     def __init__(self, calls: Calls, lock: AsyncLock, lost: threading.Event | None = None) -> None:
         FencedWriter.__init__(self, calls, lock.name, lock.lease_id, lock.fence, lock.key)
         Lease.__init__(self, lock.lease, lost)
         self.lease = Lease(lock.lease, self._lost)
-        """The lease that the lock ends with."""
+        """The lease that the lock is attached to."""
 
 
 class AcquiredLock(Lock):
-    """A lock from `acquire`. No block ends it."""
+    """A lock returned by `acquire`, which must be released explicitly."""
 
     def __init__(self, lock: Lock, release: Callable[[], None]) -> None:
         vars(self).update(vars(lock))
@@ -71,5 +71,5 @@ class AcquiredLock(Lock):
         self._lease.is_acquired_by_thread = True
 
     def release(self) -> None:
-        """Give this lock back, from any thread. Raises `LockLost` if it was lost, and `RuntimeError` if released."""
+        """Release the lock from any thread. Raises `LockLost` if it was lost, `RuntimeError` if already released."""
         self._release()

@@ -25,7 +25,7 @@ T = TypeVar("T")
 
 
 class _Lasting(Generic[F]):
-    """A mirror or shared state that is open in its block. Without a block, it opens on first use in each process."""
+    """Base class of `Mirror` and `Shared`, which open in a `with` block or else on first use in each process."""
 
     _name: str
 
@@ -75,64 +75,64 @@ def _parsed(value: F) -> F:
 
 
 class Mirror(_Lasting[AsyncMirror], LiveMapping, Generic[Parsed_co]):
-    """The entries under a prefix, by their keys without it, kept up to date."""
+    """A live local copy of the entries under a prefix. Its keys omit the prefix."""
 
     _name = "mirror"
 
     @property
     def now(self) -> State:
-        """Return all entries at one revision. Later changes make another state."""
+        """An immutable snapshot of all entries at one revision."""
         return self._here().now
 
     @property
     def settings(self) -> Parsed_co:
-        """Return the last valid result of `parse`. Raises the error of `parse` if no values were valid so far."""
+        """The last valid result of `parse`. Raises the exception from `parse` if it has never succeeded."""
         return cast("Parsed_co", self._here().settings)
 
     @property
     def age_seconds(self) -> float:
-        """Return how old the state may be. It has all changes that were acknowledged earlier than that.
+        """The maximum staleness in seconds. The state includes every change acknowledged longer ago than this.
 
-        The age stays below about ten seconds, and rises while no node answers.
+        The age normally stays below about ten seconds, and increases while no node responds.
         """
         return self._open()[1].age_seconds
 
     @property
     def revision(self) -> int:
-        """Return the revision up to which the state has all changes."""
+        """The revision up to which the state includes all changes."""
         return self._open()[1].revision
 
     def reach(self, revision: object, wait_seconds: float | None = None) -> State:
-        """Return the state once it has all changes up to a write. Pass what the write has returned.
+        """Wait until the mirror includes a write, and return the state. Pass the write's return value.
 
             settings.reach(client.put("settings/greeting", "Hello"))
 
-        Anything but a revision stands for all writes that were acknowledged before this call. Raises `TimeoutError`
-        after `wait_seconds`.
+        If the argument is not a revision, waits for all writes that were acknowledged before this call. Raises
+        `TimeoutError` after `wait_seconds`.
         """
         return self._wait(lambda mirror: mirror.reach(revision, wait_seconds))
 
     def next_state(self, seen: State | None = None, wait_seconds: float | None = None) -> State:
-        """Return the state once it is another one than `seen`. Raises `TimeoutError` after `wait_seconds`."""
+        """Wait for a state newer than `seen`, and return it. Raises `TimeoutError` after `wait_seconds`."""
         return self._wait(lambda mirror: mirror.next_state(seen, wait_seconds))
 
     def _wait(self, wait: Callable[[AsyncMirror], Coroutine[Any, Any, T]]) -> T:
-        """Return the state that `wait` returns, once the settings are as new."""
+        """Run `wait` on the loop, and return its result once the settings have caught up with the mirror."""
         mirror = self._here()
         state = self._background.run(partial(wait, mirror))
         finish_parsing(mirror)
         return state
 
     def states(self, wait_seconds: float | None = None) -> Generator[State, None, None]:
-        """Yield the state, and then the newest one whenever it has changed.
+        """Yield the current state, and then the latest state after each change.
 
-        A slow reader misses states between, and never the last. The iteration ends after `wait_seconds` without a
-        change.
+        A slow consumer skips intermediate states, but always gets the latest one. Iteration stops after `wait_seconds`
+        without a change.
         """
         seen: State | None = None
 
         async def wait(mirror: AsyncMirror) -> State | None:
-            # In the program's thread, a `TimeoutError` could be that of a signal handler.
+            # Catch the timeout on the loop. In the calling thread, a `TimeoutError` could come from a signal handler.
             with suppress(TimeoutError):
                 return await mirror.next_state(seen, wait_seconds)
             return None
@@ -154,11 +154,11 @@ class Mirror(_Lasting[AsyncMirror], LiveMapping, Generic[Parsed_co]):
 
 
 _running_for: ContextVar[Background | None] = ContextVar("running_for", default=None)
-"""In a function of `run`: the loop of its client."""
+"""The client's background loop while a function passed to `run` executes, and None otherwise."""
 
 
 class Shared(_Lasting[AsyncShared], SharedMapping, Generic[Parsed_co]):
-    """The JSON values under a prefix, by their keys without it. Reads are local, and include this object's writes."""
+    """The JSON values under a prefix. Keys omit the prefix. Reads are local and include this object's writes."""
 
     _name = "shared state"
 
@@ -167,19 +167,19 @@ class Shared(_Lasting[AsyncShared], SharedMapping, Generic[Parsed_co]):
 
     @property
     def now(self) -> Snapshot:
-        """Return all values at one instant. Later changes make another snapshot."""
+        """An immutable, consistent snapshot of all values."""
         return self._here().now
 
     @property
     def settings(self) -> Parsed_co:
-        """Return the last valid result of `parse`. Raises the error of `parse` if no values were valid so far."""
+        """The last valid result of `parse`. Raises the exception from `parse` if it has never succeeded."""
         return cast("Parsed_co", self._here().settings)
 
     def run(self, function: Callable[Concatenate[Any, P], T], /, *args: P.args, **kwargs: P.kwargs) -> T:
-        """Call `function(state, ...)`, commit its changes of `state` atomically, and return its result.
+        """Call `function(state, ...)`, commit its changes to `state` atomically, and return its result.
 
-        The function runs in a thread of the client, and again after a conflict. So it must be short, and change
-        nothing but `state`. If it raises, nothing changes. At the deadline, raises `NotApplied` or `OutcomeUnknown`.
+        The function runs in a worker thread and may run more than once, for example after a conflict. It must be fast
+        and modify only `state`. If it raises, nothing changes. Raises `NotApplied` or `OutcomeUnknown` on timeout.
         """
         if _running_for.get() is self._background:
             raise RuntimeError("a function passed to `shared.run` can't wait for its own client: use only its `state`")

@@ -1,4 +1,4 @@
-"""Context managers whose errors say how to open their block, for callers that forget the `with`."""
+"""Context managers that raise a helpful error if the caller forgets the `with`."""
 
 import inspect
 from collections.abc import AsyncIterator, Callable, Iterator
@@ -20,13 +20,13 @@ T = TypeVar("T")
 
 
 class Hint:
-    """The part of a context manager that is used only without its block."""
+    """A mixin that explains the correct usage when a context manager is used without `with`."""
 
     statement = ""
     alternative = ""
-    """The words for a use without a block, if there is one."""
+    """A suffix for the error message that describes the alternative to `with`, if there is one."""
 
-    # A type checker must report these uses. It would accept them, and skip the code after them.
+    # Hide these methods from type checkers, which would accept the misuse and treat later code as unreachable.
     if not TYPE_CHECKING:
 
         def __getattr__(self, name: str) -> NoReturn:
@@ -39,7 +39,7 @@ class Hint:
 
 
 class _Block(Hint, _GeneratorContextManager[T]):
-    """A context manager that ends its generator even if a signal handler raises outside of that."""
+    """A context manager that closes its generator even if a signal handler raises outside the generator."""
 
     def __call__(self, function: F) -> F:
         return in_block(self._recreate_cm, function)
@@ -54,7 +54,7 @@ class _Block(Hint, _GeneratorContextManager[T]):
             raise
 
     def __exit__(self, *ending: Any) -> bool | None:
-        # If a handler raises before the `try`, Python closes the generator when the program drops the error.
+        # If a signal handler raises before the `try`, Python closes the generator once the exception is freed.
         try:
             return super().__exit__(*ending)
         finally:
@@ -69,17 +69,17 @@ class _AsyncBlock(Hint, _AsyncGeneratorContextManager[T]):
 
 
 def warn_after_block(name: str) -> None:
-    """Warn of a read of a mirror or shared state that no longer follows the store."""
+    """Warn about a read from a mirror or shared state that no longer receives updates."""
     warn(f"the block of this {name} has ended, so it may be stale: read it inside the block, or don't use `with`")
 
 
 def block_ended(name: str) -> NotApplied:
-    """Return the error of a wait for a watch or mirror that no longer follows the store."""
+    """Return the error for waiting on a watch or mirror that no longer receives updates."""
     return NotApplied(f"no further change will arrive: the block of this {name} has ended, or the client is closed")
 
 
 def block(statement: str) -> Callable[[Callable[P, Iterator[T]]], Callable[P, AbstractContextManager[T]]]:
-    """Decorate as `contextlib.contextmanager`. `statement` is that of the `with`."""
+    """Return a decorator like `contextlib.contextmanager`. Usage errors suggest `with <statement>`."""
     kind: Any = type("Block", (_Block,), {"statement": f"with {statement}"})
     return lambda function: wraps(function)(lambda *args, **kwargs: kind(function, args, kwargs))
 
@@ -87,6 +87,6 @@ def block(statement: str) -> Callable[[Callable[P, Iterator[T]]], Callable[P, Ab
 def async_block(
     statement: str,
 ) -> Callable[[Callable[P, AsyncIterator[T]]], Callable[P, AbstractAsyncContextManager[T]]]:
-    """Decorate as `contextlib.asynccontextmanager`. `statement` is that of the `async with`."""
+    """Return a decorator like `contextlib.asynccontextmanager`. Usage errors suggest `async with <statement>`."""
     kind: Any = type("Block", (_AsyncBlock,), {"statement": f"async with {statement}"})
     return lambda function: wraps(function)(lambda *args, **kwargs: kind(function, args, kwargs))

@@ -1,9 +1,10 @@
-"""The event loop of a blocking client, and the worker threads in which it runs the program's code.
+"""The blocking client's event loop, and the worker threads that run application code for it.
 
-Rule: this loop runs no code of the program: no `parse`, no function of `shared.run`, no log filter or handler. Such
-code can wait for an import or a lock of a thread that waits for the loop. The loop also renews all leases.
+Rule: application code stays off this loop. That includes `parse`, functions passed to `shared.run`, and log filters and
+handlers. Such code could deadlock on an import or lock held by a thread that is waiting for the loop. It could also
+delay lease renewals.
 
-The loop of an asyncio client belongs to the program, so there the same code runs at once.
+An asyncio client uses the application's own loop, so it runs the same code inline.
 """
 
 import asyncio
@@ -20,13 +21,13 @@ from meteora.clocks import monotonic
 from meteora.observability.logs import get_logger
 
 MAX_IDLE_WORKERS: Final = 2
-"""Threads that wait for further work. Each mirror or shared state keeps at most two others busy, and the log one."""
+"""Maximum idle worker threads. In addition, each mirror or shared state uses up to two workers, and logging one."""
 
 MAX_WAITING_LOGS: Final = 100
-"""Events that wait for a log handler that blocks. The oldest are dropped."""
+"""Maximum log events queued behind a blocked log handler. The oldest are dropped."""
 
 JOIN_SECONDS: Final = 1.0
-"""Seconds that a closed loop waits for the program's code."""
+"""Seconds that `close` waits for the worker threads to exit."""
 
 Work = Callable[[], object]
 
@@ -34,7 +35,7 @@ _log = get_logger("client")
 
 
 class _Worker:
-    """A daemon thread. Those of `concurrent.futures` hold up the program's exit, and are greenlets under gevent."""
+    """A daemon thread. `concurrent.futures` threads would delay interpreter exit, and are greenlets under gevent."""
 
     def __init__(self) -> None:
         self._inbox: deque[Work | None] = deque()
@@ -43,7 +44,7 @@ class _Worker:
         self.join = start_thread(self._serve, "meteora worker")
 
     def give(self, work: Work | None) -> None:
-        """Let the thread call a function. None ends the thread."""
+        """Queue a function for the thread to call. None stops the thread."""
         self._inbox.append(work)
         self._has_work.set()
 
@@ -56,14 +57,15 @@ class _Worker:
                     self.has_ended = True
                     return
                 work()
-                del work  # It may refer to a client that the program drops.
+                del work  # It could keep an otherwise unreferenced client alive.
 
 
 class _Unlogged(BaseSelectorEventLoop):
-    """A loop that does not log its selector. A log filter that reads a mirror would wait for this very loop."""
+    """A loop that skips asyncio's "Using selector" log. A log filter that reads a mirror would deadlock on it."""
 
     def __init__(self, *arguments: Any) -> None:
-        # A filter of ours would come too late: after the lock of `logging`, and the program's factory of records.
+        # A log filter would run too late, after `logging` has taken its lock and called the application's record
+        # factory.
         init = BaseSelectorEventLoop.__init__
         names = init.__globals__ | {"logger": SimpleNamespace(debug=lambda *_: None)}
         FunctionType(init.__code__, names, None, init.__defaults__, init.__closure__)(self, *arguments)
@@ -80,21 +82,21 @@ class ClientLoop(asyncio.SelectorEventLoop, _Unlogged):
         self.set_debug(False)
 
     def time(self) -> float:
-        """Return the seconds of the system's clock, so that timers run while a test freezes the program's clock."""
+        """Return the real monotonic time, so that timers still fire while a test freezes the application's clock."""
         return monotonic()
 
     def default_exception_handler(self, context: dict[str, Any]) -> None:
-        """Log an error in a worker thread. The garbage collector calls this in any thread."""
-        with suppress(RuntimeError):  # The loop has ended.
+        """Log an error from a worker thread. The garbage collector can call this method from any thread."""
+        with suppress(RuntimeError):  # The loop is closed.
             self.call_soon_threadsafe(self.logs.add, partial(super().default_exception_handler, context))
 
     def run_in_worker(self, work: Work) -> "asyncio.Future[None]":
-        """Call a function in a worker thread, and drop its error. The future ends after the call."""
+        """Call `work` in a worker thread, ignoring exceptions. Return a future that completes after the call."""
         done: asyncio.Future[None] = self.create_future()
         try:
             worker = self._idle.pop() if self._idle else _Worker()
         except RuntimeError:
-            # Python starts no thread while the program ends.
+            # Python can't start threads during interpreter shutdown.
             with suppress(BaseException):
                 work()
             done.set_result(None)
@@ -103,7 +105,7 @@ class ClientLoop(asyncio.SelectorEventLoop, _Unlogged):
         def run() -> None:
             with suppress(BaseException):
                 work()
-            with suppress(RuntimeError):  # The loop has ended.
+            with suppress(RuntimeError):  # The loop is closed.
                 self.call_soon_threadsafe(self._note_return, worker, done)
 
         self._workers.add(worker)
@@ -120,7 +122,7 @@ class ClientLoop(asyncio.SelectorEventLoop, _Unlogged):
             done.set_result(None)
 
     def close(self) -> None:
-        """Close the loop, and end the worker threads."""
+        """Close the loop and stop the worker threads."""
         super().close()
         deadline = monotonic() + JOIN_SECONDS
         for worker in self._workers:
@@ -130,14 +132,14 @@ class ClientLoop(asyncio.SelectorEventLoop, _Unlogged):
 
 
 class Errands:
-    """Functions that a `ClientLoop` calls in worker threads, one after another."""
+    """A queue of functions that a `ClientLoop` runs sequentially in worker threads."""
 
     def __init__(self, max_waiting: int) -> None:
         self._waiting: deque[Work] = deque(maxlen=max_waiting)
         self._is_busy = False
 
     def add(self, work: Work) -> None:
-        """Queue a function. If too many wait, drop the oldest."""
+        """Queue a function. If the queue is full, drop the oldest one."""
         self._waiting.append(work)
         if not self._is_busy:
             self._start_next()
@@ -157,7 +159,7 @@ def client_loop() -> ClientLoop | None:
 
 
 def log_warning(event: str, /, **fields: object) -> None:
-    """Log a warning, from any thread. Drop the errors of the program's filters and handlers."""
+    """Log a warning from any thread. Ignore exceptions from the application's log filters and handlers."""
     write = partial(_log.warning, event, **fields)
     if loop := client_loop():
         loop.logs.add(write)

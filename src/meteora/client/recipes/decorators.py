@@ -1,4 +1,4 @@
-"""Blocks as decorators. Rule: the whole body of the function runs in the block, or the decorator raises."""
+"""Context managers as decorators. The whole function body runs inside the context, or the decorator raises."""
 
 import inspect
 import warnings
@@ -11,7 +11,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 def in_block(new_block: Callable[[], AbstractContextManager[object]], function: F) -> F:
-    """Return a function or a generator function that runs in a block of the blocking client."""
+    """Wrap a function or generator function so that each call runs inside `with new_block()`."""
     if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
         raise TypeError(f"`Client` would block the event loop of {_name(function)}: use `AsyncClient`")
 
@@ -27,7 +27,7 @@ def in_block(new_block: Callable[[], AbstractContextManager[object]], function: 
 
 
 def in_async_block(new_block: Callable[[], AbstractAsyncContextManager[object]], function: F) -> F:
-    """Return a coroutine function that runs in a block of the asyncio client."""
+    """Wrap a coroutine function so that each call runs inside `async with new_block()`."""
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise TypeError(_unguarded(function))
 
@@ -39,7 +39,7 @@ def in_async_block(new_block: Callable[[], AbstractAsyncContextManager[object]],
 
 
 def _finished(function: Callable[..., Any], result: object) -> object:
-    """Return a function's result. Raise if its body has yet to run, as it may below another decorator."""
+    """Return `result`. Raise if the function body has not run, as when another decorator hides a generator."""
     lazy: Any = result.gen if isinstance(result, _GeneratorContextManagerBase) else result
     if not (inspect.iscoroutine(lazy) or inspect.isgenerator(lazy) or inspect.isasyncgen(lazy)):
         return result
@@ -49,7 +49,7 @@ def _finished(function: Callable[..., Any], result: object) -> object:
             lazy.close()
         raise TypeError(_unguarded(function))
     if code.co_name != "<genexpr>":
-        # The function may have done its own work, and may return this on purpose.
+        # Only warn: the function may have done its work and returned this lazy object on purpose.
         warnings.warn(_unguarded(lazy), RuntimeWarning, stacklevel=3)
     return result
 

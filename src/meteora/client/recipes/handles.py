@@ -1,4 +1,4 @@
-"""The objects that `mirror` and `shared` return. A program uses each in a block, or without one."""
+"""Handles for opening a mirror or shared state, with or without a `with` block."""
 
 from collections.abc import Callable, Generator, Hashable
 from contextlib import AbstractAsyncContextManager
@@ -15,12 +15,12 @@ IN_BLOCK: Final = "this object is already in use by a `with` block: get a new on
 
 
 class Source(NamedTuple, Generic[T]):
-    """The way to open a mirror or shared state."""
+    """A factory for a mirror or shared state."""
 
     key: Hashable
-    """Sources with equal keys share one watch, unless they are in blocks."""
+    """The cache key. Sources with equal keys share one watch, unless they are opened by `with`."""
     context: Callable[[AsyncCalls, T | None], AbstractAsyncContextManager[T]]
-    """Its second argument is the object that a global has had before, whose state serves during an outage."""
+    """The context manager factory. Its second argument is the previous instance, the fallback in an outage."""
 
 
 class AsyncHandle(Hint, Generic[F]):

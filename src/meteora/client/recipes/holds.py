@@ -1,13 +1,14 @@
-"""The open acquisitions of one lock handle, and the choice of the one that a call ends. No I/O.
+"""The open acquisitions ("holds") of one lock handle, and the choice of which one a call releases. No I/O.
 
-A `with` statement and an acquired lock know their hold. Only the handle's `release`, and an `__exit__` that the program
-calls by itself, need a choice. Rules:
+A `with` statement and an acquired lock each know their hold. The handle's `release` and a manual `__exit__` call must
+choose one. Rules:
 
-- A caller first ends its wrapper's, its generator's or its own hold, even a lost one: not the next holder's.
-- `release` ends no block of another caller.
-- The cleanup after a failed `acquire` or `__enter__` ends no hold of another caller.
+- A call prefers the hold of its own wrapper, generator, thread or task, even if that lock is lost. Otherwise it could
+  release the next holder's lock.
+- `release` never releases another caller's `with` statement.
+- Cleanup after a failed `acquire` or `__enter__` never releases another caller's hold.
 
-Threads and signal handlers share this state without a lock: each change is one operation of a `dict`.
+Threads and signal handlers share this state without a lock, because each change is a single `dict` operation.
 """
 
 import inspect
@@ -28,18 +29,18 @@ from meteora.client.recipes.client_loop import log_warning
 from meteora.client.recipes.lock_kinds import LockKind, describe
 
 MAX_LOST: Final = 1000
-"""Lost locks from `acquire` that a handle remembers for their `release`. A program may never call that."""
+"""Maximum lost locks from `acquire` that a handle remembers for `release`, which may never be called."""
 
 B = TypeVar("B")
 
 
 class Way(Enum):
-    """The way in which a program has taken a lock."""
+    """The mechanism that acquired a lock."""
 
     ACQUIRE = auto()
     STATEMENT = auto()
     ENTER = auto()
-    """The program has called `__enter__` by itself."""
+    """A manual call to `__enter__`."""
 
 
 @dataclass(eq=False)
@@ -48,17 +49,17 @@ class Hold:
 
     way: Way
     caller: object
-    """The thread or task that has asked for it."""
+    """The thread or task that requested the lock."""
     generator: object
-    """The generator in which it was asked for, or None. A framework resumes that in any thread or task."""
+    """The generator that requested the lock, or None. A framework may resume it in any thread or task."""
     wrapper: int | None
-    """The identity of the program's context manager whose `__enter__` has asked for it."""
+    """The `id` of the application's context manager whose `__enter__` requested the lock, or None."""
     holds: "weakref.ref[Holds[Any]]"
     home: Home = field(default_factory=Home)
     lock: Any = None
-    """The lock of either client, while the hold is open."""
+    """The `Lock` or `AsyncLock` while the hold is open, and None otherwise."""
     is_released: bool = False
-    """Whether a `release` has ended it, or the `__exit__` of another statement."""
+    """Whether the hold was already released, for example by `release` or by another statement's `__exit__`."""
 
     @property
     def is_held(self) -> bool:
@@ -68,10 +69,10 @@ class Hold:
 
 
 _begun: Final[ContextVar[tuple[weakref.ref[Hold], ...]]] = ContextVar("meteora_holds", default=())
-"""The holds of this context, oldest first. A web server's thread serves other requests between the ends of a block."""
+"""This context's holds, oldest first. A web server thread may serve other requests while a block is open."""
 
 _failed: Final[ContextVar[tuple[object, CodeType, int] | None]] = ContextVar("meteora_failed", default=None)
-"""The handle, function and line of the last `acquire` of this context, if it has failed."""
+"""The handle token, code object and line number of this context's last `acquire`, if it failed."""
 
 
 def _of_context() -> list[Hold]:
@@ -79,20 +80,20 @@ def _of_context() -> list[Hold]:
 
 
 def _generators(frame: FrameType) -> list[object]:
-    """Return the generators that a frame runs in, innermost first, and then None. The values keep no frame alive."""
+    """Return ids for the generators on the stack, innermost first, followed by None. The ids keep no frame alive."""
     found: list[object] = []
     flags = inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
     for each, _ in walk_stack(frame):
         if each.f_code.co_flags & flags:
             found.append((id(each), each.f_code))
         elif each.f_code.co_flags & inspect.CO_COROUTINE:
-            # A plain generator around a coroutine runs the event loop, and so the tasks of all callers.
+            # Skip plain generators outside a coroutine: they run the event loop, so all tasks share them.
             flags = inspect.CO_ASYNC_GENERATOR
     return [*found, None]
 
 
 def _wrapper(frame: FrameType) -> int | None:
-    """Return the identity of the context manager that a frame enters or leaves, if it does."""
+    """Return `id(self)` if the frame is a context manager's enter or exit method, and None otherwise."""
     code = frame.f_code
     if code.co_name in {"__enter__", "__exit__", "__aenter__", "__aexit__"} and code.co_argcount:
         return id(frame.f_locals.get(code.co_varnames[0]))
@@ -100,10 +101,10 @@ def _wrapper(frame: FrameType) -> int | None:
 
 
 class Holds(Generic[B]):
-    """The open holds of one handle, each with the context manager that keeps its lock."""
+    """The open holds of one handle, each with the context manager that holds its lock."""
 
     is_exiting = staticmethod(sys.is_finalizing)
-    """An attribute, because Python clears the names of modules at its exit."""
+    """A class attribute, because Python clears module globals at shutdown."""
 
     def __init__(
         self, client: object, name: str, value: bytes | str, kind: LockKind, wait_seconds: float | None
@@ -114,10 +115,10 @@ class Holds(Generic[B]):
         self._name = name
         self._kind = kind
         self._waits_for_own = kind.is_semaphore and wait_seconds is not None
-        """A producer acquires all places of a semaphore, and waits until its consumers release one."""
+        """Whether a caller may wait for slots that it acquired itself, like a producer waiting for consumers."""
         self._open: dict[Hold, B] = {}
         self._token = object()
-        """Stands for this handle in errors and contexts, which must not keep it alive."""
+        """A stand-in for this handle in exceptions and context variables, which must not keep the handle alive."""
 
     def __del__(self) -> None:
         if self.is_exiting():
@@ -129,7 +130,10 @@ class Holds(Generic[B]):
             log_warning("releasing lock of garbage-collected handle", lock=self._name, remedy="use `with` or `acquire`")
 
     def begin(self, way: Way, caller: object, frame: FrameType) -> Hold:
-        """Return a new hold. Raise `LockBusy` if the caller would wait for itself, as a reader can behind a writer."""
+        """Return a new hold. Raise `LockBusy` if the caller could deadlock on a lock that it already holds.
+
+        This includes a second read lock, which could queue behind a writer.
+        """
         self.is_used = True
         self._pop_failure()
         own = [
@@ -147,7 +151,7 @@ class Holds(Generic[B]):
         return Hold(way, caller, _generators(frame)[0], _wrapper(frame), weakref.ref(self))
 
     def add(self, hold: Hold, block: B, lock: object) -> None:
-        """Note that a hold has its lock."""
+        """Record that a hold has acquired its lock."""
         if len(self._open) > MAX_LOST:
             lost = [each for each in self._open.copy() if each.way is Way.ACQUIRE and not each.is_held]
             for each in lost[:-MAX_LOST]:
@@ -157,17 +161,17 @@ class Holds(Generic[B]):
         _begun.set(tuple(map(weakref.ref, [*_of_context(), hold])))
 
     def pop(self, hold: Hold) -> B | None:
-        """Return the block of a hold, which the caller must end. Return None if another call has got it."""
+        """Remove a hold and return its context manager for the caller to exit, or None if it was already removed."""
         hold.lock = None
         return self._open.pop(hold, None)
 
     def note_failure(self, error: BaseException, frame: FrameType) -> None:
-        """Note that a frame's call of `acquire` or `__enter__` has failed."""
+        """Record that the `acquire` or `__enter__` call from `frame` failed."""
         vars(error)["_meteora_handle"] = self._token
         _failed.set((self._token, frame.f_code, frame.f_lineno))
 
     def to_release(self, caller: object, frame: FrameType) -> list[Hold]:
-        """Return the holds that a frame's call of `release` may end, the most fitting first."""
+        """Return the holds that a `release` call from `frame` may release, best match first."""
         if self._follows_failure(frame):
             return self._choose(caller, frame, Way.ACQUIRE, ())
         if chosen := self._choose(caller, frame, Way.ACQUIRE, (Way.ACQUIRE,)):
@@ -179,7 +183,7 @@ class Holds(Generic[B]):
         return opened
 
     def to_exit(self, caller: object, frame: FrameType, entered: Hold | None) -> list[Hold]:
-        """Return the holds that an `__exit__` may end if it has none of its own, the most fitting first."""
+        """Return the holds that an `__exit__` without its own open hold may release, best match first."""
         if entered is None:
             foreign = () if self._follows_failure(frame) else (Way.ENTER, Way.ACQUIRE)
             return self._choose(caller, frame, Way.ENTER, foreign)
@@ -187,19 +191,19 @@ class Holds(Generic[B]):
         return [each for each in self._choose(caller, frame, Way.ACQUIRE, ()) if each.way is Way.ACQUIRE]
 
     def not_acquired(self) -> RuntimeError:
-        """Return the error of a call that finds no hold to end."""
+        """Return the error for a call that finds no hold to release."""
         return RuntimeError(
             f"lock {self._name} can't be released: the caller has not acquired it, or it was released already"
         )
 
     def _choose(self, caller: object, frame: FrameType, fitting: Way, foreign: tuple[Way, ...]) -> list[Hold]:
-        """Return the caller's own holds, and the others that were taken in a `foreign` way, the most fitting first."""
+        """Return the caller's holds, plus other holds whose `way` is in `foreign`, best match first."""
         opened, running, wrapper = self._open.copy(), _generators(frame), _wrapper(frame)
         known = dict.fromkeys(each for each in reversed(_of_context()) if each in opened)
         own = {
             each
             for each in known
-            # The thread of a suspended block works for others.
+            # While a block's generator is suspended, its thread runs other callers.
             if each.caller == caller and (each.way is Way.ACQUIRE or each.generator in running)
         }
         resumed = {each for each in opened if each.generator is not None and each.generator == running[0]}
@@ -216,11 +220,11 @@ class Holds(Generic[B]):
                 hold.caller != caller,
             )
 
-        # Among equals: the latest of this context, and else the oldest.
+        # Break ties by the newest hold in this context, or else the oldest hold.
         return sorted((each for each in {**known, **opened} if each in allowed), key=distance)
 
     def _pop_failure(self) -> tuple[CodeType, int] | None:
-        """Return and forget the function and line of this context's last call, if that has failed on this handle."""
+        """Return and clear the code object and line of this context's last failed acquisition on this handle."""
         failed = _failed.get()
         if failed is None or failed[0] is not self._token:
             return None
@@ -228,11 +232,11 @@ class Holds(Generic[B]):
         return failed[1:]
 
     def _follows_failure(self, frame: FrameType) -> bool:
-        """Return whether a frame cleans up after a failed `acquire`: it has made that call, or handles its error."""
+        """Return whether `frame` is cleaning up after a failed `acquire`: it made the call or handles the error."""
         failed, wrapper = self._pop_failure(), _wrapper(frame)
         if wrapper is not None and any(each.wrapper == wrapper for each in self._open.copy()):
             return False
-        # A pool makes all calls from one line, and for anybody.
+        # Require a different line, because a thread pool makes the calls of unrelated callers from one line.
         if failed is not None and failed[0] is frame.f_code and failed[1] != frame.f_lineno:
             return True
         error = sys.exception()

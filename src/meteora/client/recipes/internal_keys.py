@@ -1,14 +1,14 @@
-"""The keys that recipes keep for themselves below a prefix, and that no other recipe may take for data.
+"""The internal keys that recipes store under a prefix. Other recipes must not treat them as data.
 
-| name below the prefix | is |
+| name under the prefix | meaning |
 |---|---|
-| `.meteora-turn/LEASE` | a place in the queue of turns at shared state |
-| `.claims/JOB/LEASE` | a claim on a job, or the pause after its failure |
-| `.claims/#attempts/JOB` | the number of attempts at a job |
-| `.claims/#failed/JOB@REVISION` | a job that was set aside |
+| `.meteora-turn/LEASE` | an entry in the turn queue of shared state |
+| `.claims/JOB/LEASE` | a claim on a job, or the backoff after a failure |
+| `.claims/#attempts/JOB` | a job's attempt count |
+| `.claims/#failed/JOB@REVISION` | a job in the dead-letter queue |
 
-They are below the prefix, so that one watch and one permission cover them. Workers of release 0.4.0 skip all keys in
-`.claims/`. In the name of a claim, `#` is escaped.
+They are under the prefix so that one watch and one permission cover them. Workers of release 0.4.0 skip all keys in
+`.claims/`. Claim keys escape `#` in the job name.
 """
 
 import re
@@ -24,31 +24,31 @@ _RECORDS: Final = f"{CLAIMS_FOLDER}#"
 ATTEMPTS_FOLDER: Final = f"{_RECORDS}attempts/"
 FAILED_FOLDER: Final = f"{_RECORDS}failed/"
 FIRST_CLAIM: Final = "%"
-"""The escaped names of jobs begin here, after the records."""
+"""The lower bound of escaped job names, which sort after the `#` records."""
 PAUSED: Final = b"paused after a failure"
-"""The value of a pause. A worker's claim has none."""
+"""The value of a backoff claim. A worker's claim has an empty value."""
 
 
 def record_key(prefix: bytes, lock_name: str) -> bytes:
-    """Return the key with the number of attempts at the job that has this lock."""
+    """Return the key of the attempt count for the job whose lock is `lock_name`."""
     return prefix + ATTEMPTS_FOLDER.encode() + as_bytes(lock_name)[len(prefix) + len(CLAIMS_FOLDER) :]
 
 
 def is_turn(name: str) -> bool:
-    """Return whether a key is in the queue of turns, of this prefix or of a longer one."""
+    """Return whether a key is in the turn queue of this prefix or of a nested prefix."""
     return TURNS_FOLDER in name
 
 
 def is_queued(name: str, lease_id: int) -> bool:
-    """Return whether a key has the form of a place in the queue of a lock."""
+    """Return whether a key looks like a lock queue entry, which ends with its own lease id."""
     return lease_id != 0 and name.endswith(queue_key("", lease_id))
 
 
 def may_be_queued(name: str) -> bool:
-    """Return whether `is_queued` holds for a key with some lease."""
+    """Return whether `is_queued` could be true for a key whose lease is unknown."""
     return re.search(r"/-?[0-9a-f]{1,16}\Z", name) is not None
 
 
 def is_internal(name: str, lease_id: int = 0) -> bool:
-    """Return whether a key is in the table above, for this prefix or for a longer one."""
+    """Return whether a key is an internal key of this prefix or of a nested prefix."""
     return TURNS_FOLDER in name or (CLAIMS_FOLDER in name and (_RECORDS in name or is_queued(name, lease_id)))

@@ -2,10 +2,10 @@
 
 Rules:
 
-- A job is one revision of its key. Each write through the job that changes the key compares that revision, and the job
-  goes on as the revision of that write. A put by any other writer makes a new job.
-- The job puts its count of attempts together with its key. So the two have one revision, which identifies a put of the
-  job that has got no answer.
+- A job is one revision of its key. A write through the job that changes the key is conditional on that revision, and
+  the job then tracks the new revision. A put by any other writer creates a new job.
+- The job puts its attempt count in the same transaction as its key. Equal revisions on the two keys therefore identify
+  the job's own put, even if the response was lost.
 """
 
 import asyncio
@@ -26,20 +26,20 @@ from meteora.client.recipes.lock import AsyncLock
 from meteora.escapes import readable_key
 
 MAX_WRITES: Final = 128
-"""Writes in one transaction, by default."""
+"""A node's default limit on writes per transaction."""
 
 RESULT_BYTES: Final = 1024
-"""Bytes by which a write may exceed its job in a full store. Large results would use up the reserve of all queues."""
+"""Bytes by which a write may exceed its job's size and still use a full store's reserve, which all queues share."""
 
 
 def is_stop(error: BaseException) -> bool:
-    """Return whether an error stops a worker. Any other, such as a framework's time limit, is a failure of its job."""
+    """Return whether an exception stops the worker. Other exceptions, such as framework timeouts, fail the job."""
     stops = SystemExit, KeyboardInterrupt, GeneratorExit, asyncio.CancelledError
     return isinstance(error, stops) or type(error).__name__ == "GreenletExit"
 
 
 class Progress:
-    """The state of a job's key, as the job's own writes have left it."""
+    """The expected state of a job's key after the job's own writes."""
 
     def __init__(self, item: Entry, lease_id: int) -> None:
         self._key = item.key
@@ -47,9 +47,9 @@ class Progress:
         self.revision = item.revision
         """The revision of the key; 0 once the job has deleted it."""
         self.record: Put
-        """The put of the job's count of attempts. It has the job's lease until an attempt is counted."""
+        """The put that stores the attempt count. It uses the job's lease until an attempt is counted."""
         self.has_begun = False
-        """Whether the program has got the job."""
+        """Whether the application has received the job."""
 
     @property
     def unchanged(self) -> Condition:
@@ -57,21 +57,21 @@ class Progress:
         return Condition(self._key, revision=self.revision)
 
     def change_in(self, writes: Sequence[Write]) -> Write | None:
-        """Return the write that changes the key."""
+        """Return the write that changes the job's key, or None."""
         return next((write for write in checked_writes(writes) if as_bytes(write.key) == as_bytes(self._key)), None)
 
     def with_record(self, writes: Sequence[Write]) -> Sequence[Write]:
-        """Add the count to writes that put the key. A count that is older than the key would be that of another job."""
+        """Append the attempt count if `writes` put the job's key, because a count older than the key is ignored."""
         return (
             [*writes, self.record] if isinstance(self.change_in(writes), Put) and len(writes) < MAX_WRITES else writes
         )
 
     def note(self, change: Write, revision: int) -> None:
-        """Note a change of the key by the job."""
+        """Record that the job changed its own key."""
         self.revision = revision if isinstance(change, Put) else 0
 
     def adopt(self, conflict: Conflict, record: Entry | None) -> bool:
-        """Return whether a conflict shows an unanswered put of the job, and if so, go on as its revision."""
+        """Return whether the job's own unacknowledged put caused a conflict. If so, adopt that put's revision."""
         entry = conflict.found[self._key]
         if entry is None or record is None or entry.revision != record.revision or entry.revision == self.revision:
             return False
@@ -79,8 +79,8 @@ class Progress:
         return True
 
     def error_of(self, conflict: Conflict, when: Sequence[Condition]) -> Conflict | LockLost:
-        """Return the program's error for a conflict: `LockLost` if its own conditions `when` hold."""
-        # The conflict omits the key of the claim, which is held.
+        """Return the error to raise for a conflict: `LockLost` if the caller's conditions hold, else `Conflict`."""
+        # The conflict omits the claim's key, because the claim is still held.
         asked = [(key, each) for each in when if (key := key_text(as_bytes(each.key))) in conflict.found]
         if not all(_holds(each, conflict.found[key]) for key, each in asked):
             return Conflict({key: conflict.found[key] for key, _ in asked})
@@ -103,7 +103,7 @@ def _holds(condition: Condition, entry: Entry | None) -> bool:
 
 
 class AsyncJob(AsyncLock):
-    """One revision of an entry, which no other client works on.
+    """A claimed job: one revision of a queue entry, locked against other workers.
 
     A write that changes the job's key raises `LockLost` if another writer has changed that key.
     """
@@ -115,7 +115,7 @@ class AsyncJob(AsyncLock):
         self._progress = Progress(item, lock.lease_id)
 
     async def transaction(self, *writes: Write, when: Sequence[Condition] = ()) -> int:
-        """Do as `Client.transaction`, but apply the writes only while the job is held. Raise `LockLost` otherwise."""
+        """Run a transaction like `Client.transaction`, but only if the job is held. Raises `LockLost` otherwise."""
         with _reserve_for(self.item, writes):
             return await super().transaction(*writes, when=when)
 
@@ -136,7 +136,7 @@ class AsyncJob(AsyncLock):
 
 
 class Job(Lock):
-    """One revision of an entry, which no other client works on.
+    """A claimed job: one revision of a queue entry, locked against other workers.
 
     A write that changes the job's key raises `LockLost` if another writer has changed that key.
     """
@@ -149,7 +149,7 @@ class Job(Lock):
         self._progress.has_begun = True
 
     def transaction(self, *writes: Write, when: Sequence[Condition] = ()) -> int:
-        """Do as `Client.transaction`, but apply the writes only while the job is held. Raise `LockLost` otherwise."""
+        """Run a transaction like `Client.transaction`, but only if the job is held. Raises `LockLost` otherwise."""
         with _reserve_for(self.item, writes):
             return super().transaction(*writes, when=when)
 

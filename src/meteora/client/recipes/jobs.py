@@ -1,7 +1,7 @@
-"""A queue of jobs on asyncio: each entry under a prefix is one, and one client at a time works on it.
+"""A job queue. Each entry under a prefix is a job, which one client at a time processes.
 
-A client claims a job by a lock, whose name is `PREFIX.claims/JOB`. `internal_keys` has the other keys of a queue.
-`backlog` finds the free jobs, and `attempt` records what becomes of one.
+A client claims a job by acquiring the lock `PREFIX.claims/JOB`. `internal_keys` lists a queue's other keys, `backlog`
+finds free jobs, and `attempt` records the outcome of each attempt.
 """
 
 from collections.abc import AsyncIterator
@@ -31,7 +31,7 @@ from meteora.pb.etcd import rpc_pb2
 
 
 class _Search:
-    """The search of one `take` for its job."""
+    """The state of one `take` call while it searches for a job."""
 
     def __init__(self, calls: AsyncCalls, prefix: Prefix, wait_seconds: float | None, limit: int | None) -> None:
         self._calls = calls
@@ -45,14 +45,17 @@ class _Search:
 
     @property
     def waits_through_outage(self) -> bool:
-        """Whether the cluster has answered before, and time is left."""
+        """Whether to retry in an outage: the cluster has responded before, the client is open, and time remains."""
         return self._is_known and not self._calls.pool.is_closed and self._calls.clock() < self._until
 
     async def claim(self, held: AsyncExitStack, ttl_seconds: float) -> tuple[Attempt | None, HeldLease]:
-        """Wait for free jobs, and claim one with a lease that ends with `held`. None: other clients were faster."""
+        """Wait for free jobs and claim one, with a lease that is revoked when `held` exits.
+
+        The returned attempt is None if none of the candidates was still free.
+        """
         backlog = self._backlog
         if self._attempt is not None:
-            # An outage may have ended the last attempt before its block.
+            # An outage may have aborted the previous attempt before its block started.
             await self._attempt.take_back()
         with backlog.follower.use():
             await backlog.follower.refresh()
@@ -83,7 +86,7 @@ class _Search:
 
 
 def _claim_request(prefix: Prefix, candidates: list[Candidate], lease: HeldLease) -> rpc_pb2.TxnRequest:
-    """Return the transaction that claims the first candidate that is still free, and reads it with its count."""
+    """Return a transaction that claims the first candidate still free, and reads the job and its attempt count."""
     request = rpc_pb2.TxnRequest()
     for each in reversed(candidates):
         last_pause = max((pause.created for pause in each.old_pauses), default=0)
@@ -111,9 +114,9 @@ async def taking(
     *,
     is_for_thread: bool = False,
 ) -> AsyncIterator[AsyncJob]:
-    """Have the oldest free job while a block runs, and delete it if the block ends well.
+    """Claim the oldest free job for the duration of the block, and delete it if the block exits normally.
 
-    With `is_for_thread`, the attempt begins only when a thread makes its `Job`.
+    With `is_for_thread`, the attempt counts as started only once the calling thread creates its `Job`.
     """
     checked_limit("max_attempts", max_attempts)
     search, has_yielded = _Search(calls, prefix, wait_seconds, max_attempts), False
@@ -127,7 +130,7 @@ async def taking(
                 try:
                     if not await attempt.begin():
                         continue
-                    # The process may have stood still since the cluster answered.
+                    # The process may have been paused since the cluster responded.
                     lease.check()
                     lease.is_queued = False
                     await held.enter_async_context(guarded(calls, attempt.job, lease))

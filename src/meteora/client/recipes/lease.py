@@ -1,13 +1,14 @@
-"""Leases on asyncio: a block that runs as long as the cluster has contact to its process.
+"""Leases for asyncio. The client renews a lease while its block runs, and cancels the block if the lease is lost.
 
 Rules:
 
-- The holder counts from the time at which it *sent* the last answered renewal, by its own clock. So it stops before the
-  cluster ends the lease, even without contact to the cluster. The next renewal is due from that time, too.
-- A late answer revives nothing. A lost lease stays lost.
-- Libraries can swallow a cancellation. So while a lost block stays open, the client logs it and cancels it again.
-- The lease is renewed until the block's cleanup is over, and then revoked, even if the task is cancelled again.
-- A lease ends with its client, and with its event loop. The client logs a loss that cancels no task of the program.
+- The holder measures the TTL on its own clock, from the time it *sent* the last acknowledged renewal. It therefore
+  stops before the lease expires, even if the cluster is unreachable. The next renewal is scheduled from the same time.
+- A lost lease stays lost, even if a late response arrives.
+- Libraries can swallow a cancellation. While a block outlives its lease, the client keeps logging and cancelling it.
+- The lease is renewed until the block's cleanup finishes, and then revoked, even if the task is cancelled again.
+- A lease is lost when its client closes or its event loop shuts down. The client logs an unexpected loss that cancels
+  no application task.
 """
 
 import asyncio
@@ -36,25 +37,25 @@ from meteora.http2 import Header
 from meteora.pb.etcd import rpc_pb2
 
 MARGIN: Final = 0.1
-"""The fraction of a lease's time that is left when its block is cancelled: for cleanup, and for clocks that differ."""
+"""Fraction of the TTL that remains when the block is cancelled, to allow for cleanup and clock drift."""
 
 RENEWALS: Final = 3
 """Renewals per time to live, if all succeed."""
 
 REPEAT_SECONDS: Final = 5.0
-"""Seconds between the cancellations of a lost block that stays open, and between the warnings about it."""
+"""Seconds between repeated cancellations and warnings for a block that outlives its lease."""
 
 MIN_PAUSE_SECONDS: Final = 0.001
-"""The rest of a lease can be too short for a timer. Without a pause, failing renewals would spin until it is over."""
+"""Minimum sleep in seconds. Otherwise failing renewals would spin when the remaining TTL is too short for a timer."""
 
 GRANTS: Final = 5
-"""Attempts to get a lease whose time is not over when the answer arrives."""
+"""Maximum grant attempts. A grant is retried if its response arrives too late for the lease to be usable."""
 
 RELEASE_SECONDS: Final = 1.0
-"""Seconds that a block waits at its end for the cluster to revoke the lease, and of each wait of `close`."""
+"""Seconds that an exiting block waits for its lease to be revoked. Also the timeout for each phase of `close`."""
 
 CLOSING_SECONDS: Final = 0.005
-"""Seconds between checks whether the blocks of a closing client have ended. They can be on other event loops."""
+"""Polling interval in seconds while a closing client waits for its blocks, which may run on other event loops."""
 
 _STILL_OPEN: Final = "block still runs after losing its lease"
 _CLOSED: Final = "the client was closed"
@@ -63,35 +64,35 @@ _LOOP_ENDED: Final = "its event loop has ended; use `Client` for a lock or lease
 
 
 class AsyncLease(ABC):
-    """A lease of the cluster. It ends, with its keys, when this process stops renewing it."""
+    """A lease. If this process stops renewing it, it expires and its keys are deleted."""
 
     lease_id: int
-    """The id that the cluster knows the lease by."""
+    """The lease's id in the cluster."""
     ttl_seconds: int
-    """The time after the last renewal at which the cluster ends the lease."""
+    """Seconds from the last renewal until the lease expires."""
 
     @property
     @abstractmethod
     def seconds_left(self) -> float:
-        """The time for which the lease is certain; 0 once it is lost."""
+        """Seconds for which the lease is guaranteed not to expire, or 0 once it is lost."""
 
     @abstractmethod
     def check(self) -> None:
-        """Raise `LeaseLost` if the lease is lost: for the last line before work outside the cluster."""
+        """Raise `LeaseLost` if the lease is lost. Call this just before acting on an external resource."""
 
 
 _around: Final[ContextVar[tuple["HeldLease", ...]]] = ContextVar("meteora_leases", default=())
-"""The leases whose blocks a task is in. The loss of any of them cancels its writes."""
+"""The leases whose blocks enclose the current task. Losing any of them cancels the task's writes."""
 
 _held: Final[WeakValueDictionary[int, "HeldLease"]] = WeakValueDictionary()
-"""The leases of all clients from the start of their blocks until they are revoked, by their `id`."""
+"""All clients' leases, keyed by `id()`, from block entry until revocation."""
 
 _closing: Final[list[AsyncCalls]] = []
-"""The clients that are ending their leases. They get no new ones."""
+"""The clients that are closing. They can't obtain new leases."""
 
 
 def note_cancelled_write(lease: AsyncLease) -> None:
-    """Note that a write under a lease was cancelled, for the loss of that lease and of those around the write."""
+    """Record a cancelled write, so that losing this lease or an enclosing one reports an unknown outcome."""
     for each in (lease, *_around.get()):
         if isinstance(each, HeldLease):
             each.unknown = OutcomeUnknown("a write was cancelled: it may have been applied, or may still be")
@@ -101,48 +102,48 @@ class HeldLease(AsyncLease):
     """A lease that this process renews."""
 
     def __init__(self, calls: AsyncCalls, lease_id: int, ttl_seconds: int, sent_at: float) -> None:
-        """`sent_at` is the time of the request, by the calls' lease clock."""
+        """Track a lease whose grant was requested at `sent_at`, measured by `calls.lease_clock`."""
         self.lease_id = lease_id
         self.ttl_seconds = ttl_seconds
         self.lock_name = ""
-        """The lock that ends with the lease; empty if there is none."""
+        """The name of the lock attached to the lease, or empty if there is none."""
         self.is_queued = False
-        """Whether the lease is for a lock or a job whose block has yet to begin."""
+        """Whether the lease belongs to a lock or job that is still being acquired."""
         self.unknown: OutcomeUnknown | None = None
-        """Set once a write of a lock was cancelled in the block."""
+        """The error to report along with a loss, if a write in the block has an unknown outcome."""
         self.acquired_by: object = None
-        """The handle whose `acquire` has taken the lock. Then the task of the block is the client's own."""
+        """The async handle whose `acquire` took the lock, or None. If set, an internal task runs the block."""
         self.is_acquired_by_thread = False
-        """Whether the blocking client's `acquire` has taken the lock. No end of a block tells of its loss."""
+        """Whether the blocking client's `acquire` took the lock. If so, there is no block exit to report a loss."""
         self.calls = calls
         self._home = Home()
         self._ends_at = 0.0
         self._why_lost = ""
         self._refusal = ""
-        """Why a node has refused a renewal since the last one that succeeded."""
+        """The latest authentication or permission error since the last successful renewal, or empty."""
         self._is_open = False
         self._cancellations = 0
         self._cancelled_at = 0.0
-        """The event loop's time of the latest cancellation."""
+        """Event loop time of the latest cancellation."""
         self._task: asyncio.Task[object]
-        """The task that has entered the block. Another one may leave it."""
+        """The task that entered the block. A different task may exit it."""
         self._is_given_back = False
         self._is_reported = False
         self._has_closed = False
-        """Whether the task of the block has closed the client."""
+        """Whether the block's own task closed the client."""
         self._spared_until = -inf
-        """The time of the event loop before which a loss does not cancel the block."""
+        """Earliest event loop time at which a loss may cancel the block."""
         self._next_cancellation: asyncio.Handle | None = None
         self._alarms: Alarms
         self._extend(sent_at, ttl_seconds)
 
     @property
     def seconds_left(self) -> float:
-        """As `AsyncLease` has it."""
+        """See `AsyncLease.seconds_left`."""
         return 0.0 if self._why_lost or not self._home.is_here else max(0.0, self._ends_at - self.calls.lease_clock())
 
     def check(self) -> None:
-        """As `AsyncLease` has it."""
+        """See `AsyncLease.check`."""
         if not self.seconds_left:
             raise self._lost()
 
@@ -154,7 +155,7 @@ class HeldLease(AsyncLease):
         return LeaseLost(f"lease {self.lease_id:x} is lost: {why}", self.lease_id)
 
     def lose(self, why: str) -> None:
-        """Take note that the lease is lost, and cancel its block."""
+        """Mark the lease as lost and cancel its block."""
         self._why_lost = self._why_lost or why
         self._reschedule()
 
@@ -164,7 +165,7 @@ class HeldLease(AsyncLease):
         self._reschedule()
 
     def _reschedule(self) -> None:
-        """Set the time of the block's next cancellation."""
+        """Schedule the block's next cancellation."""
         if self._next_cancellation is not None:
             self._next_cancellation.cancel()
         if not self._is_open or self._spared_until == inf:
@@ -189,7 +190,7 @@ class HeldLease(AsyncLease):
 
     @contextmanager
     def _cancelling_if_lost(self) -> Iterator[None]:
-        """Cancel a block while the lease is lost. At its end, absorb these cancellations, and pass on all others."""
+        """Cancel the block if the lease is lost. On exit, suppress those cancellations and propagate any others."""
         earlier = self._task.cancelling()
         self._is_open = True
         self._reschedule()
@@ -203,7 +204,7 @@ class HeldLease(AsyncLease):
                 self._task.uncancel()
 
     def warn_while(self, is_open: Callable[[], bool]) -> None:
-        """Log the loss regularly until a thread has left its block. Nothing can cancel a thread."""
+        """Log the loss periodically until the thread exits its block, because a thread can't be cancelled."""
 
         def warn() -> None:
             if is_open() and not self.is_acquired_by_thread:
@@ -214,9 +215,9 @@ class HeldLease(AsyncLease):
 
     @asynccontextmanager
     async def hold(self) -> AsyncIterator[None]:
-        """Renew the lease while a block runs, and give it back. Cancel the block and raise if the lease is lost."""
+        """Renew the lease while the block runs, then revoke it. If the lease is lost, cancel the block and raise."""
         if self.calls in _closing:
-            # The grant was on its way when `close` began, which therefore would not end this block.
+            # The grant was in flight when `close` started, so `close` would not cancel this block.
             self.calls.pool.finish(self._give_back())
             raise NotApplied(CLIENT_CLOSED.reason)
         failure: Exception | None = None
@@ -236,12 +237,13 @@ class HeldLease(AsyncLease):
                 if self.unknown and isinstance(error, LeaseLost) and not isinstance(error, OutcomeUnknown):
                     raise with_unknown(error, self.unknown) from error
                 raise
-            # The block was cancelled, even if it has raised another error.
+            # The loss cancelled the block, even though the block raised a different exception.
             failure = error
         finally:
             if renewing.cancelling() and self._is_unattended:
                 self._why_lost = self._why_lost or _LOOP_ENDED
-            # A blocked event loop cancels no block. And a block may close its own client as its last step.
+            # A blocked event loop can't cancel the block, so also check the clock. It is not a loss if the block closes
+            # its own client as its last step.
             is_lost = self._cancellations or not (self.seconds_left or (self._why_lost == _CLOSED and self._has_closed))
             lost = self._lost() if is_lost else None
             self._report()
@@ -254,7 +256,7 @@ class HeldLease(AsyncLease):
             raise self._with_unknown(lost, failure) from failure
 
     async def _finish(self, renewing: "asyncio.Task[None]", *, waits: bool) -> None:
-        """Stop the renewals, and revoke the lease. `waits`: also wait for the cluster's answer."""
+        """Stop renewing and revoke the lease. If `waits` is true, wait briefly for the response."""
         ending = [renewing] if renewing.cancel() else []
         if not self._is_given_back:
             release = self.calls.pool.finish(self._give_back())
@@ -263,7 +265,7 @@ class HeldLease(AsyncLease):
             await asyncio.wait(ending, timeout=RELEASE_SECONDS)
 
     def _sole_loss(self, error: Exception) -> LeaseLost | None:
-        """Return the loss of this lease if an error is nothing else, as that of a `TaskGroup` whose writes failed."""
+        """Return this lease's `LeaseLost` if `error` contains nothing else, as after a `TaskGroup`'s writes fail."""
         if isinstance(error, ExceptionGroup):
             losses = [self._sole_loss(each) for each in error.exceptions]
             return losses[0] if all(losses) else None
@@ -275,11 +277,11 @@ class HeldLease(AsyncLease):
 
     @property
     def _is_unattended(self) -> bool:
-        """Whether the block is open, and a loss cancels no task of the program."""
+        """Whether the block is open but a loss would not cancel any application task."""
         return self._is_open and (self.acquired_by is not None or self._task.done())
 
     def _report(self) -> None:
-        """Log a loss once, if the program neither has caused it nor learns of it by a cancellation."""
+        """Log a loss once, unless the application caused it or is notified by a cancellation."""
         is_unseen = self._is_unattended or self.is_acquired_by_thread
         if is_unseen and not (self._is_reported or self.seconds_left or self._why_lost in {_CLOSED, _ENDED}):
             self._is_reported = True
@@ -287,11 +289,11 @@ class HeldLease(AsyncLease):
 
     @property
     def is_elsewhere(self) -> bool:
-        """Whether the caller runs on another event loop than the block."""
+        """Whether the caller is on a different event loop from the block."""
         return asyncio._get_running_loop() not in {None, self._task.get_loop()}  # noqa: SLF001  it is exported
 
     async def end_from_here(self, failure: BaseException | None) -> None:
-        """End the block from another event loop, and raise if the lease was lost. Its own loop may never run again."""
+        """Exit the block from another event loop, as its own may never run again. Raise if the lease was lost."""
         lost = None if self.seconds_left else self._lost()
         if self.acquired_by is None:
             self._spared_until = inf
@@ -302,7 +304,7 @@ class HeldLease(AsyncLease):
             raise self._with_unknown(lost, failure) from failure
 
     def _lose_from_here(self, why: str) -> None:
-        """Do as `lose`, from any thread."""
+        """Mark the lease as lost and cancel its block. Unlike `lose`, this is thread-safe."""
         self._why_lost = self._why_lost or why
         if self._home.is_here:
             with suppress(RuntimeError):  # The loop is closed.
@@ -310,13 +312,13 @@ class HeldLease(AsyncLease):
 
     @property
     def is_running(self) -> bool:
-        """Whether another task than the caller's is in the block, and can end it."""
+        """Whether the block belongs to a live task other than the caller, on a running loop in this process."""
         task = self._task
         is_other = self._home.is_here and task is not asyncio.current_task()
         return is_other and not task.done() and task.get_loop().is_running()
 
     def begin_close(self) -> None:
-        """End the lease, because its client closes. A running block revokes it after its cleanup."""
+        """Mark the lease as lost because its client is closing. A running block revokes it after cleanup."""
         if not self._home.is_here:
             return
         self._has_closed = self._task is asyncio.current_task()
@@ -338,7 +340,7 @@ class HeldLease(AsyncLease):
         except asyncio.CancelledError:
             if not self._is_unattended:
                 raise
-            # `asyncio.run` cancels all tasks at its end, and waits for them.
+            # On shutdown, `asyncio.run` cancels all tasks and waits for them.
             self._why_lost = self._why_lost or _LOOP_ENDED
             self._report()
             if self._task.done():
@@ -350,7 +352,7 @@ class HeldLease(AsyncLease):
         while self.seconds_left:
             pause_seconds = self.ttl_seconds / RENEWALS
             try:
-                # A slow answer, or a failure, has used up a part of the pause.
+                # Subtract the time already spent on a slow or failed renewal.
                 age_seconds = self.ttl_seconds * (1 - MARGIN) - self.seconds_left
                 await self._pause(pause_seconds - age_seconds)
                 await self._renew()
@@ -359,13 +361,14 @@ class HeldLease(AsyncLease):
                     self._refusal = str(error)
                 if self.calls.pool.is_closed:
                     self.lose(_CLOSED)
-                # Another attempt may do better, as long as there is time.
+                # Retry until the lease runs out.
                 await self._pause(pause_seconds / RENEWALS)
 
     async def _pause(self, seconds: float) -> None:
-        """Let `seconds` pass by the lease clock, or the rest of the lease.
+        """Sleep for `seconds` on the lease clock, or until the lease runs out.
 
-        A long pause ends at the last check of the clock, so that many leases renew in one turn of the event loop.
+        A long sleep ends at the last `Alarms` poll before its deadline, so that many leases renew in one event loop
+        iteration.
         """
         seconds = min(seconds, self.seconds_left)
         if seconds <= CHECK_SECONDS:
@@ -393,7 +396,7 @@ class HeldLease(AsyncLease):
             self._extend(sent_at, response.TTL)
 
     async def _give_back(self) -> None:
-        """Revoke the lease. If that fails, it ends by itself."""
+        """Revoke the lease. If the request fails, the lease is left to expire."""
         timeout_seconds = min(self.calls.timeout_seconds, self.ttl_seconds)
         with suppress(RequestError):
             await self.calls.write(LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=self.lease_id), timeout_seconds)
@@ -402,7 +405,7 @@ class HeldLease(AsyncLease):
 
 
 async def close_with_leases(calls: AsyncCalls) -> None:
-    """Close a client. First end the blocks of its leases: they need its connections to revoke these."""
+    """Close a client. Stop its lease blocks first, because they need its connections to revoke their leases."""
     leases: list[HeldLease] = []
     _closing.append(calls)
     try:
@@ -410,16 +413,16 @@ async def close_with_leases(calls: AsyncCalls) -> None:
         spared = [lease for lease in leases if not lease.is_queued]
         for lease in leases:
             if lease not in spared:
-                # Before any wait, in which its block could begin.
+                # Do this before any `await`, during which the block could start.
                 lease.begin_close()
         try:
             await residents_of(calls.pool).close()
             idle = [lease for lease in spared if id(lease) in _held and not lease.is_running]
-            # The program may just have told its tasks to stop, or have cancelled them.
+            # Give running blocks a grace period: the application may have just stopped or cancelled their tasks.
             spared = [lease for lease in spared if lease not in idle]
             await _end_blocks(calls, idle, waits_for=spared)
         finally:
-            # A time limit around `close` shortens only the waits above. Else the blocks would run on, with their locks.
+            # A timeout around `close` must not skip this step, or the blocks would keep running with their locks.
             await _end_blocks(calls, [lease for lease in spared if id(lease) in _held], waits_for=leases)
     finally:
         try:
@@ -431,7 +434,7 @@ async def close_with_leases(calls: AsyncCalls) -> None:
 
 
 async def _end_blocks(calls: AsyncCalls, leases: list[HeldLease], waits_for: list[HeldLease]) -> None:
-    """End some leases of a closing client. Then wait a moment, until the blocks of `waits_for` have revoked theirs."""
+    """Start closing `leases`, then wait up to `RELEASE_SECONDS` for the running blocks in `waits_for` to exit."""
     for lease in leases:
         lease.begin_close()
     running = [lease for lease in waits_for if lease.is_running]
@@ -441,7 +444,7 @@ async def _end_blocks(calls: AsyncCalls, leases: list[HeldLease], waits_for: lis
 
 
 async def grant(calls: AsyncCalls, ttl_seconds: float) -> HeldLease:
-    """Return a new lease."""
+    """Request a new lease from the cluster and return it."""
     checked_seconds("ttl_seconds", ttl_seconds)
     if calls in _closing:
         raise NotApplied(CLIENT_CLOSED.reason)
@@ -455,7 +458,7 @@ async def grant(calls: AsyncCalls, ttl_seconds: float) -> HeldLease:
 
 
 def ungranted(calls: AsyncCalls, ttl_seconds: float) -> HeldLease | None:
-    """Return a lease that the next write grants by its `grant_metadata`; None unless a leader is known to do that."""
+    """Return a lease for the next write to grant via `grant_metadata`, or None if no known leader supports that."""
     checked_seconds("ttl_seconds", ttl_seconds)
     routes = calls.routes
     if not routes.min_lease_seconds or routes.answering_leader is None or calls in _closing:
@@ -465,13 +468,13 @@ def ungranted(calls: AsyncCalls, ttl_seconds: float) -> HeldLease | None:
 
 
 def grant_metadata(lease: AsyncLease) -> tuple[Header]:
-    """Return the metadata by which a write has the node grant the lease that it names."""
+    """Return the request metadata that makes a node grant the lease together with the write that uses it."""
     return ((b"meteora-grant", b"%d" % lease.ttl_seconds),)
 
 
 @async_block("client.lease(...) as lease")
 async def leasing(calls: AsyncCalls, ttl_seconds: float) -> AsyncIterator[AsyncLease]:
-    """Hold a lease while a block runs."""
+    """Hold a lease for the duration of the block."""
     lease = await grant(calls, ttl_seconds)
     async with lease.hold():
         with upkeep_of(calls).use():

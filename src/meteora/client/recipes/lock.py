@@ -1,16 +1,16 @@
-"""Locks and elections on asyncio, with the layout of keys of etcd's lock service and of its Go client.
+"""Locks and elections for asyncio, using the same key layout as etcd's lock service and Go client.
 
-The holder of a lock and those that wait are a queue of keys, `NAME/LEASE` with the lease's id in hexadecimal digits.
-The key that was created first has the lock. Read locks and semaphores differ only by `lock_kinds`. Rules:
+A lock's holder and waiters form a queue of keys `NAME/LEASE`, where `LEASE` is the hexadecimal lease id. The key with
+the lowest create revision holds the lock. `lock_kinds` defines how read locks and semaphores differ. Rules:
 
-- A waiting client watches only the keys just before its own. So a release of a lock wakes one client.
-- A client that loses its lease while it waits goes to the end of the queue.
-- A client that does not wait puts its key only if it then holds. Otherwise its key would make others wait.
-- A holder watches its own key: an operator can take the lock from it.
-- A key that no client has queued would block the lock forever. So a client that finds one raises.
+- A waiter waits only for the keys directly ahead of its own, so a release does not wake the whole queue.
+- A waiter that loses its lease rejoins at the end of the queue.
+- A try-lock puts its key only if that acquires the lock. Otherwise the key would block other clients.
+- A holder watches its own key, because an operator can force a release.
+- An unrelated key in the queue would block the lock forever, so a client that finds one raises.
 
-A lock takes two writes: one grants the lease and puts the key, and one revokes the lease. If the first one fails, or
-the cluster can't do both at once, the grant is a write of its own.
+A lock costs two writes: one grants the lease and puts the key, and one revokes the lease. The grant is a separate write
+if the combined write fails or the cluster does not support it.
 """
 
 import asyncio
@@ -47,47 +47,47 @@ from meteora.errors import NotApplied, OutcomeUnknown, RequestError
 from meteora.pb.etcd import rpc_pb2
 
 GUARD_SECONDS: Final = 1.0
-"""Seconds before a holder begins to watch its key. Most locks are held for less."""
+"""Seconds before a holder starts watching its key. Most locks are released sooner."""
 
 STOP_SECONDS: Final = 0.05
-"""Seconds between checks whether a candidate shall stop. An event loop can't wait for an event of threads."""
+"""Seconds between polls of a candidate's stop event. An event loop can't await a `threading.Event`."""
 
 T = TypeVar("T")
 
 
 class Stop(Protocol):
-    """An event of `threading` or of `asyncio`."""
+    """A `threading.Event` or an `asyncio.Event`."""
 
     def is_set(self) -> bool:
         """Return whether the event is set."""
 
 
 class Stopped(Exception):
-    """The program has ended the wait for an election."""
+    """The stop event was set while the client was waiting to be elected."""
 
 
 class AsyncLock(AsyncFencedWriter):
-    """A lock that is held. Its writes are applied only while it is held.
+    """A held lock. Writes through it are applied only while it is held.
 
-    `fence` is its number, higher than that of each earlier holder: external resources can reject a lower one.
+    `fence` is the fencing token. It increases with each holder, so external resources can reject a former holder.
     """
 
     def __init__(self, calls: AsyncCalls, name: str, lease: AsyncLease, fence: int, key: str = "") -> None:
         super().__init__(calls, name, lease.lease_id, fence, key)
         self.lease = lease
-        """The lease that the lock ends with."""
+        """The lease that the lock is attached to."""
 
     @property
     def seconds_left(self) -> float:
-        """The time for which the lock is certain; 0 once it is lost."""
+        """Seconds for which the lock is guaranteed not to expire, or 0 once it is lost."""
         return self.lease.seconds_left
 
     def check(self) -> None:
-        """Raise `LockLost` if the lock is lost: for the last line before work outside the cluster."""
+        """Raise `LockLost` if the lock is lost. Call this just before acting on an external resource."""
         self.lease.check()
 
     async def transaction(self, *writes: Write, when: Sequence[Condition] = ()) -> int:
-        """Do as `Client.transaction`, but apply the writes only while the lock is held. Raise `LockLost` otherwise."""
+        """Run a transaction like `Client.transaction`, but only if the lock is held. Raises `LockLost` otherwise."""
         try:
             return await super().transaction(*writes, when=when)
         except asyncio.CancelledError:
@@ -96,19 +96,19 @@ class AsyncLock(AsyncFencedWriter):
 
 
 class AsyncAcquiredLock(AsyncLock):
-    """A lock from `acquire`. No block ends it."""
+    """A lock returned by `acquire`, which must be released explicitly."""
 
     def __init__(self, lock: AsyncLock, release: Callable[[], Awaitable[None]]) -> None:
         vars(self).update(vars(lock))
         self._release = release
 
     async def release(self) -> None:
-        """Give this lock back, from any task. Raises `LockLost` if it was lost, and `RuntimeError` if released."""
+        """Release the lock from any task. Raises `LockLost` if it was lost, `RuntimeError` if already released."""
         await self._release()
 
 
 class _Applicant:
-    """A client that wants a lock."""
+    """The state of one lock acquisition in progress."""
 
     def __init__(
         self, calls: AsyncCalls, name: str, kind: LockKind, value: bytes | str, wait_seconds: float | None
@@ -123,10 +123,10 @@ class _Applicant:
         )
         self._is_try = wait_seconds is not None and wait_seconds <= 0
         self.is_known = False
-        """Whether the cluster has answered before. Then the client waits for a cluster that does not answer."""
+        """Whether the cluster has responded before. If so, the client keeps retrying during an outage."""
         self._has_asked = False
         self._lacks_grant = False
-        """Whether the cluster has yet to grant the lease, with the write that puts the key."""
+        """Whether the lease still needs to be granted by the write that puts the key."""
 
     async def lease(self, ttl_seconds: float) -> HeldLease:
         """Return a new lease."""
@@ -146,20 +146,23 @@ class _Applicant:
                 return lease
 
     async def recover(self, error: RequestError) -> None:
-        """Prepare for another lease after `lock` has failed. Raise as `_back_off`, or if no node has ever answered."""
+        """Prepare to retry with a new lease after `lock` failed.
+
+        Raise if the wait has timed out or no node has ever responded, unless a separate grant is worth trying.
+        """
         seconds = self._calls.clock() - self._began_at
         if self._lacks_grant and (isinstance(error, LeaseLost) or seconds < self._calls.timeout_seconds / 2):
-            return  # The node may be of an earlier release.
+            return  # The node may run an older release.
         if self.is_known:
             await self._back_off(error)
         elif isinstance(error, OutcomeUnknown):
-            # The lease ends, with any key that it has.
+            # Even if the key was put, it is deleted with the lease.
             raise NotApplied(f"lock {self._name} was not taken: no answer within {seconds:.1f} s") from error
         else:
             raise error
 
     async def _back_off(self, error: RequestError) -> None:
-        """Pause before another attempt. Raise `LockBusy` if the time is over."""
+        """Sleep before a retry. Raise `LockBusy` if the deadline has passed, or `error` if the client is closed."""
         if self._calls.pool.is_closed:
             raise error
         if self._calls.clock() >= self._waits_until:
@@ -167,7 +170,7 @@ class _Applicant:
         await self._calls.pool.pause(RETRY_SECONDS)
 
     async def lock(self, lease: AsyncLease) -> AsyncLock:
-        """Return the lock once it is free. Raises `LockBusy`, or `LeaseLost` if the place in the queue is lost."""
+        """Wait for the lock and return it. Raise `LockBusy` on timeout, or `LeaseLost` if the queue entry is lost."""
         lock: AsyncLock | None = None
         while True:
             try:
@@ -180,7 +183,7 @@ class _Applicant:
                 else:
                     blockers, revision = await self._blockers(lock)
                 if not blockers:
-                    # The process may have stood still since the cluster answered.
+                    # The process may have been paused since the cluster responded.
                     lease.check()
                     return lock
                 if self._calls.clock() >= self._waits_until:
@@ -195,12 +198,12 @@ class _Applicant:
         """Send a transaction that may put this client's key."""
         metadata = grant_metadata(lease) if self._lacks_grant else ()
         response = await self._calls.write(TRANSACTION, request, metadata=metadata)
-        # Only a put proves that the lease is there.
+        # Only a successful put proves that the lease exists.
         self._lacks_grant, self.is_known = self._lacks_grant and not response.succeeded, True
         return response
 
     async def _queue(self, lease: AsyncLease) -> tuple[AsyncLock, list[str], int]:
-        """Put this client's key at the end of the queue. Return the lock to come, and what `_blockers` does."""
+        """Append this client's key to the queue. Return the pending lock, the blocking keys and the revision."""
         key = self._kind.key(self._name, lease.lease_id)
         when = [absent(key)]
         request = transaction_of([Put(key, self._value, lease)], when)
@@ -209,7 +212,7 @@ class _Applicant:
         try:
             fence = revision_of(response, when)
         except Conflict as conflict:
-            # An attempt without an answer has put the key.
+            # An earlier attempt put the key, but its response was lost.
             entry = conflict.found[key]
             assert entry is not None
             lock = AsyncLock(self._calls, self._name, lease, entry.created, key)
@@ -217,11 +220,12 @@ class _Applicant:
         return AsyncLock(self._calls, self._name, lease, fence, key), self._blockers_in(response), fence
 
     async def _try(self, lease: AsyncLease) -> AsyncLock:
-        """Return the lock if it is free now. Raise `LockBusy` otherwise."""
+        """Acquire the lock if it is free now, and raise `LockBusy` otherwise."""
         found = await self._put_if_none_after(0, lease)
         if isinstance(found, AsyncLock):
             return found
-        # A semaphore has holders, and a place. etcd can't compare a count, so each newcomer makes the others try again.
+        # The semaphore has holders but also a free slot. etcd can't compare a key count, so each new holder forces the
+        # competing clients to retry.
         deadline = self._calls.clock() + self._calls.timeout_seconds
         async with self._calls.pool.turn(as_bytes(f"{self._name}/"), TURN_SECONDS):
             while not isinstance(found := await self._put_if_none_after(found, lease), AsyncLock):
@@ -230,7 +234,10 @@ class _Applicant:
         return found
 
     async def _put_if_none_after(self, revision: int, lease: AsyncLease) -> AsyncLock | int:
-        """Take the lock unless a rival has come after a revision at which it was free. Else return a later such one."""
+        """Acquire the lock, which was free at `revision`, unless a competing key has been created since.
+
+        In that case, return a newer revision at which the lock is still free, or raise `LockBusy`.
+        """
         key = self._kind.key(self._name, lease.lease_id)
         request = transaction_of([Put(key, self._value, lease)], [absent(key)])
         request.compare.append(none_created_after(*self._kind.rivals(self._name), revision))
@@ -239,17 +246,17 @@ class _Applicant:
         if response.succeeded:
             return AsyncLock(self._calls, self._name, lease, response.header.revision, key)
         if own := response.responses[1].response_range.kvs:
-            # An attempt without an answer has put the key.
+            # An earlier attempt put the key, but its response was lost.
             return AsyncLock(self._calls, self._name, lease, own[0].create_revision, key)
         if self._blockers_in(response):
             raise LockBusy(await self._describe_holder())
         return response.header.revision
 
     async def _blockers(self, lock: AsyncLock) -> tuple[list[str], int]:
-        """Return the keys of which one must go before this client holds, and the revision that this was true at.
+        """Return the keys that block this client, and the revision of the read.
 
-        Raises `LeaseLost` if this client is not in the queue. The read is linearizable: a member that is behind may
-        know the end of an earlier key, and not yet the end of this client's.
+        Raise `LeaseLost` if this client is not in the queue. The read is linearizable, because a lagging member may
+        have applied the deletion of an earlier key but not the deletion of this client's key.
         """
         request = rpc_pb2.TxnRequest(compare=[lock.held.to_message()], success=[self._read_last(lock.fence - 1)])
         response = await self._calls.ask(READ_TRANSACTION, request)
@@ -258,7 +265,7 @@ class _Applicant:
         return self._blockers_in(response), response.header.revision
 
     def _read_last(self, max_created: int = 0) -> rpc_pb2.RequestOp:
-        """Return the read of the last rivals in the queue; with `max_created`, of those created until that revision."""
+        """Build a read of the newest competing keys, optionally only those created up to revision `max_created`."""
         begin, end = self._kind.rivals(self._name)
         read = rpc_pb2.RangeRequest(
             key=begin,
@@ -271,14 +278,14 @@ class _Applicant:
         return rpc_pb2.RequestOp(request_range=read)
 
     def _blockers_in(self, response: rpc_pb2.TxnResponse) -> list[str]:
-        """Return the keys in the first read of a response, if they keep this client waiting. Raise for foreign keys."""
+        """Return the keys from the response's first read if they block this client. Raise for incompatible keys."""
         entries = [entry_of(pair) for pair in response.responses[0].response_range.kvs]
         for entry in entries:
             self._kind.ensure_rival(self._name, entry)
         return [entry.key for entry in entries] if len(entries) == self._kind.limit else []
 
     async def _until_deleted(self, keys: list[str], revision: int) -> None:
-        """Wait until one of some keys is deleted after a revision, or the time is over."""
+        """Wait until any of `keys` is deleted after `revision`, the deadline passes, or the history is gone."""
         left_seconds = self._waits_until - self._calls.clock()
         key, prefix = (keys[0], None) if len(keys) == 1 else (None, f"{self._name}/")
         with suppress(HistoryGone, TimeoutError):
@@ -305,9 +312,10 @@ async def locking(
     is_known: bool = False,
     stop: Stop | None = None,
 ) -> AsyncIterator[AsyncLock]:
-    """Hold a lock while a block runs. `is_known`: the cluster has answered before, so wait until it does again.
+    """Hold a lock for the duration of the block.
 
-    Raises `Stopped` if `stop` is set before the lock is held.
+    `is_known` means that the cluster has responded before, so the client retries during an outage. Raise `Stopped` if
+    `stop` is set before the lock is acquired.
     """
     with calls.pool.of_loop(LockNames).use(name), upkeep_of(calls).use():
         applicant = _Applicant(calls, name, kind, value, wait_seconds)
@@ -347,7 +355,7 @@ async def _unless(stop: Stop | None, work: Coroutine[Any, Any, T]) -> T:
 
 @asynccontextmanager
 async def guarded(calls: AsyncCalls, lock: AsyncLock, lease: HeldLease) -> AsyncIterator[None]:
-    """End the lease if the key of the holder is deleted while a block runs."""
+    """Mark the lease as lost if the holder's key is deleted while the block runs."""
     guard = asyncio.create_task(_guard(calls, lock, lease))
     try:
         yield
@@ -359,7 +367,7 @@ async def guarded(calls: AsyncCalls, lock: AsyncLock, lease: HeldLease) -> Async
 async def _guard(calls: AsyncCalls, lock: AsyncLock, lease: HeldLease) -> None:
     await calls.pool.pause(GUARD_SECONDS)
     revision, read = lock.fence, rpc_pb2.RangeRequest(key=as_bytes(lock.key))
-    # If the watch is refused, the cluster still refuses the writes of a holder whose key is gone.
+    # A rejected watch is safe to ignore: the cluster still rejects fenced writes once the key is gone.
     with suppress(RequestError):
         while await _is_kept(calls, lock.key, revision):
             response = await retry_forever(calls, lambda: calls.ask(RANGE, read))
@@ -370,7 +378,7 @@ async def _guard(calls: AsyncCalls, lock: AsyncLock, lease: HeldLease) -> None:
 
 
 async def _is_kept(calls: AsyncCalls, key: str, revision: int) -> bool:
-    """Return False once a key is deleted after a revision, and True if the cluster can't tell."""
+    """Return False once `key` is deleted after `revision`, or True if the watch fails with `HistoryGone`."""
     with suppress(HistoryGone):
         async with watching(calls, key, after=revision) as changes:
             async for change in changes:

@@ -1,6 +1,6 @@
-"""The objects that `lock` returns. A program uses each in a block, as a decorator, or by `acquire` and `release`.
+"""The handles that `lock` returns. They work as context managers, as decorators, or with `acquire` and `release`.
 
-Rule: a signal handler can raise between any two calls of a thread. A hold that loses its holder that way is released.
+Rule: a signal handler can raise between any two calls in a thread. A hold that is orphaned this way is released.
 """
 
 import asyncio
@@ -25,14 +25,14 @@ F = TypeVar("F", bound=Callable[..., Any])
 A = TypeVar("A", bound=Callable[..., Awaitable[Any]])
 
 _WELL: Final = (None, None, None)
-"""The arguments of `__exit__` after a block without an error."""
+"""The `__exit__` arguments for a block that exits normally."""
 
 _acquired: Final[dict[Hold, "LockHandle"]] = {}
-"""The holds from `acquire`. Without this, the garbage collector would release one whose handle the program drops."""
+"""Strong references to holds from `acquire`, so that dropping the handle does not release the lock."""
 
 
 class LockHandle(Hint):
-    """A lock that threads can take any number of times: by `with`, as a decorator, or by `acquire` and `release`."""
+    """A reusable lock handle for threads. Use it in `with`, as a decorator, or with `acquire` and `release`."""
 
     statement = "with client.lock(...) as lock"
     alternative = ", or use the result of `acquire()`"
@@ -42,7 +42,7 @@ class LockHandle(Hint):
         self._new_block = new_block
 
     def acquire(self) -> AcquiredLock:
-        """Wait for the lock, and return it. It is held until its own or this handle's `release`, or `close`."""
+        """Wait for the lock and return it. To release it, call `release` on it or the handle, or close the client."""
         for each in _acquired.copy():
             if not each.is_held:
                 _acquired.pop(each, None)
@@ -59,9 +59,10 @@ class LockHandle(Hint):
         return lock
 
     def release(self) -> None:
-        """Give back a lock from `acquire`: the caller's latest, or else the oldest. Any thread can call this.
+        """Release the caller's most recently acquired lock, or else the oldest one. Any thread can call this.
 
-        Raises `LockLost` if the lock was lost, and `RuntimeError` if there is none, or the caller's `acquire` failed.
+        Raises `LockLost` if the lock was lost. Raises `RuntimeError` if there is no lock to release, or if the caller's
+        `acquire` failed.
         """
         self._end_first(self._holds.to_release(threading.get_ident(), calling_frame()), _WELL)
 
@@ -100,7 +101,7 @@ class LockHandle(Hint):
             self._end(hold, ending)
         elif not self._holds.is_exiting():
             self._end_first(self._holds.to_exit(threading.get_ident(), calling_frame(), hold), ending)
-        # Python would drop an error that a signal handler raises in the callback.
+        # Remove the weakref callback, because Python would swallow a signal handler's exception inside it.
         statement.when_dropped(None)
 
     if TYPE_CHECKING:
@@ -111,7 +112,7 @@ class LockHandle(Hint):
         __exit__ = Exit(_exit)
 
     def _end_first(self, holds: list[Hold], ending: tuple[Any, ...]) -> None:
-        """End the first hold that no other thread ends."""
+        """Release the first of `holds` that is still open. Raise `RuntimeError` if there is none."""
         for hold in holds:
             hold.is_released = True
             if self._end(hold, ending):
@@ -119,7 +120,7 @@ class LockHandle(Hint):
         raise self._holds.not_acquired()
 
     def _end(self, hold: Hold, ending: tuple[Any, ...] | None) -> bool:
-        """End a hold, and return whether it was open. Without an `ending`, a loss raises no error."""
+        """Release a hold and return whether it was open. If `ending` is None, a lost lock does not raise."""
         if self._holds.is_exiting():
             return True
         block = self._holds.pop(hold)
@@ -135,14 +136,14 @@ class LockHandle(Hint):
 
 
 class _Entered(NamedTuple):
-    """The context that keeps a lock on its event loop."""
+    """An entered lock context manager and its lease."""
 
     block: AbstractAsyncContextManager[AsyncLock]
     lease: HeldLease
 
 
 class AsyncLockHandle(Hint):
-    """A lock that tasks can take again and again: by `async with`, as a decorator, or by `acquire` and `release`."""
+    """A reusable lock handle for tasks. Use it in `async with`, as a decorator, or with `acquire` and `release`."""
 
     statement = "async with client.lock(...) as lock"
     alternative = ", or use the result of `await acquire()`"
@@ -155,10 +156,10 @@ class AsyncLockHandle(Hint):
         self._new_block = new_block
 
     async def acquire(self) -> AsyncAcquiredLock:
-        """Wait for the lock, and return it. It is held until its own or this handle's `release`, or `close`.
+        """Wait for the lock and return it. To release it, call `release` on it or the handle, or close the client.
 
-        The lock is lost if this event loop ends. The client logs a loss, and cancels no task, because there is no
-        block: call the lock's `check`, and write through it.
+        The lock is lost if this event loop shuts down. There is no block to cancel, so the client only logs a loss. To
+        detect one, call the lock's `check` or write through the lock.
         """
         frame = calling_frame()
         try:
@@ -170,9 +171,10 @@ class AsyncLockHandle(Hint):
         return AsyncAcquiredLock(lock, partial(self._end_first, [hold], _WELL))
 
     async def release(self) -> None:
-        """Give back a lock from `acquire`: the caller's latest, or else the oldest. Any task can call this.
+        """Release the caller's most recently acquired lock, or else the oldest one. Any task can call this.
 
-        Raises `LockLost` if the lock was lost, and `RuntimeError` if there is none, or the caller's `acquire` failed.
+        Raises `LockLost` if the lock was lost. Raises `RuntimeError` if there is no lock to release, or if the caller's
+        `acquire` failed.
         """
         await self._end_first(self._holds.to_release(_this_task(), calling_frame()), _WELL)
 
@@ -217,12 +219,12 @@ class AsyncLockHandle(Hint):
         __aexit__ = Exit(_exit)
 
     async def _end_first(self, holds: list[Hold], ending: tuple[Any, ...]) -> None:
-        """End the first hold that no other task ends."""
+        """Release the first of `holds` that is still open. Raise `RuntimeError` if there is none."""
         for hold in holds:
             hold.is_released = True
             if entered := self._holds.pop(hold):
                 if entered.lease.is_elsewhere:
-                    # asyncio closes the dropped block on its own loop, if that runs again.
+                    # asyncio finalizes the abandoned context manager on its original loop, if that loop runs again.
                     await entered.lease.end_from_here(ending[1])
                 else:
                     await entered.block.__aexit__(*ending)
@@ -231,6 +233,6 @@ class AsyncLockHandle(Hint):
 
 
 def _this_task() -> object:
-    """Return a value that equals only this task's, and does not keep the task."""
+    """Return a value that identifies the current task without keeping it alive."""
     task = asyncio.current_task()
     return task and weakref.ref(task)

@@ -1,6 +1,6 @@
 """The names of the locks that a client holds or waits for.
 
-Rule: the keys under the name of a lock are its queue. So no name can contain another one, as `a/b` does `a`.
+Rule: the keys under a lock's name form its queue, so names must not be nested, like `a` and `a/b`.
 """
 
 from collections import Counter
@@ -9,14 +9,14 @@ from contextlib import contextmanager
 
 
 class LockNames:
-    """The names in use."""
+    """Reference counts of the lock names in use."""
 
     def __init__(self) -> None:
         self._used: Counter[str] = Counter()
 
     @contextmanager
     def use(self, name: str) -> Iterator[None]:
-        """Reserve a name while a block runs. Raise `ValueError` if it can't be used together with another one."""
+        """Reserve a name during the block. Raise `ValueError` if it is a parent or child of a name in use."""
         for other in self._used:
             longer, shorter = (name, other) if len(name) > len(other) else (other, name)
             if longer.startswith(f"{shorter}/"):

@@ -1,13 +1,14 @@
-"""A mapping that follows the store, on asyncio.
+"""A mirror: a local mapping that a watch keeps in sync with the store.
 
 Rules:
 
-- Each state is that of one revision, and is never changed: a reader can keep it.
-- A mirror that misses changes lists the entries again. Its readers see the difference as one new state.
-- During an outage a mirror has the last state, and says how old it may be. A global that opens again then, after a
-  fork or on another event loop, begins with the state that it had.
-- An etcd's progress proves no age, and may never come. There the mirror reads the revision, and compares its state.
-- After its block a mirror has the last state, too, and each read warns. A wait for another state raises.
+- Each state is an immutable snapshot at one revision, so a reader can keep it.
+- A mirror that misses changes reloads all entries. Its readers see the difference as one new state.
+- During an outage, a mirror serves the last state and reports its maximum age. A global mirror that reopens during an
+  outage, after a fork or on another event loop, starts with its previous state.
+- etcd's progress notifications don't bound staleness and may never arrive. Against etcd, the mirror reads the current
+  revision and checks its state against it.
+- After its block exits, a mirror keeps the last state, but reads warn and waiting for a new state raises.
 """
 
 import asyncio
@@ -42,22 +43,22 @@ from meteora.errors import NotApplied, RequestError
 from meteora.pb.etcd import rpc_pb2
 
 CHANGES_AT_ONCE: Final = 5_000
-"""Entries that a mirror loads or changes in one turn of the event loop, which also renews leases."""
+"""Maximum changes applied per event loop iteration, so that lease renewals are not delayed."""
 
 EVENT_SECONDS: Final = 0.002
-"""Seconds that a wait for a revision expects its event. Then it asks the node: the revision may be of other keys."""
+"""Seconds that `reach` waits for an event before requesting progress, as the revision may affect only other keys."""
 
 State = Mapping[str, Entry]
-"""Entries by their keys without the prefix, as they were at one revision."""
+"""The entries at one revision. Keys omit the prefix."""
 
 
 class LiveMapping(Mapping[str, Entry]):
-    """A mapping that shows the latest state. An iteration stays with the state that it began with."""
+    """A live view of the latest state. An iterator keeps using the state that it started with."""
 
     @property
     @abstractmethod
     def now(self) -> State:
-        """Return the latest state."""
+        """The latest state."""
 
     def __getitem__(self, key: str) -> Entry:
         return self.now[key]
@@ -92,7 +93,7 @@ class _Values(ValuesView[Entry]):
 
 
 class AsyncMirror(LiveMapping, Generic[Parsed_co]):
-    """The entries under a prefix, by their keys without it, kept up to date."""
+    """A live local copy of the entries under a prefix. Its keys omit the prefix."""
 
     def __init__(self, calls: AsyncCalls, prefix: Prefix, settings: Settings) -> None:
         self._calls = calls
@@ -103,18 +104,18 @@ class AsyncMirror(LiveMapping, Generic[Parsed_co]):
         self._entries = MirrorState()
         self._state: State = {}
         self._error: RequestError | None = None
-        """The reason why the mirror can't follow the store; None while it can."""
+        """The error that stopped the mirror, or None."""
         self._changed = asyncio.Event()
         """Set, and replaced, with each new state or revision."""
         self._revision = 0
         self._listed_at = -inf
-        """The time at which the last complete listing began, by the calls' lease clock."""
+        """Start time of the last completed listing, on the lease clock."""
         self._complete_until = 0.0
-        """The state has all changes that were acknowledged before this time, by the calls' lease clock."""
+        """The lease clock time up to which the state includes all acknowledged changes."""
 
     @property
     def now(self) -> State:
-        """Return all entries at one revision. Later changes make another state."""
+        """An immutable snapshot of all entries at one revision."""
         if self._error is not None:
             raise self._error
         if self._has_ended:
@@ -123,7 +124,7 @@ class AsyncMirror(LiveMapping, Generic[Parsed_co]):
 
     @property
     def settings(self) -> Parsed_co:
-        """Return the last valid result of `parse`. Raises the error of `parse` if no values were valid so far."""
+        """The last valid result of `parse`. Raises the exception from `parse` if it has never succeeded."""
         _ = self.now
         return cast("Parsed_co", self._read_settings())
 
@@ -138,24 +139,24 @@ class AsyncMirror(LiveMapping, Generic[Parsed_co]):
 
     @property
     def age_seconds(self) -> float:
-        """Return how old the state may be. It has all changes that were acknowledged earlier than that.
+        """The maximum staleness in seconds. The state includes every change acknowledged longer ago than this.
 
-        The age stays below about ten seconds, and rises while no node answers.
+        The age normally stays below about ten seconds, and increases while no node responds.
         """
         return self._calls.lease_clock() - self._complete_until
 
     @property
     def revision(self) -> int:
-        """Return the revision up to which the state has all changes."""
+        """The revision up to which the state includes all changes."""
         return self._revision
 
     async def reach(self, revision: object, wait_seconds: float | None = None) -> State:
-        """Return the state once it has all changes up to a write. Pass what the write has returned.
+        """Wait until the mirror includes a write, and return the state. Pass the write's return value.
 
             await settings.reach(await client.put("settings/greeting", "Hello"))
 
-        Anything but a revision stands for all writes that were acknowledged before this call. Raises `TimeoutError`
-        after `wait_seconds`.
+        If the argument is not a revision, waits for all writes that were acknowledged before this call. Raises
+        `TimeoutError` after `wait_seconds`.
         """
         checked_wait(wait_seconds)
         if not isinstance(revision, int) or isinstance(revision, Count | bool) or revision < 0:
@@ -167,7 +168,7 @@ class AsyncMirror(LiveMapping, Generic[Parsed_co]):
         began_at, pause_seconds = self._calls.lease_clock(), EVENT_SECONDS
         async with asyncio.timeout(wait_seconds):
             revision = revision or await read_revision(self._calls, self._prefix.first_key)
-            # A later listing has all earlier writes, even if another cluster with lower revisions has made it.
+            # A later listing includes all earlier writes, even if it comes from a new cluster with lower revisions.
             while self._revision < revision and self._listed_at <= began_at and self._is_following:
                 try:
                     async with asyncio.timeout(pause_seconds):
@@ -179,10 +180,10 @@ class AsyncMirror(LiveMapping, Generic[Parsed_co]):
 
     @abstractmethod
     def _ask_progress(self) -> None:
-        """Ask the node for its revision."""
+        """Request a progress notification from the node."""
 
     async def next_state(self, seen: State | None = None, wait_seconds: float | None = None) -> State:
-        """Return the state once it is another one than `seen`. Raises `TimeoutError` after `wait_seconds`."""
+        """Wait for a state newer than `seen`, and return it. Raises `TimeoutError` after `wait_seconds`."""
         async with asyncio.timeout(checked_wait(wait_seconds)):
             while self._state is seen and self._error is None:
                 if self._has_ended:
@@ -191,10 +192,10 @@ class AsyncMirror(LiveMapping, Generic[Parsed_co]):
         return self.now
 
     async def states(self, wait_seconds: float | None = None) -> AsyncGenerator[State, None]:
-        """Yield the state, and then the newest one whenever it has changed.
+        """Yield the current state, and then the latest state after each change.
 
-        A slow reader misses states between, and never the last. The iteration ends after `wait_seconds` without a
-        change.
+        A slow consumer skips intermediate states, but always gets the latest one. Iteration stops after `wait_seconds`
+        without a change.
         """
         seen: State | None = None
         while True:
@@ -222,7 +223,7 @@ class AsyncMirror(LiveMapping, Generic[Parsed_co]):
 
     def _update_settings(self) -> None:
         entries = self._entries
-        # A lock with a value can't be distinguished from an entry of a service registry, so it counts as data.
+        # A lock key with a value looks the same as a service registry entry, so it counts as data.
         self._parser.offer(
             lambda: {
                 name: each.value for name, each in entries.items() if each.value or not is_queued(name, each.lease_id)
@@ -242,15 +243,15 @@ class Follower(AsyncMirror):
         self._monitor = Monitor(calls, key_text(self._prefix), self._parser, self._obstacle, self._catch_up)
         self._changes = ChangeStream(calls, self._prefix.first_key, self._prefix.end, 0)
         self._skipped: set[str] = set()
-        """The names of the keys of other recipes, which the state lacks."""
+        """The names of other recipes' internal keys, which the state omits."""
         self._confirming: asyncio.Task[None] | None = None
         self._needs_listing = True
         self.cluster_id = 0
-        """The cluster that the state is from; 0 for an inherited state."""
+        """The id of the cluster that the state came from, or 0 for an inherited state."""
 
     @asynccontextmanager
     async def following(self, earlier: AsyncMirror | None) -> AsyncIterator[None]:
-        """Load the entries, and follow them while a block runs. In an outage, begin with the state of `earlier`."""
+        """Load the entries and keep them in sync during the block. In an outage, start from `earlier`'s state."""
         if earlier is not None:
             self._parser.inherit(earlier._parser)  # noqa: SLF001  the same class
         if earlier is None or earlier._error is not None:  # noqa: SLF001  the same class
@@ -286,7 +287,7 @@ class Follower(AsyncMirror):
             self._monitor.note_outage(error)
 
     async def _load(self) -> None:
-        """Read all entries, and begin to watch from there."""
+        """Read all entries, and prepare a watch from the revision of the read."""
         listed_at = self._calls.lease_clock()
         entries, revision = await read_entries(self._calls, self._prefix)
         changes = ChangeStream(self._calls, self._prefix.first_key, self._prefix.end, revision)
@@ -302,7 +303,7 @@ class Follower(AsyncMirror):
         self._note_complete(listed_at)
 
     async def _follow(self) -> None:
-        """Keep the state up to date, for as long as that is possible."""
+        """Keep the state up to date until the task is cancelled or a permanent error occurs."""
         try:
             while True:
                 try:
@@ -317,7 +318,7 @@ class Follower(AsyncMirror):
         except RequestError as error:
             self._fail(error)
         except BaseException:
-            # An exit in `parse` ends only this task, and the program may run its loop again.
+            # A `SystemExit` in `parse` stops only this task, and the application may run its loop again.
             self._has_ended |= not self._calls.pool.is_closed
             raise
         finally:
@@ -336,7 +337,7 @@ class Follower(AsyncMirror):
         return "the mirror must read all its keys again" if self._needs_listing else self._changes.obstacle
 
     async def _catch_up(self) -> None:
-        """Wait for all writes so far, also if another cluster with lower revisions has replaced that of the state."""
+        """Wait for all acknowledged writes, even if the cluster was replaced by one with lower revisions."""
         asked_at = self._calls.lease_clock()
         await self.reach(None)
         while self._is_following and self.cluster_id != self._calls.routes.cluster_id:
@@ -351,7 +352,7 @@ class Follower(AsyncMirror):
         """Let a subclass pause between two states."""
 
     async def _changed_by(self, state: MirrorState, skipped: set[str], changes: Iterator[Change]) -> MirrorState:
-        """Return the state after all `changes`. Other tasks run between the parts."""
+        """Return the state after applying `changes`, yielding to the event loop between chunks."""
         named = (self._named(change, skipped) for change in changes)
         for number, part in enumerate(iter(lambda: list(islice(named, CHANGES_AT_ONCE)), [])):
             if number:
@@ -373,7 +374,7 @@ class Follower(AsyncMirror):
             self._confirming = self._calls.pool.start(self._confirm())
 
     async def _confirm(self) -> None:
-        """Bring the revision and the age up to those of an etcd."""
+        """Update the revision and age with reads, because etcd's progress notifications are unreliable."""
         asked_at = self._calls.lease_clock()
         with suppress(RequestError):
             revision = await read_revision(self._calls, self._prefix.first_key)
@@ -385,14 +386,14 @@ class Follower(AsyncMirror):
                     return
                 changed = self._changed
                 if not await self._skip_if_unchanged():
-                    # Events are on their way.
+                    # Events are still in flight.
                     with suppress(TimeoutError):
                         async with asyncio.timeout(MAX_PAUSE_SECONDS):
                             await changed.wait()
             self._note_complete(asked_at)
 
     async def _skip_if_unchanged(self) -> bool:
-        """Advance to the cluster's revision if no entry is newer than the state, and none is missing."""
+        """Advance to the cluster's revision if no entry was put or deleted. Return whether that succeeded."""
         entries, key, end = self._entries, self._prefix.first_key, self._prefix.end
         older = rpc_pb2.Compare(key=key, range_end=end, target="MOD", result="LESS", mod_revision=self._revision + 1)
         count = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=key, range_end=end, count_only=True))
@@ -405,7 +406,7 @@ class Follower(AsyncMirror):
         return True
 
     def _named(self, change: Change, skipped: set[str], /) -> tuple[str, Entry | None]:
-        """Return the name of a key, and its entry in the state. The keys of other recipes have none."""
+        """Return a changed key's name and new entry. The entry is None for deleted keys and internal keys."""
         name, entry = self._prefix.name(change.key), change.entry
         if entry is not None and is_internal(name, entry.lease_id):
             skipped.add(name)
@@ -415,7 +416,7 @@ class Follower(AsyncMirror):
 
 
 def mirror_source(prefix: Prefix, parse: Parse | None) -> Source[AsyncMirror]:
-    """Return the way to follow the entries under a prefix."""
+    """Return the factory for a mirror of `prefix`."""
     settings = Settings(prefix, parse, bytes.decode)
 
     @asynccontextmanager

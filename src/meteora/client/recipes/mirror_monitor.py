@@ -1,6 +1,6 @@
-"""Notices that a mirror is not current: its cluster is unreachable, or its event loop has not run.
+"""Detection of stale mirrors, caused by an unreachable cluster or a stalled event loop.
 
-Rule: a client logs an outage once in each process, for all its mirrors, and then its end.
+Rule: a client logs the start and the end of an outage once per process, not once per mirror.
 """
 
 import asyncio
@@ -20,23 +20,23 @@ from meteora.client.recipes.upkeep import OUTAGE_SECONDS, OutageLog, upkeep_of
 from meteora.errors import RequestError
 
 CHECK_SECONDS: Final = 0.25
-"""Seconds between checks. A loop that misses a whole check has rested."""
+"""Seconds between checks. An event loop that misses a whole check counts as stalled."""
 
 OUTAGE_CHECKS: Final = round(OUTAGE_SECONDS / CHECK_SECONDS)
-"""Checks in a row without a watch that make an outage."""
+"""Consecutive checks without a working watch that count as an outage."""
 
 PROBE_SECONDS: Final = 1.0
 """Seconds that a reader waits for the cluster during a known outage."""
 
 KNOWN_SECONDS: Final = 30.0
-"""Seconds for which an outage stays known. Then a reader waits the whole timeout again, which a slow link may need."""
+"""Seconds to remember an outage. Afterwards a reader waits for the full timeout again, which a slow link may need."""
 
 STALLED_SECONDS: Final = 5.0
-"""Seconds that the event loop rests, or `parse` runs, before a read of the settings logs it."""
+"""Seconds that the event loop may stall, or `parse` may run, before reading the settings logs a warning."""
 
 
 class _Outage:
-    """The outage of one client's cluster. It outlasts an event loop and a fork."""
+    """One client's outage state, which persists across event loops and forks."""
 
     def __init__(self, calls: AsyncCalls) -> None:
         self.seen_at = -inf
@@ -48,7 +48,7 @@ _outages: Final[WeakKeyDictionary[Routes, _Outage]] = WeakKeyDictionary()
 
 
 class Monitor:
-    """The checks of one open mirror."""
+    """The periodic health check for one open mirror."""
 
     def __init__(
         self,
@@ -58,7 +58,11 @@ class Monitor:
         obstacle: Callable[[], str | None],
         catch_up: Callable[[], Awaitable[None]],
     ) -> None:
-        """`obstacle` returns why the mirror has no watch. `catch_up` waits until the mirror has all writes so far."""
+        """Create a monitor.
+
+        `obstacle` returns why the mirror has no watch, or None. `catch_up` waits until the mirror includes all
+        acknowledged writes.
+        """
         self._calls = calls
         self._prefix = prefix
         self._parser = parser
@@ -72,19 +76,19 @@ class Monitor:
         self._failed_checks = 0
         self._rests = 0
         self._handled_rests = 0
-        """The rests after which the mirror has tried to catch up."""
+        """The number of event loop stalls for which the mirror has already tried to catch up."""
         self._catching_up: asyncio.Task[None] | None = None
         self._logged: set[str] = set()
 
     def start(self) -> None:
-        """Begin the checks of a mirror that has just read its entries, or has failed to."""
+        """Start checking a mirror that has just loaded or inherited its entries."""
         _monitors.get().add(self)
         self._upkeep.enter_context(upkeep_of(self._calls).use(is_mirror=True))
         self._checked_at = self._calls.lease_clock()
         self._timer = self._loop.call_later(CHECK_SECONDS, self._check)
 
     def stop(self) -> "asyncio.Task[None] | None":
-        """End the checks. Return the task that catches up, which the caller must end."""
+        """Stop the checks. Return the catch-up task, if any, for the caller to cancel."""
         _monitors.get().discard(self)
         self._outage.affected.get().discard(self)
         self._timer.cancel()
@@ -100,15 +104,15 @@ class Monitor:
             self._outage.seen_at = self._checked_at
             self.note_outage(obstacle)
         if self._failed_checks == OUTAGE_CHECKS and self._catching_up is not None:
-            self._catching_up.cancel()  # Its readers need not wait for the rest of a long timeout.
+            self._catching_up.cancel()  # Don't make readers wait out a long timeout.
 
     @property
     def is_outage_known(self) -> bool:
-        """Return whether the client has lately waited for its cluster in vain."""
+        """Whether the client recently failed to reach its cluster."""
         return self._calls.lease_clock() - self._outage.seen_at < KNOWN_SECONDS
 
     def note_outage(self, cause: object) -> None:
-        """Log that the mirror can't follow the store, unless the client has done so."""
+        """Record that an outage affects this mirror, and log the outage unless it is already logged."""
         outage = self._outage
         if not self.is_outage_known:
             outage.seen_at = self._calls.lease_clock()
@@ -116,7 +120,7 @@ class Monitor:
         outage.log.begin(cause)
 
     def note_current(self) -> None:
-        """Log the end of an outage, if this mirror was the last one that it affected."""
+        """Mark this mirror as current, and log the end of the outage if no other mirror is still affected."""
         outage = self._outage
         affected = outage.affected.get()
         affected.discard(self)
@@ -125,7 +129,7 @@ class Monitor:
             outage.log.end()
 
     def note_read(self) -> None:
-        """Log once that the program reads settings which it keeps from being updated. Safe for threads."""
+        """Warn once per cause if settings are read while the event loop or `parse` is stalled. Thread-safe."""
         if self._calls.lease_clock() - self._checked_at > STALLED_SECONDS:
             cause = "the event loop has not run: with AsyncClient, await the mirror at each use"
         elif self._parser.busy_seconds > STALLED_SECONDS:
@@ -143,7 +147,7 @@ class Monitor:
         self._checked_at = now
 
     async def refresh(self) -> None:
-        """Let the mirror catch up if its loop has rested. All callers share one request."""
+        """Try to catch up if the event loop has stalled. Concurrent callers share one request."""
         self._note_running()
         rests = self._rests
         while self._handled_rests < rests and not self._calls.pool.is_closed:
@@ -162,7 +166,7 @@ class Monitor:
             self._handled_rests = rests
 
     def refresh_from_outside(self, endpoint: str) -> None:
-        """Let a mirror of an endpoint catch up: now if another thread runs its loop, else at its next `await`."""
+        """Refresh the mirror if it uses `endpoint`: now if another thread runs its loop, else at its next `await`."""
         if endpoint not in self._calls.target.endpoints:
             return
         self._rests += 1
@@ -181,6 +185,6 @@ _monitors: Final[PerProcess[WeakSet[Monitor]]] = PerProcess(WeakSet)
 
 
 def refresh_mirrors(endpoint: str) -> None:
-    """Let this process's mirrors and shared states of an endpoint catch up with all writes so far."""
+    """Make this process's mirrors and shared states that use `endpoint` catch up with all acknowledged writes."""
     for monitor in list(_monitors.get()):
         monitor.refresh_from_outside(endpoint)

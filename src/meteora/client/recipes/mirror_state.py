@@ -1,6 +1,6 @@
-"""An immutable mapping whose changed copies share nearly all memory with it.
+"""An immutable mapping whose modified copies share nearly all their memory with the original.
 
-Two levels of tables lead from the hash of a key to a small bucket. A change copies only the two tables and the bucket.
+Two levels of tables map a key's hash to a small bucket. A change copies only two tables and one bucket.
 """
 
 from collections.abc import ItemsView, Iterable, Iterator, Mapping, ValuesView
@@ -12,21 +12,21 @@ WIDTH: Final = 128
 """Slots in a table. With two million keys, a bucket is as large as a table."""
 
 _Bucket = dict[str, tuple[int, str, Entry]]
-"""By key: its position in the order of insertion, the key, and its entry."""
+"""A map from each key to its insertion number, the key itself, and its entry."""
 
 
 class MirrorState(Mapping[str, Entry]):
-    """Entries in the order of their insertion, with the methods of a `dict` that `MappingProxyType` uses."""
+    """Entries in insertion order, with the `dict` methods that `MappingProxyType` uses."""
 
     def __init__(self) -> None:
         self._tables: list[list[_Bucket]] = [[{}] * WIDTH] * WIDTH
         self._length = 0
         self._insertions = 0
         self._ordered: dict[str, Entry] | None = None
-        """All entries, once a reader has iterated over them."""
+        """All entries in order, cached on first iteration."""
 
     def changed(self, changes: Iterable[tuple[str, Entry | None]]) -> "MirrorState":
-        """Return a copy with other entries for some keys. None deletes a key. Return this state if nothing changes."""
+        """Return a copy with `changes` applied, or `self` if nothing changes. An entry of None deletes its key."""
         tables, length, insertions = self._tables.copy(), self._length, self._insertions
         for key, entry in changes:
             first, second = _slots(key)

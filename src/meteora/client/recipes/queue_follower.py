@@ -1,8 +1,9 @@
-"""Keeps a client's copy of a queue current, on asyncio.
+"""Synchronization of a client's local copy of a job queue.
 
-A client lists a short queue for each `take`. It lists a longer one once, and then reads only the changes from a watch.
+A client lists a short queue on every `take`. It lists a longer queue once, and then reads the changes from a watch.
 
-Rule: no task runs between two takes. The tasks that search for a job take turns to read for all.
+Rule: no background task runs between takes. Of the tasks that are searching for a job, one at a time updates the shared
+copy.
 """
 
 import asyncio
@@ -20,26 +21,26 @@ from meteora.client.recipes.watch import ChangeStream, read_revision
 from meteora.errors import RequestError
 
 SHORT_KEYS: Final = 64
-"""Jobs and claims up to which a listing is as cheap as a watch."""
+"""Maximum number of jobs and claims for which a listing is as cheap as a watch."""
 
 REVISIONS_PER_KEY: Final = 10
-"""Missed revisions for each key of the copy, beyond which a listing is cheaper than their changes."""
+"""Missed revisions per cached key above which a new listing is cheaper than replaying the changes."""
 
 LINGER_SECONDS: Final = 5.0
 """Seconds for which the watch of a long queue stays open for the next take."""
 
 ASK_SECONDS: Final = 0.005
-"""Seconds until a client repeats its request for the watch's progress, doubling: etcd ignores some."""
+"""Initial seconds between watch progress requests, doubled on each retry. etcd ignores some requests."""
 
 SILENT_SECONDS: Final = 1.0
-"""Seconds without an answer of the watch after which a client lists the queue."""
+"""Seconds without watch progress before the client falls back to listing the queue."""
 
 
 class QueueFollower:
-    """The copy of one queue, for the tasks of one event loop."""
+    """The local copy of one queue, shared by the tasks of one event loop."""
 
     def __init__(self, calls: AsyncCalls, prefix: Prefix, has_job: Callable[[QueueState], object]) -> None:
-        """`has_job` returns whether a copy has a job to take."""
+        """Create an empty copy. `has_job` returns whether a state contains a job that can be claimed."""
         self._calls = calls
         self._prefix = prefix
         self._has_job = has_job
@@ -51,7 +52,7 @@ class QueueFollower:
         self._refreshes = 0
         """The number of refreshes that have begun."""
         self._outcome: tuple[int, RequestError | None] = 0, None
-        """The number and the error of the last refresh that has ended."""
+        """The sequence number and error of the last completed refresh."""
         self._wait: asyncio.Timeout | None = None
         self._is_woken = False
         self._users = 0
@@ -82,7 +83,7 @@ class QueueFollower:
                 self._closing = asyncio.get_running_loop().call_later(LINGER_SECONDS, self._changes.close)
 
     async def refresh(self) -> None:
-        """Add all changes from before this call to the copy."""
+        """Update the copy with the changes made before this call. Concurrent callers share a refresh."""
         earlier = self._refreshes
         self.wake()
         async with self._reading:
@@ -104,7 +105,7 @@ class QueueFollower:
             self._replace(*await list_queue(self._calls, self._prefix, self._has_job))
 
     async def _catch_up(self) -> bool:
-        """Read the changes up to the cluster's revision. Return False if the watch can't tell them."""
+        """Read the changes up to the cluster's revision. Return False if a new listing is needed instead."""
         changes = self._changes
         revision = await read_revision(self._calls, self._prefix.first_key)
         is_near = 0 <= revision - changes.revision <= REVISIONS_PER_KEY * len(self.state)
@@ -118,23 +119,24 @@ class QueueFollower:
                 if changes.revision > before:
                     heard_at = self._calls.clock()
                 elif not changes.trusts_progress:
-                    # An old etcd confirms nothing. A claim checks its job, so only "no job" needs a listing.
+                    # Old etcd releases report progress unreliably. A claim validates its job, so only an empty result
+                    # needs a listing.
                     return bool(self._has_job(self.state))
                 elif self._calls.clock() >= heard_at + SILENT_SECONDS:
                     return False
         return self._changes is changes
 
     def doubt(self, job: Candidate) -> None:
-        """Note that a job was not free. If the watch can't confirm the copy, the next refresh lists the queue.
+        """Record a failed claim. If watch progress is unreliable, make the next refresh list the queue.
 
-        The same job twice suggests a wrong copy: a watch can miss that an etcd was restored.
+        Two consecutive failures on the same job also force a listing, because a watch can miss an etcd restore.
         """
         if job == self._doubted or not self._changes.trusts_progress:
             self._cluster_id = 0
         self._doubted = job
 
     async def follow(self, seconds: float) -> None:
-        """Wait until the copy changes, `wake` is called, or the time is over."""
+        """Wait up to `seconds` until the copy changes or `wake` is called."""
         with suppress(TimeoutError):
             async with asyncio.timeout(None if seconds == inf else seconds), self._reading:
                 if not self._is_woken:
@@ -142,13 +144,13 @@ class QueueFollower:
                 self._is_woken = False
 
     def wake(self) -> None:
-        """End the wait of `follow`."""
+        """Wake the task that is waiting in `follow`."""
         self._is_woken = True
         if self._wait is not None and not self._wait.expired():
             self._wait.reschedule(0)
 
     async def _read(self, seconds: float | None) -> None:
-        """Add the next changes to the copy. Empty the copy if the cluster has dropped them."""
+        """Apply the next changes to the copy. Clear the copy if the history is no longer available."""
         try:
             async with asyncio.timeout(seconds) as self._wait:
                 await self._changes.receive()
@@ -176,7 +178,7 @@ class QueueFollower:
 
 @contextmanager
 def _repeating(ask: Callable[[], None]) -> Iterator[None]:
-    """Call a function once a block waits, and again after longer and longer times."""
+    """Call `ask` as soon as the block yields to the event loop, and then at exponentially increasing intervals."""
     timer: asyncio.TimerHandle
 
     def repeat(seconds: float) -> None:

@@ -1,4 +1,4 @@
-"""The read of a queue's claims and oldest jobs, on asyncio. For it, a node passes over all keys of the queue."""
+"""Listing a queue's claims and oldest jobs. A listing makes the node scan all keys in the queue."""
 
 import asyncio
 from collections.abc import Callable
@@ -17,25 +17,25 @@ from meteora.client.users import end_of_prefix
 from meteora.pb.etcd import kv_pb2, rpc_pb2
 
 PAGE_KEYS: Final = 500
-"""Jobs that a client reads at first. It sorts a queue that is no longer by itself."""
+"""Key limit of the first read. The client sorts a queue of up to this size locally."""
 
 MAX_SORTED_KEYS: Final = 100_000
-"""Jobs that a node is asked to sort. In a longer queue, the first keys by name go first."""
+"""Maximum jobs that a node is asked to sort. For a longer queue, the client reads the first jobs in key order."""
 
 REMEMBERED_PART: Final = 10
-"""A client reads a tenth of a long queue, beside the claimed jobs."""
+"""Divisor for the share of a long queue that a client reads: one tenth, in addition to the claimed jobs."""
 
 MAX_READS: Final = 127
-"""Reads in one transaction."""
+"""Maximum reads per transaction."""
 
 STEP_KEYS: Final = 1_000
-"""Keys that a client notes before other tasks get the event loop."""
+"""Keys to process before yielding to the event loop."""
 
 
 async def list_queue(
     calls: AsyncCalls, prefix: Prefix, is_enough: Callable[[QueueState], object]
 ) -> tuple[QueueState, int]:
-    """Read the oldest jobs until they are enough, or all of them. Return them with their revision."""
+    """Read the oldest jobs until `is_enough` is satisfied or none remain. Return the state and its revision."""
     folder = prefix.key(CLAIMS_FOLDER)
     read_claims = rpc_pb2.RangeRequest(key=folder + FIRST_CLAIM.encode(), range_end=end_of_prefix(folder))
     ranges = (prefix.first_key, folder), (end_of_prefix(folder), prefix.end)
@@ -62,12 +62,12 @@ async def list_queue(
 
 
 async def _with_leases(calls: AsyncCalls, prefix: Prefix, pairs: list[kv_pb2.KeyValue]) -> list[kv_pb2.KeyValue]:
-    """Add the leases of the keys that may be those of locks, and drop those that are gone. etcd 3.7 lists no leases."""
+    """Fill in the lease ids of possible lock keys, and drop deleted ones. etcd 3.7 keys-only reads omit leases."""
     by_key = {pair.key: pair for pair in pairs}
     doubtful = [pair for pair in pairs if not pair.lease and may_be_queued(prefix.name(pair.key))]
     for first in range(0, len(doubtful), MAX_READS):
         some = doubtful[first : first + MAX_READS]
-        # To sort by value, etcd 3.7 reads the whole pair. It still sends no value.
+        # Sorting by value makes etcd 3.7 load the whole key-value pair, though it still omits the value.
         reads = (rpc_pb2.RangeRequest(key=pair.key, keys_only=True, sort_target="VALUE") for pair in some)
         for pair, read in zip(some, (await _read(calls, *reads))[1], strict=True):
             if read.kvs:

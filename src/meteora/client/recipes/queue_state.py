@@ -1,9 +1,10 @@
-"""A client's copy of the keys of a queue, which tells the oldest free jobs. No I/O.
+"""A client's local copy of a queue's keys, used to find the oldest free jobs. No I/O.
 
 Rules:
 
-- The copy has all claims, and the oldest jobs. So any job that it lacks is younger than all that it has.
-- A pause holds back only the revision that has failed. A job that was put after the pause is free.
+- The copy contains all claims and the oldest jobs. Any missing job is newer than all cached jobs, unless the queue
+  exceeds `MAX_SORTED_KEYS`.
+- A backoff applies only to the revision that failed. A job that is put again during its backoff is free.
 """
 
 from bisect import bisect_left
@@ -17,17 +18,17 @@ from meteora.client.entries import Entry
 from meteora.client.recipes.internal_keys import CLAIMS_FOLDER, FIRST_CLAIM, PAUSED, is_internal, is_queued
 
 MAX_FREE_JOBS: Final = 10_000
-"""Free jobs at which a copy stops adding new ones."""
+"""Number of cached free jobs at which the copy stops adding new jobs from the watch."""
 
 
 class Candidate(NamedTuple):
-    """A job that was free."""
+    """A job that is free according to the local copy."""
 
     key: str
     created: int
     lock_name: str
     old_pauses: list[Entry]
-    """The pauses of earlier revisions of the key."""
+    """Obsolete backoff claims from earlier revisions of the key."""
 
 
 class QueueState:
@@ -39,24 +40,24 @@ class QueueState:
         self.is_whole = is_whole
         """Whether the copy has all jobs."""
         self._jobs: dict[str, tuple[int, int]] = {}
-        """The revisions that have created and last changed each job."""
+        """The create revision and mod revision of each job."""
         self._claims: dict[str, dict[str, Entry]] = {}
-        """The claims by the key of their job, and by their own."""
+        """The claims, indexed by job key and then by claim key."""
         self._free: list[tuple[int, str]] = []
-        """The creations and keys of the free jobs, sorted."""
+        """Sorted (create revision, key) pairs of the free jobs."""
 
     def __len__(self) -> int:
         return len(self._jobs) + len(self._claims)
 
     def free(self) -> Iterator[Candidate]:
-        """Return the free jobs, the oldest first."""
+        """Yield the free jobs, oldest first."""
         for created, key in self._free:
-            # The names of locks must not contain one another, and those of jobs may.
+            # Escape the job name, because job names may be nested but lock names must not be.
             lock_name = self._folder + quote(as_bytes(key)[len(self._prefix) :], safe="")
             yield Candidate(key, created, lock_name, list(self._claims.get(key, {}).values()))
 
     def add(self, entry: Entry) -> None:
-        """Note a key of a listing."""
+        """Add a job or claim to the copy. Ignore other recipes' keys."""
         name = self._prefix.name(entry.key)
         if entry.key.startswith(self._folder):
             self._change_claim(entry.key, entry)
@@ -65,7 +66,7 @@ class QueueState:
             self._sort(entry.key, entry.created)
 
     def change(self, key: str, entry: Entry | None) -> None:
-        """Note a put or a delete."""
+        """Apply a put, or a delete if `entry` is None."""
         if key.startswith(self._folder):
             self._change_claim(key, entry)
         elif entry is not None:
@@ -91,7 +92,7 @@ class QueueState:
             self._sort(job, self._jobs[job][0])
 
     def _sort(self, key: str, created: int) -> None:
-        """Add a job to the free ones, or remove it from them."""
+        """Add a job to the free list or remove it, according to its current state."""
         claims, job = self._claims.get(key, {}).values(), self._jobs.get(key)
         is_free = job is not None and all(each.value == PAUSED and each.revision < job[1] for each in claims)
         at = bisect_left(self._free, (created, key))

@@ -1,6 +1,6 @@
-"""Tasks that stay in a context for a program without a block: a global mirror, or a lock that it has acquired.
+"""Tasks that keep a context manager open without a `with` block, for global mirrors and locks from `acquire`.
 
-Rule: each task ends with its client, or with its event loop.
+Rule: each task stops when its client closes or its event loop shuts down.
 """
 
 import asyncio
@@ -28,13 +28,13 @@ class Following(Protocol):
 
 
 def is_following(value: Following) -> bool:
-    """Return whether a mirror or shared state still follows the store."""
-    return value._is_following  # noqa: SLF001  programs have no use for it
+    """Return whether a mirror or shared state still receives updates."""
+    return value._is_following  # noqa: SLF001  package-internal
 
 
 def finish_parsing(value: Following) -> None:
-    """Block until the settings of a mirror or shared state are those of its present values."""
-    value._parser.finish()  # noqa: SLF001  programs have no use for it
+    """Block until `parse` has processed the current values of a mirror or shared state."""
+    value._parser.finish()  # noqa: SLF001  package-internal
 
 
 T = TypeVar("T")
@@ -42,7 +42,7 @@ F = TypeVar("F", bound=Following)
 
 
 class Resident(Generic[T]):
-    """A task that stays in a context. So a lost lease cancels this task, and none of the program."""
+    """A task that keeps a context manager open. A lost lease cancels this task instead of an application task."""
 
     def __init__(self, pool: AsyncPool, context: AbstractAsyncContextManager[T]) -> None:
         self.entered: asyncio.Future[T] = asyncio.get_running_loop().create_future()
@@ -55,7 +55,7 @@ class Resident(Generic[T]):
             await self._left.wait()
 
     async def value(self) -> T:
-        """Return the value of the context once the task is in it, or raise the context's error."""
+        """Wait until the task has entered the context and return its value, or raise the context's exception."""
         if not self.entered.done():
             either: list[asyncio.Future[Any]] = [self.entered, self.task]
             await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
@@ -83,7 +83,7 @@ class Resident(Generic[T]):
 
 
 class Residents:
-    """The residents of one client on one event loop."""
+    """The `Resident` tasks of one client on one event loop."""
 
     def __init__(self, pool: AsyncPool) -> None:
         self._pool = pool
@@ -100,10 +100,10 @@ class Residents:
     def _forget(self, task: "asyncio.Task[None]") -> None:
         self._tasks.discard(task)
         if not task.cancelled():
-            task.exception()  # Or asyncio logs an error that the program may never ask for.
+            task.exception()  # Otherwise asyncio logs an exception that the application may never retrieve.
 
     async def follow(self, key: Hashable, context: Callable[[], AbstractAsyncContextManager[F]]) -> F:
-        """Return the mirror or shared state of a key. Open it if there is none, or if an error has stopped it."""
+        """Return the mirror or shared state cached under `key`. Open a new one if it is missing or has stopped."""
         resident: Resident[F] | None = self._following.get(key)
         if resident is not None and resident.entered.done() and not is_following(resident.entered.result()):
             resident.task.cancel()
@@ -111,11 +111,11 @@ class Residents:
         if resident is None or resident.task.done():
             resident = self._following[key] = self.start(context())
         value = await resident.value()
-        await value._monitor.refresh()  # noqa: SLF001  programs have no use for it
+        await value._monitor.refresh()  # noqa: SLF001  package-internal
         return value
 
     async def close(self) -> None:
-        """End all tasks, and wait until they have left their contexts."""
+        """Cancel all tasks and wait until they have exited their contexts."""
         for task in self._tasks:
             task.cancel()
         if self._tasks:
@@ -123,5 +123,5 @@ class Residents:
 
 
 def residents_of(pool: AsyncPool) -> Residents:
-    """Return the residents of a client on this event loop."""
+    """Return the client's `Residents` for the current event loop."""
     return pool.of_loop(Residents, pool)

@@ -1,12 +1,13 @@
-"""A program's settings: the last valid result of its function for the values under a prefix.
+"""Application settings: the last valid result of calling `parse` on the values under a prefix.
 
 Rules:
 
-- The blocking client parses the first values in the thread that opens the mirror, and later ones in a worker thread.
-  A child with inherited settings uses a worker, too: else a signal handler's error would pass for invalid values.
-- A read of valid settings waits only briefly for the function.
-- No thread waits long for another thread's call of the function, which may need an import or a lock of the waiter.
-- The call that ends last has the newest values: the function may apply them, as by setting a log level.
+- The blocking client parses the initial values in the thread that opens the mirror, and updates in a worker thread. A
+  forked child with inherited settings also uses a worker, so that a signal handler's exception is not mistaken for
+  invalid values.
+- Once valid settings exist, a read waits only briefly for `parse`.
+- Waiting for `parse` in another thread has a timeout, because `parse` may need an import or lock that the waiter holds.
+- The last call to finish has the newest values, because `parse` may have side effects such as setting a log level.
 """
 
 import threading
@@ -29,13 +30,13 @@ Parse = Callable[..., object]
 """A function that takes each value as a keyword argument, and raises if the values are invalid."""
 
 Read = Callable[[], dict[str, bytes]]
-"""A function that returns the values of one state, in any thread."""
+"""A thread-safe function that returns the values of one state."""
 
 READ_SECONDS: Final = 0.1
-"""Seconds of a call of `parse` during which reads wait for it: a reader may have seen its values in the mirror."""
+"""Seconds that a running `parse` call can delay reads. The reader may already have seen the new raw values."""
 
 TAKE_OVER_SECONDS: Final = 5.0
-"""Seconds that a caller waits for `parse` in another thread. Then it calls the function itself."""
+"""Seconds that a caller waits for `parse` in another thread before calling `parse` itself."""
 
 _numbers: Final = count(1)
 
@@ -48,7 +49,7 @@ class _Version(NamedTuple):
 
 
 class Settings:
-    """The settings of one mirror or shared state. They outlast a fork, and so do the last valid ones."""
+    """The settings of one mirror or shared state. The last valid result survives a fork."""
 
     def __init__(self, prefix: Prefix, parse: Parse | None, decode: Callable[[bytes], object]) -> None:
         if parse is not None and not callable(parse):
@@ -64,16 +65,16 @@ class Settings:
         self._stored: dict[str, bytes] | None = None
         self._newest = _Version(0, dict)
         self._freshest = [self]
-        """The one among these settings and their copies that has the last valid result. They all share the list."""
+        """A one-element list, shared by all copies, that points to the copy with the latest valid result."""
 
     def inherited(self) -> "Settings":
-        """Return a copy for another mirror, with the last valid result of any event loop."""
+        """Return a copy for another mirror, with the last valid result from any event loop."""
         return copy(self._freshest[0])
 
     def update(
         self, version: _Version, is_interruption: Callable[[BaseException], bool], *, is_repeat: bool = False
     ) -> None:
-        """Parse values that have changed. Any error but an interruption of the program means that they are invalid."""
+        """Parse the values if needed. An exception marks them as invalid, unless `is_interruption` is true for it."""
         assert self._parse is not None
         stored, valid, error = version.read(), None, None
         is_new = stored != self._stored
@@ -84,7 +85,8 @@ class Settings:
                 if is_interruption(raised):
                     raise
                 error = raised
-        # Another thread may have overtaken this one. Python switches no threads between the test and the assignment.
+        # Another thread may have parsed a newer version. Python does not switch threads between this check and the
+        # assignment below.
         if version.number < self._newest.number:
             self.update(self._newest, is_interruption, is_repeat=stored != self._stored)
             return
@@ -98,27 +100,27 @@ class Settings:
 
 
 class Parser:
-    """The part of an open mirror that decides which thread updates its settings."""
+    """The scheduler that decides which thread runs `parse` for an open mirror."""
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
         self._errands = Errands(max_waiting=1)
         self._version: _Version | None = None
         self._unclaimed: dict[int, bool] = {}
-        """The number of the first version, while no caller parses it."""
+        """The numbers of versions left for a calling thread to parse: the initial one, or an interrupted one."""
         self._parsed = 0
-        """The number of the latest version that the function is done with."""
+        """The number of the latest version that `parse` has finished with."""
         self._waiters: dict[Flag, int] = {}
-        """The callers that wait, with the numbers of their versions."""
+        """Each waiting caller's flag, and the version number that it waits for."""
         self._parsing_since: dict[int, float] = {}
-        """The start of each running call of the function, by its thread."""
+        """The start time of each running `parse` call, by thread id."""
 
     def inherit(self, earlier: "Parser") -> None:
-        """Begin with another mirror's settings. They are copied: it may still run, on another loop and revision."""
+        """Start from a copy of another mirror's settings. That mirror may still be running on a different loop."""
         self._settings = earlier._settings.inherited()  # noqa: SLF001  the same class
 
     def offer(self, read: Read) -> None:
-        """Have the values of a new state parsed. Only the event loop calls this."""
+        """Parse a new state's values, or schedule them for parsing. Only the event loop calls this."""
         if not self._settings.has_function:
             return
         is_first = self._version is None and self._settings.valid is None
@@ -131,14 +133,14 @@ class Parser:
             self._errands.add(partial(copy_context().run, self._parse_change))
 
     def _parse_change(self) -> None:
-        """Parse the present state in a worker thread, once the call for the first values has returned."""
+        """Parse the current state in a worker thread, after a bounded wait for the initial `parse` call."""
         if self._parsing_since:
             self._wait_for(1, TAKE_OVER_SECONDS - self.busy_seconds)
         assert self._version is not None
         self._parse(self._version, lambda _: False)
 
     def finish(self) -> None:
-        """Return once the function is done with the present state. The blocking client's callers call this."""
+        """Block until the current state is parsed. The blocking client calls this from application threads."""
         version = self._pending()
         if version and (
             self._unclaimed.pop(version.number, False) or not self._wait_for(version.number, TAKE_OVER_SECONDS)
@@ -150,14 +152,14 @@ class Parser:
                 raise
 
     def _pending(self) -> _Version | None:
-        """Return the present version if the function is not done with it, unless the function itself asks."""
+        """Return the current version if it is not parsed yet. Return None when called from inside `parse`."""
         version = self._version
         if version is None or version.number <= self._parsed or threading.get_ident() in self._parsing_since:
             return None
         return version
 
     def _wait_for(self, number: int, seconds: float) -> bool:
-        """Wait until the function is done with a version, or a later one. Return whether it is."""
+        """Wait up to `seconds` until version `number` or a later one is parsed. Return False on timeout."""
         parsed = Flag()
         try:
             self._waiters[parsed] = number
@@ -179,16 +181,16 @@ class Parser:
 
     @property
     def busy_seconds(self) -> float:
-        """Return for how long the oldest call of the function has run."""
+        """Seconds since the oldest running `parse` call started, or 0 if there is none."""
         starts = self._parsing_since.copy()
         return monotonic() - min(starts.values()) if starts else 0.0
 
     @property
     def latest(self) -> Any:
-        """Return the last valid settings. Raise the function's error if there never were any."""
+        """The last valid settings. Raises the exception from `parse` if it has never succeeded."""
         settings = self._settings
         if version := self._pending():
-            with suppress(AssertionError):  # gevent refuses a wait in its hub, where signal handlers run.
+            with suppress(AssertionError):  # gevent forbids blocking in its hub, where signal handlers run.
                 self._wait_for(version.number, READ_SECONDS - self.busy_seconds)
         if settings.valid is None and self._version is not None:
             if threading.get_ident() in self._parsing_since:
@@ -196,7 +198,7 @@ class Parser:
                     "there are no settings until `parse` returns: don't read them from `parse`, or from a log filter "
                     "or handler that it triggers"
                 )
-            # The cause may have passed, such as an unfinished import.
+            # Retry, because the cause may have been temporary, such as an unfinished import.
             self._parse(self._version, _interrupts_caller)
         if settings.valid is None:
             raise settings.error.with_traceback(None)
@@ -204,5 +206,5 @@ class Parser:
 
 
 def _interrupts_caller(error: BaseException) -> bool:
-    """Return whether an error may be an exit from a signal handler, or a timeout of gevent."""
+    """Return whether an exception may be an exit from a signal handler or a gevent timeout."""
     return not isinstance(error, Exception)

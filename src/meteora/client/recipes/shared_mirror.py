@@ -1,4 +1,4 @@
-"""The mirror of shared state: it makes the snapshots that functions run on."""
+"""The mirror behind shared state, which produces the snapshots that functions run on."""
 
 from collections.abc import Callable
 from contextlib import suppress
@@ -21,38 +21,38 @@ _EMPTY: Final = Snapshot(MirrorState(), frozenset(), 0, 0)
 
 
 class SharedMirror(Follower):
-    """A mirror that knows the queue of turns among its entries."""
+    """A mirror that also tracks the turn queue's keys."""
 
     def __init__(
         self, calls: AsyncCalls, prefix: Prefix, settings: Settings, turns: Turns, on_free: Callable[[], object]
     ) -> None:
-        """`on_free` is called when the queue no longer holds this process up, and when the mirror stops."""
+        """Create a mirror that calls `on_free` when it fails, or when the turn queue stops blocking this process."""
         super().__init__(calls, prefix, settings)
         self._turns = turns
         self._on_free = on_free
         self._places: set[str] = set()
-        """The keys of the queue in the last state, and those that have changed since."""
+        """The turn queue keys in the last state, plus any that have changed since."""
         self._before_turns: set[str] = set()
-        """The keys that sort before the queue, and may have changed since the last state."""
+        """The keys that sort before the turn queue and may have changed since the last state."""
         self._in_folders: set[str] = set()
-        """The same for the keys with a slash, which all keys of recipes have."""
+        """The keys with a slash that may have changed since the last state. All recipe keys contain a slash."""
         self._snapshot = _EMPTY
         self._ahead: Snapshot | None = None
         self._counted = _EMPTY
-        """The state that they are counted against: the last one, or none during a listing."""
+        """The baseline for the incremental key counts: the last snapshot, or an empty one during a listing."""
         self.changed_at = 0.0
-        """The time of the last change, by the calls' clock."""
+        """The time of the last change, on `AsyncCalls.clock`."""
 
     @property
     def snapshot(self) -> Snapshot:
-        """Return the latest values. Raise the `RequestError` that has stopped the mirror."""
+        """The latest snapshot. Raises the `RequestError` that stopped the mirror, if any."""
         if self._error is not None:
             raise self._error
         return self._snapshot
 
     @property
     def latest(self) -> Snapshot:
-        """Return the values for the program's reads, with all own commits. Safe for threads."""
+        """The snapshot for application reads, which includes this object's own commits. Thread-safe."""
         if self._has_ended:
             warn_after_block("shared state")
         ahead = self._ahead
@@ -60,12 +60,12 @@ class SharedMirror(Follower):
 
     @property
     def settings(self) -> Any:
-        """Return the last valid result of `parse` for these values."""
+        """The last valid result of `parse`."""
         _ = self.latest
         return self._read_settings()
 
     def show_ahead(self, snapshot: Snapshot | None) -> None:
-        """Show the values with the last commit while the mirror lacks that. None ends this."""
+        """Serve reads from `snapshot`, which includes a commit that the watch has not delivered. None resets this."""
         self._ahead = snapshot
         self._update_settings()
 
@@ -80,7 +80,7 @@ class SharedMirror(Follower):
             self._counted = self._snapshot
 
     def _named(self, change: Change, _: set[str], /) -> tuple[str, Entry | None]:
-        """Keep the keys of recipes, too: a transaction that compares the whole prefix counts them."""
+        """Return a changed key's name and entry. Keep internal keys, because whole-prefix comparisons count them."""
         name = self._prefix.name(change.key)
         if "/" in name:
             self._in_folders.add(name)
@@ -111,9 +111,9 @@ class SharedMirror(Follower):
             self._on_free()
 
     async def _rest(self) -> None:
-        """Skip the events of other turns, and read them at once later: else each commit would wake every process."""
+        """Suspend the watch during other processes' turns, so that each commit does not wake every process."""
         if self._calls.routes.etcd_id:
-            return  # An etcd takes up to 0.1 s to begin a watch in the past.
+            return  # etcd takes up to 0.1 s to start a watch at a past revision.
         if (key := self._turns.key_to_await(self._snapshot)) is not None:
             self._changes.close()
             with suppress(RequestError):

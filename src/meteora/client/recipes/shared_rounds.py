@@ -1,12 +1,14 @@
-"""Rounds at shared state, so that processes which change the same keys share a commit.
+"""Rounds: group commit for processes that change the same keys of a shared state.
 
-The node gives one process after another a ticket, with the transactions of those before it. The process runs its
-functions on the values that it expects after them, and adds its own transaction. That compares these values.
+The node gives a ticket to one process at a time, along with the round's earlier transactions. The process runs its
+functions on the values that those transactions would produce. It then adds its own transaction, which is conditional on
+those values.
 
 Rules:
 
-- A round only saves time. If an earlier transaction fails, the compares of those that rely on it fail, too.
-- Functions see a consistent state even then: the process expects only transactions whose compares hold for its mirror.
+- Rounds are only an optimization. If an earlier transaction fails, the comparisons of dependent transactions fail too.
+- Functions still see a consistent state, because a process builds only on transactions whose comparisons hold on its
+  mirror.
 """
 
 from collections.abc import Callable, Iterable
@@ -24,37 +26,37 @@ from meteora.features import LEVEL_OF_ROUNDS
 from meteora.pb.etcd import round_pb2, rpc_pb2
 
 RIVALRY_SECONDS: Final = 0.1
-"""Seconds for which another writer of the same keys counts as a rival. Without rivals, a round is a wasted request."""
+"""Seconds to keep using rounds after seeing a competing writer. Without contention, a round wastes a request."""
 
 TICKET_SECONDS: Final = 0.2
-"""Seconds after which a node takes its ticket back."""
+"""Seconds after which a node revokes a ticket."""
 
 REFUSED_SECONDS: Final = 60.0
-"""Seconds without rounds after a refusal, as for a user that may write only some keys of the prefix."""
+"""Seconds to disable rounds after a rejection, for example if the user may write only part of the prefix."""
 
 
 class Rounds:
-    """The part of one process in the rounds of a prefix."""
+    """The client side of the round protocol for one prefix."""
 
     def __init__(self, calls: AsyncCalls, prefix: bytes) -> None:
         self._calls = calls
         self._prefix = prefix
         self.rival_seen_at = -inf
-        """The last time at which another process wrote the same keys, by the calls' clock."""
+        """The last time that another process was seen writing the same keys, on `AsyncCalls.clock`."""
         self._paused_until = -inf
 
     @property
     def are_possible(self) -> bool:
-        """Return whether the cluster serves rounds to this process."""
+        """Whether the cluster supports rounds and no recent error has disabled them."""
         return self._calls.routes.level >= LEVEL_OF_ROUNDS and self._calls.clock() > self._paused_until
 
     @property
     def are_wanted(self) -> bool:
-        """Return whether the next commit should be in a round."""
+        """Whether the next commit should use a round."""
         return self._calls.clock() < self.rival_seen_at + RIVALRY_SECONDS and self.are_possible
 
     async def enter(self, timeout_seconds: float, *, is_alone: bool) -> round_pb2.EnterReply | None:
-        """Wait for the ticket. After an error, return None and pause rounds: a plain commit finds out the cause."""
+        """Wait for the ticket. On error, suspend rounds and return None, so that a plain commit reports the cause."""
         request = round_pb2.EnterReq(prefix=self._prefix, alone=is_alone)
         try:
             return await self._calls.ask(ENTER_ROUND, request, timeout_seconds)
@@ -66,19 +68,19 @@ class Rounds:
     async def commit(
         self, ticket: round_pb2.Ticket, transaction: Callable[[], rpc_pb2.TxnRequest], timeout_seconds: float
     ) -> rpc_pb2.TxnResponse:
-        """Add a transaction to the round, as `AsyncCalls.write` sends it."""
+        """Add a transaction to the round, with the retry behavior of `AsyncCalls.write`."""
         return await self._calls.write(
             ROUND_TRANSACTION, lambda: round_pb2.CommitReq(ticket=ticket, transaction=transaction()), timeout_seconds
         )
 
     async def leave(self, ticket: round_pb2.Ticket) -> None:
-        """Pass the ticket on without a transaction. After an error, the node soon takes it back."""
+        """Release the ticket without a transaction. If the request fails, the ticket soon expires."""
         with suppress(RequestError):
             await self._calls.ask(LEAVE_ROUND, ticket, TICKET_SECONDS)
 
 
 def expected_writes(snapshot: Snapshot, prefix: bytes, transactions: Iterable[rpc_pb2.TxnRequest]) -> Writes:
-    """Return the writes that the transactions of other processes would make, one after another."""
+    """Return the writes that other processes' transactions would make if applied in order."""
     writes: Writes = {}
 
     def holds(compare: rpc_pb2.Compare) -> bool:

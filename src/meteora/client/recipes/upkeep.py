@@ -1,10 +1,10 @@
-"""Refreshes the members and logs outages while a recipe is open: an idle one sends no request that would do so.
+"""Periodic member list refresh and outage logging for open recipes, which may otherwise send no requests.
 
 Rules:
 
-- A client has one upkeep on each event loop, for all its recipes. It sends nothing without one.
-- A healthy client asks only a node that already answers it. So a load balancer may hide the members.
-- An outage is logged once, and then its end. Open mirrors do that in their own words.
+- A client has one `Upkeep` per event loop, shared by all its recipes. It sends nothing while no recipe is open.
+- A healthy client queries only a node that is already responding, so the members can be behind a load balancer.
+- The start and the end of an outage are each logged once. Open mirrors log their own messages instead.
 """
 
 import asyncio
@@ -24,26 +24,26 @@ CHECK_SECONDS: Final = 5.0
 """Seconds between checks of the cluster."""
 
 REFUSED_SECONDS: Final = 60.0
-"""Seconds until the next check after a refusal. Each rejected login costs the node a password hash."""
+"""Seconds until the next check after a non-transient error. Each rejected login costs the node a password hash."""
 
 OUTAGE_SECONDS: Final = 4.0
-"""Seconds without service that make an outage. An election takes less."""
+"""Seconds of unavailability that count as an outage. A leader election normally takes less."""
 
 TICK_SECONDS: Final = 1.0
-"""Seconds between runs of the timer. It outlasts short blocks, so that each needs no timer of its own."""
+"""Seconds between timer ticks. The timer outlives short blocks, so that they don't each need their own."""
 
 
 class OutageLog:
-    """The two warnings about an outage, each once in a process."""
+    """A logger for the start and the end of an outage, which logs each once per process."""
 
     def __init__(self, calls: AsyncCalls, beginning: str, end: str) -> None:
         self._endpoints = ",".join(calls.target.endpoints)
         self._beginning, self._end = beginning, end
         self._logged_in: tuple[int, int] | None = None
-        """The process that has logged the beginning."""
+        """The process that logged the start of the outage, or None."""
 
     def begin(self, cause: object) -> None:
-        """Log the outage, unless this process has done so."""
+        """Log the start of the outage, unless this process already has."""
         if self._logged_in != this_process():
             self._logged_in = this_process()
             log_warning(self._beginning, endpoints=self._endpoints, cause=cause)
@@ -56,7 +56,7 @@ class OutageLog:
 
 
 class Upkeep:
-    """The regular checks of one client on one event loop."""
+    """The periodic cluster checks of one client on one event loop."""
 
     def __init__(self, calls: AsyncCalls) -> None:
         self._calls = calls
@@ -64,14 +64,14 @@ class Upkeep:
         self._recipes = 0
         self._mirrors = 0
         self._was_used = False
-        """Whether a recipe has begun since the last tick."""
+        """Whether a recipe was opened since the last tick."""
         self._is_ticking = False
         self._due_at = calls.clock() + CHECK_SECONDS
         self._checking: asyncio.Task[None] | None = None
 
     @contextmanager
     def use(self, *, is_mirror: bool = False) -> Iterator[None]:
-        """Check the cluster regularly while a block runs."""
+        """Check the cluster periodically while the block runs."""
         if not self._is_ticking:
             asyncio.get_running_loop().call_later(TICK_SECONDS, self._tick)
         self._is_ticking = self._was_used = True
@@ -107,11 +107,11 @@ class Upkeep:
                     self._due_at = calls.clock() + REFUSED_SECONDS
                 has_stood_still = calls.clock() > deadline + TICK_SECONDS
                 if not (self._mirrors or has_stood_still):
-                    self._log.begin(str(error))  # A kept log record must not keep the client alive.
+                    self._log.begin(str(error))  # Pass a string, so that the log record can't keep the client alive.
                 return
         self._log.end()
 
 
 def upkeep_of(calls: AsyncCalls) -> Upkeep:
-    """Return the upkeep of a client on this event loop."""
+    """Return the client's `Upkeep` for the current event loop."""
     return calls.pool.of_loop(Upkeep, calls)

@@ -1,14 +1,14 @@
-"""Changes of keys as they happen, on asyncio.
+"""Watches for asyncio.
 
 Rules:
 
-- A watch knows the revision up to which it has returned all changes. After a lost connection, it continues from there,
-  at any node that has a leader. If the cluster has compacted that revision, or is another one (as after `meteora
-  recover`), the watch raises `HistoryGone`. It never omits a change silently.
-- Without changes there are no responses, and the watch's revision must not fall behind the compaction. So the watch
-  regularly asks for the node's progress.
-- An etcd before 3.5.8 reports its progress ahead of the events, so the watch ignores that. Such an etcd gives itself
-  away: it also answers a request for progress that comes before the watch.
+- A watch tracks the revision up to which it has returned all changes. After a disconnect, it resumes from there on any
+  node that has a leader. It raises `HistoryGone` if that revision was compacted or the cluster was replaced, for
+  example by `meteora recover`. It never skips a change silently.
+- An idle watch gets no events, but its revision must not fall behind compaction. It therefore requests progress
+  notifications periodically.
+- etcd before 3.5.8 can report progress ahead of the events, so the watch ignores its notifications. The watch detects
+  these releases because they also respond to a progress request sent before the watch is created.
 """
 
 import asyncio
@@ -36,41 +36,41 @@ from meteora.pb.etcd import kv_pb2, rpc_pb2
 from meteora.rpc.wire.status import StatusCode
 
 PROGRESS_SECONDS: Final = 10.0
-"""Seconds between requests for the node's progress. The cluster keeps changes for ten minutes by default."""
+"""Seconds between progress requests. The cluster keeps history for ten minutes by default."""
 
 SILENCE_SECONDS: Final = 0.15
-"""Seconds without an answer about progress after which a watch that is waited for may go to another node."""
+"""Seconds without a progress response after which `hurry` may move the watch to another node."""
 
 _PROGRESS: Final = rpc_pb2.WatchRequest(progress_request=rpc_pb2.WatchProgressRequest())
 
 _OF_ALL: Final = -1
-"""The watch id in the response to a request for progress."""
+"""The watch id in the response to a progress request."""
 
 _Watch = BidiStream[rpc_pb2.WatchRequest, rpc_pb2.WatchResponse]
 
 
 class AsyncChanges(AsyncIterator[Change]):
-    """The changes of some keys, in their order. None is left out: the iteration raises `HistoryGone` before that."""
+    """An ordered stream of changes to the watched keys. Iteration raises `HistoryGone` rather than skip a change."""
 
     @property
     @abstractmethod
     def revision(self) -> int:
-        """The revision up to which all changes were returned. A later watch can go on `after` it."""
+        """The revision up to which all changes have been returned. Pass it as `after` to resume in a new watch."""
 
 
 class ChangeStream(AsyncChanges):
-    """A watch, through any number of connections."""
+    """A watch that reconnects and resumes automatically."""
 
     def __init__(
         self, calls: AsyncCalls, key: bytes, end: bytes, revision: int, wait_seconds: float | None = None
     ) -> None:
-        """Begin after a revision. `key` and `end` are a range of etcd's API."""
+        """Create a watch that starts after `revision`. `key` and `end` form a key range as in etcd's API."""
         self._calls = calls
         self._create = rpc_pb2.WatchCreateRequest(key=key, range_end=end)
         self._revision = revision
         self._wait_seconds = wait_seconds
         self._buffer: deque[kv_pb2.Event] = deque()
-        """Events become changes one by one: a revision can have a million, and the loop also renews leases."""
+        """Raw events, converted lazily. One revision can have a million, and the loop must keep renewing leases."""
         self._reading = asyncio.Lock()
         """Held by the task that waits for the next response."""
         self._endpoint = ""
@@ -78,32 +78,33 @@ class ChangeStream(AsyncChanges):
         self._failures = 0
         """Failures since the last response."""
         self.obstacle: str | None = None
-        """The reason why no node serves the watch; None while one does."""
+        """The reason why the watch is disconnected, or None while a node is serving it."""
         self._next_question = 0.0
-        """Time of the next request for progress, by the calls' clock."""
+        """Time of the next progress request, on `AsyncCalls.clock`."""
         self._asked_at: float | None = None
-        """Time of the oldest request for progress without a response."""
+        """Time of the oldest unanswered progress request, on the lease clock."""
         self._cluster_id = 0
-        """The cluster that the revisions are from; 0 while that is unknown."""
+        """The id of the cluster that the revisions belong to, or 0 if unknown."""
         self._seen_revision = 0
-        """The highest revision that the cluster has reported."""
+        """The highest revision seen from the cluster, used to detect an etcd restore."""
         self._is_etcd = False
         self._is_created = False
         """Whether the node has confirmed the watch on this stream."""
         self.trusts_progress = True
-        """Whether the node reports its progress only after the events."""
+        """Whether the node sends a progress notification only after the events that it covers."""
         self._was_denied = False
         self.on_etcd_asked: Callable[[], None] = lambda: None
-        """Called after a request for progress to an etcd, which may not answer it."""
+        """Called after a progress request is sent to etcd, which may not respond."""
         self.on_progress: Callable[[float | None], None] = lambda _: None
-        """Called with a time by the calls' lease clock: all changes acknowledged before it were returned.
+        """Called on progress, with the lease clock time up to which all acknowledged changes have been returned.
 
-        None: an earlier response has answered for the last known time, or the node is an etcd, whose answer may lag.
+        The argument is None if an earlier response already reported that time, or if the node is etcd, whose response
+        may be stale.
         """
 
     @property
     def revision(self) -> int:
-        """As `AsyncChanges` has it."""
+        """See `AsyncChanges.revision`."""
         return self._buffer[0].kv.mod_revision - 1 if self._buffer else self._revision
 
     def __aiter__(self) -> Self:
@@ -116,14 +117,14 @@ class ChangeStream(AsyncChanges):
         return change
 
     def pop(self) -> Change | None:
-        """Return the next change if it is here. Safe for threads."""
+        """Return the next buffered change, or None. Thread-safe."""
         try:
             return change_of(self._buffer.popleft())
         except IndexError:
             return None
 
     async def receive(self) -> bool:
-        """Wait until a change is here. Return False if none has come in time."""
+        """Wait until a change is buffered. Return False on timeout."""
         async with self._reading:
             if not self._buffer:
                 try:
@@ -136,17 +137,17 @@ class ChangeStream(AsyncChanges):
         return True
 
     async def next_batch(self) -> Sequence[kv_pb2.Event]:
-        """Return the next events together. All events of a revision come at once."""
+        """Wait for the next batch of events and return it. A revision is never split across batches."""
         while True:
             stream = self._stream or await self._open()
             if events := await self._read(stream, max(self._next_question - self._calls.clock(), 0.0)):
                 return events
-            # Rounding may leave the clock just short of the time that was waited for.
+            # Rounding may leave the clock just short of the deadline.
             if events is None or self._calls.clock() >= self._next_question:
                 self._ask_progress()
 
     async def _read(self, stream: _Watch, wait_seconds: float) -> Sequence[kv_pb2.Event] | None:
-        """Return the new events of the next response; None if there is no response."""
+        """Return the new events in the next response, or None on a timeout or disconnect."""
         response = await stream.next(wait_seconds)
         if isinstance(response, rpc_pb2.WatchResponse):
             self._failures, self.obstacle = 0, None
@@ -156,11 +157,11 @@ class ChangeStream(AsyncChanges):
         return None
 
     def pin_cluster(self) -> None:
-        """Note that the client has just read the revision, so that another cluster can't pass for the first one."""
+        """Record the cluster that the start revision was just read from, so that a replacement is detected."""
         self._cluster_id, self._seen_revision = self._calls.routes.cluster_id, self._revision
 
     def skip_to(self, revision: int) -> None:
-        """Leave out the changes up to a revision."""
+        """Skip the changes up to and including `revision`."""
         self._revision = max(self._revision, revision)
 
     def _missing(self, why: str) -> HistoryGone:
@@ -190,7 +191,7 @@ class ChangeStream(AsyncChanges):
         return events
 
     def _events_of(self, response: rpc_pb2.WatchResponse) -> Sequence[kv_pb2.Event]:
-        """Return the events of whole revisions. Only a watch that asks for fragments gets others."""
+        """Return the response's events. They form whole revisions unless the watch requested fragments."""
         return response.events
 
     def _note_progress(self, revision: int) -> None:
@@ -202,7 +203,7 @@ class ChangeStream(AsyncChanges):
         self._asked_at = None
 
     def _cancelled(self, response: rpc_pb2.WatchResponse) -> None:
-        """Raise why the node has ended the watch, unless another login may help."""
+        """Raise the error for a watch that the node cancelled, unless logging in again may fix it."""
         self.close()
         if response.compact_revision:
             advice = "" if self._is_etcd else f". {HISTORY_ADVICE}"
@@ -210,7 +211,7 @@ class ChangeStream(AsyncChanges):
         words = response.cancel_reason.partition("desc = ")[2] or response.cancel_reason
         failure = failure_of_status(StatusCode.INVALID_ARGUMENT, words, None)
         if failure.error is PermissionDenied and self._is_etcd and not self._was_denied:
-            self._was_denied = True  # etcd 3.5 says the same if the token has just expired.
+            self._was_denied = True  # etcd 3.5 also returns this error if the token has just expired.
         elif failure.error is not Unauthenticated:
             raise failure.error(f"the watch was rejected: {failure.reason}")
         self._count_failure(failure.reason)
@@ -220,14 +221,14 @@ class ChangeStream(AsyncChanges):
         self.obstacle = reason
 
     def hurry(self) -> None:
-        """Ask the node for its progress now. Leave a node that does not answer, if the client prefers another one."""
+        """Request progress now. Disconnect from an unresponsive node instead if the client prefers another one."""
         is_silent = self._asked_at is not None and self._calls.lease_clock() - self._asked_at > SILENCE_SECONDS
         if self._stream is not None and is_silent and not self._stream.is_arriving:
             if self._calls.routes.order(self._calls.clock())[0] != self._endpoint:
                 self._stream.close()
                 return
             if not self._is_etcd:
-                # A program that only waits for this watch sends no request that would find another node.
+                # An application that only waits on this watch sends no other request that would trigger failover.
                 self._calls.pool.check_soon(self._calls.find_serving_node)
         self._ask_progress()
 
@@ -243,7 +244,7 @@ class ChangeStream(AsyncChanges):
             self.on_etcd_asked()
 
     async def _open(self) -> _Watch:
-        """Begin the watch at a node that serves, however long it takes to find one. Raises `RequestError`."""
+        """Open the watch on an available node, retrying indefinitely. Raise `RequestError` on a permanent error."""
         self.obstacle = self.obstacle or "no node has accepted the watch"
         while True:
             if self._failures:
@@ -256,7 +257,7 @@ class ChangeStream(AsyncChanges):
                 or routes.level < LEVEL_OF_REVISIONS
             ):
                 try:
-                    # This finds a node that serves, and renews the login if need be.
+                    # This read finds an available node and logs in again if necessary.
                     revision = await read_revision(self._calls, self._create.key)
                     if routes.etcd_id:
                         await self._ensure_history(revision)
@@ -277,17 +278,17 @@ class ChangeStream(AsyncChanges):
             if self._is_etcd:
                 stream.send(request)
             self._stream, self._asked_at = stream, None
-            # After an outage, the reader of a mirror waits to know that the state is current.
+            # After a failure, request progress immediately, so that a mirror can confirm that it is current.
             self._next_question = self._calls.clock() + (0.0 if self._failures else PROGRESS_SECONDS)
             return stream
 
     async def _ensure_history(self, revision: int) -> None:
-        """Raise `HistoryGone` where an etcd at `revision` would omit changes silently."""
+        """Raise `HistoryGone` if an etcd cluster at `revision` would skip changes silently."""
         if revision < self._seen_revision:
-            # A restored etcd can have the cluster id of the old one.
+            # A restored etcd cluster can keep the old cluster id.
             raise self._missing(f"the cluster has gone back to revision {revision}")
         if 0 < self._revision < revision:
-            # Before 3.5.18, a watch that begins at the revision of a compaction misses a deletion there.
+            # Before etcd 3.5.18, a watch that starts at the compaction revision misses a deletion at that revision.
             request = rpc_pb2.RangeRequest(key=self._create.key, revision=self._revision, count_only=True)
             try:
                 await self._calls.ask(RANGE, request)
@@ -295,7 +296,7 @@ class ChangeStream(AsyncChanges):
                 raise self._missing("the cluster has compacted them") from None
 
     def _failed(self, failure: Failure) -> None:
-        """Take note of a lost connection. Raises a `RequestError` if no other node would serve the watch."""
+        """Record a stream failure. Raise `RequestError` if retrying on another node would not help."""
         self.close()
         self._count_failure(failure.reason)
         if failure.outcome is AttemptOutcome.REFUSED:
@@ -304,14 +305,14 @@ class ChangeStream(AsyncChanges):
             self._calls.routes.distrust(self._endpoint, self._calls.clock())
 
     def close(self) -> None:
-        """End the watch. An iteration begins it again, after the last change that was returned."""
+        """Close the stream. Further iteration reopens it and resumes after the last returned change."""
         if self._stream is not None:
             self._stream.close()
             self._stream = None
 
 
 class _PolledStream(ChangeStream):
-    """A watch that connects in a task of its own. Otherwise short waits could cancel each attempt, for ever."""
+    """A watch that connects in a separate task. Otherwise short timeouts could cancel every connection attempt."""
 
     _opening: "asyncio.Task[_Watch] | None" = None
     _gap: HistoryGone | None = None
@@ -326,7 +327,7 @@ class _PolledStream(ChangeStream):
         return self._gap
 
     async def _open(self) -> _Watch:
-        if self._gap is not None:  # A short wait would end before a node says so again, and look like no change.
+        if self._gap is not None:  # A short wait could time out before a node repeats the error, hiding the gap.
             raise self._gap.with_traceback(None)
         while self._stream is None:
             if self._has_ended:
@@ -342,11 +343,11 @@ class _PolledStream(ChangeStream):
         return self._stream
 
     def end(self) -> None:
-        """End the watch, and its attempts to connect. A reader that waits raises `NotApplied`."""
+        """Close the watch permanently and stop connecting. A waiting reader gets `NotApplied`."""
         self._has_ended = True
         opening, self._opening = self._opening, None
         if opening is not None and not opening.get_loop().is_closed():
-            opening.cancel()  # This also keeps asyncio from logging an error that nobody has asked for.
+            opening.cancel()  # This also stops asyncio from logging an unretrieved exception.
         self.close()
 
 
