@@ -36,4 +36,4 @@ class BackupCheck:
     def end(self) -> None:
         """Raise `BackupDamaged` unless the file is complete and unchanged."""
         if self._held_back != self._digest.digest():
-            raise BackupDamaged("the backup was damaged in transit: its checksum does not match. Try again")
+            raise BackupDamaged("the backup was corrupted in transit: its checksum does not match. Try again")

@@ -76,7 +76,7 @@ class Condition:
 
     def __post_init__(self) -> None:
         if (self.revision is None) == (self.created is None):
-            raise ValueError("a condition names the key's revision, or the one that created it: give one of the two")
+            raise ValueError("a condition requires exactly one of revision and created")
         for name in ("revision", "created"):
             if (value := getattr(self, name)) is not None:
                 checked_int(name, value)

@@ -82,7 +82,7 @@ class Activity:
 def grouping_of(separator: bytes | str, depth: int, limit: int) -> pb.Grouping:
     """Return the message for these arguments. Raises `ConfigurationError`."""
     if not as_bytes(separator):
-        raise ConfigurationError("separator is empty: expected the text that ends a part of a key")
+        raise ConfigurationError("separator is empty: expected the text that separates key segments")
     depth, limit = checked_limit("depth", depth), checked_limit("limit", limit)
     return pb.Grouping(separator=as_bytes(separator), depth=min(depth, MAX_ROWS), limit=min(limit, MAX_ROWS))
 

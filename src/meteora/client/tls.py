@@ -101,7 +101,9 @@ def preferred_of(prefer: str | Sequence[str], target: Target) -> tuple[str, ...]
         return ()
     other = _HTTPS if target.tls is None else _HTTP
     if other in map(_scheme_of, _texts_of(prefer)):
-        raise ConfigurationError(f"a preferred endpoint begins with {other}, unlike the others: all use TLS, or none")
+        raise ConfigurationError(
+            f"a preferred endpoint begins with {other}, unlike the others: use TLS for all endpoints or for none"
+        )
     return _plain_endpoints(prefer)
 
 
@@ -115,7 +117,9 @@ def _texts_of(endpoints: Any) -> list[str]:
     # A number instead of text is a likely mistake, as if for a port.
     found = list(texts) if isinstance(texts, Iterable) else [texts]
     if not all(isinstance(text, str) for text in found):
-        raise ConfigurationError(f"endpoints is {endpoints!r}: expected text such as '127.0.0.1:5000', or several such")
+        raise ConfigurationError(
+            f"endpoints is {endpoints!r}: expected text such as '127.0.0.1:5000', or a sequence of such strings"
+        )
     return [text.strip() for text in found]
 
 

@@ -63,7 +63,7 @@ MAX_IDLE_QUEUES: Final = 32
 WITHOUT_BATCHES_SECONDS: Final = 60.0
 """Seconds without batches to a node that does not support them. After that, it may run a later release."""
 
-TOO_LATE: Final = Failure(AttemptOutcome.UNSERVED, "no answer in time to what was sent before")
+TOO_LATE: Final = Failure(AttemptOutcome.UNSERVED, "no answer in time to earlier requests")
 """The failure of a request that was never sent, because its time was over when its turn came."""
 
 Request = tuple[bytes, bytes | None, kv_pb2.RequestId | None, "asyncio.Future[Any]", float, int]

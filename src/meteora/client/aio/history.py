@@ -33,7 +33,7 @@ class AsyncHistory:
         """
         given = prefix if key is None else key
         if given is None or None not in (key, prefix):
-            raise ValueError('name one key or a prefix: history("a key") or history(prefix="settings/")')
+            raise ValueError('pass either a key or a prefix: history("a key") or history(prefix="settings/")')
         begin = as_bytes(given)
         end = end_of_prefix(begin) if key is None else b""
         request = history_pb2.HistoryReq(key=begin or (b"\x00" if key is None else b""), range_end=end)
@@ -86,7 +86,7 @@ class AsyncHistory:
         write, which may be another client's.
         """
         if skip_changed and plan.prefix is not None:
-            raise ValueError("skip_changed is for one revision: the plan of a prefix takes back all newer changes")
+            raise ValueError("skip_changed is for one revision: a prefix plan reverts all newer changes")
         changed = [step.key for step in plan.steps if step.action == "changed"]
         if changed and not skip_changed:
             raise UndoConflict(changed, plan.to_revision + 1)

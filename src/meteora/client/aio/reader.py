@@ -82,7 +82,7 @@ async def past_revision(calls: AsyncCalls, revision: int | None, at: Time | None
     if at is None:
         return 0 if revision is None else checked_revision("revision", revision)
     if revision is not None:
-        raise ConfigurationError("a revision and a time exclude each other: give one of them")
+        raise ConfigurationError("a revision and a time are mutually exclusive: give one of them")
     match = await match_time(calls, at)
     if not match.is_certain:
         warn(match.warning())

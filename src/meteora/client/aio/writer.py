@@ -40,7 +40,9 @@ MAX_SLOW_CONFLICTS: Final = 30
 LEASE_ATTEMPTS: Final = 3
 """Leases that a put with a time to live tries, if each has ended before the put arrives."""
 
-_NOW_LASTS: Final = "a key has ended during its update, which creates it again for good: give `update` ttl_seconds"
+_NOW_LASTS: Final = (
+    "a key expired or was deleted during its update, which recreates it without a TTL: pass ttl_seconds to `update`"
+)
 
 
 class AsyncWriter:
@@ -103,10 +105,10 @@ class AsyncWriter:
             except Conflict as conflict:
                 found = [(each, conflict.found.get(key_text(as_bytes(each.key)))) for each in left]
                 if any(entry is None and clock() >= leases[_ttl_of(each)].ends_at for each, entry in found):
-                    raise OutcomeUnknown("the key was put so slowly that it has expired") from None
+                    raise OutcomeUnknown("the put took so long that the key has expired") from None
                 left = [each for each, entry in found if entry is not None and entry.revision == revision]
             except RequestError as error:
-                raise OutcomeUnknown(f"the key was put slowly, and may expire early: {error}") from error
+                raise OutcomeUnknown(f"the put was slow, and the key may expire early: {error}") from error
         return revision if len(writes) == 1 else first
 
     async def _commit_with_leases(
@@ -212,7 +214,9 @@ class AsyncWriter:
                 conflicts += 1
                 max_conflicts = MAX_CONFLICTS if change_seconds < timeout_seconds else MAX_SLOW_CONFLICTS
                 if clock() >= end or (end == inf and conflicts >= max_conflicts and clock() >= deadline):
-                    conflict.add_note(f"Other writers were faster {conflicts} times: let all of them take a lock.")
+                    conflict.add_note(
+                        f"The update conflicted with other writers {conflicts} times: use a lock in all of them."
+                    )
                     raise
                 entry = conflict.found[name]
             else:

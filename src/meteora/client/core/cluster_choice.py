@@ -82,7 +82,9 @@ def _choose(routes: Routes, survey: Survey) -> int:
         return alive[0] if len(alive) == 1 else routes.cluster_id
     if len(alive) > 1:
         found = "; ".join(f"{endpoint}: {each.cluster_id:016x}" for endpoint, each in answers.items())
-        raise NotApplied(f"the endpoints belong to different clusters ({found}). Nothing was done; name those of one")
+        raise NotApplied(
+            f"the endpoints belong to different clusters ({found}). Nothing was done; use the endpoints of one cluster"
+        )
     candidates = alive or list(clusters)
     return candidates[0] if len(candidates) == 1 else 0
 

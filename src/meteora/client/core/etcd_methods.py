@@ -113,51 +113,47 @@ ETCD_PROBE: Final = replace(
 ETCD_STATUS: Final = _method(_MAINTENANCE, "Status", "status request", rpc_pb2.StatusRequest, rpc_pb2.StatusResponse)
 ETCD_SNAPSHOT: Final = _method(_MAINTENANCE, "Snapshot", "snapshot", rpc_pb2.SnapshotRequest, rpc_pb2.SnapshotResponse)
 WATCH: Final = _method(_WATCH, "Watch", "watch", rpc_pb2.WatchRequest, rpc_pb2.WatchResponse)
-LEASE_GRANT: Final = _method(
-    _LEASE, "LeaseGrant", "grant of a lease", rpc_pb2.LeaseGrantRequest, rpc_pb2.LeaseGrantResponse
-)
+LEASE_GRANT: Final = _method(_LEASE, "LeaseGrant", "lease grant", rpc_pb2.LeaseGrantRequest, rpc_pb2.LeaseGrantResponse)
 """Not a write: if the answer is lost, so is the lease, and it ends unused."""
 LEASE_REVOKE: Final = _method(
     _LEASE,
     "LeaseRevoke",
-    "end of a lease",
+    "lease revocation",
     rpc_pb2.LeaseRevokeRequest,
     rpc_pb2.LeaseRevokeResponse,
     is_write=True,
     is_harmless=lambda _: True,
 )
 LEASE_KEEP_ALIVE: Final = _method(
-    _LEASE, "LeaseKeepAlive", "renewal of a lease", rpc_pb2.LeaseKeepAliveRequest, rpc_pb2.LeaseKeepAliveResponse
+    _LEASE, "LeaseKeepAlive", "lease renewal", rpc_pb2.LeaseKeepAliveRequest, rpc_pb2.LeaseKeepAliveResponse
 )
 """One request on a stream of its own, so it has one response."""
 LEASE_TIME_TO_LIVE: Final = _method(
-    _LEASE, "LeaseTimeToLive", "look at a lease", rpc_pb2.LeaseTimeToLiveRequest, rpc_pb2.LeaseTimeToLiveResponse
+    _LEASE, "LeaseTimeToLive", "lease lookup", rpc_pb2.LeaseTimeToLiveRequest, rpc_pb2.LeaseTimeToLiveResponse
 )
-LEASES: Final = _method(
-    _LEASE, "LeaseLeases", "look at the leases", rpc_pb2.LeaseLeasesRequest, rpc_pb2.LeaseLeasesResponse
-)
+LEASES: Final = _method(_LEASE, "LeaseLeases", "lease listing", rpc_pb2.LeaseLeasesRequest, rpc_pb2.LeaseLeasesResponse)
 
 
 HISTORY: Final = replace(
-    _method(_HISTORY, "History", "read of the history", history_pb2.HistoryReq, history_pb2.HistoryReply), is_read=True
+    _method(_HISTORY, "History", "history read", history_pb2.HistoryReq, history_pb2.HistoryReply), is_read=True
 )
 PLAN_UNDO: Final = _method(_HISTORY, "PlanUndo", "undo", history_pb2.UndoReq, history_pb2.PlanUndoReply)
 UNDO: Final = _method(_HISTORY, "Undo", "undo", history_pb2.UndoReq, history_pb2.UndoReply, is_write=True)
 REVERT: Final = _method(_HISTORY, "Revert", "undo", history_pb2.RevertReq, history_pb2.UndoReply, is_write=True)
 REVISION_TIMES: Final = Method(
     path_of(maintenance_pb2.DESCRIPTOR, "MaintenanceService", "RevisionTimes"),
-    "search for a time",
+    "timestamp lookup",
     maintenance_pb2.RevisionTimesReq,
     maintenance_pb2.RevisionTimesReply,
     needs_revisions=True,
 )
 
 
-ENTER_ROUND: Final = _method(_ROUNDS, "Enter", "wait for a round", round_pb2.EnterReq, round_pb2.EnterReply)
+ENTER_ROUND: Final = _method(_ROUNDS, "Enter", "request to enter a round", round_pb2.EnterReq, round_pb2.EnterReply)
 ROUND_TRANSACTION: Final = _method(
     _ROUNDS, "Commit", "transaction", round_pb2.CommitReq, rpc_pb2.TxnResponse, is_write=True
 )
-LEAVE_ROUND: Final = _method(_ROUNDS, "Leave", "end of a round", round_pb2.Ticket, round_pb2.LeaveReply)
+LEAVE_ROUND: Final = _method(_ROUNDS, "Leave", "request to leave a round", round_pb2.Ticket, round_pb2.LeaveReply)
 COPY: Final = Method(
     path_of(copy_pb2.DESCRIPTOR, "CopyService", "Copy"),
     "copy",

@@ -10,11 +10,11 @@ _log = get_logger("client")
 def ensure_heeded(request: ExportReq, part: ExportPart) -> None:
     """Raise `NotSupported` if a part shows that the node exports other keys than were asked for."""
     if part.revision != request.revision:
-        raise NotSupported("the node runs an earlier release, which exports only the present: ask another node")
+        raise NotSupported("the node runs an earlier release, which can't export a past revision: use another node")
     if request.without_leased and not part.HasField("included_leased_keys"):
         raise NotSupported(
-            "the node runs an earlier release, which leaves out keys with a lease only at a revision: name the "
-            "present one, or ask another node"
+            "the node runs an earlier release, which omits keys with a lease only if a revision is given: pass the "
+            "current revision, or use another node"
         )
 
 
@@ -28,5 +28,5 @@ def warn_of_leased(keys: int | None) -> None:
     _log.warning(
         "the export may have keys with a lease" if keys is None else "the export has keys with a lease",
         keys="unknown" if keys is None else keys,
-        remedy="a copy of such a key is permanent: leave them out by without_leased=True",
+        remedy="a copy of such a key never expires: omit these keys with without_leased=True",
     )

@@ -21,10 +21,10 @@ def made(make: Callable[[], T]) -> T | Failure:
     try:
         return make()
     except MemoryError:
-        return Failure(AttemptOutcome.REFUSED, "this process lacks the memory for it", NotApplied)
+        return Failure(AttemptOutcome.REFUSED, "this process does not have enough memory to encode it", NotApplied)
     except EncodeError:
         # Protobuf raises the same error for both.
-        reason = "it is longer than 2 GiB, protobuf's limit, or this process lacks the memory for it"
+        reason = "it exceeds protobuf's limit of 2 GiB, or this process does not have enough memory to encode it"
         return Failure(AttemptOutcome.REFUSED, reason, InvalidRequest)
 
 
@@ -33,4 +33,4 @@ def reply_of(method: Method[Any, ReplyT], data: bytes) -> ReplyT | CallFailed:
     try:
         return method.reply_type.FromString(data)
     except DecodeError:
-        return CallFailed(StatusCode.INTERNAL, "an answer that can't be read")
+        return CallFailed(StatusCode.INTERNAL, "the response can't be decoded")

@@ -113,7 +113,7 @@ MEMBERS_TO_CHANGE: Final = replace(NODE_STATUS, name=CHANGE_CONFIG.name, needs_m
 
 TRANSFER_LEADERSHIP: Final = Method(
     path_of(raft_pb2.DESCRIPTOR, "RaftService", "TransferLeadership"),
-    "transfer of leadership",
+    "leadership transfer",
     raft_pb2.TransferReq,
     raft_pb2.ChangeReply,
     is_write=True,
@@ -135,14 +135,14 @@ EXPORT: Final = Method(
 )
 USAGE: Final = Method(
     path_of(inspection_pb2.DESCRIPTOR, "InspectionService", "Usage"),
-    "count of keys",
+    "usage scan",
     inspection_pb2.UsageReq,
     inspection_pb2.UsageReply,
     is_read=True,
 )
 TOP: Final = Method(
     path_of(inspection_pb2.DESCRIPTOR, "InspectionService", "Top"),
-    "sample of requests",
+    "activity sample",
     inspection_pb2.TopReq,
     inspection_pb2.TopReply,
 )
@@ -162,28 +162,32 @@ AUTH_STATUS: Final = replace(
     _auth_method("AuthStatus", "status request", common_pb2.Null, auth_pb2.AuthStatusReply), names_cluster=False
 )
 """Served without a login, which the choice of a cluster would need."""
-AUTH_ENABLE: Final = _auth_method("AuthEnable", "change of users", common_pb2.Null, auth_pb2.AuthReply, is_write=True)
-AUTH_DISABLE: Final = _auth_method("AuthDisable", "change of users", common_pb2.Null, auth_pb2.AuthReply, is_write=True)
-USER_ADD: Final = _auth_method("UserAdd", "change of users", auth_pb2.UserAddReq, auth_pb2.AuthReply, is_write=True)
-USER_GET: Final = _auth_method("UserGet", "look at a user", auth_pb2.UserReq, auth_pb2.UserGetReply)
-USER_LIST: Final = _auth_method("UserList", "look at the users", common_pb2.Null, auth_pb2.NamesReply)
-USER_DELETE: Final = _auth_method("UserDelete", "change of users", auth_pb2.UserReq, auth_pb2.AuthReply, is_write=True)
+AUTH_ENABLE: Final = _auth_method(
+    "AuthEnable", "request to enable auth", common_pb2.Null, auth_pb2.AuthReply, is_write=True
+)
+AUTH_DISABLE: Final = _auth_method(
+    "AuthDisable", "request to disable auth", common_pb2.Null, auth_pb2.AuthReply, is_write=True
+)
+USER_ADD: Final = _auth_method("UserAdd", "user change", auth_pb2.UserAddReq, auth_pb2.AuthReply, is_write=True)
+USER_GET: Final = _auth_method("UserGet", "user lookup", auth_pb2.UserReq, auth_pb2.UserGetReply)
+USER_LIST: Final = _auth_method("UserList", "user listing", common_pb2.Null, auth_pb2.NamesReply)
+USER_DELETE: Final = _auth_method("UserDelete", "user change", auth_pb2.UserReq, auth_pb2.AuthReply, is_write=True)
 USER_CHANGE_PASSWORD: Final = _auth_method(
-    "UserChangePassword", "change of a password", auth_pb2.UserAddReq, auth_pb2.AuthReply, is_write=True
+    "UserChangePassword", "password change", auth_pb2.UserAddReq, auth_pb2.AuthReply, is_write=True
 )
 USER_GRANT_ROLE: Final = _auth_method(
-    "UserGrantRole", "change of users", auth_pb2.UserRoleReq, auth_pb2.AuthReply, is_write=True
+    "UserGrantRole", "user change", auth_pb2.UserRoleReq, auth_pb2.AuthReply, is_write=True
 )
 USER_REVOKE_ROLE: Final = _auth_method(
-    "UserRevokeRole", "change of users", auth_pb2.UserRoleReq, auth_pb2.AuthReply, is_write=True
+    "UserRevokeRole", "user change", auth_pb2.UserRoleReq, auth_pb2.AuthReply, is_write=True
 )
-ROLE_ADD: Final = _auth_method("RoleAdd", "change of roles", auth_pb2.RoleReq, auth_pb2.AuthReply, is_write=True)
-ROLE_GET: Final = _auth_method("RoleGet", "look at a role", auth_pb2.RoleReq, auth_pb2.RoleGetReply)
-ROLE_LIST: Final = _auth_method("RoleList", "look at the roles", common_pb2.Null, auth_pb2.NamesReply)
-ROLE_DELETE: Final = _auth_method("RoleDelete", "change of roles", auth_pb2.RoleReq, auth_pb2.AuthReply, is_write=True)
+ROLE_ADD: Final = _auth_method("RoleAdd", "role change", auth_pb2.RoleReq, auth_pb2.AuthReply, is_write=True)
+ROLE_GET: Final = _auth_method("RoleGet", "role lookup", auth_pb2.RoleReq, auth_pb2.RoleGetReply)
+ROLE_LIST: Final = _auth_method("RoleList", "role listing", common_pb2.Null, auth_pb2.NamesReply)
+ROLE_DELETE: Final = _auth_method("RoleDelete", "role change", auth_pb2.RoleReq, auth_pb2.AuthReply, is_write=True)
 ROLE_GRANT_PERMISSION: Final = _auth_method(
-    "RoleGrantPermission", "change of roles", auth_pb2.RolePermissionReq, auth_pb2.AuthReply, is_write=True
+    "RoleGrantPermission", "role change", auth_pb2.RolePermissionReq, auth_pb2.AuthReply, is_write=True
 )
 ROLE_REVOKE_PERMISSION: Final = _auth_method(
-    "RoleRevokePermission", "change of roles", auth_pb2.RolePermissionReq, auth_pb2.AuthReply, is_write=True
+    "RoleRevokePermission", "role change", auth_pb2.RolePermissionReq, auth_pb2.AuthReply, is_write=True
 )

@@ -25,9 +25,9 @@ _TIME_OF_DAY: Final = re.compile(r"\d\d?:")
 def checked_revision(name: str, revision: int, *, first: int = 1) -> int:
     """Return a revision. Raise `TypeError` unless it is an integer, and `ConfigurationError` if no store has it."""
     if isinstance(revision, bool | Count):
-        raise TypeError(f"{name} is {revision}: expected a revision, not a truth value or a number of keys")
+        raise TypeError(f"{name} is {revision}: expected a revision, not a boolean or a number of keys")
     if not first <= checked_int(name, revision) <= MAX_REVISION:
-        raise ConfigurationError(f"{name} is {revision}: expected a revision, from {first} on")
+        raise ConfigurationError(f"{name} is {revision}: expected a revision, starting at {first}")
     return revision
 
 

@@ -76,8 +76,8 @@ class Failure:
 
 
 CLIENT_CLOSED: Final = Failure(AttemptOutcome.REFUSED, "this client is closed")
-CLIENT_CLOSING: Final = Failure(AttemptOutcome.UNKNOWN, "this client was closed before the answer came")
-UNVERIFIED: Final = Failure(AttemptOutcome.UNSERVED, "a new connection has not shown which server is there")
+CLIENT_CLOSING: Final = Failure(AttemptOutcome.UNKNOWN, "this client was closed before the response arrived")
+UNVERIFIED: Final = Failure(AttemptOutcome.UNSERVED, "the server on a new connection has not been verified")
 """The failure of a request that needs a status request on its connection first."""
 
 _REFUSALS: Final[Mapping[StatusCode, type[RequestError]]] = {
@@ -149,7 +149,7 @@ def failure_of(call: CallFailed) -> Failure:
     """Return the failure that a call ended with."""
     code = StatusCode.UNAVAILABLE if call.is_cut else call.code
     if not call.is_sent:
-        return Failure(AttemptOutcome.NOT_APPLIED, f"{_reason(code, call.details)} before it had the whole request")
+        return Failure(AttemptOutcome.NOT_APPLIED, f"{_reason(code, call.details)} before the request was fully sent")
     outcome = dict(call.metadata).get(OUTCOME_METADATA_KEY)
     return failure_of_status(code, call.details, None if outcome is None else str(outcome))
 
@@ -197,7 +197,7 @@ def _reason(code: StatusCode, details: str) -> str:
     if details == STILL_ARRIVING:
         return details
     if code is StatusCode.UNIMPLEMENTED:
-        return "does not serve this: expected the KV address of a node"
+        return "does not serve this method: expected the KV address of a node"
     if _TOO_LONG in details:
         return f"{TOO_LONG}: {details}"
     words = code.name.lower().replace("_", " ")

@@ -43,15 +43,15 @@ class Match(NamedTuple):
         time = f" of {time_text(datetime.fromtimestamp(self.unix_ms / 1000, UTC))}" if self.unix_ms else ""
         return (
             f"the recorded times are imprecise here: using revision {self.revision}{time}, but the requested time may "
-            f"include writes up to revision {self.last_revision}. Name a revision to be exact"
+            f"include writes up to revision {self.last_revision}. Specify a revision to be exact"
         )
 
     def refusal(self, history_command: str = "meteora history") -> str:
         """Return the error of an undo whose plan depends on the candidate."""
         return (
             "nothing was changed, because the recorded times are imprecise here, and the plan depends on them. "
-            f"Instead of the time, give revision {self.revision} to take back the writes around it, revision "
-            f"{self.last_revision} to keep them, or any between: `{history_command}` lists the writes"
+            f"Instead of the time, give revision {self.revision} to revert the writes around it, revision "
+            f"{self.last_revision} to keep them, or any in between: `{history_command}` lists the writes"
         )
 
 

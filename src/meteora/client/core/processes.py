@@ -51,7 +51,9 @@ class Home:
     def ensure_here(self, name: str) -> None:
         """Raise `RuntimeError` in another process. `name` says what the object is."""
         if not self.is_here:
-            raise RuntimeError(f"this {name} belongs to the process that forked this one: begin another one here")
+            raise RuntimeError(
+                f"this {name} belongs to the process that forked this one: open a new {name} in the child process"
+            )
 
 
 class PerProcess(Generic[T]):

@@ -229,7 +229,7 @@ class Attempts:
         """Raise `OutcomeUnknown` unless the write can be sent again without a request id."""
         self._lacks_id = True
         if not self._is_harmless():
-            raise self._given_up("that an etcd could apply twice if it were repeated")
+            raise self._given_up("that etcd could apply twice if it were retried")
 
     def _candidates(self, now_seconds: float) -> list[str]:
         order = self._routes.order(now_seconds, is_read=self._method.is_read)
@@ -268,7 +268,7 @@ class Attempts:
             self._routes.note_server(etcd_id_of(result), result.level)
             self._routes.min_lease_seconds = result.min_lease_seconds
             if self._routes.etcd_id and needs_meteora(self._method):
-                reason = f"it needs Meteora, and {attempt.endpoint} is an etcd"
+                reason = f"it needs Meteora, and {attempt.endpoint} is an etcd server"
                 raise self._refused(Failure(AttemptOutcome.REFUSED, reason, NotSupported))
             if self._method.needs_revisions and result.level < LEVEL_OF_REVISIONS:
                 self._note_missing_revisions(attempt, result, now_seconds)
@@ -286,7 +286,7 @@ class Attempts:
                 f" {since(LEVEL_OF_REVISIONS)} ({attempt.endpoint} runs an older one)"
             )
         self._asked_this_round.add(attempt.endpoint)
-        reason = f"the cluster has no revisions yet: {status.older_members or 'they are about to begin'}"
+        reason = f"the cluster has no revisions yet: {status.older_members or 'they are about to be enabled'}"
         self.failed(attempt, Failure(AttemptOutcome.NOT_APPLIED, reason), now_seconds)
 
     def is_answered(self, attempt: Attempt, reply: Answer | kv_pb2.Result, now_seconds: float) -> bool:
@@ -340,9 +340,7 @@ class Attempts:
             if attempt.etcd_id:
                 self._go_on_without_id()
         if self._method.is_write and attempt.etcd_id and failure.error is NoRoom:
-            raise NoRoomInWrite(
-                f"the {self._method.name} may have been applied, and the etcd is full: {failure.reason}"
-            )
+            raise NoRoomInWrite(f"the {self._method.name} may have been applied, and etcd is full: {failure.reason}")
         if failure.outcome is AttemptOutcome.REFUSED:
             raise self._refused(failure)
 
@@ -382,7 +380,7 @@ class Attempts:
             return TooSlow(
                 f"the {self._method.name} did not finish {when} ({asked}). {self._advice('raise the timeout')}"
             )
-        needed = MAJORITY_RUNS if self._needs_majority and self._is_reached else "a node runs there"
+        needed = MAJORITY_RUNS if self._needs_majority and self._is_reached else "a node is running there"
         step = f"check that {needed} and can be reached, then try again"
         if {self._causes.get(endpoint) for endpoint in self._reasons} == {AT_LEARNER}:
             step = "use the address of a voter"

@@ -71,7 +71,7 @@ class Flag(threading.Event):
 def ensure_threads_start() -> None:
     """Raise `RuntimeError` while Python ends, as 3.12 does at the start of a thread. 3.11 would wait for it forever."""
     if sys.is_finalizing():
-        raise RuntimeError("the client can't start a thread while Python ends")
+        raise RuntimeError("the client can't start a thread during interpreter shutdown")
 
 
 def start_thread(work: Callable[[], object], name: str) -> Callable[[float], object]:

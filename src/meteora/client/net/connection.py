@@ -41,7 +41,7 @@ _HEALTH_CHECK: Final = "/grpc.health.v1.Health/Check"
 
 _FROM_ARRIVAL: Final = encode_headers([(FROM_ARRIVAL, b"1")])
 
-NO_HTTP2: Final = "no HTTP/2 there: expected the KV address of a node"
+NO_HTTP2: Final = "the server does not speak HTTP/2: expected the KV address of a node"
 
 
 class CachingDecoder(HeaderDecoder):

@@ -12,10 +12,10 @@ from meteora.tls import TlsFailure
 from meteora.tls.failure import failure_of
 from meteora.tls.layer import NO_TLS
 
-CA_TO_TRUST: Final = "name the CA to trust"
+CA_TO_TRUST: Final = "specify the CA to trust"
 TRUSTED_CA: Final = "a CA that this client trusts"
-EXPECTED_NAME: Final = "give the name in its certificate"
-TOO_LONG: Final = "it is longer than the node's limit"
+EXPECTED_NAME: Final = "specify the name in its certificate"
+TOO_LONG: Final = "it is larger than the node's limit"
 OWN_CERTIFICATE: Final = "the certificate of this client"
 WANTED_CERTIFICATE: Final = "the other end requires a certificate"
 
@@ -49,13 +49,13 @@ def _cause(error: BaseException | str) -> str:
         return error.strerror
     text = str(error)
     if text == NO_TLS:
-        return f"it speaks TLS only: connect by https://, or {CA_TO_TRUST}"
+        return f"it speaks TLS only: connect with https://, or {CA_TO_TRUST}"
     return text or type(error).__name__
 
 
 def _why_not_trusted(error: ssl.SSLCertVerificationError) -> str:
     if error.verify_code in _OF_ANOTHER_HOST:
-        return f"its certificate is for another host: connect by a name in the certificate, or {EXPECTED_NAME}"
+        return f"its certificate is for another host: connect to a name in the certificate, or {EXPECTED_NAME}"
     if error.verify_code in _NOT_SIGNED:
         return f"its certificate is not accepted: it is not signed by {TRUSTED_CA}"
     return f"its certificate is not accepted: {error.verify_message.rstrip('.')}"
